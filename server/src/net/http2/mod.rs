@@ -30,6 +30,8 @@ mod streams;
 mod test_service;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod turn_tests;
 
 use std::future::Future;
 use std::pin::Pin;

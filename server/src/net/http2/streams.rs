@@ -198,3 +198,12 @@ impl Streams {
         self.spare = woken;
     }
 }
+
+impl Drop for Streams {
+    /// Other tasks may wait for the bodies of requests.
+    fn drop(&mut self) {
+        for body in self.open.iter().filter_map(|(_, stream)| stream.body.as_ref()) {
+            body.abort();
+        }
+    }
+}

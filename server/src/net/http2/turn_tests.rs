@@ -1,0 +1,57 @@
+//! Tests that poll a connection themselves, and check its state after each turn.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use hyper::body::Body as _;
+use tokio::io::{AsyncWrite as _, DuplexStream, duplex};
+
+use super::Connection;
+use super::frame::{self, flag, kind};
+use super::test_service::{EchoService, connection};
+
+fn context() -> Context<'static> {
+    Context::from_waker(Waker::noop())
+}
+
+/// A client that reads nothing.
+struct Client(DuplexStream);
+
+impl Client {
+    fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        let mut bytes = Vec::new();
+        frame::write(&mut bytes, kind, flags, stream, payload);
+        let written = Pin::new(&mut self.0).poll_write(&mut context(), &bytes);
+        assert!(matches!(written, Poll::Ready(Ok(count)) if count == bytes.len()));
+    }
+
+    /// Opens a stream with a POST to this path.
+    fn open(&mut self, stream: u32, path: &str) {
+        let length = u8::try_from(path.len()).unwrap();
+        let block = [&[0x83, 0x86, 0x04, length][..], path.as_bytes()].concat();
+        self.send(kind::HEADERS, flag::END_HEADERS, stream, &block);
+    }
+}
+
+fn connect() -> (Client, Connection<DuplexStream, EchoService>) {
+    let (client, server) = duplex(1 << 20);
+    (Client(client), connection(server))
+}
+
+/// Polls a connection that has to stay open.
+fn turn(server: &mut Connection<DuplexStream, EchoService>) {
+    let polled = Pin::new(server).poll(&mut context());
+    assert!(polled.is_pending(), "{polled:?}");
+}
+
+#[test]
+fn request_bodies_end_with_their_connection() {
+    let (mut client, mut server) = connect();
+    client.open(1, "/wait");
+    turn(&mut server);
+    let mut body = server.streams.open[0].body.as_ref().unwrap().reader();
+    assert!(Pin::new(&mut body).poll_frame(&mut context()).is_pending());
+    drop(server);
+    let polled = Pin::new(&mut body).poll_frame(&mut context());
+    assert!(matches!(polled, Poll::Ready(Some(Err(_)))));
+}
