@@ -59,7 +59,7 @@ impl From<BudgetExhausted> for Status {
 }
 
 impl Budget {
-    const fn new(max: usize) -> Budget {
+    pub(super) const fn new(max: usize) -> Budget {
         Budget { used: AtomicUsize::new(0), max: AtomicUsize::new(max), default: max }
     }
 

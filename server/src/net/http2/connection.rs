@@ -16,6 +16,7 @@ use super::output::Output;
 use super::receive::{PartialHeaders, READ_BYTES, with_read_buffer};
 use super::streams::Streams;
 use crate::limits;
+use crate::net::budget;
 use crate::net::connection::{ConnectionHandler, ConnectionInfo, ConnectionOptions};
 
 /// Window that both sides begin with, until they announce others.
@@ -123,7 +124,8 @@ where
             partial_frame: Vec::new(),
             partial_headers: None,
             heads: HeadDecoder::default(),
-            streams: Streams::new(),
+            // Connections of members have no budgets, so that clients cannot make them close.
+            streams: Streams::new(options.window_budget.and(Some(&budget::STREAMS))),
             streams_max: streams_max as usize,
             opened: Vec::new(),
             blocked: VecDeque::new(),
@@ -181,6 +183,8 @@ where
             }
             let has_more = self.poll_woken(cx);
             self.send_blocked();
+            // Streams that have ended leave the budget, even if the client sends nothing more.
+            self.streams.count();
             if let Some(failure) = self.failure.take() {
                 if let ConnectionError::Closed { code, reason } = &failure {
                     self.output.goaway(self.last_stream, *code, reason);

@@ -17,7 +17,7 @@ use tonic::body::Body;
 use super::UnaryCall;
 use super::body::BodyQueue;
 use super::head::RequestHead;
-use crate::net::budget::{self, BudgetShare};
+use crate::net::budget::{Budget, BudgetShare};
 use crate::net::page::Answer;
 
 /// Number of unused places for streams from which their memory is freed when no stream is open.
@@ -114,18 +114,19 @@ pub(super) struct Streams {
     pub(super) woken: Arc<Woken>,
     /// The vectors of the last turn, which are used again.
     spare: WokenPlaces,
-    budget_share: BudgetShare,
+    /// `None` if the streams count towards no budget.
+    budget: Option<(&'static Budget, BudgetShare)>,
 }
 
 impl Streams {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(budget: Option<&'static Budget>) -> Self {
         Self {
             open: Slab::new(),
             places: HashMap::new(),
             wakers: Vec::new(),
             woken: Arc::default(),
             spare: WokenPlaces::default(),
-            budget_share: budget::STREAMS.claim(),
+            budget: budget.map(|budget| (budget, budget.claim())),
         }
     }
 
@@ -164,11 +165,12 @@ impl Streams {
     /// Counts the open streams of all connections. Returns false if this connection has opened more
     /// although there are far too many.
     pub(super) fn count(&mut self) -> bool {
-        let (before, now) = (self.budget_share.size(), self.open.len());
+        let Some((budget, share)) = &mut self.budget else { return true };
+        let (before, now) = (share.size(), self.open.len());
         if now != before {
-            self.budget_share.force_resize(now);
+            share.force_resize(now);
         }
-        now <= before || !budget::STREAMS.is_far_exceeded()
+        now <= before || !budget.is_far_exceeded()
     }
 
     /// Returns what was woken since the last call. The task with this waker is woken for the next.

@@ -8,7 +8,9 @@ use tokio::io::{AsyncWrite as _, DuplexStream, duplex};
 
 use super::Connection;
 use super::frame::{self, flag, kind};
+use super::streams::Streams;
 use super::test_service::{EchoService, connection};
+use crate::net::budget::Budget;
 
 fn context() -> Context<'static> {
     Context::from_waker(Waker::noop())
@@ -54,4 +56,18 @@ fn request_bodies_end_with_their_connection() {
     drop(server);
     let polled = Pin::new(&mut body).poll_frame(&mut context());
     assert!(matches!(polled, Poll::Ready(Some(Err(_)))));
+}
+
+#[test]
+fn ended_streams_leave_the_budget_of_an_idle_connection() {
+    static ONE: Budget = Budget::new(1);
+    let (mut client, mut server) = connect();
+    server.streams = Streams::new(Some(&ONE));
+    client.open(1, "/echo");
+    client.open(3, "/echo");
+    turn(&mut server);
+    assert!(ONE.is_exceeded());
+    client.send(kind::DATA, flag::END_STREAM, 1, b"last");
+    turn(&mut server);
+    assert!(!ONE.is_exceeded());
 }
