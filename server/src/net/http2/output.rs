@@ -3,7 +3,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use http::{HeaderMap, Response, StatusCode};
 use tokio::io::AsyncWrite;
@@ -25,6 +25,8 @@ const IDLE_CAPACITY_MAX: usize = 4 << 10;
 pub(super) struct Output {
     bytes: Vec<u8>,
     written: usize,
+    /// The last write or flush has not completed.
+    needs_flush: bool,
     pub(super) headers: Encoder,
     /// Counts the buffer while the client does not read it.
     budget_share: BudgetShare,
@@ -37,6 +39,7 @@ impl Output {
         Self {
             bytes: Vec::new(),
             written: 0,
+            needs_flush: false,
             headers: Encoder::default(),
             budget_share: budget::IN_FLIGHT_RESPONSES.claim(),
             has_answered: false,
@@ -129,20 +132,31 @@ impl Output {
         }
     }
 
+    /// Called when the socket is full. Removes the written bytes, because the buffer of a slow client
+    /// may never become empty.
+    fn keep_unwritten(&mut self) {
+        if self.written >= self.bytes.len() / 2 {
+            self.bytes.drain(..self.written);
+            self.written = 0;
+        }
+        self.needs_flush = true;
+        self.budget_share.force_resize(self.bytes.capacity());
+    }
+
     /// Writes everything to the socket. Ready when the buffer is empty.
     pub(super) fn poll_write<S: AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut S,
     ) -> Poll<io::Result<()>> {
-        if self.bytes.is_empty() {
+        if self.bytes.is_empty() && !self.needs_flush {
             return Poll::Ready(Ok(()));
         }
         while self.written < self.bytes.len() {
             let Poll::Ready(written) =
                 Pin::new(&mut *stream).poll_write(cx, &self.bytes[self.written..])
             else {
-                self.budget_share.force_resize(self.bytes.capacity());
+                self.keep_unwritten();
                 return Poll::Pending;
             };
             match written? {
@@ -151,7 +165,11 @@ impl Output {
             }
         }
         // TLS may hold bytes that the socket did not accept.
-        ready!(Pin::new(stream).poll_flush(cx))?;
+        if Pin::new(stream).poll_flush(cx)?.is_pending() {
+            self.keep_unwritten();
+            return Poll::Pending;
+        }
+        self.needs_flush = false;
         if self.budget_share.size() > 0 {
             self.budget_share.force_resize(0);
         }
@@ -168,5 +186,35 @@ impl Output {
 fn fields(encoder: &mut Encoder, headers: &HeaderMap, out: &mut Vec<u8>) {
     for (name, value) in headers {
         encoder.field(name.as_str(), value, out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use tokio::io::{AsyncRead as _, ReadBuf, duplex};
+
+    use super::*;
+
+    #[test]
+    fn the_buffer_of_a_slow_client_does_not_grow() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let (mut client, mut server) = duplex(4000);
+        let mut output = Output::new();
+        let (mut sent, mut received) = (Vec::new(), Vec::new());
+        for round in 0..200_u8 {
+            while output.room() > 0 {
+                output.data(1, &[round; 1000], false);
+                frame::write(&mut sent, kind::DATA, 0, 1, &[round; 1000]);
+            }
+            assert!(output.poll_write(&mut cx, &mut server).is_pending());
+            assert!(output.bytes.len() < 3 * BYTES_MAX, "round {round}");
+            let mut bytes = [0; 4000];
+            let mut read = ReadBuf::new(&mut bytes);
+            assert!(Pin::new(&mut client).poll_read(&mut cx, &mut read).is_ready());
+            received.extend_from_slice(read.filled());
+        }
+        assert!(received[..] == sent[..200 * 4000]);
     }
 }
