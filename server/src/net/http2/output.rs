@@ -19,6 +19,8 @@ const BYTES_MAX: usize = 64 << 10;
 /// The same limit while [`budget::IN_FLIGHT_RESPONSES`] is exceeded, because many clients do not
 /// read their responses.
 const OVERLOAD_BYTES_MAX: usize = 8 << 10;
+/// Size of the buffer up to which a small response is added as a whole, which is faster than in steps.
+const BURST_BYTES_MAX: usize = 512 << 10;
 /// Capacity above which an empty buffer is freed.
 const IDLE_CAPACITY_MAX: usize = 4 << 10;
 
@@ -53,6 +55,14 @@ impl Output {
             waiting >= OVERLOAD_BYTES_MAX && budget::IN_FLIGHT_RESPONSES.is_exceeded();
         let max = if is_overloaded { OVERLOAD_BYTES_MAX } else { BYTES_MAX };
         max.saturating_sub(waiting)
+    }
+
+    /// True if a small response may be added as a whole. Otherwise its stream stays open, and counts
+    /// towards the limits for streams.
+    pub(super) fn accepts_message(&self) -> bool {
+        let waiting = self.bytes.len() - self.written;
+        waiting < OVERLOAD_BYTES_MAX
+            || waiting < BURST_BYTES_MAX && !budget::IN_FLIGHT_RESPONSES.is_exceeded()
     }
 
     pub(super) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {

@@ -64,7 +64,8 @@ where
         let id = stream.id;
         self.output.grpc_head(id);
         let window = stream.send_window.min(self.send_window);
-        if message.len() <= PAYLOAD_BYTES_MAX && message.len() as i64 <= window {
+        let fits = message.len() <= PAYLOAD_BYTES_MAX && message.len() as i64 <= window;
+        if fits && self.output.accepts_message() {
             self.send_window -= message.len() as i64;
             self.output.data(id, &message, false);
             self.output.grpc_end(id);

@@ -71,3 +71,18 @@ fn ended_streams_leave_the_budget_of_an_idle_connection() {
     turn(&mut server);
     assert!(!ONE.is_exceeded());
 }
+
+#[test]
+fn unary_responses_wait_in_their_streams_while_the_output_is_full() {
+    let (_client, mut server) = connect();
+    for _ in 0..64 {
+        server.output.data(1, &[0; 16_000], false);
+    }
+    let mut call = Vec::new();
+    frame::write(&mut call, kind::HEADERS, flag::END_HEADERS, 3, b"\x83\x86\x04\x06/unary");
+    frame::write(&mut call, kind::DATA, flag::END_STREAM, 3, b"message");
+    server.process(&call).unwrap();
+    assert_eq!(server.streams.open.len(), 1);
+    turn(&mut server);
+    assert!(server.streams.open.is_empty());
+}
