@@ -94,14 +94,17 @@ where
 
     /// Sends as much of a response's body as there is and the client accepts.
     fn send_body(&mut self, place: usize) {
+        // The end of a response needs no window, so the body is polled again after the last byte that fits.
+        let mut may_end = false;
         loop {
+            let needs_room = !std::mem::take(&mut may_end);
             let Some((stream, waker)) = self.streams.at(place) else { return };
             let StreamState::Response(response) = &mut stream.state else { return };
-            if stream.send_window <= 0 {
+            if needs_room && stream.send_window <= 0 {
                 // The stream continues when its window grows.
                 return;
             }
-            if self.send_window <= 0 || self.output.room() == 0 {
+            if needs_room && (self.send_window <= 0 || self.output.room() == 0) {
                 return self.block(place);
             }
             if response.data.is_empty() {
@@ -133,6 +136,11 @@ where
             let is_last = count == response.data.len() && response.body.is_end_stream();
             self.output.data(stream.id, &response.data[..count], is_last);
             response.data.advance(count);
+            if response.data.is_empty() {
+                // An empty slice would keep its buffer and its budget while the stream is idle.
+                response.data = Bytes::new();
+                may_end = count == window;
+            }
             stream.send_window -= count as i64;
             self.send_window -= count as i64;
             if is_last {

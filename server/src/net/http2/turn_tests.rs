@@ -8,9 +8,10 @@ use tokio::io::{AsyncWrite as _, DuplexStream, duplex};
 
 use super::Connection;
 use super::frame::{self, flag, kind};
-use super::streams::Streams;
+use super::streams::{ResponseBody, StreamState, Streams};
 use super::test_service::{EchoService, connection};
 use crate::net::budget::Budget;
+use crate::net::request_body::RequestBody;
 
 fn context() -> Context<'static> {
     Context::from_waker(Waker::noop())
@@ -85,4 +86,31 @@ fn unary_responses_wait_in_their_streams_while_the_output_is_full() {
     assert_eq!(server.streams.open.len(), 1);
     turn(&mut server);
     assert!(server.streams.open.is_empty());
+}
+
+#[test]
+fn trailers_need_no_window() {
+    let (mut client, mut server) = connect();
+    server.stream_send_window = 4;
+    client.open(1, "/unary");
+    client.send(kind::DATA, flag::END_STREAM, 1, b"message");
+    turn(&mut server);
+    assert_eq!(server.streams.open.len(), 1);
+    client.send(kind::WINDOW_UPDATE, 0, 1, &3_u32.to_be_bytes());
+    turn(&mut server);
+    assert!(server.streams.open.is_empty());
+}
+
+#[test]
+fn an_idle_stream_does_not_keep_its_last_message() {
+    let (mut client, mut server) = connect();
+    client.open(1, "/wait");
+    turn(&mut server);
+    let (_sender, pieces) = tokio::sync::mpsc::channel(1);
+    let body = tonic::body::Body::new(RequestBody::pieces(pieces));
+    let data = bytes::Bytes::from(vec![0; 100]);
+    server.streams.open[0].state = StreamState::Response(ResponseBody { body, data: data.clone() });
+    server.poll_call(0);
+    assert_eq!(server.streams.open.len(), 1);
+    assert!(data.is_unique());
 }
