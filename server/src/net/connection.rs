@@ -186,17 +186,7 @@ async fn serve_http2<S: ConnectionHandler>(
 ) -> ConnectionResult {
     let (window, _claimed) = claim_window(options.window_budget);
     let mut connection = http2::Connection::new(stream, services, info, options, window);
-    let result = tokio::select! {
-        result = &mut connection => result,
-        () = wait_stopped(stop) => {
-            connection.shut_down();
-            (&mut connection).await
-        }
-    };
-    if result.is_err() {
-        let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, connection.linger_close()).await;
-    }
-    Ok(result?)
+    Ok(connection.serve(wait_stopped(stop)).await?)
 }
 
 async fn serve_http1<S: ConnectionHandler>(

@@ -142,6 +142,21 @@ where
         }
     }
 
+    /// Serves the connection and closes it. The shutdown begins when `stop` returns.
+    pub async fn serve(&mut self, stop: impl Future<Output = ()>) -> Result<(), ConnectionError> {
+        let result = tokio::select! {
+            result = &mut *self => result,
+            () = stop => {
+                self.shut_down();
+                (&mut *self).await
+            }
+        };
+        // Calls that are not polled again must not keep their locks and budgets.
+        self.streams = Streams::new(None);
+        let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, self.linger_close()).await;
+        result
+    }
+
     /// Lets the client finish its calls, and open no others.
     pub fn shut_down(&mut self) {
         if self.phase == Phase::Open {

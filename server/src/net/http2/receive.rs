@@ -84,6 +84,12 @@ where
         }
     }
 
+    /// True if the client has not opened this stream. After the last GOAWAY, all frames of new streams
+    /// are ignored.
+    fn is_idle(&self, id: u32) -> bool {
+        id > self.last_stream && self.phase != Phase::Draining
+    }
+
     fn data(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         let length = header.length;
         let Some(window) = self.receive_window.checked_sub(length) else {
@@ -92,7 +98,7 @@ where
         self.receive_window = window;
         let data = without_padding(header, payload)?;
         let Some(place) = self.streams.find(header.stream) else {
-            if header.stream == 0 || header.stream > self.last_stream {
+            if header.stream == 0 || self.is_idle(header.stream) {
                 return Err(ConnectionError::protocol("data of a stream that is not open"));
             }
             // The stream has ended here, and the client does not know it yet.
@@ -265,7 +271,7 @@ where
         header: FrameHeader,
         payload: &[u8],
     ) -> Result<(), ConnectionError> {
-        if payload.len() != 4 || header.stream == 0 || header.stream > self.last_stream {
+        if payload.len() != 4 || header.stream == 0 || self.is_idle(header.stream) {
             return Err(ConnectionError::protocol("an invalid RST_STREAM"));
         }
         if let Some(place) = self.streams.find(header.stream) {
@@ -341,7 +347,7 @@ where
             if change == 0 || self.add_stream_window(place, change).is_err() {
                 self.reset(place, ErrorCode::FlowControl);
             }
-        } else if header.stream > self.last_stream {
+        } else if self.is_idle(header.stream) {
             return Err(ConnectionError::protocol("a window of a stream that is not open"));
         }
         Ok(())

@@ -114,3 +114,28 @@ fn an_idle_stream_does_not_keep_its_last_message() {
     assert_eq!(server.streams.open.len(), 1);
     assert!(data.is_unique());
 }
+
+#[test]
+fn streams_after_the_last_goaway_do_not_end_open_calls() {
+    let (mut client, mut server) = connect();
+    server.shut_down();
+    client.open(1, "/wait");
+    client.send(kind::PING, flag::ACK, 0, b"shutdown");
+    client.open(3, "/wait");
+    client.send(kind::DATA, 0, 3, b"late");
+    client.send(kind::WINDOW_UPDATE, 0, 3, &1_u32.to_be_bytes());
+    client.send(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes());
+    turn(&mut server);
+    assert_eq!(server.streams.open.len(), 1);
+}
+
+#[tokio::test]
+async fn a_shutdown_reads_until_the_client_closes() {
+    let (mut client, mut server) = connect();
+    let mut served = Box::pin(server.serve(std::future::ready(())));
+    assert!(served.as_mut().poll(&mut context()).is_pending());
+    client.send(kind::PING, flag::ACK, 0, b"shutdown");
+    assert!(served.as_mut().poll(&mut context()).is_pending());
+    drop(client);
+    served.await.unwrap();
+}
