@@ -136,6 +136,11 @@ where
             body.complete();
         }
         let unread = if is_read { data.len() } else { 0 };
+        if unread < length {
+            // No service reads padding, or the data of a body that was dropped.
+            self.streams.open[place].read += length - unread;
+            self.return_window(place);
+        }
         self.return_connection_window(length - unread);
         Ok(())
     }

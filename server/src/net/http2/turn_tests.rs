@@ -139,3 +139,16 @@ async fn a_shutdown_reads_until_the_client_closes() {
     drop(client);
     served.await.unwrap();
 }
+
+#[test]
+fn padding_returns_to_the_window_of_its_stream() {
+    let (mut client, mut server) = connect();
+    client.open(1, "/echo");
+    let mut padding = [0; 256];
+    padding[0] = 255;
+    for _ in 0..=crate::limits::H2_STREAM_WINDOW / 256 {
+        client.send(kind::DATA, flag::PADDED, 1, &padding);
+        turn(&mut server);
+    }
+    assert_eq!(server.streams.open.len(), 1);
+}
