@@ -218,6 +218,8 @@ where
                 return Poll::Pending;
             }
         }
+        // A client that sends without a pause must not delay its calls that have no data.
+        self.begin_opened();
         // Other connections have their turn first.
         cx.waker().wake_by_ref();
         Poll::Pending

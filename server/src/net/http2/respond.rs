@@ -195,6 +195,11 @@ where
     /// Drops a stream with its call.
     pub(super) fn remove(&mut self, place: usize) {
         let stream = self.streams.remove(place);
+        // The places of ended streams are removed together, because each removal is a search.
+        if stream.is_blocked && self.blocked.len() > 2 * self.streams.open.len() {
+            let blocked = self.streams.open.iter().filter(|(_, stream)| stream.is_blocked);
+            self.blocked = blocked.map(|(place, _)| place).collect();
+        }
         if let Some(body) = &stream.body {
             let unread = body.abort();
             self.return_connection_window(unread);

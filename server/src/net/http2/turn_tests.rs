@@ -152,3 +152,28 @@ fn padding_returns_to_the_window_of_its_stream() {
     }
     assert_eq!(server.streams.open.len(), 1);
 }
+
+#[test]
+fn calls_begin_while_the_client_keeps_sending() {
+    const UNKNOWN_KIND: u8 = 0xff;
+    let (mut client, mut server) = connect();
+    client.open(1, "/wait");
+    for _ in 0..40 {
+        client.send(UNKNOWN_KIND, 0, 0, &[0; 16_000]);
+    }
+    turn(&mut server);
+    assert!(matches!(server.streams.open[0].state, StreamState::Call(_)));
+}
+
+#[test]
+fn canceled_streams_do_not_wait_for_the_window() {
+    let (mut client, mut server) = connect();
+    server.send_window = 0;
+    for stream in (1..100).step_by(2) {
+        client.open(stream, "/unary");
+        client.send(kind::DATA, flag::END_STREAM, stream, b"message");
+        client.send(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
+    }
+    turn(&mut server);
+    assert!(server.blocked.is_empty());
+}
