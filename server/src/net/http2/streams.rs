@@ -182,7 +182,8 @@ impl Streams {
     /// Must be called before the call at this place is polled.
     pub(super) fn clear_woken(&self, place: usize) {
         if let Some((waker, _)) = self.wakers.get(place) {
-            waker.is_woken.store(false, Ordering::Release);
+            // With a plain store, the poll could miss the change of a waker that found the flag set.
+            waker.is_woken.swap(false, Ordering::AcqRel);
         }
     }
 
