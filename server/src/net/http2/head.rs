@@ -124,7 +124,7 @@ impl Fields {
                 }
             }
         };
-        self.is_malformed = !is_valid;
+        self.is_malformed = !is_valid || !field.has_valid_value;
     }
 
     fn is_too_long(&self) -> bool {
@@ -224,5 +224,15 @@ mod tests {
         assert!(matches!(decode(&fields), DecodedHead::Request(_)));
         fields.push(("n", &value));
         assert!(matches!(decode(&fields), DecodedHead::TooLong));
+    }
+
+    #[test]
+    fn an_invalid_value_fails_only_its_own_request() {
+        let mut heads = HeadDecoder::default();
+        let invalid = heads.decode(b"\x83\x84\x40\x05token\x02a\n").unwrap();
+        assert!(matches!(invalid, DecodedHead::Malformed));
+        // The name of that field, with another value.
+        let valid = heads.decode(b"\x83\x84\x7e\x01a").unwrap();
+        assert!(matches!(valid, DecodedHead::Request(head) if head.headers["token"] == "a"));
     }
 }

@@ -78,7 +78,7 @@ impl Decoder {
             (FieldName::parse(&self.text), self.text.len())
         } else {
             let entry = self.entry(index)?;
-            (entry.name.clone(), entry.name_bytes())
+            (entry.name.clone(), entry.name_bytes)
         };
         self.text.clear();
         block.string(&mut self.text)?;

@@ -11,6 +11,10 @@ pub struct Field {
     pub value: HeaderValue,
     /// Length of name and value as they were sent.
     pub bytes: usize,
+    /// Length of the name as it was sent.
+    pub name_bytes: usize,
+    /// False if no request may have the value. Later fields may still refer to the name.
+    pub has_valid_value: bool,
 }
 
 /// Name of a header field of a request.
@@ -21,7 +25,7 @@ pub enum FieldName {
     Authority,
     Path,
     Header(HeaderName),
-    /// A name or a value that no request may have.
+    /// A name that no request may have.
     Invalid,
 }
 
@@ -44,24 +48,11 @@ impl Field {
     }
 
     pub fn with_name(name: FieldName, value: &[u8], bytes: usize) -> Self {
-        match HeaderValue::from_bytes(value) {
-            Ok(value) => Self { name, value, bytes },
-            Err(_) => {
-                let value = HeaderValue::from_static("");
-                Self { name: FieldName::Invalid, value, bytes }
-            }
-        }
-    }
-
-    /// Length of the name as it was sent.
-    pub fn name_bytes(&self) -> usize {
-        match &self.name {
-            FieldName::Method | FieldName::Scheme => 7,
-            FieldName::Authority => 10,
-            FieldName::Path => 5,
-            FieldName::Header(name) => name.as_str().len(),
-            FieldName::Invalid => self.bytes,
-        }
+        let name_bytes = bytes - value.len();
+        let value = HeaderValue::from_bytes(value);
+        let has_valid_value = value.is_ok();
+        let value = value.unwrap_or_else(|_| HeaderValue::from_static(""));
+        Self { name, value, bytes, name_bytes, has_valid_value }
     }
 }
 
