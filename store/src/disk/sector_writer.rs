@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};
 
 use rustix::fs::OFlags;
@@ -20,15 +21,18 @@ const BYTES_MAX: usize = 32 << 10;
 /// file, and reads are to use the page cache.
 #[derive(Default)]
 pub(super) struct SectorWriter {
-    /// `None` if the file system or the disk has no direct I/O in sectors of 512 bytes.
+    /// `None` if the file system has no direct I/O.
     direct: OnceLock<Option<File>>,
+    /// The disk has larger sectors. No further write is tried: even a refused one removes its pages from
+    /// the page cache, and the write that replaces it has to read them from the disk.
+    is_refused: AtomicBool,
     buffer: Mutex<Vec<u8>>,
 }
 
 impl SectorWriter {
     /// Returns false if nothing was written, and the bytes have to be written in another way.
     pub(super) fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<bool> {
-        if bytes.len() > BYTES_MAX {
+        if bytes.len() > BYTES_MAX || self.is_refused.load(Relaxed) {
             return Ok(false);
         }
         let Some(direct) = self.direct.get_or_init(|| open(file)) else { return Ok(false) };
@@ -39,8 +43,10 @@ impl SectorWriter {
         aligned.copy_from_slice(bytes);
         match direct.write_at(aligned, offset) {
             Ok(count) => Ok(count == bytes.len()),
-            // The disk has larger sectors.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                self.is_refused.store(true, Relaxed);
+                Ok(false)
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(false),
             Err(error) => Err(error),
         }
@@ -83,5 +89,15 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         let written = SectorWriter::default().write(&file, &vec![1; BYTES_MAX + 512], 0);
         assert!(!written.unwrap());
+    }
+
+    #[test]
+    fn no_direct_write_follows_a_refused_one() {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(1 << 20).unwrap();
+        let writer = SectorWriter::default();
+        // Half a sector is refused as 512 bytes are on a disk with larger sectors. tmpfs accepts it.
+        let is_accepted = writer.write(&file, &[1; 256], 256).unwrap();
+        assert_eq!(writer.write(&file, &[1; 4096], 0).unwrap(), is_accepted);
     }
 }
