@@ -68,8 +68,10 @@ impl Budget {
         self.used.load(Relaxed) > self.max.load(Relaxed)
     }
 
-    /// Returns when half of the budget is free.
+    /// Returns when half of the budget is free, but never at once: a caller that needs more than half
+    /// tries again, and the tasks that hold the budget have to run in between.
     pub async fn wait_for_room(&self) {
+        tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
         while self.used.load(Relaxed) > self.max.load(Relaxed) / 2 {
             tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
         }
@@ -142,5 +144,12 @@ mod tests {
         assert_eq!(three.resize(10), Ok(()));
         drop(three);
         assert_eq!(TEN.used.load(Relaxed), 0);
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_during_each_wait_for_room() {
+        let other = tokio::spawn(async {});
+        Budget::new(10).wait_for_room().await;
+        assert!(other.is_finished());
     }
 }
