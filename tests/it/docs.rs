@@ -139,8 +139,8 @@ fn commands<'a>(lines: &[&'a str]) -> Vec<(&'a str, String)> {
     commands
 }
 
-/// Commands that compile, which has been done.
-const COMPILING: [&str; 2] = ["cargo install ", "cargo build "];
+/// Commands that compile or install. The programs are built, and `packaging/test` installs the package.
+const INSTALLING: [&str; 4] = ["cargo install ", "cargo build ", "packaging/", "sudo apt-get "];
 /// Commands that run until they are stopped: the next one takes the place of the one before.
 const SERVERS: [&str; 2] = ["kvd ", "cargo cluster"];
 
@@ -172,7 +172,7 @@ fn commands_of_the_readme_work() {
     let (mut script, mut count) = (SHELL.to_owned(), 0);
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     for (command, output) in blocks.flat_map(|(_, lines)| commands(&lines)) {
-        if COMPILING.iter().any(|start| command.starts_with(start)) {
+        if INSTALLING.iter().any(|start| command.starts_with(start)) {
             continue;
         }
         count += 1;
