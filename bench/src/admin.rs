@@ -1,19 +1,18 @@
-//! Single calls through the general client: version, first read, snapshot, and the reason why calls
-//! fail.
+//! Single calls through the general client: version, first read, compaction, leases, and the reason
+//! why calls fail.
 
-use std::fs::File;
 use std::future::Future;
-use std::io::Write;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::Client;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, StatusRequest,
 };
 
 const RETRY_EVERY: Duration = Duration::from_millis(2);
+const REVOKE_ATTEMPTS: u32 = 20;
 
 /// Returns the version that a server reports.
 pub(crate) fn version(endpoint: &str) -> Result<String> {
@@ -44,18 +43,47 @@ pub(crate) fn first_read(endpoint: &str, within: Duration) -> Result<()> {
     })
 }
 
-/// Streams a snapshot into `path` and syncs it. Returns the time that this took.
-pub(crate) fn snapshot(endpoint: &str, path: &Path) -> Result<Duration> {
-    let start = Instant::now();
+/// Returns the current revision of the store.
+pub(crate) fn revision(endpoint: &str) -> Result<i64> {
+    block_on(async {
+        let request = RangeRequest { key: b"kvbench".to_vec(), ..RangeRequest::default() };
+        let response = Client::connect(endpoint).await?.kv.range(request).await?.into_inner();
+        Ok(response.header.context("a response has no header")?.revision)
+    })
+}
+
+/// Compacts the whole history, and waits until the server has removed it.
+pub(crate) fn compact(endpoint: &str) -> Result<()> {
+    let request = CompactionRequest { revision: revision(endpoint)?, physical: true };
+    block_on(async {
+        Client::connect(endpoint).await?.kv.compact(request).await.context("compact")?;
+        Ok(())
+    })
+}
+
+/// Grants a lease for an hour, and returns its ID.
+pub(crate) fn grant(endpoint: &str) -> Result<i64> {
     block_on(async {
         let mut client = Client::connect(endpoint).await?;
-        let mut stream = client.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
-        let mut file = File::create(path)?;
-        while let Some(part) = stream.message().await? {
-            file.write_all(&part.blob)?;
+        Ok(client.lease.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }).await?.into_inner().id)
+    })
+}
+
+/// Revokes a lease, and waits until it is gone, even if that takes longer than the server's time
+/// limit for a request.
+pub(crate) fn revoke(endpoint: &str, id: i64) -> Result<()> {
+    block_on(async {
+        let mut client = Client::connect(endpoint).await?;
+        for attempt in 0..REVOKE_ATTEMPTS {
+            match client.lease.lease_revoke(LeaseRevokeRequest { id }).await {
+                Err(status) if status.message().contains("timed out") => {}
+                Err(status) if attempt > 0 && status.message().contains("not found") => {
+                    return Ok(());
+                }
+                result => return result.map(drop).context("revoke the lease"),
+            }
         }
-        file.sync_all()?;
-        Ok(start.elapsed())
+        bail!("revoking the lease timed out {REVOKE_ATTEMPTS} times")
     })
 }
 

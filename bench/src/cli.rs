@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
-use crate::compare::Row;
 use crate::endpoint::{Endpoint, TlsFiles};
+use crate::growth::Dimension;
+use crate::rows::Row;
 use crate::scenario::{Kind, Scenario};
 use crate::workload::Order;
 
@@ -19,7 +20,10 @@ Examples:
   kvbench run put --pid $(pidof kvd) --data-dir default.kvd
   kvbench compare --kvd target/release/kvd --etcd target/go/etcd --markdown result.md
   kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only put-100,range --quick
-  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --members 3";
+  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --members 3
+  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only wear --kubernetes target/go
+  kvbench profile cluster-streams-put --kvd target/release/kvd
+  kvbench growth --kvd target/release/kvd --only keys,watchers";
 
 /// Load generator for kvd, etcd and other servers of etcd's v3 API
 #[derive(Parser)]
@@ -37,6 +41,12 @@ pub(crate) enum Command {
     /// Runs the same workloads against kvd and etcd in turn and prints the ratios
     #[command(after_help = EXAMPLES)]
     Compare(Compare),
+    /// Runs one row of compare against kvd and prints its CPU time by step; needs perf
+    #[command(after_help = EXAMPLES)]
+    Profile(Profile),
+    /// Prints tables of time and memory for more and more keys, watchers and members
+    #[command(after_help = EXAMPLES)]
+    Growth(Growth),
 }
 
 #[derive(Args)]
@@ -115,6 +125,12 @@ pub(crate) struct Compare {
     /// Members of each cluster; clusters of several members have their own rows
     #[arg(long, default_value_t = 1)]
     pub(crate) members: usize,
+    /// Clients and peers use TLS with client certificates in every row
+    #[arg(long)]
+    pub(crate) tls: bool,
+    /// Directory with kube-apiserver, kube-controller-manager and kube-scheduler; adds the row wear
+    #[arg(long, value_name = "DIR")]
+    pub(crate) kubernetes: Option<PathBuf>,
     /// Measure only these rows
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<Row>,
@@ -130,6 +146,66 @@ pub(crate) struct Compare {
     /// Also writes the table as Markdown to this file
     #[arg(long)]
     pub(crate) markdown: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct Profile {
+    /// Row to run
+    #[arg(value_enum)]
+    pub(crate) row: Row,
+    /// kvd's binary
+    #[arg(long)]
+    pub(crate) kvd: PathBuf,
+    /// Members of the cluster [default: 3 for the rows of clusters, else 1]
+    #[arg(long)]
+    pub(crate) members: Option<usize>,
+    /// Clients and peers use TLS with client certificates
+    #[arg(long)]
+    pub(crate) tls: bool,
+    /// Short runs, a tenth of the keys in the rows with 1M
+    #[arg(long)]
+    pub(crate) quick: bool,
+    /// Time for which a workload is sampled [default: 5s, or 2s with --quick]
+    #[arg(long, value_parser = parse_duration)]
+    pub(crate) duration: Option<Duration>,
+    /// Also lists the N most expensive functions of each step
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) functions: usize,
+    /// Takes more samples at a lower cost; for a kvd that is built with -Cforce-frame-pointers=yes.
+    /// Time in the C library can then count for the wrong caller
+    #[arg(long)]
+    pub(crate) frame_pointers: bool,
+    /// Parent of the data directories
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) dir: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct Growth {
+    /// kvd's binary
+    #[arg(long)]
+    pub(crate) kvd: PathBuf,
+    /// etcd's binary, to print the same tables for etcd
+    #[arg(long)]
+    pub(crate) etcd: Option<PathBuf>,
+    /// Print only these tables
+    #[arg(long, value_enum, value_delimiter = ',')]
+    pub(crate) only: Vec<Dimension>,
+    /// Largest number of keys [default: 10000000, or 100000 with --quick]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(10_000..=50_000_000))]
+    pub(crate) max_keys: Option<u32>,
+    /// Largest number of watchers [default: 10000, or 100 with --quick]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(10..=10_000))]
+    pub(crate) max_watchers: Option<u32>,
+    /// Clients and peers use TLS with client certificates
+    #[arg(long)]
+    pub(crate) tls: bool,
+    /// Short runs and small sizes: for a first look, not for conclusions
+    #[arg(long)]
+    pub(crate) quick: bool,
+    /// Parent of the data directories
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) dir: PathBuf,
 }
 
 impl Run {

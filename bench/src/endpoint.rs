@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CipherSuite, ClientConfig, RootCertStore};
 
 #[derive(Clone)]
 pub(crate) struct Endpoint {
@@ -43,7 +43,7 @@ impl Endpoint {
     }
 }
 
-fn client_config(files: &TlsFiles<'_>) -> Result<Arc<ClientConfig>> {
+pub(crate) fn client_config(files: &TlsFiles<'_>) -> Result<Arc<ClientConfig>> {
     let read = |path: &Path| {
         let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
         certificates.with_context(|| format!("read {}", path.display()))
@@ -53,7 +53,12 @@ fn client_config(files: &TlsFiles<'_>) -> Result<Arc<ClientConfig>> {
     for certificate in certificates {
         roots.add(certificate)?;
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(x509::provider()))
+    // Clients in Go prefer this suite, and etcd chooses it in any order. So both servers use the same.
+    let mut provider = x509::provider();
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
     let mut config = match files.client {

@@ -1,7 +1,9 @@
 //! kvbench: load generator for servers of etcd's v3 API, and comparison of kvd with etcd.
 //!
 //! `kvbench run` runs one workload against a running server. `kvbench compare` starts kvd and etcd
-//! in turn, runs the same workloads against both, and prints one table of ratios.
+//! in turn, runs the same workloads against both, and prints one table of ratios. `kvbench profile`
+//! divides kvd's CPU time in one of these workloads by step. `kvbench growth` measures with more
+//! and more keys, watchers and members.
 
 mod h2;
 mod load;
@@ -11,11 +13,21 @@ mod measure;
 mod scenario;
 
 mod admin;
-mod compare;
+mod child;
 mod endpoint;
+mod servers;
+mod snapshot;
+
+mod rows;
+mod wear;
+
+mod compare;
+mod growth;
+mod profile;
 
 mod cli;
 mod print;
+mod table;
 
 use std::fs;
 use std::process::ExitCode;
@@ -41,6 +53,8 @@ fn run(cli: &Cli) -> Result<()> {
     match &cli.command {
         Command::Run(options) => single(options),
         Command::Compare(options) => compare(options),
+        Command::Profile(options) => profile::run(options),
+        Command::Growth(options) => growth::run(options),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::endpoint::Endpoint;
 use crate::load::{Engine, GroupSpec, Latencies, Limit, Pace, Tally};
 use crate::measure::{CounterSnapshot, Probe, Process};
 use crate::workload::{
-    KeySpace, List, Mixed, Order, Page, Put, Range, Txn, Values, Watchers, Workload,
+    BatchedPuts, KeySpace, List, Mixed, Order, Page, Put, Range, Txn, Values, Watchers, Workload,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
@@ -39,7 +39,18 @@ impl Kind {
         format!("/registry/{self:?}/").to_lowercase()
     }
 
-    fn reads(self) -> bool {
+    /// Returns the name of the operation that the workload counts.
+    pub(crate) fn operation(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Range => "range",
+            Self::List | Self::Page => "list",
+            Self::Txn | Self::Mixed => "request",
+            Self::Watch => "event",
+        }
+    }
+
+    pub(crate) fn reads(self) -> bool {
         matches!(self, Self::Range | Self::List | Self::Page)
     }
 }
@@ -89,6 +100,44 @@ pub(crate) struct Measured {
 }
 
 impl Scenario {
+    pub(crate) fn new(kind: Kind) -> Self {
+        Self {
+            kind,
+            clients: 100,
+            connections: 10,
+            rate: None,
+            keys: 100_000,
+            order: Order::Random,
+            value_bytes: 256,
+            compressible: false,
+            serializable: false,
+            watchers: 100,
+            prefix: kind.prefix(),
+            fill: true,
+        }
+    }
+
+    /// Many streams on few connections, as API servers have them.
+    pub(crate) fn streams(kind: Kind) -> Self {
+        Self { value_bytes: 1024, clients: 1536, connections: 6, ..Self::new(kind) }
+    }
+
+    pub(crate) fn clients(self, clients: u32, connections: u32) -> Self {
+        Self { clients, connections, ..self }
+    }
+
+    pub(crate) fn keys(self, keys: u32) -> Self {
+        Self { keys, ..self }
+    }
+
+    pub(crate) fn value_bytes(self, value_bytes: usize) -> Self {
+        Self { value_bytes, ..self }
+    }
+
+    pub(crate) fn rate(self, rate: f64) -> Self {
+        Self { rate: Some(rate), ..self }
+    }
+
     fn key_space(&self, order: Order) -> KeySpace {
         KeySpace::new(&self.prefix, self.keys, order)
     }
@@ -121,20 +170,21 @@ impl Scenario {
         }
     }
 
-    /// Puts every key once.
+    /// Puts every key once, each in its own revision.
     pub(crate) fn fill(&self, server: &Endpoint) -> Result<()> {
-        let mut engine = Engine::new(server)?;
-        let keys = self.key_space(Order::Scattered);
-        engine.add(GroupSpec {
-            workload: Box::new(Put::new(keys, self.values())),
-            clients: 100,
-            connections: 10,
-            pace: Pace::Closed,
-        })?;
-        let tallies = engine.run(Limit::Calls(u64::from(self.keys)))?;
-        let failed = tallies[0].failed;
-        ensure!(failed == 0, "{failed} of {} puts failed while keys were filled in", self.keys);
-        Ok(())
+        let workload = Box::new(Put::new(self.key_space(Order::Scattered), self.values()));
+        // Servers refuse writes if too many bytes are in flight.
+        let clients = if self.value_bytes <= 4096 { 600 } else { 100 };
+        fill(server, GroupSpec { workload, clients, connections: 6, pace: Pace::Closed }, self.keys)
+    }
+
+    /// Puts every key from the number `first` on once, many in each revision. The keys are attached
+    /// to `lease` unless it is 0.
+    pub(crate) fn fill_in_batches(&self, server: &Endpoint, first: u32, lease: i64) -> Result<()> {
+        let workload =
+            Box::new(BatchedPuts::new(&self.prefix, first..self.keys, self.values(), lease));
+        let calls = workload.calls();
+        fill(server, GroupSpec { workload, clients: 16, connections: 2, pace: Pace::Closed }, calls)
     }
 
     /// Connects all clients. The keys to read are written and the watchers are created before this
@@ -143,16 +193,16 @@ impl Scenario {
         if self.fill && self.kind.reads() {
             self.fill(server)?;
         }
+        self.connect(server)
+    }
+
+    /// Like [`Self::prepare`], but writes no keys.
+    pub(crate) fn connect(&self, server: &Endpoint) -> Result<Load> {
         let mut engine = Engine::new(server)?;
         engine.add(self.group())?;
         let watchers = match self.kind {
             Kind::Watch => Some((
-                engine.add(GroupSpec {
-                    workload: Box::new(Watchers::new(&self.prefix)),
-                    clients: self.watchers,
-                    connections: self.watchers.min(10),
-                    pace: Pace::Once,
-                })?,
+                engine.add(Watchers::of_prefixes([self.prefix.as_str()]).group(self.watchers))?,
                 u64::from(self.watchers),
             )),
             _ => None,
@@ -160,6 +210,14 @@ impl Scenario {
         engine.open_streams()?;
         Ok(Load { engine, watchers })
     }
+}
+
+fn fill(server: &Endpoint, writers: GroupSpec, calls: u32) -> Result<()> {
+    let mut engine = Engine::new(server)?;
+    engine.add(writers)?;
+    let failed = engine.run(Limit::Calls(u64::from(calls)))?[0].failed;
+    ensure!(failed == 0, "{failed} of {calls} puts failed while keys were filled in");
+    Ok(())
 }
 
 impl Load {

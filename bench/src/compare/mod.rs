@@ -14,22 +14,20 @@
 //! - The device's counters include every process. No other program should run.
 //! - Two short runs are few. If a result is close to its limit, run the row again with `--only`.
 
-mod cells;
 mod report;
-mod rows;
 
 pub(crate) use report::Report;
-pub(crate) use rows::Row;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use harness::Target;
 
 use crate::measure::{Machine, OtherProcesses};
-use crate::{cli, print};
-use cells::{Figures, RunSize, ServerProgram, run_cluster};
+use crate::rows::metrics::{METRICS, Metric};
+use crate::rows::{self, Figures, Row, RunSize};
+use crate::servers::{ServerOptions, ServerProgram};
+use crate::{cli, print, wear};
 use report::{Server, Verdict};
-use rows::METRICS;
 
 /// Result of one run of a server in a row.
 struct RunResult {
@@ -39,13 +37,17 @@ struct RunResult {
 }
 
 pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
-    for program in [&options.kvd, &options.etcd] {
-        ensure!(program.is_file(), "no program at {}", program.display());
+    let rows = selected_rows(options)?;
+    let mut kubernetes = None;
+    if rows.contains(&Row::Wear) {
+        let programs =
+            options.kubernetes.as_ref().context("the row wear needs --kubernetes DIR")?;
+        kubernetes = Some(wear::kubernetes_version(programs)?);
+        wear::check_support()?;
     }
     let dir = options.dir.canonicalize().with_context(|| options.dir.display().to_string())?;
-    let contender = |target, program| ServerProgram { target, program, parent: &dir };
-    let etcd = contender(Target::Etcd, &options.etcd);
-    let kvd = contender(Target::Kvd, &options.kvd);
+    let kvd = ServerProgram::new(Target::Kvd, &options.kvd, &dir)?;
+    let etcd = ServerProgram::new(Target::Etcd, &options.etcd, &dir)?;
     let server = |contender: &ServerProgram<'_>| -> Result<Server> {
         let path = contender.program.display().to_string();
         Ok(Server { path, version: contender.version()? })
@@ -58,32 +60,19 @@ pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
         order: if options.quick { "A B".into() } else { "A B B A".into() },
         quick: options.quick,
         members: options.members,
+        tls: options.tls,
+        kubernetes,
         other_cores: 0.0,
         verdicts: Vec::new(),
         failures: Vec::new(),
     };
-    let of_cluster = options.members > 1;
-    let mut rows = options.only.clone();
-    if rows.is_empty() {
-        let all = Row::value_variants().iter().copied();
-        rows = all.filter(|row| row.is_of_cluster() == of_cluster).collect();
-    }
-    if let Some(row) = rows.iter().find(|row| row.is_of_cluster() != of_cluster) {
-        bail!("{} and --members {} do not go together", row_name(*row), options.members);
-    }
-    let size = if options.quick { RunSize::QUICK } else { RunSize::FULL };
     let others = OtherProcesses::watch()?;
     let mut turns = Vec::new();
     for &row in &rows {
-        for contender in order(row, options.quick).map(|a| if a { &etcd } else { &kvd }) {
-            let name = format!("{} {}", row_name(row), contender.target.name());
-            print::progress(&name);
-            let figures = match options.members {
-                1 => cells::run(row, contender, &size),
-                members => run_cluster(row, contender, members, &size),
-            };
+        for (target, figures) in run_row(row, &etcd, &kvd, options) {
+            let name = format!("{} {}", row.name(), target.name());
             match figures {
-                Ok(figures) => turns.push(RunResult { row, target: contender.target, figures }),
+                Ok(figures) => turns.push(RunResult { row, target, figures }),
                 Err(error) => {
                     print::progress(&format!("{name}: {error:#}"));
                     report.failures.push(format!("{name}: {error:#}"));
@@ -96,29 +85,64 @@ pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
     Ok(report)
 }
 
+fn selected_rows(options: &cli::Compare) -> Result<Vec<Row>> {
+    let of_cluster = options.members > 1;
+    let mut rows = options.only.clone();
+    if rows.is_empty() {
+        let all = Row::value_variants().iter().copied();
+        rows = all.filter(|row| row.is_of_cluster() == of_cluster).collect();
+        rows.retain(|row| *row != Row::Wear || options.kubernetes.is_some());
+    }
+    if let Some(row) = rows.iter().find(|row| row.is_of_cluster() != of_cluster) {
+        bail!("{} and --members {} do not go together", row.name(), options.members);
+    }
+    Ok(rows)
+}
+
+fn run_row(
+    row: Row,
+    etcd: &ServerProgram<'_>,
+    kvd: &ServerProgram<'_>,
+    options: &cli::Compare,
+) -> Vec<(Target, Result<Figures>)> {
+    let cli::Compare { members, tls, quick, .. } = *options;
+    let run = |program: &ServerProgram<'_>| {
+        print::progress(&format!("{} {}", row.name(), program.target.name()));
+        let figures = match (row, &options.kubernetes) {
+            (Row::Wear, Some(kubernetes)) => wear::run(program, kubernetes, tls, quick),
+            _ => rows::run(row, program, ServerOptions::new(members, tls), &RunSize::new(quick)),
+        };
+        (program.target, figures)
+    };
+    if row == Row::Wear {
+        // Each server has its own device and little work, so that both run at the same time.
+        return std::thread::scope(|scope| {
+            let of_etcd = scope.spawn(|| run(etcd));
+            vec![run(kvd), of_etcd.join().expect("a panic ends the process")]
+        });
+    }
+    order(row, quick).map(|is_etcd| run(if is_etcd { etcd } else { kvd })).collect()
+}
+
 /// Order of the servers in a row. True means etcd, false kvd.
 fn order(row: Row, quick: bool) -> impl Iterator<Item = bool> {
-    let once = quick || matches!(row, Row::Keys | Row::Bulk | Row::Idle);
+    let once = quick || row.is_large() || row == Row::Idle;
     [true, false, false, true].into_iter().take(if once { 2 } else { 4 })
 }
 
 fn verdicts(rows: &[Row], turns: &[RunResult], quick: bool) -> Vec<Verdict> {
     let of_rows = METRICS.iter().filter(|metric| rows.contains(&metric.row));
-    let judge = |metric: &rows::Metric| {
+    let judge = |metric: &Metric| {
         let figures = |target| {
             let turns = turns.iter().filter(|turn| turn.row == metric.row && turn.target == target);
             let all = turns.flat_map(|turn| &turn.figures);
             all.filter(|(id, _)| *id == metric.id).map(|(_, figure)| *figure).collect()
         };
-        let smaller = quick && metric.row == Row::Keys;
+        let smaller = quick && metric.row.is_large() && metric.row != Row::Bulk;
         let metric = if smaller { metric.without_limits() } else { *metric };
         Verdict::new(metric, figures(Target::Etcd), figures(Target::Kvd))
     };
     of_rows.map(judge).collect()
-}
-
-fn row_name(row: Row) -> String {
-    row.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::rows::{Better, Floor, Metric, Unit};
 use crate::measure::Machine;
+use crate::rows::metrics::{Better, Floor, Metric};
+use crate::table::{Align, Table, format_figure};
 
 #[derive(Serialize)]
 pub(crate) struct Server {
@@ -25,6 +26,10 @@ pub(crate) struct Report {
     pub(crate) order: String,
     pub(crate) quick: bool,
     pub(crate) members: usize,
+    /// True if every row ran with TLS.
+    pub(crate) tls: bool,
+    /// Version of the control plane in the row `wear`.
+    pub(crate) kubernetes: Option<String>,
     /// Cores that other processes used during the comparison. The higher this is, the less reliable
     /// are the figures.
     pub(crate) other_cores: f64,
@@ -52,8 +57,6 @@ impl Report {
     }
 
     fn head(&self) -> String {
-        let Machine { cpu, cores, memory_mb, kernel, device, fdatasync_us, date } = &self.machine;
-        let device = device.as_deref().unwrap_or("none");
         let quick = match self.quick {
             true => ", quick: short runs, with 100k keys instead of 1M",
             false => "",
@@ -62,13 +65,18 @@ impl Report {
             1 => String::new(),
             members => format!(", {members} members each"),
         };
+        let tls = if self.tls { ", TLS with client certificates" } else { "" };
+        let kubernetes =
+            self.kubernetes.as_ref().map_or_else(String::new, |name| format!(", {name}"));
         format!(
-            "kvd {} against etcd {}{members}, {date} UTC, turns {}{quick}\n\n\
-             Machine: {cpu}, {cores} cores shared with the load generator, {memory_mb} MB, \
-             Linux {kernel}; device {device}, fdatasync {fdatasync_us:.0} us; other processes used \
-             {:.2} cores meanwhile\n\n\
-             Command: `{}`\n\n",
-            self.kvd.version, self.etcd.version, self.order, self.other_cores, self.command,
+            "kvd {} against etcd {}{members}{tls}{kubernetes}, {} UTC, turns {}{quick}\n\n\
+             {}\n\nCommand: `{}`\n\n",
+            self.kvd.version,
+            self.etcd.version,
+            self.machine.date,
+            self.order,
+            self.machine.summary(self.other_cores),
+            self.command
         )
     }
 
@@ -127,25 +135,6 @@ fn judgement(judged: bool, holds: Option<bool>, yes: &str, no: &str) -> String {
     }
 }
 
-/// Formats a figure with about three digits and its unit.
-fn format_figure(figure: f64, unit: Unit) -> String {
-    let digits = |figure: f64| match figure.abs() {
-        large if large >= 100.0 => format!("{figure:.0}"),
-        middle if middle >= 10.0 => format!("{figure:.1}"),
-        _ => format!("{figure:.2}"),
-    };
-    match unit {
-        Unit::PerSecond if figure >= 10_000.0 => format!("{} k/s", digits(figure / 1e3)),
-        Unit::PerSecond => format!("{}/s", digits(figure)),
-        Unit::Micros if figure >= 10_000.0 => format!("{} ms", digits(figure / 1e3)),
-        Unit::Micros => format!("{} us", digits(figure)),
-        Unit::Seconds => format!("{} s", digits(figure)),
-        Unit::Bytes => format!("{} B", digits(figure)),
-        Unit::Megabytes => format!("{} MB", digits(figure)),
-        Unit::Count => digits(figure),
-    }
-}
-
 /// Result of one metric for both servers, from all runs.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Verdict {
@@ -199,72 +188,11 @@ fn spread(figures: &[f64]) -> Option<f64> {
     Some((most - least) / mean)
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Align {
-    Left,
-    Right,
-}
-
-/// A Markdown table whose columns are also aligned in plain text.
-struct Table {
-    align: Vec<Align>,
-    /// Rows; the first one is the header.
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    fn new(head: &[(&str, Align)]) -> Self {
-        let align = head.iter().map(|(_, align)| *align).collect();
-        Self { align, rows: vec![head.iter().map(|(name, _)| (*name).to_owned()).collect()] }
-    }
-
-    fn row<const N: usize>(&mut self, cells: [String; N]) {
-        assert_eq!(N, self.align.len(), "a row has a cell for each column");
-        self.rows.push(cells.into());
-    }
-
-    fn markdown(&self) -> String {
-        let width = |column: usize| {
-            self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0).max(3)
-        };
-        let widths: Vec<_> = (0..self.align.len()).map(width).collect();
-        let mut text = String::new();
-        for (place, row) in self.rows.iter().enumerate() {
-            for ((cell, width), align) in row.iter().zip(&widths).zip(&self.align) {
-                let _ = match align {
-                    Align::Left => write!(text, "| {cell:<width$} "),
-                    Align::Right => write!(text, "| {cell:>width$} "),
-                };
-            }
-            text.push_str("|\n");
-            if place == 0 {
-                for (width, align) in widths.iter().zip(&self.align) {
-                    let colon = if *align == Align::Right { ":" } else { "-" };
-                    let _ = write!(text, "|{}{colon}", "-".repeat(width + 1));
-                }
-                text.push_str("|\n");
-            }
-        }
-        text
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compare::rows::{METRICS, Row};
-
-    #[test]
-    fn figures_are_rounded_and_have_a_unit() {
-        let check = |figure, unit, wanted| assert_eq!(format_figure(figure, unit), wanted);
-        check(45_678.0, Unit::PerSecond, "45.7 k/s");
-        check(2987.4, Unit::PerSecond, "2987/s");
-        check(13.26, Unit::Micros, "13.3 us");
-        check(72_300.0, Unit::Micros, "72.3 ms");
-        check(0.0123, Unit::Count, "0.01");
-        check(28.64, Unit::Megabytes, "28.6 MB");
-        check(1.234, Unit::Seconds, "1.23 s");
-    }
+    use crate::rows::Row;
+    use crate::rows::metrics::METRICS;
 
     #[test]
     fn a_missing_result_is_judged_as_unknown() {
@@ -307,12 +235,5 @@ mod tests {
     fn metrics_without_results_are_not_judged() {
         let verdict = Verdict::new(metric(Row::Keys, "snapshot"), vec![1.5], Vec::new());
         assert_eq!((verdict.ratio, verdict.floor_met, verdict.budget_met), (None, None, None));
-    }
-
-    #[test]
-    fn columns_are_aligned() {
-        let mut table = Table::new(&[("name", Align::Left), ("n", Align::Right)]);
-        table.row(["a".into(), "12345".into()]);
-        assert_eq!(table.markdown(), "| name |     n |\n|------|------:|\n| a    | 12345 |\n");
     }
 }

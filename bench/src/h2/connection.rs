@@ -2,15 +2,15 @@
 //! buffer.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use rustls::{ClientConnection, StreamOwned};
 
 use super::Method;
 use super::frame::{self, Header, HeaderEncoder, flag, kind, setting};
+use super::socket::Socket;
 use super::stream::{CallResult, MESSAGE_PREFIX_BYTES, Stream, Streams};
 use crate::endpoint::Endpoint;
 
@@ -58,58 +58,6 @@ pub(crate) struct Connection {
     received_since_update: u32,
 }
 
-enum Socket {
-    Plain(TcpStream),
-    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
-}
-
-impl Socket {
-    /// Connects, and performs the TLS handshake. After that, calls do not block.
-    fn open(server: &Endpoint) -> Result<Self> {
-        let mut socket = TcpStream::connect(server.address)?;
-        socket.set_nodelay(true)?;
-        let Some(config) = &server.tls else {
-            socket.set_nonblocking(true)?;
-            return Ok(Self::Plain(socket));
-        };
-        let mut tls = ClientConnection::new(config.clone(), server.address.ip().into())?;
-        while tls.is_handshaking() {
-            tls.complete_io(&mut socket)?;
-        }
-        socket.set_nonblocking(true)?;
-        Ok(Self::Tls(Box::new(StreamOwned::new(tls, socket))))
-    }
-}
-
-impl Read for Socket {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Plain(socket) => socket.read(buffer),
-            Self::Tls(stream) => stream.read(buffer),
-        }
-    }
-}
-
-impl Write for Socket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::Plain(socket) => socket.write(bytes),
-            Self::Tls(stream) => match stream.write(bytes) {
-                // The library's buffer is full, because the socket accepts no more.
-                Ok(0) => Err(ErrorKind::WouldBlock.into()),
-                written => written,
-            },
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self {
-            Self::Plain(socket) => socket.flush(),
-            Self::Tls(stream) => stream.flush(),
-        }
-    }
-}
-
 struct Body {
     stream: u32,
     window: i64,
@@ -150,10 +98,7 @@ impl Connection {
     }
 
     pub(crate) fn socket(&self) -> &TcpStream {
-        match &self.socket {
-            Socket::Plain(socket) => socket,
-            Socket::Tls(stream) => &stream.sock,
-        }
+        self.socket.tcp()
     }
 
     /// Adds a call to the output buffer. `flush` sends it.
@@ -175,9 +120,7 @@ impl Connection {
 
         let last = !call.method.is_streaming();
         let length = call.message.len() + MESSAGE_PREFIX_BYTES;
-        let size = u32::try_from(call.message.len()).expect("a request is shorter than 4 GiB");
-        let mut prefix = [0; MESSAGE_PREFIX_BYTES];
-        prefix[1..].copy_from_slice(&size.to_be_bytes());
+        let prefix = message_prefix(call.message);
         let window = self.send_window.min(self.stream_window);
         let fits = length <= frame::PAYLOAD_BYTES_MAX && length as i64 <= window;
         if fits && self.waiting.is_empty() {
@@ -197,6 +140,17 @@ impl Connection {
             });
             self.send_waiting();
         }
+    }
+
+    /// Adds a message of a few bytes to every open stream. Such messages do not use up the window
+    /// of a stream within a run, so that it is not tracked.
+    pub(crate) fn send_to_streams(&mut self, message: &[u8]) {
+        for stream in self.streams.ids() {
+            let bytes = [&message_prefix(message)[..], message].concat();
+            let window = self.stream_window;
+            self.waiting.push_back(Body { stream, window, bytes, sent: 0, last: false });
+        }
+        self.send_waiting();
     }
 
     /// Writes the output buffer to the socket. Returns false if the socket accepts no more at the
@@ -303,10 +257,12 @@ impl Connection {
     }
 
     fn end(&mut self, stream: u32, sink: &mut impl Sink) {
-        self.waiting.retain(|body| body.stream != stream);
-        if let Some(stream) = self.streams.remove(stream) {
-            sink.end(stream.end);
+        let Some(Stream { end, collects, .. }) = self.streams.remove(stream) else { return };
+        // A unary call with a response was sent completely, which saves the search for most calls.
+        if end.bytes == 0 || collects {
+            self.waiting.retain(|body| body.stream != stream);
         }
+        sink.end(end);
     }
 
     fn settings(&mut self, payload: &[u8]) -> Result<()> {
@@ -370,4 +326,11 @@ impl Connection {
             }
         }
     }
+}
+
+fn message_prefix(message: &[u8]) -> [u8; MESSAGE_PREFIX_BYTES] {
+    let size = u32::try_from(message.len()).expect("a request is shorter than 4 GiB");
+    let mut prefix = [0; MESSAGE_PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&size.to_be_bytes());
+    prefix
 }

@@ -1,10 +1,11 @@
 //! gRPC client with very low CPU usage.
 //!
 //! The load generator runs on the same machine as the server it measures, and takes CPU time from
-//! it. A general client needs 8 us per call, this one about 1 us. It omits what a benchmark does
-//! not need: it has one thread and non-blocking sockets, writes requests directly into the output
-//! buffer of a connection (with one `write` for all that are due at the same time), and counts
-//! responses frame by frame. Response bodies are only collected for calls that request it.
+//! it. A general client needs 8 us per call, this one about 1 us, or 2 us for 1 KiB with TLS. It
+//! omits what a benchmark does not need: it has one thread and non-blocking sockets, writes
+//! requests directly into the output buffer of a connection (with one `write` for all that are due
+//! at the same time), and counts responses frame by frame. Response bodies are only collected for
+//! calls that request it.
 //!
 //! It implements enough of HTTP/2 for any conforming server: flow control in both directions,
 //! SETTINGS, PING, GOAWAY, and header compression for requests.
@@ -17,6 +18,7 @@
 
 mod connection;
 mod frame;
+mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -30,7 +32,9 @@ pub(crate) enum Method {
     Put,
     Range,
     Txn,
+    Compact,
     Watch,
+    Snapshot,
 }
 
 impl Method {
@@ -39,6 +43,8 @@ impl Method {
             Self::Put => "/etcdserverpb.KV/Put",
             Self::Range => "/etcdserverpb.KV/Range",
             Self::Txn => "/etcdserverpb.KV/Txn",
+            Self::Compact => "/etcdserverpb.KV/Compact",
+            Self::Snapshot => "/etcdserverpb.Maintenance/Snapshot",
             Self::Watch => "/etcdserverpb.Watch/Watch",
         }
     }

@@ -75,6 +75,11 @@ impl Streams {
         self.open
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
+        let all = (self.first..).step_by(2).zip(&self.ring);
+        all.filter(|(_, stream)| stream.is_some()).map(|(id, _)| id)
+    }
+
     pub(super) fn insert(&mut self, stream: Stream) -> u32 {
         let behind = u32::try_from(self.ring.len()).expect("the ring is as long as clients wait");
         self.ring.push_back(Some(stream));
@@ -114,6 +119,7 @@ mod tests {
         assert_eq!([1, 2, 3].map(|client| streams.insert(stream(client))), [1, 3, 5]);
         assert_eq!(streams.remove(3).map(|s| s.end.client), Some(2));
         assert!(streams.get(3).is_none());
+        assert_eq!(streams.ids().collect::<Vec<_>>(), [1, 5]);
         assert_eq!(streams.remove(1).map(|s| s.end.client), Some(1));
         assert_eq!(streams.insert(stream(4)), 7);
         assert_eq!(streams.get(5).map(|s| s.end.client), Some(3));

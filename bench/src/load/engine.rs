@@ -1,6 +1,7 @@
 //! Event loop: waits for sockets and timers, and starts the calls of the groups.
 
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -23,10 +24,12 @@ const FAILURES_MAX: u64 = 1000;
 
 /// Condition after which a run starts no more calls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Limit {
+pub(crate) enum Limit<'a> {
     Time(Duration),
     /// Number of calls of each group.
     Calls(u64),
+    /// Another thread sets this flag.
+    Flag(&'a AtomicBool),
 }
 
 pub(crate) struct Engine {
@@ -77,6 +80,11 @@ impl Engine {
         Ok(self.groups.len() - 1)
     }
 
+    /// Changes the pace of a group for the next runs.
+    pub(crate) fn set_pace(&mut self, group: usize, pace: Pace) {
+        self.groups[group].pace = pace;
+    }
+
     /// Opens the streams of every group with the pace `Once`. Returns when the server has confirmed
     /// them.
     pub(crate) fn open_streams(&mut self) -> Result<()> {
@@ -97,11 +105,12 @@ impl Engine {
 
     /// Runs every group until `limit`, then waits for the calls in flight. Returns one tally for
     /// each group.
-    pub(crate) fn run(&mut self, limit: Limit) -> Result<Vec<Tally>> {
+    pub(crate) fn run(&mut self, limit: Limit<'_>) -> Result<Vec<Tally>> {
         let start = Instant::now();
         let (deadline, budget) = match limit {
             Limit::Time(time) => (Some(start + time), u64::MAX),
             Limit::Calls(calls) => (None, calls),
+            Limit::Flag(_) => (None, u64::MAX),
         };
         self.last_received_at = start;
         for group in &mut self.groups {
@@ -111,10 +120,15 @@ impl Engine {
         self.flush()?;
         while deadline.is_none_or(|deadline| Instant::now() < deadline) {
             let called_out = |group: &Group| group.pace == Pace::Once || group.budget == 0;
-            if self.groups.iter().all(called_out) {
+            let is_stopped = matches!(limit, Limit::Flag(flag) if flag.load(Ordering::Relaxed));
+            if is_stopped || self.groups.iter().all(called_out) {
                 break;
             }
             self.poll_events(deadline)?;
+            for group in &mut self.groups {
+                group.send_periodic(self.last_received_at, &mut self.connections, &mut self.dirty);
+            }
+            self.flush()?;
         }
         let end = Instant::now();
         self.groups.iter_mut().for_each(|group| group.finish(end));

@@ -34,7 +34,7 @@ pub(super) struct Group {
     pub(super) in_flight: usize,
     /// Number of calls that the run may still start.
     pub(super) budget: u64,
-    /// Time at which the next call is due, for a fixed rate.
+    /// Time at which the next call is due, for a fixed rate, or the next periodic message.
     pub(super) due: Instant,
     pub(super) last_answered_at: Instant,
     pub(super) tally: Tally,
@@ -107,6 +107,24 @@ impl Group {
             if dirty.last() != Some(&place) {
                 dirty.push(place);
             }
+        }
+    }
+
+    /// Sends the workload's periodic message on all streams, if it has one that is due.
+    pub(super) fn send_periodic(
+        &mut self,
+        now: Instant,
+        connections: &mut [Connection],
+        dirty: &mut Vec<usize>,
+    ) {
+        let Some((interval, message)) = self.workload.periodic_message() else { return };
+        if self.due <= now {
+            self.due = now + interval;
+            let places = self.first_connection..self.first_connection + self.connections;
+            for connection in &mut connections[places.clone()] {
+                connection.send_to_streams(message);
+            }
+            dirty.extend(places);
         }
     }
 

@@ -49,6 +49,17 @@ impl Machine {
             date: date(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs()),
         })
     }
+
+    /// Returns the line about the machine in a report.
+    pub(crate) fn summary(&self, other_cores: f64) -> String {
+        let Self { cpu, cores, memory_mb, kernel, device, fdatasync_us, .. } = self;
+        let device = device.as_deref().unwrap_or("none");
+        format!(
+            "Machine: {cpu}, {cores} cores shared with the load generator, {memory_mb} MB, \
+             Linux {kernel}; device {device}, fdatasync {fdatasync_us:.0} us; other processes used \
+             {other_cores:.2} cores meanwhile"
+        )
+    }
 }
 
 /// Measures the CPU time of all other processes on the machine.
@@ -89,7 +100,7 @@ fn fdatasync_us(dir: &Path) -> Result<f64> {
 }
 
 /// Formats a Unix time as `YYYY-MM-DD HH:MM`.
-fn date(seconds: u64) -> String {
+pub(crate) fn date(seconds: u64) -> String {
     let (mut days, minutes) = (seconds / 86_400, seconds % 86_400 / 60);
     let leap = |year: u64| {
         year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))

@@ -7,6 +7,7 @@
 //! cache is counted, too.
 
 mod machine;
+mod perf;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-pub(crate) use machine::{Machine, OtherProcesses};
+pub(crate) use machine::{Machine, OtherProcesses, date};
+pub(crate) use perf::{Profiler, Recording, Sample};
 
 /// Sources for the resource usage of one server, or of several together.
 pub(crate) struct Probe {
@@ -45,7 +47,7 @@ impl Probe {
         Ok(self.cpu()? - mark.cpu)
     }
 
-    fn cpu(&self) -> Result<Duration> {
+    pub(crate) fn cpu(&self) -> Result<Duration> {
         self.processes.iter().map(|process| process.cpu()).sum()
     }
 

@@ -283,7 +283,13 @@ impl Workload for Txn {
 
 /// Returns a transaction that puts the key if it still has this modification revision, and
 /// otherwise reads it.
-fn update(key: Vec<u8>, value: Vec<u8>, revision: i64) -> TxnRequest {
+pub(super) fn update(key: Vec<u8>, value: Vec<u8>, revision: i64) -> TxnRequest {
+    let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
+    if_unchanged(key, revision, Operation::RequestPut(put))
+}
+
+/// Like [`update`], for any change of the key.
+pub(super) fn if_unchanged(key: Vec<u8>, revision: i64, change: Operation) -> TxnRequest {
     let compare = Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -291,19 +297,22 @@ fn update(key: Vec<u8>, value: Vec<u8>, revision: i64) -> TxnRequest {
         target_union: Some(TargetUnion::ModRevision(revision)),
         ..Compare::default()
     };
-    let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let put = PutRequest { key, value, ..PutRequest::default() };
+    let read = RangeRequest { key, ..RangeRequest::default() };
     let operation = |request| vec![RequestOp { request: Some(request) }];
     TxnRequest {
         compare: vec![compare],
-        success: operation(Operation::RequestPut(put)),
+        success: operation(change),
         failure: operation(Operation::RequestRange(read)),
     }
 }
 
 /// Returns the key's modification revision from the response to an `update`.
-fn mod_revision(message: &[u8]) -> Option<i64> {
-    let response = TxnResponse::decode(message).ok()?;
+pub(super) fn mod_revision(message: &[u8]) -> Option<i64> {
+    revision_after(TxnResponse::decode(message).ok()?)
+}
+
+/// Like [`mod_revision`], for a decoded response.
+pub(super) fn revision_after(response: TxnResponse) -> Option<i64> {
     if response.succeeded {
         return Some(response.header?.revision);
     }

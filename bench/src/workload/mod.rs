@@ -3,11 +3,17 @@
 //! A workload encodes each request into a reused buffer, from a reused message, so that the most
 //! frequent calls need no allocation. Keys and values come from `keys`.
 
+mod fill;
 mod keys;
+mod kubernetes;
 mod kv;
 mod watch;
 
+use std::time::Duration;
+
+pub(crate) use fill::BatchedPuts;
 pub(crate) use keys::{KeySpace, Order, Values};
+pub(crate) use kubernetes::{Compactor, KubernetesMix};
 pub(crate) use kv::{List, Mixed, Page, Put, Range, Txn};
 pub(crate) use watch::Watchers;
 
@@ -35,4 +41,9 @@ pub(crate) trait Workload {
 
     /// Handles a response message of a call that collects its response.
     fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally);
+
+    /// Returns an interval, and a message that each open stream sends at that interval.
+    fn periodic_message(&self) -> Option<(Duration, &[u8])> {
+        None
+    }
 }

@@ -1,4 +1,4 @@
-//! Watchers of a prefix, each on its own stream. Events are counted without decoding them. Only
+//! Watchers, each on its own stream. Events are counted without decoding them. Only
 //! those of the first watcher are also decoded, to measure the time since each value was sent.
 
 use std::sync::LazyLock;
@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 
 use super::keys::prefix_end;
 use super::{Request, Workload};
 use crate::h2::Method;
-use crate::load::Tally;
+use crate::load::{GroupSpec, Pace, Tally};
 
 pub(super) const STAMP_BYTES: usize = 8;
+const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
 /// Field numbers of `WatchResponse`.
 const CREATED: u32 = 3;
@@ -37,25 +38,62 @@ fn age(value: &[u8]) -> Option<Duration> {
 }
 
 pub(crate) struct Watchers {
-    message: Vec<u8>,
+    /// The clients take these requests in turn.
+    creates: Vec<WatchCreateRequest>,
+    progress_request: Option<Vec<u8>>,
 }
 
 impl Watchers {
-    pub(crate) fn new(prefix: &str) -> Self {
-        let create = WatchCreateRequest {
-            key: prefix.into(),
-            range_end: prefix_end(prefix.as_bytes()),
-            ..WatchCreateRequest::default()
-        };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        Self { message: request.encode_to_vec() }
+    pub(crate) fn of_keys(keys: impl IntoIterator<Item: Into<Vec<u8>>>) -> Self {
+        let create = |key| WatchCreateRequest { key, ..WatchCreateRequest::default() };
+        Self {
+            creates: keys.into_iter().map(Into::into).map(create).collect(),
+            progress_request: None,
+        }
+    }
+
+    pub(crate) fn of_prefixes(prefixes: impl IntoIterator<Item: Into<Vec<u8>>>) -> Self {
+        let mut watchers = Self::of_keys(prefixes);
+        watchers.creates.iter_mut().for_each(|create| create.range_end = prefix_end(&create.key));
+        watchers
+    }
+
+    pub(crate) fn starting_at(mut self, revision: i64) -> Self {
+        self.creates.iter_mut().for_each(|create| create.start_revision = revision);
+        self
+    }
+
+    /// Asks for previous values and for progress, as the watch cache of Kubernetes does.
+    pub(crate) fn like_watch_cache(mut self) -> Self {
+        for create in &mut self.creates {
+            (create.prev_kv, create.progress_notify) = (true, true);
+        }
+        let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        self.progress_request = Some(WatchRequest { request_union }.encode_to_vec());
+        self
+    }
+
+    /// Returns a group of this many watchers, on at most 10 connections.
+    pub(crate) fn group(self, clients: u32) -> GroupSpec {
+        GroupSpec {
+            workload: Box::new(self),
+            clients,
+            connections: clients.min(10),
+            pace: Pace::Once,
+        }
     }
 }
 
 impl Workload for Watchers {
-    fn request(&mut self, _client: u32, message: &mut Vec<u8>) -> Request {
-        message.extend_from_slice(&self.message);
+    fn request(&mut self, client: u32, message: &mut Vec<u8>) -> Request {
+        let create = self.creates[client as usize % self.creates.len()].clone();
+        WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+            .encode_raw(message);
         Request { method: Method::Watch, collects: true, reply_bytes_min: 1 }
+    }
+
+    fn periodic_message(&self) -> Option<(Duration, &[u8])> {
+        Some((PROGRESS_EVERY, self.progress_request.as_deref()?))
     }
 
     fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally) {

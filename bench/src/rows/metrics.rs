@@ -1,92 +1,9 @@
-//! Rows of a comparison, their metrics, and the values that kvd must reach.
+//! Metrics of the rows, and the values that kvd must reach.
 
 use serde::Serialize;
 
-/// Workload that is run on new servers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Row {
-    /// Put 256 B, 1 client
-    #[value(name = "put-1")]
-    Put1,
-    /// Put 256 B, 100 clients over 10 connections
-    #[value(name = "put-100")]
-    Put100,
-    /// Put 256 B, 1000 clients over 100 connections
-    #[value(name = "put-1000")]
-    Put1000,
-    /// Linearizable read of one key, 100 clients
-    Range,
-    /// Read of 1000 keys with 256 B each
-    List,
-    /// Read of 1000 neighbours out of 100,000 keys with 1 KiB, which were written in another order
-    Page,
-    /// Linearizable read of one of 100,000 keys with 1 KiB, 1536 streams on 6 connections
-    StreamsRange,
-    /// Put 1 KiB, 1536 streams on 6 connections
-    StreamsPut,
-    /// 100 watchers of every put: as many puts as possible, then 500 per second
-    Watch,
-    /// Every fsync takes 20 ms longer: puts, and reads at the same time
-    SlowDisk,
-    /// 1M keys with 256 B: memory, restart, snapshot
-    Keys,
-    /// 200 small puts per second, while others overwrite 1M keys and delete them with one call
-    Bulk,
-    /// Memory of an empty server
-    Idle,
-    /// Put 256 B to several members, 1 client at the leader
-    #[value(name = "cluster-put-1")]
-    ClusterPut1,
-    /// Put 256 B to several members, 100 clients at the leader
-    #[value(name = "cluster-put-100")]
-    ClusterPut100,
-    /// Put 256 B to several members, 100 clients at a follower
-    #[value(name = "follower-put-100")]
-    FollowerPut100,
-    /// Linearizable read of one key, 100 clients at the leader of several members
-    ClusterRange,
-    /// Linearizable read of one key, 100 clients at a follower
-    FollowerRange,
-    /// Put 1 KiB, 1536 streams on 6 connections at the leader, TLS with client certificates everywhere
-    ClusterStreamsPut,
-    /// Linearizable read of one of 100,000 keys with 1 KiB, with the same connections
-    ClusterStreamsRange,
-    /// Every fsync of every member takes 20 ms longer: put, 1 client
-    ClusterSlowDisk,
-}
-
-impl Row {
-    /// True if the row needs several members.
-    pub(crate) fn is_of_cluster(self) -> bool {
-        use Row::{
-            ClusterPut1, ClusterPut100, ClusterRange, ClusterSlowDisk, ClusterStreamsPut,
-            ClusterStreamsRange, FollowerPut100, FollowerRange,
-        };
-        matches!(
-            self,
-            ClusterPut1
-                | ClusterPut100
-                | FollowerPut100
-                | ClusterRange
-                | FollowerRange
-                | ClusterSlowDisk
-                | ClusterStreamsPut
-                | ClusterStreamsRange
-        )
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Unit {
-    PerSecond,
-    Micros,
-    Seconds,
-    Bytes,
-    Megabytes,
-    Count,
-}
+use super::Row;
+use crate::table::Unit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -144,7 +61,13 @@ impl Metric {
     }
 }
 
-use Unit::{Bytes, Count, Megabytes, Micros, PerSecond, Seconds};
+impl Row {
+    pub(super) fn has_metric(self, id: &str) -> bool {
+        METRICS.iter().any(|metric| metric.row == self && metric.id == id)
+    }
+}
+
+use Unit::{Bytes, Count, Gigabytes, Megabytes, Micros, PerSecond, Seconds};
 
 /// All metrics of a comparison, in the order of the table.
 pub(crate) const METRICS: &[Metric] = &[
@@ -161,6 +84,7 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::less(Row::Put100, "bytes", "device bytes per put", Bytes).ratio(1.0).budget(600.0),
     Metric::less(Row::Put100, "flushes", "flushes per put", Count),
     Metric::less(Row::Put100, "rss", "RSS after the run", Megabytes),
+    Metric::less(Row::Put100, "rss-later", "RSS 5 s later", Megabytes),
     Metric::more(Row::Put1000, "rate", "put, 1000 clients", PerSecond),
     Metric::less(Row::Put1000, "p99", "p99", Micros),
     Metric::less(Row::Put1000, "cpu", "server CPU per put", Micros),
@@ -176,16 +100,41 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::more(Row::Page, "rate", "list of 1000 x 1 KiB out of 100,000 keys", PerSecond),
     Metric::less(Row::Page, "p99", "p99", Micros),
     Metric::less(Row::Page, "cpu", "server CPU per list", Micros).budget(1500.0),
+    Metric::more(Row::SmallPage, "rate", "list of 1000 x 256 B out of 45,000 keys", PerSecond),
+    Metric::less(Row::SmallPage, "cpu", "server CPU per list", Micros).budget(800.0),
     Metric::more(Row::StreamsRange, "rate", "range of 1 key x 1 KiB, 1536 streams", PerSecond),
     Metric::less(Row::StreamsRange, "cpu", "server CPU per range", Micros).budget(7.0),
     Metric::more(Row::StreamsPut, "rate", "put 1 KiB, 1536 streams", PerSecond),
     Metric::less(Row::StreamsPut, "cpu", "server CPU per put", Micros).budget(12.0),
     Metric::less(Row::StreamsPut, "rss", "RSS after the run", Megabytes),
+    Metric::less(Row::StreamsPut, "rss-later", "RSS 5 s later", Megabytes),
+    Metric::more(
+        Row::LargeReads,
+        "rate",
+        "1M keys x 1 KiB: range of 1 key, 1536 streams",
+        PerSecond,
+    ),
+    Metric::less(Row::LargeReads, "cpu", "server CPU per range", Micros),
+    Metric::more(Row::LargeReads, "list-rate", "list of 1000, 10 clients", PerSecond),
+    Metric::less(Row::LargeReads, "list-cpu", "server CPU per list", Micros),
+    Metric::more(Row::Kubernetes, "rate", "Kubernetes mix, 100 clients", PerSecond),
+    Metric::less(Row::Kubernetes, "cpu", "server CPU per request", Micros),
+    Metric::less(Row::Kubernetes, "paced-cpu", "at 200/s: server CPU per request", Micros),
+    Metric::less(Row::Kubernetes, "paced-p99", "at 200/s: p99", Micros),
+    Metric::less(Row::Kubernetes, "event-p99", "at 200/s: write to event, p99", Micros),
+    Metric::less(Row::Kubernetes, "paced-rss", "at 200/s: RSS", Megabytes),
     Metric::more(Row::Watch, "rate", "100 watchers, 10 writers: events", PerSecond),
     Metric::less(Row::Watch, "cpu", "server CPU per event", Micros).budget(1.0),
     Metric::less(Row::Watch, "paced-cpu", "at 500 puts/s: server CPU per event", Micros),
     Metric::less(Row::Watch, "p50", "put sent to event received, p50", Micros),
     Metric::less(Row::Watch, "p99", "p99", Micros),
+    Metric::less(Row::Resume, "time", "1000 watchers of keys, 100,000 revisions back", Seconds),
+    Metric::less(Row::Resume, "cpu", "server CPU", Seconds),
+    Metric::less(Row::Resume, "wait-max", "longest wait of other clients", Micros).budget(50_000.0),
+    Metric::less(Row::Resume, "prefix-time", "1000 watchers of prefixes", Seconds),
+    Metric::less(Row::Resume, "prefix-cpu", "server CPU", Seconds),
+    Metric::less(Row::Resume, "prefix-wait-max", "longest wait of other clients", Micros)
+        .budget(50_000.0),
     Metric::more(Row::SlowDisk, "rate-1", "fsync + 20 ms: put, 1 client", PerSecond).budget(45.0),
     Metric::more(Row::SlowDisk, "rate-100", "put, 100 clients", PerSecond).budget(3000.0),
     Metric::less(Row::SlowDisk, "read-p99", "p99 of a read meanwhile", Micros).budget(5000.0),
@@ -197,7 +146,24 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::less(Row::Bulk, "overwrite-max", "longest", Micros).budget(50_000.0),
     Metric::less(Row::Bulk, "delete-max", "put while 1M keys are deleted: longest", Micros)
         .budget(50_000.0),
+    Metric::less(Row::Compaction, "time", "compaction of 1M versions", Seconds),
+    Metric::less(Row::Compaction, "cpu", "server CPU", Seconds),
+    Metric::less(Row::Compaction, "wait-max", "longest wait of other clients", Micros)
+        .budget(50_000.0),
+    Metric::less(Row::Compaction, "failed", "failed calls of other clients", Count).budget(0.0),
+    Metric::less(Row::LeaseEnd, "time", "end of a lease with 1M keys", Seconds),
+    Metric::less(Row::LeaseEnd, "cpu", "server CPU", Seconds),
+    Metric::less(Row::LeaseEnd, "wait-max", "longest wait of other clients", Micros)
+        .budget(50_000.0),
+    Metric::less(Row::LeaseEnd, "failed", "failed calls of other clients", Count).budget(0.0),
     Metric::less(Row::Idle, "rss", "idle RSS", Megabytes).value(15.0).budget(10.0),
+    Metric::less(Row::Wear, "day-bytes", "idle Kubernetes: written in a day", Gigabytes)
+        .budget(0.7),
+    Metric::less(Row::Wear, "day-flushes", "flushes in a day", Count),
+    Metric::more(Row::Wear, "writes", "revisions", PerSecond),
+    Metric::less(Row::Wear, "write-bytes", "device bytes per revision", Bytes),
+    Metric::less(Row::Wear, "cpu", "server CPU per second", Micros),
+    Metric::less(Row::Wear, "rss", "RSS", Megabytes),
     Metric::more(Row::ClusterPut1, "rate", "put, 1 client", PerSecond),
     Metric::less(Row::ClusterPut1, "p50", "p50", Micros).ratio(1.0),
     Metric::less(Row::ClusterPut1, "p99", "p99", Micros),
@@ -207,6 +173,7 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::less(Row::ClusterPut100, "p99", "p99", Micros).ratio(1.0),
     Metric::less(Row::ClusterPut100, "cpu", "CPU of all per put", Micros).ratio(0.5),
     Metric::less(Row::ClusterPut100, "rss", "RSS of all after the run", Megabytes),
+    Metric::less(Row::ClusterPut100, "rss-later", "RSS of all 5 s after the run", Megabytes),
     Metric::more(Row::FollowerPut100, "rate", "at a follower: put, 100 clients", PerSecond)
         .ratio(1.5),
     Metric::less(Row::FollowerPut100, "p50", "p50", Micros),
@@ -221,6 +188,7 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::more(Row::ClusterStreamsPut, "rate", "TLS: put 1 KiB, 1536 streams", PerSecond),
     Metric::less(Row::ClusterStreamsPut, "p99", "p99", Micros),
     Metric::less(Row::ClusterStreamsPut, "cpu", "CPU of all per put", Micros).budget(15.0),
+    Metric::less(Row::ClusterStreamsPut, "rss-later", "RSS of all 5 s after the run", Megabytes),
     Metric::more(
         Row::ClusterStreamsRange,
         "rate",
@@ -228,6 +196,21 @@ pub(crate) const METRICS: &[Metric] = &[
         PerSecond,
     ),
     Metric::less(Row::ClusterStreamsRange, "cpu", "CPU of all per range", Micros).budget(6.0),
+    Metric::more(Row::ClusterTlsPut1000, "rate", "TLS: put 1 KiB, 1000 clients", PerSecond),
+    Metric::less(Row::ClusterTlsPut1000, "p99", "p99", Micros),
+    Metric::less(Row::ClusterTlsPut1000, "cpu", "CPU of all per put", Micros).budget(40.0),
+    Metric::more(Row::ClusterTlsRange1000, "rate", "TLS: range of 1 key, 1000 clients", PerSecond),
+    Metric::less(Row::ClusterTlsRange1000, "p99", "p99", Micros),
+    Metric::less(Row::ClusterTlsRange1000, "cpu", "CPU of all per range", Micros).budget(20.0),
+    Metric::more(Row::ClusterTlsPut1, "rate", "TLS: put 1 KiB, 1 client", PerSecond),
+    Metric::less(Row::ClusterTlsPut1, "p99", "p99", Micros),
+    Metric::less(Row::ClusterTlsPut1, "cpu", "CPU of all per put", Micros).budget(400.0),
+    Metric::more(Row::ClusterKubernetes, "rate", "Kubernetes mix, 100 clients", PerSecond),
+    Metric::less(Row::ClusterKubernetes, "cpu", "CPU of all per request", Micros),
+    Metric::less(Row::ClusterKubernetes, "paced-cpu", "at 200/s: CPU of all per request", Micros),
+    Metric::less(Row::ClusterKubernetes, "paced-p99", "at 200/s: p99", Micros),
+    Metric::less(Row::ClusterKubernetes, "event-p99", "at 200/s: write to event, p99", Micros),
+    Metric::less(Row::ClusterKubernetes, "paced-rss", "at 200/s: RSS of all", Megabytes),
     Metric::more(Row::ClusterSlowDisk, "rate", "fsync + 20 ms: put, 1 client", PerSecond)
         .ratio(1.2),
     Metric::less(Row::ClusterSlowDisk, "p50", "p50", Micros),
