@@ -35,6 +35,8 @@ const COMMANDS: &str = "\
 Commands:
   config check, config show
       Check or print the configuration; see kvd config --help.
+  completion bash|fish|zsh
+      Print the completion script for a shell.
   man
       Print the manual page.
   help, --help

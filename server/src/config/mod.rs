@@ -24,6 +24,7 @@
 
 mod auth_token;
 pub(crate) mod build;
+mod completion;
 pub mod discovery;
 mod environment;
 mod error;
@@ -237,7 +238,7 @@ impl Default for Config {
 #[derive(Debug)]
 pub enum Startup {
     Run(Box<Config>),
-    /// Text for stdout, then success: `--help`, `--version` and `kvd man`.
+    /// Text for stdout, then success: `--help`, `--version`, `kvd man` and `kvd completion`.
     Print(String),
     /// `kvd config` with its arguments, and the variables.
     ConfigCommand {
@@ -279,6 +280,7 @@ pub fn load_with(
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
         ["man"] => return Ok(Startup::Print(man::page())),
+        ["completion", ..] => return completion::script(&words[1..]).map(Startup::Print),
         ["help"] => return Ok(Startup::Print(help::text())),
         ["help", "config"] => return Ok(config_command(&[], variables)),
         ["version"] => return Ok(Startup::Print(version())),

@@ -2,6 +2,7 @@
 //! which checks it before a start.
 
 mod check;
+mod completion;
 mod discovery;
 mod flags;
 mod installers;

@@ -1,0 +1,23 @@
+# Completion of kvd for bash. Without a match, bash completes file names.
+_kvd() {
+    # bash splits words at "=", so the whole word comes from the line.
+    local line=${COMP_LINE:0:COMP_POINT} option=$3 entry words=
+    local word=${line##* }
+    if [[ $word == -*=* ]]; then
+        option=${word%%=*} word=${word#*=}
+    fi
+    case $option in
+    "$1") words='completion config help man version' ;;
+    completion) words='bash fish zsh' ;;
+    config) words='check show' ;;
+    esac
+    for entry in @OPTIONS@; do
+        if [[ $word == -* ]]; then
+            words+=" --${entry%=*}"
+        elif [[ --$entry == "$option"=* ]]; then
+            words=${entry#*=}
+        fi
+    done
+    mapfile -t COMPREPLY < <(compgen -W "${words//,/ }" -- "$word")
+}
+complete -o default -F _kvd kvd

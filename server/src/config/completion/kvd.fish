@@ -1,0 +1,15 @@
+# Completion of kvd for fish.
+complete -c kvd -f -n __fish_use_subcommand -a 'completion config help man version'
+complete -c kvd -f -n '__fish_seen_subcommand_from completion' -a 'bash fish zsh'
+complete -c kvd -f -n '__fish_seen_subcommand_from config' -a 'check show'
+for entry in @OPTIONS@
+    set -l parts (string split = $entry)
+    switch $entry
+        case '*='
+            complete -c kvd -l $parts[1] -r -F
+        case '*=*'
+            complete -c kvd -l $parts[1] -x -a (string replace -a , ' ' $parts[2])
+        case '*'
+            complete -c kvd -l $entry
+    end
+end

@@ -1,0 +1,19 @@
+#compdef kvd
+# Completion of kvd for zsh, as a file in fpath or sourced.
+_kvd() {
+    local entry
+    local -a specs=('1:command:(completion config help man version)')
+    case $words[2] in
+    completion) specs+=('2:shell:(bash fish zsh)') ;;
+    config) specs+=('2:command:(check show)') ;;
+    esac
+    for entry in @OPTIONS@; do
+        case $entry in
+        *=) specs+=("--${entry}:value:_files") ;;
+        *=*) specs+=("--${entry%=*}=:value:(${${entry#*=}//,/ })") ;;
+        *) specs+=("--$entry") ;;
+        esac
+    done
+    _arguments $specs
+}
+if [[ $funcstack[1] == _kvd ]]; then _kvd "$@"; else compdef _kvd kvd; fi
