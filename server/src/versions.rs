@@ -6,6 +6,9 @@
 use std::fmt;
 use std::sync::{PoisonError, RwLock};
 
+/// Version of kvd itself.
+pub const KVD_VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// Version assumed for members that do not report one.
 pub const DEFAULT_PEER_VERSION: &str = "3.6.16";
 
@@ -75,11 +78,11 @@ impl Versions {
         }
     }
 
-    /// The page `/version`, with the fields in etcd's order.
+    /// The page `/version`, with etcd's fields in etcd's order, and then the version of kvd.
     pub fn to_json(&self) -> String {
         let cluster = self.cluster().map(|version| version.to_string());
         format!(
-            r#"{{"etcdserver":"{}","etcdcluster":"{}","storage":"{}"}}"#,
+            r#"{{"etcdserver":"{}","etcdcluster":"{}","storage":"{}","kvd":"{KVD_VERSION}"}}"#,
             self.server,
             cluster.as_deref().unwrap_or("not_decided"),
             cluster.as_deref().unwrap_or("unknown"),
@@ -111,10 +114,8 @@ mod tests {
     #[test]
     fn the_cluster_version_is_that_of_its_oldest_member() {
         let versions = Versions::new("3.10.2".into());
-        assert_eq!(
-            versions.to_json(),
-            r#"{"etcdserver":"3.10.2","etcdcluster":"not_decided","storage":"unknown"}"#
-        );
+        let of_etcd = r#""etcdserver":"3.10.2","etcdcluster":"not_decided","storage":"unknown""#;
+        assert_eq!(versions.to_json(), format!(r#"{{{of_etcd},"kvd":"{KVD_VERSION}"}}"#));
         for (others, cluster) in [
             (vec!["3.9.17", "3.11.0"], "3.9.0"),
             (vec!["3.11.0", "3.11.0"], "3.10.0"),

@@ -300,6 +300,10 @@ impl Session {
     /// Returns a line of a body, in a form that is the same on every run.
     fn normalize(&mut self, line: &str) -> String {
         let Ok(mut value) = serde_json::from_str::<Value>(line) else { return format!("|{line}") };
+        // `/version` has this field in addition to those of etcd.
+        if let Some(version) = value.as_object_mut().and_then(|fields| fields.remove("kvd")) {
+            assert_eq!(version, env!("CARGO_PKG_VERSION"));
+        }
         self.record_ids(&value);
         self.replace("", &mut value);
         let text = value.to_string();

@@ -20,7 +20,8 @@ use crate::print;
     after_help = "Shows all members, not only those in --endpoints. LAG: log entries that a member
 has not applied yet. LIVE, FILE: size of the data, and of its files. FSYNC P99:
 99th percentile of the log's fsync time. CERT ENDS: expiry date of the server's
-certificate. DISK FREE: free space on the disk of the data directory.
+certificate. DISK FREE: free space on the disk of the data directory. VERSION:
+the version of etcd that clients see. KVD: the version of kvd.
 
 Exit codes: 0 healthy, 1 warnings, 2 no member answers or there is no leader.
 'kvctl doctor' explains each warning, and gives advice.
@@ -83,6 +84,7 @@ struct Row {
     error: Option<String>,
     endpoint: Option<String>,
     version: Option<String>,
+    kvd_version: Option<String>,
     lag: Option<u64>,
     live_bytes: Option<i64>,
     file_bytes: Option<i64>,
@@ -122,6 +124,7 @@ impl Row {
             error: silent.map(|silent| silent.cause.reason.clone()),
             endpoint: answer.map(|answer| answer.endpoint.clone()),
             version: status.map(|status| status.version.clone()),
+            kvd_version: answer.and_then(kvd_version),
             lag: status.map(|status| survey.applied() - status.raft_applied_index),
             live_bytes: status.map(|status| status.db_size_in_use),
             file_bytes: status.map(|status| status.db_size),
@@ -142,6 +145,10 @@ fn fsync_p99(answer: &MemberAnswer) -> Result<f64, String> {
     numbers.fsync_p99.ok_or_else(|| "too few writes since the start".to_owned())
 }
 
+fn kvd_version(answer: &MemberAnswer) -> Option<String> {
+    answer.metrics.as_ref().ok()?.kvd_version.clone()
+}
+
 fn role(member: &Member) -> &'static str {
     match &member.answer {
         _ if member.name.is_empty() => "new",
@@ -153,7 +160,7 @@ fn role(member: &Member) -> &'static str {
     }
 }
 
-const HEADER: [&str; 10] = [
+const HEADER: [&str; 11] = [
     "NAME",
     "ROLE",
     "VERSION",
@@ -164,6 +171,7 @@ const HEADER: [&str; 10] = [
     "FSYNC P99",
     "CERT ENDS",
     "DISK FREE",
+    "KVD",
 ];
 
 fn screen(survey: &Survey, findings: &[Finding]) -> String {
@@ -226,6 +234,7 @@ fn cells(survey: &Survey, member: &Member) -> Vec<String> {
         fsync_p99(answer).map_or_else(|_| none(), |seconds| format!("{:.1} ms", seconds * 1000.0)),
         answer.certificate.as_ref().map_or_else(none, |certificate| day(certificate.ends)),
         answer.disk().map_or_else(none, |disk| humanize_bytes(disk.free as u64)),
+        kvd_version(answer).unwrap_or_else(none),
     ]);
     cells
 }

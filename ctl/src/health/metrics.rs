@@ -3,10 +3,12 @@
 /// Number of flushes that a meaningful percentile needs.
 const FLUSHES_MIN: f64 = 100.0;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct MemberMetrics {
     /// True if there are metrics of kvd's own, which an etcd does not have.
     pub(crate) is_kvd: bool,
+    /// `None` for an etcd, and for a kvd that does not report its version.
+    pub(crate) kvd_version: Option<String>,
     /// 99th percentile of the log's fsync times since the start, in seconds. `None` if there were
     /// few.
     pub(crate) fsync_p99: Option<f64>,
@@ -51,6 +53,9 @@ impl MemberMetrics {
             let lost = between(name, "kvd_network_peer_lost_data{Remote=\"", "\"}");
             if let Some(id) = lost.filter(|_| value > 0.0) {
                 numbers.lost_data = u64::from_str_radix(id, 16).ok();
+            }
+            if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
+                numbers.kvd_version = Some(version.to_owned());
             }
             match name {
                 "etcd_server_leader_changes_seen_total" => numbers.elections = value,

@@ -69,6 +69,9 @@ async fn a_healthy_member_has_no_findings() {
         assert!(lines[2].starts_with("NAME  ROLE    VERSION"), "{screen}");
         assert!(lines[3].starts_with("n1    leader  3."), "{screen}");
         assert_eq!(lines[6], "alarms: none");
+        let kvd_version = (target == Target::Kvd).then_some(env!("CARGO_PKG_VERSION"));
+        assert_eq!(member["kvd_version"].as_str(), kvd_version, "{new}");
+        assert_eq!(lines[3].split_whitespace().next_back(), kvd_version.or(Some("-")), "{screen}");
 
         // After these writes the report also rates the disk, which may be slow on a busy machine.
         let mut client = Client::connect(&node.endpoint()).await.unwrap();

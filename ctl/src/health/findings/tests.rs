@@ -27,6 +27,7 @@ fn cluster() -> Survey {
 fn answer(member_id: u64) -> MemberAnswer {
     let numbers = MemberMetrics {
         is_kvd: true,
+        kvd_version: None,
         fsync_p99: Some(0.004),
         fsync_p999: Some(0.03),
         election_timeout: Some(1.0),

@@ -10,7 +10,7 @@ use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::text::MetricsPage;
-use crate::versions::Minor;
+use crate::versions::{KVD_VERSION, Minor};
 use crate::watch::Hub;
 
 /// Sources of these metrics.
@@ -59,6 +59,8 @@ impl MemberMetrics {
                 text.series(name, &[(label, value.as_str())], 1u64);
             }
         }
+        text.family("kvd_build_info", "gauge", "Version of kvd.");
+        text.series("kvd_build_info", &[("version", KVD_VERSION)], 1u64);
         text.family("etcd_server_feature_enabled", "gauge", "Feature gates: 1 is enabled.");
         for (name, stage, on) in self.features() {
             let labels = [("name", name), ("stage", stage)];
