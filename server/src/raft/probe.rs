@@ -68,13 +68,23 @@ async fn run(context: RaftContext, pool: PeerPool) {
         for (member, result) in others.iter().zip(&results) {
             METRICS.raft.peer(member.id).set_reachable(result.is_ok());
             reachability.probed(member, result, now);
-            if let Ok(version) = result {
-                etcd_versions.insert(member.id, version.clone());
+            if let Ok(version) = result
+                && etcd_versions.insert(member.id, version.clone()).is_none()
+            {
+                log_first_answer(member);
             }
         }
         etcd_versions.retain(|id, _| others.iter().any(|member| member.id == *id));
         context.versions.update_cluster(etcd_versions.values().map(String::as_str));
         reachability.retain(&others);
+    }
+}
+
+/// The scripts of Bitnami's chart wait for this line of etcd at each restart of a member.
+fn log_first_answer(member: &Member) {
+    if crate::config::is_called_etcd() {
+        let (name, id) = (title(member), hex(member.id));
+        tracing::info!(member = name, id, "established TCP streaming connection with remote peer");
     }
 }
 
