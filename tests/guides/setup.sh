@@ -59,6 +59,23 @@ upgrade_after() {
   for n in 1 2 3; do on pi$n "! cmp -s /run/kvd.pid ~/old.pid"; done
 }
 
+# The followers start no election within 50 s.
+stopped_leader_before() {
+  members
+  leader=1
+  until on pi$leader "curl -s http://127.0.0.1:2379/metrics | grep -x 'etcd_server_is_leader 1'"; do
+    leader=$((leader % 3 + 1))
+  done
+  for n in $((leader % 3 + 1)) $(((leader + 1) % 3 + 1)); do
+    on pi$n "sed -i 's/--name/--election-timeout=50000 &/' /etc/default/kvd; systemctl restart kvd"
+  done
+}
+
+stopped_leader_after() {
+  on pi$leader 'systemctl stop kvd'
+  on pi$((leader % 3 + 1)) 'kvctl --endpoints http://127.0.0.1:2379 --command-timeout 30s put key value'
+}
+
 release_before_before() {
   members
   on pi1 "cp /usr/local/bin/kvd ~/kvd; cp /run/kvd.pid ~/old.pid"

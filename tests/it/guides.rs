@@ -2,7 +2,7 @@
 //!
 //! Each guide has its own machines (`tests/guides/machines.sh`) with real processes. Its commands
 //! run in order, and then a check verifies the result that the guide promises
-//! (`tests/guides/setup.sh`, `tests/guides/kubernetes.sh`).
+//! (`tests/guides/setup.sh`, `tests/guides/kubernetes.sh`, `tests/guides/installers.sh`).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -62,6 +62,22 @@ fn talos() {
 #[test]
 fn rke2_image() {
     run("rke2_image", &[]);
+}
+
+#[test]
+fn kops() {
+    run("kops", &[]);
+}
+
+#[test]
+fn bitnami() {
+    run("bitnami", &[]);
+}
+
+/// The page on upgrades says that a leader transfers its leadership when it is stopped.
+#[test]
+fn stopped_leader() {
+    run("stopped_leader", &[]);
 }
 
 fn root() -> PathBuf {
@@ -243,7 +259,7 @@ fn run(name: &str, guides: &[&str]) {
     let dir = given.path().display();
     let mut script =
         format!(". {dir}/machines.sh {dir}\n. {dir}/setup.sh\n. {dir}/kubernetes.sh\n");
-    writeln!(script, "{name}_before").unwrap();
+    writeln!(script, ". {dir}/installers.sh\n{name}_before").unwrap();
     let all = read();
     let mut checks = ["after", "back"].into_iter();
     for guide in guides {
@@ -278,7 +294,7 @@ fn can_unshare() -> bool {
 
 /// Creates the files that all machines need: programs, and what kubeadm creates.
 fn prepare(dir: &Path) {
-    for file in ["machines.sh", "machine.sh", "setup.sh", "kubernetes.sh"] {
+    for file in ["machines.sh", "machine.sh", "setup.sh", "kubernetes.sh", "installers.sh"] {
         fs::copy(root().join("tests/guides").join(file), dir.join(file)).unwrap();
     }
     fs::copy(root().join("server/kvd.service"), dir.join("kvd.service")).unwrap();
