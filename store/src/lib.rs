@@ -8,8 +8,9 @@
 
 pub mod disk;
 pub mod error;
+pub mod key_order;
 pub mod mutants;
-pub mod revision;
+mod revision;
 
 pub mod cluster;
 pub mod datadir;

@@ -115,7 +115,7 @@ impl AdmissionControl {
 
     /// True if checkpoints cannot keep up with the writes.
     fn is_behind(&self) -> bool {
-        self.current.load().sizes().backlog_bytes as usize > self.recent_bytes_max
+        self.current.load().backlog_bytes() > self.recent_bytes_max
     }
 }
 

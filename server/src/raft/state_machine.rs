@@ -258,7 +258,7 @@ impl StateMachine {
             } else {
                 self.backpressure.hard_limit_bytes
             };
-            if self.current.load().sizes().backlog_bytes as usize <= bound {
+            if self.current.load().backlog_bytes() <= bound {
                 return;
             }
             self.current.notify_applied();

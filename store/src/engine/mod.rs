@@ -13,12 +13,12 @@
 //! - An error is fatal: nothing is retried, no destructor is trusted, and the process exits. The
 //!   directory can be deleted; it is rebuilt from the snapshot file and the log.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use crate::Fatal;
+use crate::{Fatal, Revision};
 use value_files::is_value_row;
 
 pub mod memory;
@@ -42,8 +42,8 @@ pub const LOG_TARGET: &str = "sled";
 pub use closed_engine::ClosedEngine;
 pub use memory::{LayeredEngine, MemoryEngine};
 pub use sled::{SledEngine, SledOptions};
-pub(crate) use value_files::VALUE_ROWS;
 pub use value_files::ValueCheck;
+pub(crate) use value_files::{VALUE_ROWS, value_key};
 
 /// Maximum length of a row's key and value together, and of its key alone, except for value rows.
 /// The engine may be unable to read longer rows again, see [`sled`].
@@ -162,11 +162,75 @@ pub trait Engine: Send + Sync + 'static {
 /// Callback for each row of a scan; returns `Break` to end it. It may read other rows.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
+/// Permission for a read to wait for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocking {
+    Allowed,
+    Forbidden,
+}
+
+/// Result of reading value rows by their revisions.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ValueRead {
+    /// In the order of the revisions.
+    Found(Vec<Bytes>),
+    Missing(Revision),
+    WouldBlock,
+}
+
+/// Rows and bytes after which a step takes no further row.
+#[derive(Clone, Copy, Debug)]
+pub struct StepLimit {
+    rows: usize,
+    bytes: usize,
+}
+
+impl StepLimit {
+    /// For threads that serve clients.
+    pub const SHORT: Self = Self { rows: 256, bytes: 256 << 10 };
+    /// For work on all rows. Consecutive revisions are spread over a value file, and the more of
+    /// them are read together, the fewer reads they need. The tests have few rows, and need several
+    /// steps as well.
+    pub const LONG: Self = Self { rows: if cfg!(test) { 256 } else { 32 << 10 }, bytes: 6 << 20 };
+
+    pub fn is_reached(self, rows: usize, bytes: usize) -> bool {
+        rows >= self.rows || bytes >= self.bytes
+    }
+}
+
+/// The first value rows of a range of revisions.
+pub struct ValueStep {
+    pub rows: Vec<(Revision, Bytes)>,
+    /// Start of the next step, or the end of the range.
+    pub next: Revision,
+}
+
 pub trait Reader: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal>;
-    /// Like [`Self::get`]. `None` if that would wait for the disk.
-    fn get_from_memory(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, Fatal> {
-        self.get(key).map(Some)
+    /// Reads the value rows of these revisions.
+    fn get_values(&self, revisions: &[Revision], _: Blocking) -> Result<ValueRead, Fatal> {
+        let mut rows = Vec::with_capacity(revisions.len());
+        for at in revisions {
+            let Some(row) = self.get(&value_key(*at))? else { return Ok(ValueRead::Missing(*at)) };
+            rows.push(row);
+        }
+        Ok(ValueRead::Found(rows))
+    }
+    /// Reads value rows in order of revision, within the limit.
+    fn scan_values(&self, range: Range<Revision>, limit: StepLimit) -> Result<ValueStep, Fatal> {
+        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, range.end);
+        let (start, end) = (value_key(range.start), value_key(range.end));
+        self.scan((Bound::Included(&start), Bound::Excluded(&end)), &mut |key, row| {
+            let at = value_files::revision_of(key);
+            bytes += row.len();
+            rows.push((at, Bytes::copy_from_slice(row)));
+            if !limit.is_reached(rows.len(), bytes) {
+                return ControlFlow::Continue(());
+            }
+            next = value_files::after(at);
+            ControlFlow::Break(())
+        })?;
+        Ok(ValueStep { rows, next })
     }
     /// Begins to compare the value rows with those that a store has. `None` if the removal of value
     /// rows is as durable as that of others.

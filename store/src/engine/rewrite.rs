@@ -11,11 +11,9 @@ use bytes::Bytes;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use super::{Engine, Reader, WriteBatch};
+use super::{Engine, Reader, StepLimit, WriteBatch};
 use crate::Fatal;
 
-/// Bytes written in one batch.
-const BATCH_BYTES: usize = 1 << 20;
 /// Bytes written to sled before the new engine is closed and opened again. sled keeps them in memory
 /// until then.
 const MAINTAIN_BYTES: usize = 32 << 20;
@@ -27,7 +25,7 @@ pub(super) fn copy_rows(from: &dyn Reader, to: &dyn Engine) -> Result<(), Fatal>
     from.scan((Bound::Unbounded, Bound::Unbounded), &mut |key, value| {
         batch_bytes += key.len() + value.len();
         batch.put(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        if batch_bytes < BATCH_BYTES {
+        if !StepLimit::LONG.is_reached(batch.rows().len(), batch_bytes) {
             return ControlFlow::Continue(());
         }
         batch_bytes = 0;

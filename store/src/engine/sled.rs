@@ -16,7 +16,7 @@
 //!   the other rows of a batch, and are durable before sled flushes.
 
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -27,13 +27,13 @@ use bytes::Bytes;
 use super::closed_engine::{ClosedEngine, before_values, continue_with_values, open_values};
 use super::closed_rows::ClosedEngineRows;
 use super::flush_mark::FlushMark;
-use super::value_files::{FileRowChanges, ValueCheck, ValueFiles, is_value_row};
+use super::value_files::{FileRowChanges, ValueCheck, ValueFiles, is_value_row, revision_of};
 use super::{
-    Engine, EngineStats, OpenError, ROW_BYTES_MAX, ROW_KEY_BYTES_MAX, Reader, ScanStep, Visit,
-    WriteBatch, integrity, rewrite, scan_in_steps,
+    Blocking, Engine, EngineStats, OpenError, ROW_BYTES_MAX, ROW_KEY_BYTES_MAX, Reader, ScanStep,
+    StepLimit, ValueRead, ValueStep, Visit, WriteBatch, integrity, rewrite, scan_in_steps,
 };
-use crate::Fatal;
 use crate::disk::{allocated_bytes, remove_all};
+use crate::{Fatal, Revision};
 
 /// Rows of a leaf. A whole leaf is rewritten when one of its rows changes, and it has no limit in
 /// bytes, so rows must stay small.
@@ -193,6 +193,8 @@ impl Engine for SledEngine {
         let (values, others): (Vec<_>, Vec<_>) = batch.puts.into_iter().partition(is_value);
         let length = |(key, value): &(Bytes, Bytes)| (key.len() + value.len()) as u64;
         let bytes: u64 = values.iter().chain(&others).map(length).sum();
+        let values: Vec<_> =
+            values.into_iter().map(|(key, row)| (revision_of(&key), row)).collect();
         shared.open_if_closed()?;
         shared.change_values("write", |files, dir| files.append(dir, &values))?;
         let mut rows = ::sled::Batch::default();
@@ -298,12 +300,12 @@ impl Reader for SledReader {
         }
     }
 
-    /// Rows in sled are always read from the disk.
-    fn get_from_memory(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, Fatal> {
-        match is_value_row(key) {
-            true => self.shared.read_values(|files| files.get_from_memory(key)),
-            false => Ok(None),
-        }
+    fn get_values(&self, revisions: &[Revision], blocking: Blocking) -> Result<ValueRead, Fatal> {
+        self.shared.read_values(|files| files.get_many(revisions, blocking))
+    }
+
+    fn scan_values(&self, range: Range<Revision>, limit: StepLimit) -> Result<ValueStep, Fatal> {
+        self.shared.read_values(|files| files.scan(range, limit))
     }
 
     fn check_values(&self) -> Option<ValueCheck> {

@@ -24,12 +24,13 @@ use super::slot::Record;
 use crate::engine::{Reader, WriteBatch};
 use crate::{Fatal, Revision};
 
-/// Revisions whose bytes are counted together: those of about one leaf of the engine.
-const BUCKET_REVISIONS: i64 = 64;
-/// Approximate bytes of a key row. The engine does not rewrite value rows when others change.
-const ROW_BYTES: u64 = 128;
+/// Revisions whose bytes are counted together: those of about one leaf of the engine. The tests have few
+/// revisions, and need several buckets as well.
+const BUCKET_REVISIONS: i64 = if cfg!(test) { 64 } else { 1024 };
+/// Approximate bytes of a version in a key row. The engine does not rewrite value rows when others change.
+const ROW_BYTES: u64 = 48;
 /// Approximate bytes that are rewritten together with a row: a leaf on either side of it.
-const NEIGHBOURS_BYTES: u64 = 2 * 64 * ROW_BYTES;
+const NEIGHBOURS_BYTES: u64 = 2 * BUCKET_REVISIONS as u64 * ROW_BYTES;
 /// A portion rewrites the bytes of the engine divided by this number, but at least
 /// `StoreOptions::rewrite_bytes` and at most `PORTION_FACTOR_MAX` times that. It grows with the
 /// engine, because the cost of maintenance does.
@@ -106,6 +107,7 @@ impl RemovalBacklog {
         }
         self.next = self.records.get(end).map_or(Revision::default(), Record::revision);
         let records: Vec<Record> = self.records.drain(start..end).collect();
+        self.records.shrink_to(2 * self.records.len());
         for record in &records {
             self.remove_stored_row(*record);
         }
@@ -222,8 +224,8 @@ mod tests {
         let mut backlog = backlog(&all);
         let mut portions = 0;
         while !backlog.is_empty() {
-            let portion = backlog.portion(1 << 15);
-            assert!(portion.bytes < 2 << 15);
+            let portion = backlog.portion(256 * ROW_BYTES);
+            assert!(portion.bytes < 512 * ROW_BYTES);
             portions += 1;
         }
         assert!((20..30).contains(&portions));

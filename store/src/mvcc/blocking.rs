@@ -6,17 +6,15 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnReque
 use proto::internal::Command;
 use proto::internal::command::Op;
 
-use super::compare;
+use super::span::KeySpan;
 use super::state::State;
 use super::store::Store;
+use super::{compare, span_end};
 use crate::Revision;
+use crate::engine::Blocking;
 
-/// Permission for a step to wait for the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Blocking {
-    Allowed,
-    Forbidden,
-}
+/// Keys that a command deletes within a few milliseconds.
+pub(super) const DELETED_KEYS_MAX: usize = 2048;
 
 impl Store {
     /// True if [`Store::row`] would wait for the disk.
@@ -34,15 +32,22 @@ impl Store {
     /// if it fits.
     fn read_would_block(&self, at: Revision) -> bool {
         // A read that fails does not wait.
-        self.try_read(at).is_ok_and(|row| row.is_none())
+        self.read_many(&[at], Blocking::Forbidden).is_ok_and(|rows| rows.is_none())
     }
 
     /// True if [`Store::apply`] would wait for the disk: the command returns, keeps or compares a
-    /// version of a key that is not in memory. Also true if it does so for any range of keys.
+    /// version of a key that is not in memory. Also true if it does so for any range of keys, or
+    /// if it deletes so many keys that this takes as long.
     pub fn apply_would_block(&self, command: &Command) -> bool {
         let keys = match &command.op {
             Some(Op::Put(request)) => keys_of_put(request),
-            Some(Op::DeleteRange(request)) => keys_of_delete(request),
+            Some(Op::DeleteRange(request)) => match keys_of_delete(&self.state(), request) {
+                Some(keys) => keys,
+                None => return true,
+            },
+            Some(Op::LeaseRevoke(request)) => {
+                return self.state().leases.key_count(request.id) > DELETED_KEYS_MAX;
+            }
             Some(Op::Txn(request)) => match keys_of_txn(&self.state(), request) {
                 Some(keys) => keys,
                 None => return true,
@@ -77,9 +82,12 @@ fn keys_of_put(request: &PutRequest) -> Keys<'_> {
     reads.then_some((&request.key[..], &[][..])).into_iter().collect()
 }
 
-fn keys_of_delete(request: &DeleteRangeRequest) -> Keys<'_> {
-    let range = (&request.key[..], &request.range_end[..]);
-    request.prev_kv.then_some(range).into_iter().collect()
+/// `None` if the deletion has many keys.
+fn keys_of_delete<'r>(state: &State, request: &'r DeleteRangeRequest) -> Option<Keys<'r>> {
+    let (start, end) = (&request.key[..], &request.range_end[..]);
+    let span = KeySpan::Range { start, end: span_end(end) };
+    let is_large = !end.is_empty() && span.has_more_keys_than(&state.index, DELETED_KEYS_MAX);
+    (!is_large).then(|| request.prev_kv.then_some((start, end)).into_iter().collect())
 }
 
 fn keys_of_range(request: &RangeRequest) -> Keys<'_> {
@@ -88,7 +96,7 @@ fn keys_of_range(request: &RangeRequest) -> Keys<'_> {
 }
 
 /// Returns the keys of the branch that will be taken. `None` if the rows in RAM and the index are
-/// not enough to decide the conditions.
+/// not enough to decide the conditions, or if it deletes many keys.
 fn keys_of_txn<'r>(state: &State, request: &'r TxnRequest) -> Option<Keys<'r>> {
     let mut succeeded = true;
     for compare in &request.compare {
@@ -102,7 +110,9 @@ fn keys_of_txn<'r>(state: &State, request: &'r TxnRequest) -> Option<Keys<'r>> {
         match &op.request {
             Some(Request::RequestRange(request)) => keys.extend(keys_of_range(request)),
             Some(Request::RequestPut(request)) => keys.extend(keys_of_put(request)),
-            Some(Request::RequestDeleteRange(request)) => keys.extend(keys_of_delete(request)),
+            Some(Request::RequestDeleteRange(request)) => {
+                keys.extend(keys_of_delete(state, request)?)
+            }
             Some(Request::RequestTxn(request)) => keys.extend(keys_of_txn(state, request)?),
             None => {}
         }

@@ -29,22 +29,18 @@ use super::auth::{self, Auth};
 use super::backlog::RemovalBacklog;
 use super::chunks::Chunks;
 use super::compact::Pin;
-use super::key_row;
+use super::key_row::KeyRowRemoval;
 use super::leases;
 use super::meta::Meta;
-use super::recent::{ChangeEvent, RecentRows, RevisionEvents};
-use super::rows;
+use super::recent::RecentRows;
+use super::rows::{self, VersionBatch};
 use super::slot::Record;
 use super::store::Store;
-use crate::engine::WriteBatch;
+use crate::engine::{WriteBatch, value_key};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Revision};
 use proto::mvccpb::event::EventType;
 
-/// Bytes written in one batch.
-const BATCH_BYTES: usize = 1 << 20;
-/// Revisions looked up while the lock is held once.
-const STEP_REVISIONS: usize = 256;
 /// Rows removed in one call.
 const REMOVE_ROWS: usize = 1024;
 /// Removed values of this many times the bytes that may be in RAM make a checkpoint due, which frees
@@ -231,38 +227,32 @@ impl Store {
         Some(frozen)
     }
 
+    /// Writes the frozen rows that no compaction has dropped.
     fn write_rows(&self, frozen: &FrozenRecent, work: &mut CheckpointState) -> Result<(), Fatal> {
-        let (mut batch, mut bytes) = (WriteBatch::default(), 0);
-        let mut next = frozen.rows.first();
-        loop {
-            let step: Vec<&Arc<RevisionEvents>> =
-                frozen.rows.from(next).take(STEP_REVISIONS).collect();
-            let Some(last) = step.last() else { break };
-            next = last.main + 1;
-            for (record, event) in self.surviving(&step) {
-                let at = record.revision();
-                if at.main % 100 == 0 && injected(Bug::LosesRowAtCheckpoint) {
+        let mut batch = VersionBatch::default();
+        for events in frozen.rows.from(frozen.rows.first()) {
+            let has_all_rows = frozen.rows.has_all_rows(events);
+            for (event, sub) in events.events.iter().zip(0..) {
+                let at = Revision::new(events.main, sub);
+                let is_kept = has_all_rows
+                    || self.state().index.find(&event.key).is_some_and(|slot| slot.contains(at));
+                if !is_kept || at.main % 100 == 0 && injected(Bug::LosesRowAtCheckpoint) {
                     continue;
                 }
-                work.backlog.add_stored_row(record);
-                if event.kind == EventType::Delete {
-                    bytes += rows::put_row(&mut batch, at, true, &rows::tombstone_row(&event.kv));
-                } else {
-                    bytes += rows::put_row(&mut batch, at, false, &event.kv);
-                    if self.has_cache() {
-                        self.cache().insert(at, event.kv.clone());
-                    }
+                work.backlog.add_stored_row(match event.kind {
+                    EventType::Delete => batch.put(at, true, &rows::tombstone_row(&event.kv)),
+                    EventType::Put => batch.put(at, false, &event.kv),
+                });
+                if event.kind == EventType::Put && self.has_cache() {
+                    self.cache().insert(at, event.kv.clone());
                 }
-                if bytes >= BATCH_BYTES {
-                    self.write_batch(std::mem::take(&mut batch), work)?;
-                    bytes = 0;
+                if batch.is_full() {
+                    self.write_batch(batch.take(), work)?;
                 }
             }
         }
-        match batch.is_empty() {
-            true => Ok(()),
-            false => self.write_batch(batch, work),
-        }
+        let rest = batch.take();
+        if rest.is_empty() { Ok(()) } else { self.write_batch(rest, work) }
     }
 
     fn write_batch(&self, batch: WriteBatch, work: &mut CheckpointState) -> Result<(), Fatal> {
@@ -273,23 +263,6 @@ impl Store {
         }
         work.rewritten += rewritten;
         self.engine.apply(batch)
-    }
-
-    /// Returns the rows of these revisions that are still in the index.
-    fn surviving<'f>(
-        &self,
-        revisions: &[&'f Arc<RevisionEvents>],
-    ) -> Vec<(Record, &'f ChangeEvent)> {
-        let state = self.state();
-        let mut surviving = Vec::new();
-        for events in revisions {
-            for (sub, event) in events.events.iter().enumerate() {
-                let at = Revision::new(events.main, sub as i64);
-                let record = state.index.find(&event.key).and_then(|slot| slot.record(at));
-                surviving.extend(record.map(|record| (record, event)));
-            }
-        }
-        surviving
     }
 
     /// Removes rows of the backlog from the engine. Returns how many.
@@ -304,19 +277,26 @@ impl Store {
             work.rewritten += portion.bytes;
             portions += 1;
             removed += portion.records.len();
-            // A version exists as long as its key row does, so the key row is removed last.
-            let records = || portion.records.iter().copied();
-            let value_row = |record: Record| rows::value_key(record.revision());
-            self.remove(records().map(|record| Bytes::copy_from_slice(&value_row(record))))?;
-            for record in records() {
-                self.remove(key_row::rest_rows(&*self.reader, record.revision())?)?;
-            }
-            self.remove(records().map(|record| key_row::row_key(record.revision())))?;
+            self.remove_versions(&portion.records)?;
         }
         if work.backlog.is_empty() {
             self.engine.delete_many(&work.backlog.take_list())?;
         }
         Ok(removed)
+    }
+
+    /// A version exists as long as a key row has it, so the key rows are changed last.
+    fn remove_versions(&self, mut records: &[Record]) -> Result<(), Fatal> {
+        self.remove(records.iter().map(|it| Bytes::copy_from_slice(&value_key(it.revision()))))?;
+        while !records.is_empty() {
+            let removal = KeyRowRemoval::of_first(&*self.reader, &mut records)?;
+            self.remove(removal.rests_of_keys.into_iter())?;
+            if !removal.shortened.is_empty() {
+                self.engine.apply(removal.shortened)?;
+            }
+            self.remove(removal.emptied.into_iter())?;
+        }
+        Ok(())
     }
 
     /// Removes the rows above a revision, which the next meta row would make valid. Returns the

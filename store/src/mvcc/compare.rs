@@ -6,12 +6,12 @@ use proto::EncodedKeyValue;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, RangeRequest};
 
-use super::blocking::Blocking;
 use super::range::RangeWork;
 use super::rows::{self, KeyValueFields};
 use super::state::State;
 use super::store::{Step, Store};
 use crate::Fatal;
+use crate::engine::Blocking;
 use crate::mutants::{Bug, injected};
 
 /// Evaluates one condition in bounded steps, at one revision.

@@ -235,7 +235,6 @@ impl HashWork {
                 // Of the rows up to the watermark, the hash covers the versions that are live at
                 // `revision`. If no key is present there, it covers all but tombstones.
                 let select = |slot: &Slot, at: Revision, tombstone: bool| match tombstone {
-                    _ if at.main > compacted => true,
                     true => false,
                     false if !*any_live => true,
                     false => slot.at(revision).is_some_and(|(record, _)| record.revision() == at),

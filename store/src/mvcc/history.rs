@@ -1,28 +1,28 @@
 //! Past events, for watchers that start at an old revision or have fallen behind. Events in RAM are
 //! returned as they were published. Older ones are rebuilt from the engine.
+//!
+//! The index names the revisions that changed a key of the watcher, and only these are read. If the
+//! watcher has too many keys for that, all revisions are read.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use proto::EncodedKeyValue;
 use proto::mvccpb::event::EventType;
 
 use super::recent::{ChangeEvent, RevisionEvents};
 use super::scan::StoredRow;
-use super::span::KeySpan;
+use super::slot::Record;
+use super::span::{Changes, KeySpan};
 use super::state::State;
 use super::store::Store;
 use super::{rows, scan};
+use crate::engine::{Blocking, StepLimit};
 use crate::{Fatal, ReadError, Refusal, Revision};
 
-/// Maximum number of revisions examined in one call, wanted or not.
-const EXAMINED_REVISIONS_MAX: usize = 4096;
-/// Number of these that are examined while the lock is held once.
+/// Maximum number of steps in one call.
+const STEPS_MAX: usize = 3;
+/// Number of revisions in RAM, or of rows, that are examined while the lock is held once.
 const STEP_REVISIONS: usize = 512;
-/// Number of revisions read together if the next wanted one is known.
-const WINDOW_REVISIONS: usize = 64;
-/// Distance up to which the following wanted revision is read together with the next one.
-const NEAR_REVISIONS: i64 = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryLimits {
@@ -30,6 +30,12 @@ pub struct HistoryLimits {
     pub revisions: usize,
     /// Bytes of events after which no further revision is added.
     pub bytes: usize,
+}
+
+impl HistoryLimits {
+    fn is_used_up(self) -> bool {
+        self.revisions == 0 || self.bytes == 0
+    }
 }
 
 #[derive(Debug)]
@@ -68,7 +74,7 @@ impl Store {
         span: KeySpan<'_>,
     ) -> Result<History, ReadError> {
         let mut history = History { events: Vec::new(), next: from.max(1), current: 0 };
-        let (mut bytes, mut looks) = (0, 0);
+        let mut room = limits;
         let _pin = {
             let state = self.state();
             if from < state.compacted {
@@ -76,66 +82,68 @@ impl Store {
             }
             self.pin(state.compacted)
         };
-        loop {
-            let upto = {
-                let state = self.state();
-                history.current = state.revision;
-                let full = history.events.len() >= limits.revisions || bytes >= limits.bytes;
-                if full || looks >= EXAMINED_REVISIONS_MAX || history.next > state.revision {
-                    return Ok(history);
-                }
-                let next = span.next_change(&state.index, history.next);
-                if let Some(next) = next {
-                    history.next = next.min(state.revision + 1);
-                    if history.next > state.revision {
-                        return Ok(history);
-                    }
-                }
-                let step = if next.is_some() { WINDOW_REVISIONS } else { STEP_REVISIONS };
-                looks += step;
-                let bottom = state.frozen.as_ref().map_or(state.engine_revision, |it| it.above);
-                if history.next > bottom {
-                    bytes += from_ram(&state, &mut history, limits, bytes, span, step);
-                    continue;
-                }
-                match next {
-                    // All values up to there are read.
-                    Some(next) => {
-                        let following = span.next_change(&state.index, next + 1);
-                        let is_far = following.is_some_and(|it| it - next > NEAR_REVISIONS);
-                        bottom.min(if is_far { next } else { next + WINDOW_REVISIONS as i64 - 1 })
-                    }
-                    None => bottom,
-                }
-            };
-            let (read, next) = self.scan_engine(history.next, upto, span)?;
+        for _ in 0..STEPS_MAX {
+            let (revisions, next) = self.history_step(history.next, room, span)?;
             history.next = next;
-            for events in read {
-                let full = history.events.len() >= limits.revisions || bytes >= limits.bytes;
-                if full {
+            for events in revisions {
+                if room.is_used_up() {
                     history.next = events.main;
                     break;
                 }
-                bytes += bytes_of(&events);
-                history.events.push(Arc::new(events));
+                room.revisions -= 1;
+                room.bytes = room.bytes.saturating_sub(bytes_of(&events));
+                history.events.push(events);
+            }
+            history.current = self.revision();
+            if room.is_used_up() || history.next > history.current {
+                break;
             }
         }
+        Ok(history)
     }
 
-    /// Reads wanted events from the engine, from revision `from` up to `upto`. Also returns the first
+    /// Returns wanted revisions from `from` on, either from RAM or from the engine, and the first
+    /// revision that was not examined.
+    fn history_step(
+        &self,
+        from: i64,
+        room: HistoryLimits,
+        span: KeySpan<'_>,
+    ) -> Result<(Vec<Arc<RevisionEvents>>, i64), Fatal> {
+        let count = room.revisions.min(STEP_REVISIONS);
+        let state = self.state();
+        let below_ram = state.revision_below_ram();
+        if from > below_ram {
+            return Ok(from_ram(&state, from, count, span));
+        }
+        let changes = span.changes(&state.index, from..below_ram + 1, count);
+        drop(state);
+        let (rows, next) = match changes {
+            Some(mut changes) => {
+                changes.keep_bytes(room.bytes);
+                let revisions: Vec<_> = changes.records.iter().map(Record::revision).collect();
+                let rows = rows::read_versions(&*self.reader, &revisions, Blocking::Allowed)?;
+                (rows.expect("it may wait for the disk").collect(), changes.end)
+            }
+            None => self.scan_engine(from, below_ram, span)?,
+        };
+        Ok((self.events_of(rows), next))
+    }
+
+    /// Reads wanted rows from the engine, from revision `from` up to `upto`. Also returns the first
     /// revision not examined.
     fn scan_engine(
         &self,
         from: i64,
         upto: i64,
         span: KeySpan<'_>,
-    ) -> Result<(Vec<RevisionEvents>, i64), Fatal> {
+    ) -> Result<(Vec<StoredRow>, i64), Fatal> {
         let mut next = Revision::new(from, 0);
         let mut found: Vec<StoredRow> = Vec::new();
         // A revision is returned whole, so the scan must end between two revisions.
         loop {
-            let (rows, after) = scan::versions(&*self.reader, next, upto)?;
-            found.extend(rows.into_iter().filter(|row| span.contains(&row.key())));
+            let (rows, after) = scan::versions(&*self.reader, next, upto, StepLimit::SHORT)?;
+            found.extend(rows.into_iter().filter(|row| span.contains(row.key())));
             next = after;
             if after.sub == 0 {
                 break;
@@ -153,25 +161,33 @@ impl Store {
                 None => {}
             }
         }
-        let state = self.state();
+        Ok((found, next.main))
+    }
+
+    /// Converts the rows that no compaction has dropped.
+    fn events_of(&self, rows: Vec<StoredRow>) -> Vec<Arc<RevisionEvents>> {
         let mut revisions: Vec<RevisionEvents> = Vec::new();
-        for row in found {
-            let key = row.key();
-            if !state.index.find(&key).is_some_and(|slot| slot.contains(row.at)) {
-                continue;
-            }
-            let previous = previous(&state, &key, row.at.main);
-            let (main, event) = (row.at.main, event(row, key, previous));
-            match revisions.last_mut().filter(|last| last.main == main) {
-                Some(last) => last.events.push(event),
-                None => revisions.push(RevisionEvents { main, events: vec![event] }),
+        let mut rows = rows.into_iter();
+        while rows.len() > 0 {
+            let state = self.state();
+            for row in rows.by_ref().take(STEP_REVISIONS) {
+                let slot = state.index.find(row.key()).filter(|slot| slot.contains(row.at));
+                let Some(slot) = slot else { continue };
+                let main = row.at.main;
+                let previous = slot.at(main - 1).filter(|(record, _)| !record.is_tombstone());
+                let event = event(row, previous.map(|(record, _)| record.revision()));
+                match revisions.last_mut().filter(|last| last.main == main) {
+                    Some(last) => last.events.push(event),
+                    None => revisions.push(RevisionEvents { main, events: vec![event] }),
+                }
             }
         }
-        Ok((revisions, next.main))
+        revisions.into_iter().map(Arc::new).collect()
     }
 }
 
-fn event(row: StoredRow, key: Bytes, previous: Option<Revision>) -> ChangeEvent {
+fn event(row: StoredRow, previous: Option<Revision>) -> ChangeEvent {
+    let key = row.kv.as_bytes().slice_ref(row.key());
     let (kind, kv) = match row.tombstone {
         true => (EventType::Delete, rows::encode_deleted(&key, row.at.main)),
         false => (EventType::Put, row.kv),
@@ -180,40 +196,23 @@ fn event(row: StoredRow, key: Bytes, previous: Option<Revision>) -> ChangeEvent 
     ChangeEvent { kind, key, kv, previous, create }
 }
 
-/// The version of a key that was live before `main`, unless a compaction has removed it.
-fn previous(state: &State, key: &[u8], main: i64) -> Option<Revision> {
-    let (record, _) = state.index.find(key)?.at(main - 1)?;
-    (!record.is_tombstone()).then(|| record.revision())
-}
-
-/// Adds wanted revisions from RAM, as far as the limits allow, and examines `step` of them at most.
-/// Returns the bytes of their events.
+/// Returns wanted revisions from RAM, and the first revision that was not examined.
 fn from_ram(
     state: &State,
-    history: &mut History,
-    limits: HistoryLimits,
-    before: usize,
+    from: i64,
+    count: usize,
     span: KeySpan<'_>,
-    step: usize,
-) -> usize {
-    let from = history.next;
-    let frozen = state.frozen.as_ref().map(|frozen| &frozen.rows);
-    let from_frozen = frozen.into_iter().flat_map(|rows| rows.from(from));
-    let from_recent = state.recent.from(from.max(state.recent.first()));
-    let mut bytes = 0;
-    for (looks, events) in from_frozen.chain(from_recent).enumerate() {
-        let full = history.events.len() >= limits.revisions || before + bytes >= limits.bytes;
-        if full || looks >= step {
-            history.next = events.main;
-            return bytes;
-        }
-        if events.events.iter().any(|event| span.contains(&event.key)) {
-            bytes += bytes_of(events);
-            history.events.push(events.clone());
-        }
+) -> (Vec<Arc<RevisionEvents>>, i64) {
+    let end = from.max(state.revision + 1);
+    if let Some(Changes { mut records, end }) = span.changes(&state.index, from..end, count) {
+        records.dedup_by_key(|record| record.main);
+        let events = |record: &Record| state.events(record.main).expect("it has rows").clone();
+        return (records.iter().map(events).collect(), end);
     }
-    history.next = state.revision + 1;
-    bytes
+    let mut revisions = state.events_from(from);
+    let examined = revisions.by_ref().take(STEP_REVISIONS);
+    let wanted = examined.filter(|it| it.events.iter().any(|event| span.contains(&event.key)));
+    (wanted.cloned().collect(), revisions.next().map_or(end, |next| next.main))
 }
 
 fn bytes_of(events: &RevisionEvents) -> usize {

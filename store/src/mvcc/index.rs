@@ -23,7 +23,7 @@ pub(super) struct Index {
     live: u64,
 }
 
-/// Result of a put.
+/// Result of adding a record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PutOutcome {
     pub(super) generation: Generation,
@@ -78,32 +78,12 @@ impl Index {
         record: Record,
         lease: Option<LeaseHandle>,
     ) -> PutOutcome {
-        let at = record.revision();
-        let new = Generation { created: at.main, version: 1 };
-        let leaf = self.leaf_mut(key);
-        match leaf.find(key) {
-            Ok(position) => {
-                let put = leaf.change(position, |slot| {
-                    let superseded = slot.newest;
-                    let Generation { created, version } = slot.generation;
-                    let generation = match slot.is_live() || injected(Bug::VersionsOutliveDeletion)
-                    {
-                        true => Generation { created, version: version + 1 },
-                        false => new,
-                    };
-                    let detached = slot.lease;
-                    slot.append(record, generation, lease);
-                    PutOutcome { generation, superseded: Some(superseded), detached }
-                });
-                let revived = put.superseded.is_some_and(|record| record.is_tombstone());
-                self.live += u64::from(revived);
-                put
+        self.add(key, record, lease, |slot| match slot {
+            Some(slot) if slot.is_live() || injected(Bug::VersionsOutliveDeletion) => {
+                Generation { version: slot.generation.version + 1, ..slot.generation }
             }
-            Err(position) => {
-                self.insert(key, position, Slot::new(record, new, lease));
-                PutOutcome { generation: new, superseded: None, detached: None }
-            }
-        }
+            _ => Generation { created: record.main, version: 1 },
+        })
     }
 
     /// Records the deletion of `key`. Returns the record that was live, and its lease. `None` if
@@ -127,38 +107,42 @@ impl Index {
         Some(superseded)
     }
 
-    /// Adds a record that was read from the engine. Records of a key must come in order. Returns
-    /// the lease of the record before it.
+    /// Adds a record that was read from the engine. Records of a key must come in order.
     pub(super) fn restore(
         &mut self,
         key: &[u8],
         record: Record,
         generation: Generation,
         lease: Option<LeaseHandle>,
-    ) -> Option<LeaseHandle> {
-        let leaf = self.leaf_mut(key);
-        match leaf.find(key) {
-            Ok(position) => {
-                let before = leaf.slot(position);
-                let (was_live, detached) = (before.is_live(), before.lease);
-                leaf.change(position, |slot| slot.append(record, generation, lease));
-                self.live += u64::from(!record.is_tombstone());
-                self.live -= u64::from(was_live);
-                detached
-            }
-            Err(position) => {
-                self.insert(key, position, Slot::new(record, generation, lease));
-                None
-            }
-        }
+    ) -> PutOutcome {
+        self.add(key, record, lease, |_| generation)
     }
 
-    fn insert(&mut self, key: &[u8], position: usize, slot: Slot) {
-        self.live += u64::from(slot.is_live());
+    /// Adds the newest record of a key. `generation` gets the slot, if the key has one.
+    fn add(
+        &mut self,
+        key: &[u8],
+        record: Record,
+        lease: Option<LeaseHandle>,
+        generation: impl FnOnce(Option<&Slot>) -> Generation,
+    ) -> PutOutcome {
         let leaf = self.leaf_mut(key);
-        if leaf.len() < LEAF_SLOTS_MAX {
-            return leaf.insert(position, key, slot);
+        let found = leaf.find(key);
+        let before = found.ok().map(|position| leaf.slot(position));
+        let (generation, was_live) = (generation(before), before.is_some_and(Slot::is_live));
+        let (superseded, detached) = (before.map(|it| it.newest), before.and_then(|it| it.lease));
+        let new = || Slot::new(record, generation, lease);
+        match found {
+            Ok(position) => leaf.change(position, |slot| slot.append(record, generation, lease)),
+            Err(position) if leaf.len() < LEAF_SLOTS_MAX => leaf.insert(position, key, new()),
+            Err(position) => self.insert_into_full_leaf(key, position, new()),
         }
+        self.live = self.live + u64::from(!record.is_tombstone()) - u64::from(was_live);
+        PutOutcome { generation, superseded, detached }
+    }
+
+    fn insert_into_full_leaf(&mut self, key: &[u8], position: usize, slot: Slot) {
+        let leaf = self.leaf_mut(key);
         if position == leaf.len() {
             // The leaf is not split: keys that are added in ascending order leave full leaves
             // behind.

@@ -42,6 +42,8 @@ impl KeyParts<'_> {
 pub(super) struct Leaf {
     prefix: Box<[u8]>,
     suffixes: Vec<u8>,
+    /// End of each suffix. Apart from the slots, so that a search reads little memory.
+    ends: Vec<u32>,
     slots: Vec<Slot>,
     /// Slots whose newest record is live.
     live: u32,
@@ -94,13 +96,13 @@ impl Leaf {
 
     fn suffix_start(&self, position: usize) -> usize {
         match position.checked_sub(1) {
-            Some(before) => self.slots[before].key_end as usize,
+            Some(before) => self.ends[before] as usize,
             None => 0,
         }
     }
 
     fn suffix(&self, position: usize) -> &[u8] {
-        &self.suffixes[self.suffix_start(position)..self.slots[position].key_end as usize]
+        &self.suffixes[self.suffix_start(position)..self.ends[position] as usize]
     }
 
     /// Returns the position of `key`, or as the error the position at which to insert it.
@@ -121,7 +123,7 @@ impl Leaf {
     }
 
     /// Inserts a new key at the position that [`Leaf::find`] returned.
-    pub(super) fn insert(&mut self, position: usize, key: &[u8], mut slot: Slot) {
+    pub(super) fn insert(&mut self, position: usize, key: &[u8], slot: Slot) {
         if self.slots.is_empty() {
             self.prefix = key.into();
             self.suffixes = Vec::new();
@@ -133,15 +135,17 @@ impl Leaf {
         if self.suffixes.capacity() - self.suffixes.len() < suffix.len() {
             self.suffixes.reserve_exact(suffix.len() * 16);
         }
-        self.suffixes.splice(start..start, suffix.iter().copied());
-        slot.key_end = end_of(start);
+        let end = self.suffixes.len();
+        self.suffixes.resize(end_of(end + suffix.len()) as usize, 0);
+        self.suffixes.copy_within(start..end, start + suffix.len());
+        self.suffixes[start..start + suffix.len()].copy_from_slice(suffix);
         if self.slots.len() == self.slots.capacity() {
             self.slots.reserve_exact(16);
+            self.ends.reserve_exact(16);
         }
         self.slots.insert(position, slot);
-        for slot in &mut self.slots[position..] {
-            slot.key_end = end_of(slot.key_end as usize + suffix.len());
-        }
+        self.ends.insert(position, start as u32);
+        self.ends[position..].iter_mut().for_each(|end| *end += suffix.len() as u32);
         self.count_in(position);
     }
 
@@ -158,23 +162,28 @@ impl Leaf {
         let (start, length) = (self.suffix_start(position), self.suffix(position).len());
         self.suffixes.drain(start..start + length);
         self.slots.remove(position);
-        for slot in &mut self.slots[position..] {
-            slot.key_end = end_of(slot.key_end as usize - length);
-        }
+        self.ends.remove(position);
+        self.ends[position..].iter_mut().for_each(|end| *end -= length as u32);
     }
 
     /// Moves the slots from `position` on into a new leaf.
     pub(super) fn split_off(&mut self, position: usize) -> Self {
-        let mut right = Self { newest: self.newest, ..Self::default() };
-        let keys: Vec<Vec<u8>> = (position..self.len()).map(|at| self.key(at).to_vec()).collect();
-        self.suffixes.truncate(self.suffix_start(position));
-        let slots = self.slots.split_off(position);
-        right.take_all(keys, slots);
+        let start = self.suffix_start(position);
+        let mut right = Self {
+            prefix: self.prefix.clone(),
+            suffixes: self.suffixes.split_off(start),
+            ends: self.ends.drain(position..).map(|end| end - start as u32).collect(),
+            slots: self.slots.split_off(position),
+            newest: self.newest,
+            ..Self::default()
+        };
         self.slots.shrink_to_fit();
-        self.lengthen_prefix();
-        (self.live, self.with_history) = (0, 0);
-        (self.live_bytes, self.history_bytes) = (0, 0);
-        (0..self.len()).for_each(|at| self.count_in(at));
+        self.ends.shrink_to_fit();
+        for leaf in [&mut *self, &mut right] {
+            leaf.lengthen_prefix();
+            (leaf.live, leaf.with_history, leaf.live_bytes, leaf.history_bytes) = (0, 0, 0, 0);
+            (0..leaf.len()).for_each(|at| leaf.count_in(at));
+        }
         right
     }
 
@@ -197,9 +206,10 @@ impl Leaf {
         let skip = self.prefix.len();
         self.suffixes.reserve_exact(keys.iter().map(|key| key.len() - skip).sum());
         self.slots.reserve_exact(slots.len());
-        for (key, mut slot) in keys.iter().zip(slots) {
+        self.ends.reserve_exact(slots.len());
+        for (key, slot) in keys.iter().zip(slots) {
             self.suffixes.extend_from_slice(&key[skip..]);
-            slot.key_end = end_of(self.suffixes.len());
+            self.ends.push(end_of(self.suffixes.len()));
             self.slots.push(slot);
             self.count_in(self.slots.len() - 1);
         }
@@ -228,9 +238,7 @@ impl Leaf {
             suffixes.extend_from_slice(&old[skip..]);
             ends.push(end_of(suffixes.len()));
         }
-        for (slot, end) in self.slots.iter_mut().zip(ends) {
-            slot.key_end = end;
-        }
+        self.ends = ends;
         suffixes.shrink_to_fit();
         self.suffixes = suffixes;
         self.prefix = prefix;
@@ -260,6 +268,7 @@ impl Leaf {
     pub(super) fn heap_bytes(&self) -> usize {
         self.prefix.len()
             + self.suffixes.capacity()
+            + self.ends.capacity() * size_of::<u32>()
             + self.slots.capacity() * size_of::<Slot>()
             + self.slots.iter().map(Slot::heap_bytes).sum::<usize>()
     }

@@ -179,6 +179,15 @@ impl Leases {
         self.handle(id).map(|handle| self.slots[handle.position()].keys.to_vec())
     }
 
+    /// Number of keys of a lease; 0 if there is no such lease.
+    pub(super) fn key_count(&self, id: i64) -> usize {
+        match self.handle(id).map(|handle| &self.slots[handle.position()].keys) {
+            None | Some(LeaseKeys::None) => 0,
+            Some(LeaseKeys::One(_)) => 1,
+            Some(LeaseKeys::Many(keys)) => keys.len(),
+        }
+    }
+
     /// The first key of a lease.
     pub(super) fn first_key(&self, handle: LeaseHandle) -> Option<&[u8]> {
         self.slots[handle.position()].keys.first()

@@ -18,8 +18,8 @@ use crate::engine::{OpenError, Reader, WriteBatch};
 use crate::{Fatal, LogId};
 
 /// Format of the rows in the engine. An engine of another format is rebuilt from the newest snapshot
-/// file and the log. Formats 3 and 4 have no value files.
-const FORMAT: u32 = 5;
+/// file and the log.
+const FORMAT: u32 = 6;
 
 /// The small tables of an etcd snapshot, verbatim: bucket, key, value.
 pub type Tables = BTreeMap<String, BTreeMap<Bytes, Bytes>>;

@@ -76,7 +76,7 @@ pub(crate) use open::put_stored_row;
 pub use range::RangeRead;
 pub use read_txn::TxnRead;
 pub use recent::{ChangeEvent, RevisionEvents};
-pub(crate) use rows::{KEY_REST_ROWS, KEY_ROWS, VALUE_ROWS};
+pub(crate) use rows::{KEY_REST_ROWS, KEY_ROWS, VALUE_ROWS, VersionBatch};
 pub use scan::{SnapshotSource, SnapshotSourceRows, StoredRow};
 pub use slot::row_bytes;
 pub use span::KeySpan;

@@ -1,6 +1,6 @@
 //! Opens a store: rebuilds the index from the key rows of the engine. Values are not read.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
@@ -10,21 +10,25 @@ use super::auth::{self, Auth};
 use super::backlog::RemovalBacklog;
 use super::checkpoint::CheckpointState;
 use super::compact::Pins;
-use super::key_row::{KeyRow, KeyRowHead};
-use super::leases::{self, Lease};
+use super::key_row::{self, KeyVersion};
+use super::leases::{self, Lease, LeaseHandle};
 use super::meta::{Meta, unreadable};
-use super::rows;
-use super::slot::Record;
+use super::rows::{self, VersionBatch};
+use super::slot::{Generation, Record};
 use super::state::State;
 use super::store::Cache;
 use super::store::{Store, StoreOptions, missing_row_error};
 use crate::engine::{Engine, OpenError, Reader, WriteBatch};
+use crate::key_order::sorted_positions;
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, Revision};
 use proto::EncodedKeyValue;
 
 /// Records trimmed in one call. Large, because no other thread waits for the store yet.
 const TRIM_RECORDS: usize = 1 << 16;
+/// RAM of the versions that are sorted together before they are added to the index.
+const SORTED_BYTES: usize = if cfg!(test) { 1 << 10 } else { 16 << 20 };
+/// Bytes of leases, users and roles in one batch.
 const BATCH_BYTES: usize = 1 << 20;
 /// Bytes without values after which the engine is maintained, which frees the memory that it keeps
 /// for them.
@@ -112,21 +116,23 @@ fn rebuild(state: &mut State, reader: &dyn Reader) -> Result<RemovalBacklog, Fat
     let listed = backlog.read_list(reader)?;
     let mut dropped = Vec::new();
     let end = rows::row_key(rows::KEY_ROWS, Revision::new(state.revision + 1, 0));
-    rows::scan(reader, (&[rows::KEY_ROWS], &end), |row_key, row| {
-        let head = KeyRowHead::read(row_key, row)?;
-        let (at, record) = (head.at, head.record());
+    let mut unsorted = UnsortedVersions::default();
+    let mut add = |version: KeyVersion<'_>| {
+        let at = version.record.revision();
         let has_value = values.as_mut().is_none_or(|values| values.has(at));
-        backlog.add_stored_row(record);
-        match listed.binary_search(&at) {
-            Ok(_) => dropped.push(record),
-            Err(_) if !has_value => return Err(missing_row_error(at)),
-            Err(_) => {
-                let row = head.complete(reader)?.ok_or_else(|| missing_row_error(at))?;
-                restore(state, record, &row);
-            }
+        backlog.add_stored_row(version.record);
+        if listed.binary_search(&at).is_ok() {
+            dropped.push(version.record);
+            return Ok(());
         }
-        Ok(ControlFlow::Continue(()))
+        let key = version.key(reader)?.filter(|_| has_value);
+        unsorted.add(state, &key.ok_or_else(|| missing_row_error(at))?, &version);
+        Ok(())
+    };
+    rows::scan(reader, (&[rows::KEY_ROWS], &end), |row_key, row| {
+        key_row::for_each_version(row_key, row, &mut add).map(ControlFlow::Continue)
     })?;
+    unsorted.move_to_index(state);
     if let Some(values) = values {
         values.finish();
     }
@@ -134,23 +140,51 @@ fn rebuild(state: &mut State, reader: &dyn Reader) -> Result<RemovalBacklog, Fat
     Ok(backlog)
 }
 
-fn restore(state: &mut State, record: Record, row: &KeyRow) {
-    let before = state.index.find(&row.key).filter(|slot| slot.is_live()).map(|slot| slot.newest);
-    if let Some(before) = before {
-        state.live_bytes -= before.bytes(row.key.len());
-        state.history_bytes += before.bytes(row.key.len());
+/// Versions in order of revision. They are added to the index in the order of their keys, in which
+/// the processor's cache has the leaf of most of them.
+#[derive(Default)]
+struct UnsortedVersions {
+    keys: Vec<u8>,
+    versions: Vec<UnsortedVersion>,
+}
+
+struct UnsortedVersion {
+    key: Range<u32>,
+    record: Record,
+    generation: Generation,
+    lease: Option<LeaseHandle>,
+}
+
+impl UnsortedVersions {
+    fn add(&mut self, state: &mut State, key: &[u8], version: &KeyVersion<'_>) {
+        let KeyVersion { record, generation, lease, .. } = *version;
+        // A snapshot made by etcd's tools may have keys whose lease does not exist.
+        let lease = state.leases.handle(lease).filter(|_| !record.is_tombstone());
+        let start = self.keys.len() as u32;
+        self.keys.extend_from_slice(key);
+        let key = start..self.keys.len() as u32;
+        self.versions.push(UnsortedVersion { key, record, generation, lease });
+        if self.keys.len() + size_of_val(&self.versions[..]) >= SORTED_BYTES {
+            self.move_to_index(state);
+        }
     }
-    match row.tombstone {
-        true => state.history_bytes += record.bytes(row.key.len()),
-        false => state.live_bytes += record.bytes(row.key.len()),
+
+    fn key(&self, position: usize) -> &[u8] {
+        let Range { start, end } = self.versions[position].key;
+        &self.keys[start as usize..end as usize]
     }
-    // A snapshot made by etcd's tools may have keys whose lease does not exist.
-    let lease = match row.tombstone {
-        true => None,
-        false => state.leases.handle(row.lease),
-    };
-    let before = state.index.restore(&row.key, record, row.generation, lease);
-    state.leases.move_key(&row.key, before, lease);
+
+    fn move_to_index(&mut self, state: &mut State) {
+        for position in sorted_positions(self.versions.len(), |position| self.key(position)) {
+            let UnsortedVersion { record, generation, lease, .. } = self.versions[position];
+            let key = self.key(position);
+            let before = state.index.restore(key, record, generation, lease);
+            state.count_version(key.len(), record, before.superseded);
+            state.leases.move_key(key, before.detached, lease);
+        }
+        self.keys.clear();
+        self.versions.clear();
+    }
 }
 
 /// Removes from the index what completed compactions have dropped: the engine still has rows whose
@@ -169,17 +203,17 @@ fn prune(state: &mut State) {
     }
 }
 
-/// Adds the key row and the value rows of a version. `value` is the encoded key-value pair as etcd
+/// Adds a version to the batch. `value` is the encoded key-value pair as etcd
 /// stores it.
 ///
 /// # Errors
 /// [`Fatal::Engine`] when the value is not what etcd would have written.
 pub(crate) fn put_stored_row(
-    batch: &mut WriteBatch,
+    batch: &mut VersionBatch,
     at: Revision,
     tombstone: bool,
     value: Bytes,
-) -> Result<usize, Fatal> {
+) -> Result<(), Fatal> {
     let refused = |why| Err(Fatal::Engine(format!("the row of revision {at} {why}")));
     let fields = rows::fields(&value).filter(|fields| {
         let bare = fields.main == 0 && fields.generation.version == 0 && fields.value.is_empty();
@@ -193,13 +227,15 @@ pub(crate) fn put_stored_row(
     if fields.key.len().max(fields.value.len()) > rows::PIECES_BYTES_MAX {
         return refused("has a key or a value of more than 60 MiB, which kvd cannot hold");
     }
-    Ok(rows::put_row(batch, at, tombstone, &EncodedKeyValue::from_bytes(value)))
+    batch.put(at, tombstone, &EncodedKeyValue::from_bytes(value));
+    Ok(())
 }
 
-/// Fills an empty engine with the rows of a snapshot, in any order.
+/// Fills an empty engine with the rows of a snapshot. Versions must come in order of revision.
 pub struct Loader {
     engine: Arc<dyn Engine>,
-    batch: WriteBatch,
+    batch: VersionBatch,
+    /// Bytes of the other rows in the batch.
     bytes: usize,
     /// Bytes without values that were written since the engine was maintained.
     unmaintained: usize,
@@ -207,7 +243,7 @@ pub struct Loader {
 
 impl Loader {
     pub fn new(engine: Arc<dyn Engine>) -> Self {
-        Self { engine, batch: WriteBatch::default(), bytes: 0, unmaintained: 0 }
+        Self { engine, batch: VersionBatch::default(), bytes: 0, unmaintained: 0 }
     }
 
     /// Adds a row. `value` is the encoded key-value pair as etcd stores it.
@@ -215,26 +251,27 @@ impl Loader {
     /// # Errors
     /// [`Fatal::Engine`] also when the value is not what etcd would have written.
     pub fn row(&mut self, at: Revision, tombstone: bool, value: Bytes) -> Result<(), Fatal> {
-        self.bytes += put_stored_row(&mut self.batch, at, tombstone, value)?;
+        put_stored_row(&mut self.batch, at, tombstone, value)?;
         self.write()
     }
 
     pub fn lease(&mut self, lease: Lease) -> Result<(), Fatal> {
-        self.bytes += leases::put_row(&mut self.batch, lease.id, Some(lease));
+        self.bytes += leases::put_row(&mut self.batch.rows, lease.id, Some(lease));
         self.write()
     }
 
     pub fn auth(&mut self, auth: &Auth) -> Result<(), Fatal> {
-        let (_, bytes) = auth::put_rows(&mut self.batch, auth);
+        let (_, bytes) = auth::put_rows(&mut self.batch.rows, auth);
         self.bytes += bytes;
         self.write()
     }
 
     fn write(&mut self) -> Result<(), Fatal> {
-        if self.bytes >= BATCH_BYTES {
+        if self.bytes >= BATCH_BYTES || self.batch.is_full() {
+            let batch = self.batch.take();
             self.bytes = 0;
-            self.unmaintained += self.batch.bytes_without_values();
-            self.engine.apply(std::mem::take(&mut self.batch))?;
+            self.unmaintained += batch.bytes_without_values();
+            self.engine.apply(batch)?;
         }
         if self.unmaintained >= MAINTAIN_BYTES {
             self.unmaintained = 0;
@@ -244,8 +281,8 @@ impl Loader {
     }
 
     /// Makes the engine complete and durable: writes the meta row after all other rows.
-    pub fn finish(self, meta: &Meta) -> Result<(), Fatal> {
-        self.engine.apply(self.batch)?;
+    pub fn finish(mut self, meta: &Meta) -> Result<(), Fatal> {
+        self.engine.apply(self.batch.take())?;
         let mut last = WriteBatch::default();
         meta.put_rows(&mut last);
         self.engine.apply(last)?;

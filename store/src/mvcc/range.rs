@@ -13,7 +13,6 @@ use proto::EncodedKeyValue;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
-use super::blocking::Blocking;
 use super::compact::Pin;
 use super::index::{IndexVisitor, LeafAction};
 use super::leaf::{KeyParts, Leaf};
@@ -22,6 +21,7 @@ use super::slot::{Generation, Record, Slot};
 use super::state::State;
 use super::store::{Step, Store};
 use super::{check, span_end};
+use crate::engine::Blocking;
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, ReadError, Refusal};
 
@@ -29,7 +29,7 @@ use crate::{Fatal, ReadError, Refusal};
 pub(super) const STEP_KEYS: usize = 512;
 /// Maximum number of rows that one step reads from the engine, and of their bytes. The last row may
 /// exceed the bytes.
-const STEP_FETCHES: usize = 256;
+const STEP_FETCHES: usize = 1024;
 const STEP_FETCH_BYTES: usize = 1 << 20;
 
 /// A range in progress; see [`Store::range`].
@@ -133,12 +133,13 @@ enum Stage {
 struct Candidate {
     record: Record,
     generation: Option<Generation>,
+    key_bytes: usize,
     row: CandidateRow,
 }
 
 enum CandidateRow {
     Loaded(EncodedKeyValue),
-    /// The row is not read from the engine yet. Has the key of the version.
+    /// The row is not read from the engine yet. Has the key if [`RangePlan::needs_keys`].
     InEngine(Box<[u8]>),
 }
 
@@ -240,9 +241,10 @@ impl RangeWork {
             if self.plan.candidates_max > 0 {
                 let row = match state.row(record.revision()) {
                     Some(row) => CandidateRow::Loaded(row.kv.clone()),
-                    None => CandidateRow::InEngine(key.into()),
+                    None if self.plan.needs_keys() => CandidateRow::InEngine(key.into()),
+                    None => CandidateRow::InEngine(Box::default()),
                 };
-                self.candidates = vec![Candidate { record, generation, row }];
+                self.candidates = vec![Candidate { record, generation, key_bytes: key.len(), row }];
             }
         }
         self.finish_walk();
@@ -304,30 +306,42 @@ impl RangeWork {
         keys_only: bool,
         blocking: Blocking,
     ) -> Result<Fetched, Fatal> {
-        let mut rows = STEP_FETCHES;
-        let bytes_max = self.bytes + STEP_FETCH_BYTES;
+        let (mut rows, mut bytes, mut fetched) = (0, 0, Fetched::All);
+        let mut wanted = Vec::new();
         let found = self.candidates.iter_mut().enumerate();
         for (position, candidate) in found.take(positions.end).skip(positions.start) {
             let CandidateRow::InEngine(key) = &candidate.row else { continue };
-            if rows == 0 || self.bytes >= bytes_max {
-                return Ok(Fetched::Until(position));
+            if rows == STEP_FETCHES || bytes >= STEP_FETCH_BYTES {
+                fetched = Fetched::Until(position);
+                break;
             }
-            rows -= 1;
+            rows += 1;
             let at = candidate.record.revision();
-            let row = match (candidate.generation.filter(|_| keys_only), store.cached(at)) {
+            let row = match candidate.generation.filter(|_| keys_only) {
                 // The index has all that the response needs.
-                (Some(generation), _) => rows::encode(key, generation, at.main, b"", 0),
-                (None, Some(row)) => row,
-                (None, None) if blocking == Blocking::Allowed => store.read(at)?,
-                (None, None) => match store.try_read(at)? {
-                    Some(row) => row,
-                    None => return Ok(Fetched::Blocked(position)),
-                },
+                Some(generation) => Some(rows::encode(key, generation, at.main, b"", 0)),
+                None => store.cached(at),
             };
-            self.bytes += row.as_bytes().len();
-            candidate.row = CandidateRow::Loaded(row);
+            match row {
+                Some(row) => self.bytes += candidate.load(row),
+                None => {
+                    bytes += candidate.key_bytes + candidate.record.value_bytes();
+                    wanted.push(at);
+                }
+            }
         }
-        Ok(Fetched::All)
+        if wanted.is_empty() {
+            return Ok(fetched);
+        }
+        let Some(rows) = store.read_many(&wanted, blocking)? else {
+            return Ok(Fetched::Blocked(positions.start));
+        };
+        let in_engine =
+            self.candidates[positions.start..].iter_mut().filter(|it| it.is_in_engine());
+        for (row, candidate) in rows.into_iter().zip(in_engine) {
+            self.bytes += candidate.load(row);
+        }
+        Ok(fetched)
     }
 
     fn respond(&mut self) -> RangeResponse {
@@ -353,6 +367,11 @@ impl RangeWork {
 }
 
 impl RangePlan {
+    /// True if the keys are needed without the rows that have them.
+    fn needs_keys(&self) -> bool {
+        self.keys_only || self.sort.is_some()
+    }
+
     fn new(request: &RangeRequest, revision: i64, current: i64) -> Self {
         let order = SortOrder::try_from(request.sort_order).unwrap_or_default();
         let target = SortTarget::try_from(request.sort_target).unwrap_or_default();
@@ -411,6 +430,13 @@ impl Filter {
 impl Candidate {
     fn is_in_engine(&self) -> bool {
         matches!(self.row, CandidateRow::InEngine(_))
+    }
+
+    /// Sets the row. Returns its length.
+    fn load(&mut self, row: EncodedKeyValue) -> usize {
+        let bytes = row.as_bytes().len();
+        self.row = CandidateRow::Loaded(row);
+        bytes
     }
 
     fn generation(&self) -> Generation {
@@ -482,13 +508,21 @@ impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
             if self.work.candidates.len() < self.work.plan.candidates_max {
                 let row = match self.state.row(record.revision()) {
                     Some(row) => CandidateRow::Loaded(row.kv.clone()),
-                    None => CandidateRow::InEngine(key.to_vec().into()),
+                    None if self.work.plan.needs_keys() => {
+                        CandidateRow::InEngine(key.to_vec().into())
+                    }
+                    None => CandidateRow::InEngine(Box::default()),
                 };
                 self.work.bytes += match &row {
                     CandidateRow::Loaded(row) => row.as_bytes().len(),
                     CandidateRow::InEngine(key) => key.len(),
                 };
-                self.work.candidates.push(Candidate { record, generation, row });
+                self.work.candidates.push(Candidate {
+                    record,
+                    generation,
+                    key_bytes: key.len(),
+                    row,
+                });
             }
         }
         ControlFlow::Continue(())

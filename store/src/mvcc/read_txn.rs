@@ -7,13 +7,13 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 
-use super::blocking::Blocking;
 use super::compact::Pin;
 use super::compare::CompareWork;
 use super::range::RangeWork;
 use super::store::{Step, Store};
 use super::txn::check_range;
 use super::write::header;
+use crate::engine::Blocking;
 use crate::{ReadError, Refusal};
 
 /// A read-only transaction in progress; see [`Store::read_txn`].

@@ -97,6 +97,12 @@ impl RecentRows {
         self.entries.iter_from(position).filter_map(|entry| entry.events.as_ref())
     }
 
+    /// True if no compaction has dropped a row of this revision.
+    pub(super) fn has_all_rows(&self, events: &RevisionEvents) -> bool {
+        let entry = self.position(events.main).and_then(|position| self.entries.get(position));
+        entry.is_some_and(|entry| entry.rows == events.events.len())
+    }
+
     pub(super) fn row(&self, at: Revision) -> Option<&ChangeEvent> {
         self.revision(at.main)?.events.get(usize::try_from(at.sub).ok()?)
     }

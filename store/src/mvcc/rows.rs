@@ -5,12 +5,12 @@
 //! 0x02 number(4)                the list of dropped rows, see `backlog`
 //! 0x03 id(8)                    a lease: granted TTL, remaining TTL; empty if the lease is gone
 //! 0x04 number(4)                users and roles: a piece of a message
-//! 0xE0 main(8) sub(8)           key row: a version without its value, see `key_row`
+//! 0xE0 main(8) sub(8)           key row: versions without their values, see `key_row`
 //! 0xE1 main(8) sub(8) chunk(2)  the rest of a long key
 //! 0xF0 main(8) sub(8)           value row: the encoded `KeyValue`, after a zero if it is a tombstone
 //! ```
 //! Integers in a row's key are big endian, so rows are in order of revision; those in its body are
-//! varints. A version has a key row and a value row. The index is rebuilt from the key rows alone,
+//! varints. A version is in a key row and has a value row. The index is rebuilt from the key rows alone,
 //! and afterwards only value rows are read. Each other body ends with a CRC-32 of the row's key and
 //! body, which detects a damaged or misplaced row; the engine adds that of value rows. No row but a
 //! value row is longer than [`ROW_BYTES_MAX`]: longer data is split into pieces of 960 bytes.
@@ -21,11 +21,12 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use proto::EncodedKeyValue;
 
-use super::key_row::KeyRow;
+use super::key_row::KeyRowWriter;
 use super::scan::StoredRow;
-use super::slot::Generation;
+use super::slot::{Generation, Record};
+use super::store::missing_row_error;
 pub(crate) use crate::engine::VALUE_ROWS;
-use crate::engine::{ROW_BYTES_MAX, Reader, WriteBatch};
+use crate::engine::{Blocking, ROW_BYTES_MAX, Reader, ValueRead, WriteBatch, value_key};
 use crate::{Fatal, Revision};
 
 pub(super) const META_ROW: &[u8] = &[0x01];
@@ -44,6 +45,10 @@ const TOMBSTONE: u8 = 0;
 /// Maximum length of a key, whose pieces are numbered with 16 bits, and of a value. Requests are
 /// shorter.
 pub(super) const PIECES_BYTES_MAX: usize = (1 << 16) * PIECE_BYTES;
+/// RAM of a full batch, and of a version in it beyond its bytes. The engine sorts the values of a batch
+/// by key, so a range needs the fewer reads the larger batches are. The tests need several batches.
+const BATCH_BYTES: usize = if cfg!(test) { 1 << 20 } else { 20 << 20 };
+const BATCH_ROW_BYTES: usize = 200;
 
 /// Encodes a version of a key into one allocation.
 pub(super) fn encode(
@@ -178,45 +183,47 @@ pub(super) fn tombstone_row(deleted: &EncodedKeyValue) -> EncodedKeyValue {
     EncodedKeyValue::from_bytes(deleted.as_bytes().slice(..end))
 }
 
-/// Adds the engine rows of one version. `kv` is the encoded key-value pair. Returns its length.
-pub(super) fn put_row(
-    batch: &mut WriteBatch,
-    at: Revision,
-    tombstone: bool,
-    kv: &EncodedKeyValue,
-) -> usize {
-    let fields = own_fields(kv);
-    let bytes = kv.as_bytes();
-    let row = KeyRow {
-        key: bytes.slice(fields.key),
-        generation: fields.generation,
-        lease: fields.lease,
-        value_bytes: fields.value.len(),
-        tombstone,
-    };
-    row.put_rows(batch, at);
-    let value_row = match tombstone {
-        true => [&[TOMBSTONE][..], bytes].concat().into(),
-        false => bytes.clone(),
-    };
-    batch.put(Bytes::copy_from_slice(&value_key(at)), value_row);
-    bytes.len()
+/// Versions, in order of revision, as rows for the engine.
+#[derive(Default)]
+pub(crate) struct VersionBatch {
+    pub(super) rows: WriteBatch,
+    key_rows: KeyRowWriter,
+    /// Approximate RAM of the versions.
+    bytes: usize,
 }
 
-/// Returns the key of a value row.
-pub(super) fn value_key(at: Revision) -> [u8; 17] {
-    let mut key = [VALUE_ROWS; 17];
-    key[1..9].copy_from_slice(&at.main.to_be_bytes());
-    key[9..].copy_from_slice(&at.sub.to_be_bytes());
-    key
+impl VersionBatch {
+    /// Adds a version. `kv` is the encoded key-value pair. Returns its record.
+    pub(super) fn put(&mut self, at: Revision, tombstone: bool, kv: &EncodedKeyValue) -> Record {
+        let KeyValueFields { key, generation, value, lease, .. } = own_fields(kv);
+        let bytes = kv.as_bytes();
+        let (record, value_row) = match tombstone {
+            true => (Record::tombstone(at), [&[TOMBSTONE][..], bytes].concat().into()),
+            false => (Record::put(at, value.len(), lease != 0), bytes.clone()),
+        };
+        // The key counts again for its key row.
+        self.bytes += bytes.len() + key.len() + BATCH_ROW_BYTES;
+        self.key_rows.put(&mut self.rows, &bytes[key], (record, generation, lease));
+        self.rows.put(Bytes::copy_from_slice(&value_key(at)), value_row);
+        record
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES
+    }
+
+    /// Returns all rows, and begins another batch.
+    pub(crate) fn take(&mut self) -> WriteBatch {
+        self.key_rows.finish_row(&mut self.rows);
+        std::mem::take(self).rows
+    }
 }
 
 /// Reads a value row.
-pub(super) fn decode_value_row(row_key: &[u8], row: Bytes) -> Result<StoredRow, Fatal> {
-    let at = revision_of(row_key)?;
+pub(super) fn decode_value_row(at: Revision, mut row: Bytes) -> StoredRow {
     let tombstone = row.first() == Some(&TOMBSTONE);
-    let kv = EncodedKeyValue::from_bytes(row.slice(usize::from(tombstone)..));
-    Ok(StoredRow { at, tombstone, kv })
+    row.advance(usize::from(tombstone));
+    StoredRow { at, tombstone, kv: EncodedKeyValue::from_bytes(row) }
 }
 
 /// Adds rows that hold a long key's rest in pieces.
@@ -316,9 +323,23 @@ fn crc_of(row_key: &[u8], body: &[u8]) -> u32 {
 
 /// Reads a version from the engine; `None` if its value row is missing.
 pub(super) fn read_version(reader: &dyn Reader, at: Revision) -> Result<Option<StoredRow>, Fatal> {
-    let row_key = value_key(at);
-    let row = reader.get(&row_key)?;
-    row.map(|row| decode_value_row(&row_key, row)).transpose()
+    Ok(reader.get(&value_key(at))?.map(|row| decode_value_row(at, row)))
+}
+
+/// Reads versions that the engine must have. `None` if that would wait for the disk and `blocking`
+/// forbids it.
+pub(super) fn read_versions(
+    reader: &dyn Reader,
+    revisions: &[Revision],
+    blocking: Blocking,
+) -> Result<Option<impl Iterator<Item = StoredRow>>, Fatal> {
+    match reader.get_values(revisions, blocking)? {
+        ValueRead::Found(rows) => {
+            Ok(Some(rows.into_iter().zip(revisions).map(|(row, at)| decode_value_row(*at, row))))
+        }
+        ValueRead::Missing(at) => Err(missing_row_error(at)),
+        ValueRead::WouldBlock => Ok(None),
+    }
 }
 
 #[cfg(test)]
@@ -350,9 +371,9 @@ mod tests {
             );
             let bare = KeyValue { value: Bytes::new(), lease: 0, ..parsed };
             assert_eq!(head(&kv), EncodedKeyValue::new(&bare));
-            let mut batch = WriteBatch::default();
-            put_row(&mut batch, at, false, &kv);
-            engine.apply(batch).unwrap();
+            let mut batch = VersionBatch::default();
+            batch.put(at, false, &kv);
+            engine.apply(batch.take()).unwrap();
             let read = read_version(&*engine.reader(), at).unwrap();
             assert_eq!(read, Some(StoredRow { at, tombstone: false, kv }));
         }

@@ -3,10 +3,8 @@
 //!
 //! [`SnapshotSource`] is a consistent view of the store, from which a snapshot file is written.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use proto::EncodedKeyValue;
 use proto::mvccpb::event::EventType;
 
@@ -18,7 +16,8 @@ use super::rows;
 use super::slot::Slot;
 use super::state::State;
 use super::store::Store;
-use crate::engine::Reader;
+use crate::engine::{Reader, StepLimit, ValueStep};
+use crate::key_order::sorted_positions;
 use crate::{Fatal, Revision};
 
 /// A consistent view of the whole store. While it exists, later compactions do not remove rows.
@@ -79,8 +78,8 @@ impl Iterator for SnapshotSourceRows<'_> {
     }
 }
 
-const STEP_ROWS: usize = 256;
-const STEP_BYTES: usize = 1 << 20;
+/// Rows that are looked up in the index while the lock is held once.
+const LOOKUP_ROWS: usize = 256;
 
 /// A row as etcd stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,14 +90,13 @@ pub struct StoredRow {
 }
 
 impl StoredRow {
-    /// Returns the key, which shares the bytes of the row.
-    pub(super) fn key(&self) -> Bytes {
-        self.kv.as_bytes().slice(rows::own_fields(&self.kv).key)
+    pub(super) fn key(&self) -> &[u8] {
+        &self.kv.as_bytes()[rows::own_fields(&self.kv).key]
     }
 }
 
 /// A scan of the rows up to a revision. It leaves out the rows that a compaction at `compacted`
-/// drops, whether or not they are removed yet.
+/// drops, whether or not they are removed yet. No later compaction may remove rows meanwhile.
 #[derive(Debug)]
 pub(super) struct Scan {
     next: Revision,
@@ -106,8 +104,8 @@ pub(super) struct Scan {
     compacted: i64,
 }
 
-/// Decides whether a scan returns a row, given the key's slot, the row's revision, and whether it
-/// is a tombstone.
+/// Decides whether a scan returns a row that is not above `compacted`, given the key's slot, the row's
+/// revision, and whether it is a tombstone.
 pub(super) type RowFilter<'a> = &'a dyn Fn(&Slot, Revision, bool) -> bool;
 
 impl Scan {
@@ -124,99 +122,70 @@ impl Scan {
         if self.next.main > self.upto {
             return Ok(None);
         }
-        let bottom = {
-            let state = store.state();
-            let bottom = state.frozen.as_ref().map_or(state.engine_revision, |it| it.above);
-            if self.next.main > bottom {
-                return Ok(Some(self.step_ram(&state, select)));
-            }
-            bottom
+        let state = store.state();
+        let below_ram = state.revision_below_ram();
+        let in_ram = (self.next.main > below_ram).then(|| self.read_ram(&state));
+        drop(state);
+        let (mut rows, next) = match in_ram {
+            Some(read) => read,
+            None => versions(&*store.reader, self.next, below_ram.min(self.upto), StepLimit::LONG)?,
         };
-        self.step_engine(store, bottom.min(self.upto), select).map(Some)
+        self.next = next;
+        let old = &rows[..rows.partition_point(|row| row.at.main <= self.compacted)];
+        let mut wanted = self.wanted(store, old, select).into_iter();
+        rows.retain(|_| wanted.next().unwrap_or(true));
+        Ok(Some(rows))
     }
 
-    fn step_ram(&mut self, state: &State, select: RowFilter<'_>) -> Vec<StoredRow> {
-        let frozen = state.frozen.as_ref().map(|frozen| &frozen.rows);
-        let from_frozen = frozen.into_iter().flat_map(|rows| rows.from(self.next.main));
-        let from_recent = state.recent.from(self.next.main.max(state.recent.first()));
-        let mut rows = Vec::new();
-        let (mut seen, mut bytes) = (0, 0);
-        for events in from_frozen.chain(from_recent) {
-            if events.main > self.upto {
-                break;
-            }
-            if seen >= STEP_ROWS || bytes >= STEP_BYTES {
-                self.next = Revision::new(events.main, 0);
-                return rows;
-            }
-            for (sub, event) in events.events.iter().enumerate() {
-                seen += 1;
-                let at = Revision::new(events.main, sub as i64);
-                let tombstone = event.kind == EventType::Delete;
-                if self.wants(state, &event.key, at, tombstone, select) {
-                    bytes += event.kv.as_bytes().len();
-                    let kv = match tombstone {
-                        true => rows::tombstone_row(&event.kv),
-                        false => event.kv.clone(),
-                    };
-                    rows.push(StoredRow { at, tombstone, kv });
+    /// Returns the next rows from RAM, and the revision to continue from.
+    fn read_ram(&self, state: &State) -> (Vec<StoredRow>, Revision) {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for events in state.events_from(self.next.main).take_while(|it| it.main <= self.upto) {
+            let first = if events.main == self.next.main { self.next.sub } else { 0 };
+            for (event, sub) in events.events.iter().skip(first as usize).zip(first..) {
+                let at = Revision::new(events.main, sub);
+                if StepLimit::SHORT.is_reached(rows.len(), bytes) {
+                    return (rows, at);
                 }
+                bytes += event.kv.as_bytes().len();
+                let tombstone = event.kind == EventType::Delete;
+                let kv = if tombstone { rows::tombstone_row(&event.kv) } else { event.kv.clone() };
+                rows.push(StoredRow { at, tombstone, kv });
             }
         }
-        self.next = Revision::new(self.upto + 1, 0);
-        rows
+        (rows, Revision::new(self.upto + 1, 0))
     }
 
-    fn step_engine(
-        &mut self,
-        store: &Store,
-        upto: i64,
-        select: RowFilter<'_>,
-    ) -> Result<Vec<StoredRow>, Fatal> {
-        let (mut found, next) = versions(&*store.reader, self.next, upto)?;
-        self.next = next;
-        let state = store.state();
-        found.retain(|row| self.wants(&state, &row.key(), row.at, row.tombstone, select));
-        Ok(found)
-    }
-
-    fn wants(
-        &self,
-        state: &State,
-        key: &[u8],
-        at: Revision,
-        tombstone: bool,
-        select: RowFilter<'_>,
-    ) -> bool {
-        let survives = |slot: &Slot| match at.main <= self.compacted {
-            true if tombstone && at.main < self.compacted => false,
-            true => slot.at(self.compacted).is_some_and(|(record, _)| record.revision() == at),
-            false => slot.contains(at),
-        };
-        let slot = state.index.find(key);
-        slot.is_some_and(|slot| survives(slot) && select(slot, at, tombstone))
+    /// Decides for each of these rows, which are not above `compacted`. They are looked up in the
+    /// order of their keys, so that the processor's cache has the parts of the index that they need.
+    fn wanted(&self, store: &Store, rows: &[StoredRow], select: RowFilter<'_>) -> Vec<bool> {
+        let keys: Vec<&[u8]> = rows.iter().map(StoredRow::key).collect();
+        let mut order = sorted_positions(keys.len(), |position| keys[position]).peekable();
+        let mut wanted = vec![false; rows.len()];
+        while order.peek().is_some() {
+            let state = store.state();
+            for position in order.by_ref().take(LOOKUP_ROWS) {
+                let StoredRow { at, tombstone, .. } = rows[position];
+                let is_kept = |slot: &&Slot| {
+                    let newest = slot.at(self.compacted).map(|(record, _)| record.revision());
+                    newest == Some(at) && (!tombstone || at.main == self.compacted)
+                };
+                let slot = state.index.find(keys[position]).filter(is_kept);
+                wanted[position] = slot.is_some_and(|slot| select(slot, at, tombstone));
+            }
+        }
+        wanted
     }
 }
 
-/// Reads the versions of the engine from `from` up to main revision `upto`, a bounded number of
-/// them. Also returns the revision to continue from.
+/// Reads the versions of the engine from `from` up to main revision `upto`, within the limit. Also
+/// returns the revision to continue from.
 pub(super) fn versions(
     reader: &dyn Reader,
     from: Revision,
     upto: i64,
+    limit: StepLimit,
 ) -> Result<(Vec<StoredRow>, Revision), Fatal> {
-    let end = Revision::new(upto + 1, 0);
-    let (mut found, mut bytes, mut next) = (Vec::new(), 0, end);
-    rows::scan(reader, (&rows::value_key(from), &rows::value_key(end)), |row_key, row| {
-        let row = rows::decode_value_row(row_key, Bytes::copy_from_slice(row))?;
-        bytes += row.kv.as_bytes().len();
-        let at = row.at;
-        found.push(row);
-        if found.len() < STEP_ROWS && bytes < STEP_BYTES {
-            return Ok(ControlFlow::Continue(()));
-        }
-        next = Revision::new(at.main, at.sub + 1);
-        Ok(ControlFlow::Break(()))
-    })?;
-    Ok((found, next))
+    let ValueStep { rows, next } = reader.scan_values(from..Revision::new(upto + 1, 0), limit)?;
+    Ok((rows.into_iter().map(|(at, row)| rows::decode_value_row(at, row)).collect(), next))
 }

@@ -87,8 +87,6 @@ pub(super) struct Slot {
     older: Option<Box<OlderRecords>>,
     /// The lease the live version is attached to.
     pub(super) lease: Option<LeaseHandle>,
-    /// End of this key's suffix in its leaf.
-    pub(super) key_end: u32,
 }
 
 /// Superseded records, and the total length of their values.
@@ -123,7 +121,7 @@ pub(super) enum CompactedSlot {
 
 impl Slot {
     pub(super) fn new(newest: Record, generation: Generation, lease: Option<LeaseHandle>) -> Self {
-        Self { newest, generation, older: None, lease, key_end: 0 }
+        Self { newest, generation, older: None, lease }
     }
 
     pub(super) fn append(
@@ -159,16 +157,13 @@ impl Slot {
         older.get(count.checked_sub(1)?).map(|record| (*record, None))
     }
 
-    /// The main revision of the first record from `main` on.
-    pub(super) fn next_change(&self, main: i64) -> Option<i64> {
-        if self.newest.main < main {
-            return None;
-        }
-        let older = self.older.as_ref().and_then(|older| {
-            let before = older.records.partition_point(|record| record.main < main);
-            older.records.get(before)
+    /// The records from a main revision on.
+    pub(super) fn records_from(&self, main: i64) -> impl Iterator<Item = &Record> {
+        let newest = Some(&self.newest).filter(|newest| newest.main >= main);
+        let older = newest.and(self.older.as_ref()).into_iter().flat_map(move |older| {
+            older.records.iter_from(older.records.partition_point(|record| record.main < main))
         });
-        Some(older.unwrap_or(&self.newest).main)
+        older.chain(newest)
     }
 
     pub(super) fn contains(&self, at: Revision) -> bool {
@@ -176,7 +171,7 @@ impl Slot {
     }
 
     /// The record of exactly that revision.
-    pub(super) fn record(&self, at: Revision) -> Option<Record> {
+    fn record(&self, at: Revision) -> Option<Record> {
         if self.newest.revision() == at {
             return Some(self.newest);
         }
@@ -199,14 +194,7 @@ impl Slot {
 
     /// Returns the number and the size of the records with a main revision in `(after, upto]`.
     pub(super) fn written(&self, after: i64, upto: i64, key_bytes: usize) -> (u64, u64) {
-        if self.newest.main <= after {
-            return (0, 0);
-        }
-        let older = self.older.iter().flat_map(|older| {
-            let first = older.records.partition_point(|record| record.main <= after);
-            older.records.iter_from(first)
-        });
-        let written = older.chain([&self.newest]).take_while(|record| record.main <= upto);
+        let written = self.records_from(after.saturating_add(1)).take_while(|it| it.main <= upto);
         written.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.bytes(key_bytes)))
     }
 

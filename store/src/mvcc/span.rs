@@ -1,14 +1,15 @@
-//! The keys of a request, and the next revision that changed one of them.
+//! The keys of a request, and the revisions that changed one of them.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
-use super::index::{Index, IndexVisitor};
-use super::leaf::KeyParts;
-use super::slot::Slot;
+use super::index::{Index, IndexVisitor, LeafAction};
+use super::leaf::{KeyParts, Leaf};
+use super::slot::{Record, Slot};
 
-/// Maximum number of keys of a span that are examined for their next change. The tests have few keys,
-/// and need spans with more than this as well.
-const EXAMINED_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
+/// Maximum number of keys of a span that are examined for one change, and for many. The tests have
+/// few keys, and need spans with more than this as well.
+const KEYS_FOR_ONE_MAX: usize = if cfg!(test) { 2 } else { 256 };
+const KEYS_FOR_MANY_MAX: usize = if cfg!(test) { 3 } else { 8192 };
 
 /// One key, or a range of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,33 +34,132 @@ impl KeySpan<'_> {
     /// Returns the first revision from `from` on that changed a key of the span, and `i64::MAX` if
     /// there is none. `None` if the span has too many keys to examine.
     pub(super) fn next_change(&self, index: &Index, from: i64) -> Option<i64> {
-        match *self {
-            KeySpan::Key(key) => {
-                let slot = index.find(key);
-                Some(slot.and_then(|slot| slot.next_change(from)).unwrap_or(i64::MAX))
+        let mut next = i64::MAX;
+        self.visit_changed(index, from, KEYS_FOR_ONE_MAX, |slot| {
+            next = slot.records_from(from).next().map_or(next, |record| next.min(record.main));
+        })?;
+        Some(next)
+    }
+
+    /// Returns the first changes of the span in a range of main revisions: `count` of them, and the
+    /// others of the last one's revision. `None` if the span has too many keys to examine.
+    pub(super) fn changes(
+        &self,
+        index: &Index,
+        range: Range<i64>,
+        count: usize,
+    ) -> Option<Changes> {
+        let mut changes = Changes { records: Vec::new(), end: range.end };
+        let mut kept = count;
+        self.visit_changed(index, range.start, KEYS_FOR_MANY_MAX, |slot| {
+            for record in slot.records_from(range.start) {
+                if record.main >= changes.end {
+                    break;
+                }
+                changes.records.push(*record);
+                if changes.records.len() / 2 > kept {
+                    changes.keep_first(count);
+                    kept = changes.records.len();
+                }
             }
+        })?;
+        changes.keep_first(count);
+        changes.records.sort_unstable_by_key(Record::revision);
+        Some(changes)
+    }
+
+    /// True if the index has more than `keys` keys of the span, live or not.
+    pub(super) fn has_more_keys_than(&self, index: &Index, keys: usize) -> bool {
+        let KeySpan::Range { start, end } = *self else { return false };
+        index.walk(start, end, &mut KeyCounter { from: 0, left: keys }).is_some()
+    }
+
+    /// Visits the keys that may have changed from a revision on. `None` if these are too many.
+    fn visit_changed(
+        &self,
+        index: &Index,
+        from: i64,
+        keys_max: usize,
+        visit: impl FnMut(&Slot),
+    ) -> Option<()> {
+        match *self {
+            KeySpan::Key(key) => index.find(key).into_iter().for_each(visit),
             KeySpan::Range { start, end } => {
-                let mut search = Search { from, keys: EXAMINED_KEYS_MAX, next: i64::MAX };
-                index.walk(start, end, &mut search).is_none().then_some(search.next)
+                if index.walk(start, end, &mut KeyCounter { from, left: keys_max }).is_some() {
+                    return None;
+                }
+                index.walk(start, end, &mut ChangedKeys { from, visit });
             }
         }
+        Some(())
     }
 }
 
-struct Search {
-    from: i64,
-    /// Number of keys that may still be examined.
-    keys: usize,
-    next: i64,
+/// All changes of a span up to a main revision.
+pub(super) struct Changes {
+    pub(super) records: Vec<Record>,
+    /// The first revision that is not included.
+    pub(super) end: i64,
 }
 
-impl IndexVisitor<'_> for Search {
-    fn slot(&mut self, _: KeyParts<'_>, slot: &Slot) -> ControlFlow<()> {
-        let Some(keys) = self.keys.checked_sub(1) else { return ControlFlow::Break(()) };
-        self.keys = keys;
-        if let Some(main) = slot.next_change(self.from) {
-            self.next = self.next.min(main);
+impl Changes {
+    /// Keeps the revisions of the `count` oldest records, and one revision at least.
+    fn keep_first(&mut self, count: usize) {
+        if self.records.len() > count {
+            let last = self.records.select_nth_unstable_by_key(count.max(1) - 1, |it| it.main).1;
+            self.end = last.main + 1;
+            self.records.retain(|record| record.main < self.end);
         }
+    }
+
+    /// Ends the changes with the revision in which their values reach `bytes_max`.
+    pub(super) fn keep_bytes(&mut self, bytes_max: usize) {
+        let mut bytes = 0;
+        let last = self.records.iter().find(|record| {
+            bytes += record.value_bytes();
+            bytes >= bytes_max
+        });
+        self.end = last.map_or(self.end, |last| last.main + 1);
+        self.records.retain(|record| record.main < self.end);
+    }
+}
+
+/// Ends a walk after a number of keys. A leaf without a change from `from` on counts as one.
+struct KeyCounter {
+    from: i64,
+    left: usize,
+}
+
+impl KeyCounter {
+    fn count(&mut self, keys: usize) -> bool {
+        self.left.checked_sub(keys).map(|left| self.left = left).is_some()
+    }
+}
+
+impl IndexVisitor<'_> for KeyCounter {
+    fn leaf(&mut self, leaf: &Leaf) -> LeafAction {
+        let keys = if leaf.newest() < self.from { 1 } else { leaf.len() };
+        if self.count(keys) { LeafAction::Skip } else { LeafAction::Stop }
+    }
+
+    fn slot(&mut self, _: KeyParts<'_>, _: &Slot) -> ControlFlow<()> {
+        if self.count(1) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+}
+
+/// Visits the keys of the leaves with a change from `from` on.
+struct ChangedKeys<F> {
+    from: i64,
+    visit: F,
+}
+
+impl<F: FnMut(&Slot)> IndexVisitor<'_> for ChangedKeys<F> {
+    fn leaf(&mut self, leaf: &Leaf) -> LeafAction {
+        if leaf.newest() < self.from { LeafAction::Skip } else { LeafAction::Enter }
+    }
+
+    fn slot(&mut self, _: KeyParts<'_>, slot: &Slot) -> ControlFlow<()> {
+        (self.visit)(slot);
         ControlFlow::Continue(())
     }
 }

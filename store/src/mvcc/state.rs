@@ -120,6 +120,39 @@ impl State {
         }
     }
 
+    /// The changes of a revision, if they are in RAM.
+    pub(super) fn events(&self, main: i64) -> Option<&Arc<RevisionEvents>> {
+        self.recent.revision(main).or_else(|| self.frozen.as_ref()?.rows.revision(main))
+    }
+
+    /// The revisions in RAM from `main` on.
+    pub(super) fn events_from(&self, main: i64) -> impl Iterator<Item = &Arc<RevisionEvents>> {
+        let frozen = self.frozen.iter().flat_map(move |frozen| frozen.rows.from(main));
+        frozen.chain(self.recent.from(main.max(self.recent.first())))
+    }
+
+    /// The newest revision whose rows are in the engine only.
+    pub(super) fn revision_below_ram(&self) -> i64 {
+        self.frozen.as_ref().map_or(self.engine_revision, |frozen| frozen.above)
+    }
+
+    /// Updates the sizes after a record was added to the index.
+    pub(super) fn count_version(
+        &mut self,
+        key_bytes: usize,
+        record: Record,
+        superseded: Option<Record>,
+    ) {
+        if let Some(superseded) = superseded.filter(|record| !record.is_tombstone()) {
+            self.live_bytes -= superseded.bytes(key_bytes);
+            self.history_bytes += superseded.bytes(key_bytes);
+        }
+        match record.is_tombstone() {
+            true => self.history_bytes += record.bytes(key_bytes),
+            false => self.live_bytes += record.bytes(key_bytes),
+        }
+    }
+
     /// Updates the sizes after a record was removed from the index. The caller must drop the
     /// returned events after it has released the lock.
     pub(super) fn drop_row(

@@ -14,7 +14,7 @@ use super::scan::StoredRow;
 use super::slot::Slot;
 use super::state::State;
 use super::{auth, rows};
-use crate::engine::{Engine, EngineStats, Reader};
+use crate::engine::{Blocking, Engine, EngineStats, Reader};
 use crate::{Fatal, LogId, Revision};
 
 #[derive(Clone, Debug)]
@@ -89,9 +89,6 @@ pub struct Sizes {
     pub keys: u64,
     /// RAM of rows that are not in the engine, including those that a checkpoint is writing.
     pub recent_bytes: u64,
-    /// The same without the largest revision, whose command could not be divided: writes need not
-    /// wait for a checkpoint because of a single one, such as the deletion of a million keys.
-    pub backlog_bytes: u64,
     /// RAM of cached rows.
     pub cache_bytes: u64,
     /// Reads of rows that were cached, and (`cache_misses`) of rows that came from the engine,
@@ -139,11 +136,17 @@ impl Store {
             history_bytes: state.history_bytes,
             keys: state.index.live() - marks,
             recent_bytes: (state.recent_bytes() + frozen) as u64,
-            backlog_bytes: state.backlog_bytes() as u64,
             cache_bytes: cache.bytes() as u64,
             cache_hits,
             cache_misses,
         }
+    }
+
+    /// RAM of the rows that wait for a checkpoint, without the largest revision, whose command could
+    /// not be divided: writes need not wait because of a single one, such as the deletion of a
+    /// million keys.
+    pub fn backlog_bytes(&self) -> usize {
+        self.state().backlog_bytes()
     }
 
     /// Statistics of the engine. Accesses its files.
@@ -214,12 +217,14 @@ impl Store {
         Ok(self.add_to_cache(row))
     }
 
-    /// Like [`Store::read`]. `None` if that would wait for the disk.
-    pub(super) fn try_read(&self, at: Revision) -> Result<Option<EncodedKeyValue>, Fatal> {
-        let row_key = rows::value_key(at);
-        let Some(row) = self.reader.get_from_memory(&row_key)? else { return Ok(None) };
-        let row = row.ok_or_else(|| missing_row_error(at))?;
-        Ok(Some(self.add_to_cache(rows::decode_value_row(&row_key, row)?)))
+    /// Reads rows from the engine. `None` if that would wait for the disk and `blocking` forbids it.
+    pub(super) fn read_many(
+        &self,
+        revisions: &[Revision],
+        blocking: Blocking,
+    ) -> Result<Option<Vec<EncodedKeyValue>>, Fatal> {
+        let rows = rows::read_versions(&*self.reader, revisions, blocking)?;
+        Ok(rows.map(|rows| rows.map(|row| self.add_to_cache(row)).collect()))
     }
 
     fn add_to_cache(&self, row: StoredRow) -> EncodedKeyValue {

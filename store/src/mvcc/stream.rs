@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::blocking::Blocking;
 use super::compact::Pin;
 use super::range::RangeWork;
 use super::store::{Step, Store};
 use super::write::header;
 use super::{check, rows};
+use crate::engine::Blocking;
 use crate::{ReadError, Refusal};
 
 const FIRST_CHUNK_KEYS: i64 = 10;

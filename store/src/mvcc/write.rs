@@ -66,7 +66,9 @@ impl<'a> CommandWriter<'a> {
         if state.pending.is_empty() {
             return None;
         }
-        let events = std::mem::take(&mut state.pending);
+        // Without spare capacity: most revisions have one event, and a vector grows to four at once.
+        let mut events = std::mem::replace(&mut state.pending, Vec::with_capacity(1));
+        events.shrink_to_fit();
         let events = Arc::new(RevisionEvents { main, events });
         state.recent.push(events.clone());
         state.revision = main;
@@ -144,14 +146,11 @@ impl<'a> CommandWriter<'a> {
         self.changes += 1;
         let state = self.state();
         let attached = state.leases.handle(lease);
-        let put = state.index.put(key, Record::put(at, value.len(), lease != 0), attached);
+        let record = Record::put(at, value.len(), lease != 0);
+        let put = state.index.put(key, record, attached);
         state.leases.move_key(key, put.detached, attached);
         let kv = rows::encode(key, put.generation, at.main, value, lease);
-        state.live_bytes += Record::put(at, value.len(), false).bytes(key.len());
-        if let Some(superseded) = put.superseded.filter(|record| !record.is_tombstone()) {
-            state.live_bytes -= superseded.bytes(key.len());
-            state.history_bytes += superseded.bytes(key.len());
-        }
+        state.count_version(key.len(), record, put.superseded);
         let previous = put.superseded.and_then(|record| previous(state, key, record, at.main));
         let create = put.generation.created == at.main;
         state.pending.push(event(EventType::Put, key.len(), kv, previous, create));
@@ -162,9 +161,7 @@ impl<'a> CommandWriter<'a> {
         let state = self.state();
         let Some((superseded, detached)) = state.index.delete(key, at) else { return false };
         state.leases.move_key(key, detached, None);
-        state.live_bytes -= superseded.bytes(key.len());
-        state.history_bytes += superseded.bytes(key.len());
-        state.history_bytes += Record::tombstone(at).bytes(key.len());
+        state.count_version(key.len(), Record::tombstone(at), Some(superseded));
         let kv = rows::encode_deleted(key, at.main);
         let previous = previous(state, key, superseded, at.main);
         state.pending.push(event(EventType::Delete, key.len(), kv, previous, false));

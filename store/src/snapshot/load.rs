@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Change, Snapshot, Source, State, buckets};
-use crate::engine::{Engine, LayeredEngine, Reader, Visit, WriteBatch};
+use crate::engine::{Engine, LayeredEngine, Reader, Visit};
 use crate::mvcc::{self, Auth, Loader, Meta, SnapshotSource};
 use crate::{Fatal, Revision};
 
@@ -190,10 +190,10 @@ impl SnapshotRows {
         }
         let mut changes = self.snapshot.changes_from(from)?;
         while let Some(change) = changes.next()? {
-            let mut rows = WriteBatch::default();
+            let mut rows = mvcc::VersionBatch::default();
             let value = Bytes::copy_from_slice(change.value);
             mvcc::put_stored_row(&mut rows, change.revision, change.tombstone, value)?;
-            for (key, row) in rows.rows().iter().filter(|(key, _)| key[0] == kind) {
+            for (key, row) in rows.take().rows().iter().filter(|(key, _)| key[0] == kind) {
                 let is_before = match start {
                     Bound::Excluded(last) => key <= last,
                     _ => key < first,

@@ -1,28 +1,24 @@
 //! One value file, and the positions of its rows.
 
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::super::OpenError;
 use super::super::integrity::{damaged, io_error};
+use super::super::{OpenError, StepLimit};
+use super::row_io::{CRC_BYTES, RowPlace};
 use crate::Revision;
 use crate::disk::{DiskFile, read_full_at, write_all_at};
 
 /// Bits of a packed position that have the sub-revision.
 const SUB_BITS: u32 = 30;
-/// Marks a removed row, in the number that has its end.
+/// Marks a removed row, in the number that has its length.
 const REMOVED: u32 = 1 << 31;
 /// Length of the footer u32, CRC-32 of the footer u32.
 const TRAILER_BYTES: usize = 8;
-/// Length of the CRC-32 at the end of each row.
-pub(super) const CRC_BYTES: usize = 4;
-/// Removed rows of fewer bytes than this are read together with their neighbours.
-const GAP_BYTES_MAX: u32 = 4096;
 
 /// What the engine's row about a value file has: the length and the checksum of the footer of a
 /// complete file.
@@ -32,61 +28,55 @@ pub(super) struct Seal {
     pub(super) footer_crc: u32,
 }
 
-/// A value file with the positions of its rows in memory: 12 bytes for each.
+/// A value file with the positions of its rows in memory: 16 bytes for each.
 pub(super) struct ValueFile {
     pub(super) number: u32,
     pub(super) file: Arc<dyn DiskFile>,
     /// Lowest revision that the file can have. Packed positions count from its main revision.
     first: Revision,
-    /// Revision of each row, ascending: the distance of its main revision from that of `first`, then
-    /// the sub-revision.
-    revisions: Vec<u64>,
-    /// End of each row in the file. A row begins where the one before it ends.
-    ends: Vec<u32>,
+    /// In order of revision.
+    rows: Vec<Row>,
+    /// End of the last row in the file.
+    row_bytes: u32,
     /// Bytes of the rows that are not removed.
     pub(super) live_bytes: u64,
     /// `None` while rows are added.
     pub(super) seal: Option<Seal>,
 }
 
-/// Position of rows that follow each other in a file.
-pub(super) struct RowRun {
-    file: Arc<dyn DiskFile>,
+#[derive(Clone, Copy)]
+struct Row {
+    /// The distance of the main revision from the file's first one, then the sub-revision.
+    revision: u64,
     start: u32,
-    end: u32,
-    /// Each row, with its place from `start` on.
-    rows: Vec<(Revision, Range<usize>)>,
+    /// Length with the CRC, and [`REMOVED`].
+    bytes: u32,
 }
 
 impl ValueFile {
     pub(super) fn new(number: u32, file: Arc<dyn DiskFile>, first: Revision) -> Self {
-        let (revisions, ends) = (Vec::new(), Vec::new());
-        Self { number, file, first, revisions, ends, live_bytes: 0, seal: None }
+        Self { number, file, first, rows: Vec::new(), row_bytes: 0, live_bytes: 0, seal: None }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.ends.len()
+        self.rows.len()
     }
 
     /// Bytes of all rows, removed ones included.
     pub(super) fn row_bytes(&self) -> u32 {
-        self.ends.last().map_or(0, |end| end & !REMOVED)
+        self.row_bytes
     }
 
-    fn start_of(&self, row: usize) -> u32 {
-        row.checked_sub(1).map_or(0, |before| self.ends[before] & !REMOVED)
+    fn bytes_of(&self, row: usize) -> u32 {
+        self.rows[row].bytes & !REMOVED
     }
 
-    pub(super) fn bytes_of(&self, row: usize) -> u32 {
-        (self.ends[row] & !REMOVED) - self.start_of(row)
-    }
-
-    pub(super) fn is_removed(&self, row: usize) -> bool {
-        self.ends[row] & REMOVED != 0
+    fn is_removed(&self, row: usize) -> bool {
+        self.rows[row].bytes & REMOVED != 0
     }
 
     pub(super) fn revision(&self, row: usize) -> Revision {
-        let packed = self.revisions[row];
+        let packed = self.rows[row].revision;
         let sub = packed & ((1 << SUB_BITS) - 1);
         Revision::new(self.first.main + (packed >> SUB_BITS) as i64, sub as i64)
     }
@@ -116,7 +106,7 @@ impl ValueFile {
         // A sub-revision that no row can have leads to the next main revision.
         let sub = at.sub.clamp(0, 1 << SUB_BITS) as u64;
         let packed = (main << SUB_BITS).saturating_add(sub);
-        self.revisions.partition_point(|row| *row < packed)
+        self.rows.partition_point(|row| row.revision < packed)
     }
 
     /// Position of the row of exactly this revision, unless it is removed.
@@ -125,31 +115,33 @@ impl ValueFile {
         // In most files each revision has one row, whose position is thus known. A search would read
         // memory in many places.
         let guess = (packed >> SUB_BITS) as usize;
-        let row = match self.revisions.get(guess) {
-            Some(found) if *found == packed => guess,
-            _ => self.revisions.binary_search(&packed).ok()?,
+        let row = match self.rows.get(guess) {
+            Some(found) if found.revision == packed => guess,
+            _ => self.rows.binary_search_by_key(&packed, |row| row.revision).ok()?,
         };
         (!self.is_removed(row)).then_some(row)
     }
 
-    /// Records a row that was written behind the others.
+    /// Records rows that were written behind the others, at `starts`.
     ///
     /// # Panics
-    /// If its revision is not above that of the last row.
-    pub(super) fn push(&mut self, at: Revision, body_bytes: usize) {
-        let bytes = (body_bytes + CRC_BYTES) as u32;
-        let packed = self.pack(at).expect("the writer begins a new file before");
-        assert!(self.revisions.last().is_none_or(|last| *last < packed), "revisions ascend");
-        let end = self.row_bytes() + bytes;
-        self.revisions.push(packed);
-        self.ends.push(end);
-        self.live_bytes += u64::from(bytes);
+    /// If their revisions do not ascend from that of the last row.
+    pub(super) fn extend(&mut self, bodies: &[(Revision, Bytes)], starts: &[u32]) {
+        self.rows.reserve_exact(bodies.len());
+        for ((at, body), start) in bodies.iter().zip(starts) {
+            let bytes = (body.len() + CRC_BYTES) as u32;
+            let revision = self.pack(*at).expect("the writer begins a new file before");
+            assert!(self.rows.last().is_none_or(|it| it.revision < revision), "revisions ascend");
+            self.rows.push(Row { revision, start: *start, bytes });
+            self.row_bytes += bytes;
+            self.live_bytes += u64::from(bytes);
+        }
     }
 
     pub(super) fn remove(&mut self, row: usize) {
         if !self.is_removed(row) {
             self.live_bytes -= u64::from(self.bytes_of(row));
-            self.ends[row] |= REMOVED;
+            self.rows[row].bytes |= REMOVED;
         }
     }
 
@@ -157,27 +149,28 @@ impl ValueFile {
     pub(super) fn truncate(&mut self, from: Revision) {
         let rows = self.position(from);
         (rows..self.len()).for_each(|row| self.remove(row));
-        self.revisions.truncate(rows);
-        self.ends.truncate(rows);
+        self.rows.truncate(rows);
     }
 
     /// Bytes that the positions of the rows take in memory.
     #[cfg(test)]
     pub(super) fn memory_bytes(&self) -> usize {
-        self.revisions.capacity() * size_of::<u64>() + self.ends.capacity() * size_of::<u32>()
+        self.rows.capacity() * size_of::<Row>()
     }
 
     /// Writes the footer and makes the file durable.
     pub(super) fn seal(&self) -> io::Result<Seal> {
-        let mut footer = Vec::with_capacity(self.len() * 4 + 16);
+        let mut footer = Vec::with_capacity(self.len() * 8 + 32);
         encode_varint(self.first.main as u64, &mut footer);
         encode_varint(self.first.sub as u64, &mut footer);
         encode_varint(self.len() as u64, &mut footer);
         let mut before = 0;
-        for row in 0..self.len() {
-            encode_varint(self.revisions[row] - before, &mut footer);
-            encode_varint(u64::from(self.bytes_of(row)), &mut footer);
-            before = self.revisions[row];
+        for row in &self.rows {
+            encode_varint((row.revision >> SUB_BITS) - (before >> SUB_BITS), &mut footer);
+            encode_varint(row.revision & ((1 << SUB_BITS) - 1), &mut footer);
+            encode_varint(u64::from(row.start), &mut footer);
+            encode_varint(u64::from(row.bytes & !REMOVED), &mut footer);
+            before = row.revision;
         }
         let footer_crc = crc32fast::hash(&footer);
         footer.put_u32_le(u32::try_from(footer.len()).map_err(io::Error::other)?);
@@ -191,8 +184,7 @@ impl ValueFile {
     /// Records that the file is complete.
     pub(super) fn set_sealed(&mut self, seal: Seal) {
         self.seal = Some(seal);
-        self.revisions.shrink_to_fit();
-        self.ends.shrink_to_fit();
+        self.rows.shrink_to_fit();
     }
 
     /// Reads the footer of a complete file.
@@ -202,7 +194,6 @@ impl ValueFile {
         file: Arc<dyn DiskFile>,
         seal: Seal,
     ) -> Result<Self, OpenError> {
-        // After the footer may be the rest of longer rows, which others have replaced.
         let size = seal.file_bytes;
         if file.size().map_err(io_error("inspect", path))? < size {
             return Err(damaged(path, "is cut"));
@@ -225,120 +216,59 @@ impl ValueFile {
             return Err(damaged(path, "fails its checksum"));
         }
         let row_bytes = size - u64::from(length) - TRAILER_BYTES as u64;
-        let rows = decode_footer(&footer)
-            .filter(|(_, _, ends)| ends.last().map_or(0, |end| u64::from(*end)) <= row_bytes);
-        let (first, revisions, ends) = rows.ok_or_else(|| damaged(path, "is malformed"))?;
-        let live_bytes = ends.last().map_or(0, |end| u64::from(*end));
-        Ok(Self { number, file, first, revisions, ends, live_bytes, seal: Some(seal) })
+        let malformed = || damaged(path, "is malformed");
+        let row_bytes = u32::try_from(row_bytes).ok().filter(|bytes| bytes & REMOVED == 0);
+        let row_bytes = row_bytes.ok_or_else(malformed)?;
+        let (first, rows) = decode_footer(&footer, row_bytes).ok_or_else(malformed)?;
+        let live_bytes = rows.iter().map(|row| u64::from(row.bytes)).sum();
+        Ok(Self { number, file, first, rows, row_bytes, live_bytes, seal: Some(seal) })
     }
 
     /// Returns the place of one row.
-    pub(super) fn place(&self, row: usize) -> (Arc<dyn DiskFile>, u64, usize) {
-        (self.file.clone(), u64::from(self.start_of(row)), self.bytes_of(row) as usize)
+    pub(super) fn place(&self, row: usize) -> RowPlace {
+        let (at, start) = (self.revision(row), self.rows[row].start);
+        let end = start + self.bytes_of(row);
+        RowPlace { at, file: self.file.clone(), file_number: self.number, start, end }
     }
 
-    /// Returns rows from `first` on that are next to each other and below `end`: at most
-    /// `rows_max`, and no further one after `bytes_max` bytes. Removed rows are left out. Also
-    /// returns the position to continue from.
-    pub(super) fn run(
+    /// Returns the places of the rows from `first` on that are below `end` and not removed, within
+    /// the limit. Also returns the position to continue from.
+    pub(super) fn places(
         &self,
         first: usize,
         end: Revision,
-        (rows_max, bytes_max): (usize, u32),
-    ) -> (RowRun, usize) {
+        limit: StepLimit,
+    ) -> (Vec<RowPlace>, usize) {
         let last = self.position(end);
-        let first = (first..last).find(|row| !self.is_removed(*row)).unwrap_or(last);
-        let start = self.start_of(first);
-        let mut run = RowRun { file: self.file.clone(), start, end: start, rows: Vec::new() };
-        for row in first..last {
-            if self.is_removed(row) {
-                continue;
+        let (mut places, mut bytes) = (Vec::new(), 0);
+        for row in (first..last).filter(|row| !self.is_removed(*row)) {
+            if limit.is_reached(places.len(), bytes) {
+                return (places, row);
             }
-            let (from, to) = (self.start_of(row), self.ends[row] & !REMOVED);
-            let is_full = run.rows.len() >= rows_max || run.end - start >= bytes_max;
-            if !run.rows.is_empty() && (is_full || from - run.end > GAP_BYTES_MAX) {
-                return (run, row);
-            }
-            run.rows.push((self.revision(row), (from - start) as usize..(to - start) as usize));
-            run.end = to;
+            places.push(self.place(row));
+            bytes += self.bytes_of(row) as usize;
         }
-        (run, last)
+        (places, last)
     }
 }
 
-impl RowRun {
-    pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
-    /// Reads the rows with one call to the disk.
-    pub(super) fn read(self) -> io::Result<Vec<(Revision, Bytes)>> {
-        let mut buffer = vec![0; (self.end - self.start) as usize];
-        let count = read_full_at(&*self.file, &mut buffer, u64::from(self.start))?;
-        if count < buffer.len() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let bytes = Bytes::from(buffer);
-        let row = |(at, place)| Ok((at, checked_body(at, bytes.slice(place))?));
-        self.rows.into_iter().map(row).collect()
-    }
-}
-
-/// Writes rows one after another, each with its CRC.
-pub(super) fn write_rows(
-    file: &dyn DiskFile,
-    start: u64,
-    bodies: &[(Revision, impl AsRef<[u8]>)],
-) -> io::Result<()> {
-    let length = bodies.iter().map(|(_, body)| body.as_ref().len() + CRC_BYTES).sum();
-    let mut buffer = Vec::with_capacity(length);
-    for (at, body) in bodies {
-        buffer.put_slice(body.as_ref());
-        buffer.put_u32_le(crc_of(*at, body.as_ref()));
-    }
-    write_all_at(file, &buffer, start)
-}
-
-/// Returns a row without its CRC.
-pub(super) fn checked_body(at: Revision, mut row: Bytes) -> io::Result<Bytes> {
-    let is_whole = row
-        .split_last_chunk::<CRC_BYTES>()
-        .is_some_and(|(body, crc)| u32::from_le_bytes(*crc) == crc_of(at, body));
-    if !is_whole {
-        let what = format!("the value of revision {at} fails its checksum");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-    }
-    row.truncate(row.len() - CRC_BYTES);
-    Ok(row)
-}
-
-/// The revision is included, so that a row at the place of another one is detected.
-fn crc_of(at: Revision, body: &[u8]) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&at.main.to_le_bytes());
-    crc.update(&at.sub.to_le_bytes());
-    crc.update(body);
-    crc.finalize()
-}
-
-/// Returns the first revision, and the revision and the end of each row. `None` if the footer is malformed.
-fn decode_footer(mut footer: &[u8]) -> Option<(Revision, Vec<u64>, Vec<u32>)> {
-    let mut number = || decode_varint(&mut footer).ok();
-    let first = Revision::new(i64::try_from(number()?).ok()?, i64::try_from(number()?).ok()?);
-    let rows = usize::try_from(number()?).ok()?;
-    let (mut revisions, mut ends) = (Vec::new(), Vec::new());
-    let (mut revision, mut end) = (0_u64, 0_u32);
-    for row in 0..rows {
-        let distance = number()?;
-        if distance == 0 && row > 0 {
+/// Returns the first revision and the rows. `None` if the footer is malformed.
+fn decode_footer(mut footer: &[u8], row_bytes: u32) -> Option<(Revision, Vec<Row>)> {
+    let count_max = footer.len();
+    let mut number = |max: u64| decode_varint(&mut footer).ok().filter(|number| *number <= max);
+    let first = Revision::new(number(i64::MAX as u64)? as i64, number(i64::MAX as u64)? as i64);
+    let count = number(count_max as u64)? as usize;
+    let mut rows: Vec<Row> = Vec::with_capacity(count);
+    let mut main = 0;
+    for _ in 0..count {
+        main += number((u64::MAX >> SUB_BITS) - main)?;
+        let revision = main << SUB_BITS | number((1 << SUB_BITS) - 1)?;
+        let start = number(row_bytes.into())? as u32;
+        let bytes = number((row_bytes - start).into())? as u32;
+        if rows.last().is_some_and(|last| last.revision >= revision) {
             return None;
         }
-        revision = revision.checked_add(distance)?;
-        end = end.checked_add(u32::try_from(number()?).ok()?).filter(|end| end & REMOVED == 0)?;
-        revisions.push(revision);
-        ends.push(end);
+        rows.push(Row { revision, start, bytes });
     }
-    revisions.shrink_to_fit();
-    ends.shrink_to_fit();
-    Some((first, revisions, ends))
+    Some((first, rows))
 }

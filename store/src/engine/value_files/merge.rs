@@ -5,9 +5,11 @@ use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::ops::Range;
 use std::path::Path;
 
-use super::file::{ValueFile, write_rows};
-use super::{FILE_BYTES_MAX, STEP, ValueFiles, path_of};
+use super::file::ValueFile;
+use super::row_io::{read_with_revisions, write_rows};
+use super::{FILE_BYTES_MAX, ValueFiles, path_of};
 use crate::Revision;
+use crate::engine::StepLimit;
 
 /// A file with fewer bytes of rows than this is short.
 const SHORT_BYTES: u64 = 4 << 20;
@@ -45,16 +47,25 @@ impl ValueFiles {
         Ok(())
     }
 
-    fn copy_rows(&self, places: Range<usize>, merged: &mut ValueFile) -> io::Result<()> {
-        for place in places {
-            let (mut row, rows) = (0, self.files()[place].len());
-            while row < rows {
-                let end = Revision::new(i64::MAX, i64::MAX);
-                let (run, next) = self.files()[place].run(row, end, STEP);
-                let copied = run.read()?;
-                write_rows(&*merged.file, u64::from(merged.row_bytes()), &copied)?;
-                copied.iter().for_each(|(at, body)| merged.push(*at, body.len()));
-                row = next;
+    /// Copies rows in slices. The rows of a slice are sorted together, also if they are from several
+    /// files. Each slice is synced, so that a sync of the log waits for one slice at most.
+    fn copy_rows(&self, files: Range<usize>, merged: &mut ValueFile) -> io::Result<()> {
+        let (mut slice, mut bytes) = (Vec::new(), 0);
+        let (mut file, mut row) = (files.start, 0);
+        while file < files.end {
+            let end = Revision::new(i64::MAX, i64::MAX);
+            let (places, next) = self.files()[file].places(row, end, StepLimit::SHORT);
+            bytes += places.iter().map(|place| (place.end - place.start) as usize).sum::<usize>();
+            slice.extend(places);
+            (file, row) =
+                if next < self.files()[file].len() { (file, next) } else { (file + 1, 0) };
+            if StepLimit::LONG.is_reached(slice.len(), bytes) || file == files.end {
+                let rows = read_with_revisions(&std::mem::take(&mut slice))?;
+                merged.extend(&rows, &write_rows(&*merged.file, merged.row_bytes(), &rows)?);
+                if file < files.end {
+                    merged.file.sync()?;
+                }
+                bytes = 0;
             }
         }
         Ok(())

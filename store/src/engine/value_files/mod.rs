@@ -2,14 +2,14 @@
 //!
 //! sled compresses and rewrites up to 64 rows together. With values among them, a read would
 //! decompress 60 KB for one value, and a change would rewrite the values of other keys. So rows of
-//! the kind [`VALUE_ROWS`] are in files of their own, one after another. A read of one is one
-//! system call, and the kernel has the file in memory in most cases.
+//! the kind [`VALUE_ROWS`] are in files of their own. The rows of a batch are in the order of the
+//! clients' keys, so a range of keys needs one read for each batch, and not one for each key.
 //!
 //! ```text
-//! db/values/<number>       rows, by revision | footer | bytes of the footer u32 | crc32 of the footer
+//! db/values/<number>       rows | footer | bytes of the footer u32 | crc32 of the footer
 //! a row                    its body | crc32 of its revision and body
-//! the footer               first revision | number of rows | for each: distance, bytes
-//! sled's row 0xFF number   bytes of the file u64 | crc32 of the footer u32
+//! the footer               first revision | number of rows | for each: revision, start, bytes
+//! sled's row 0xFF number   bytes of the file u64 | crc32 of the footer u32 | format u8
 //! ```
 //! # Invariants
 //! - A file is written between two flushes of the engine, and never changes afterwards. It is
@@ -21,22 +21,24 @@
 
 mod file;
 mod merge;
+mod row_io;
 
 #[cfg(test)]
 mod tests;
 
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use self::file::{CRC_BYTES, Seal, ValueFile, checked_body, write_rows};
+use self::file::{Seal, ValueFile};
+use self::row_io::{CRC_BYTES, RowPlace, read_row, read_rows, read_with_revisions, write_rows};
 use super::integrity::{damaged, io_error};
-use super::{OpenError, ScanStep};
+use super::{Blocking, OpenError, ScanStep, StepLimit, ValueRead, ValueStep};
 use crate::Revision;
-use crate::disk::{Disk, DiskFile, read_full_at};
+use crate::disk::{Disk, DiskFile};
 
 /// First byte of the keys of rows that are in value files. Two numbers of 8 bytes follow: main and
 /// sub-revision.
@@ -47,8 +49,8 @@ pub(super) const FILE_ROWS: u8 = 0xFF;
 const DIR: &str = "values";
 /// A file of this size gets no more rows.
 const FILE_BYTES_MAX: u32 = 64 << 20;
-/// Maximum rows, and bytes after which no further row is read, in a step of a scan.
-const STEP: (usize, u32) = (256, 256 << 10);
+/// Format of the files. An engine with another one is rebuilt.
+const FORMAT: u8 = 2;
 
 /// All value files of an engine. One thread changes them.
 pub(super) struct ValueFiles {
@@ -90,7 +92,7 @@ pub(super) fn is_value_row(key: &[u8]) -> bool {
 ///
 /// # Panics
 /// If the key is not one of a value row.
-fn revision_of(key: &[u8]) -> Revision {
+pub(super) fn revision_of(key: &[u8]) -> Revision {
     assert!(is_value_row(key) && key.len() == KEY_BYTES, "{key:02x?} is no key of a value row");
     lowest_revision(key)
 }
@@ -105,15 +107,19 @@ fn lowest_revision(key: &[u8]) -> Revision {
     Revision::new(numbers.get_i64(), numbers.get_i64())
 }
 
-fn key_of(at: Revision) -> Bytes {
-    let mut key = Vec::with_capacity(KEY_BYTES);
-    key.put_u8(VALUE_ROWS);
-    key.put_i64(at.main);
-    key.put_i64(at.sub);
-    key.into()
+/// Returns the key of a value row.
+pub(crate) fn value_key(at: Revision) -> [u8; KEY_BYTES] {
+    let mut key = [VALUE_ROWS; KEY_BYTES];
+    key[1..9].copy_from_slice(&at.main.to_be_bytes());
+    key[9..].copy_from_slice(&at.sub.to_be_bytes());
+    key
 }
 
-fn after(at: Revision) -> Revision {
+fn key_of(at: Revision) -> Bytes {
+    Bytes::copy_from_slice(&value_key(at))
+}
+
+pub(super) fn after(at: Revision) -> Revision {
     Revision::new(at.main, at.sub.saturating_add(1))
 }
 
@@ -142,6 +148,9 @@ impl ValueFiles {
             else {
                 return Err(malformed());
             };
+            if row != [FORMAT] {
+                return Err(OpenError::OtherFormat);
+            }
             let path = path_of(dir, number);
             let file = match disk.open_to_read(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -176,18 +185,15 @@ impl ValueFiles {
 
     /// Adds rows, whose revisions must ascend. They replace all that is there from the first one on:
     /// a checkpoint writes the rows of an interrupted one again.
-    pub(super) fn append(&self, dir: &Path, rows: &[(Bytes, Bytes)]) -> io::Result<()> {
+    pub(super) fn append(&self, dir: &Path, rows: &[(Revision, Bytes)]) -> io::Result<()> {
         let Some((first, _)) = rows.first() else { return Ok(()) };
-        self.truncate(revision_of(first));
+        self.truncate(*first);
         let mut rest = rows;
         while let Some((first, _)) = rest.first() {
-            let (file, start, rows_now) = self.prepare_write(dir, revision_of(first), rest)?;
+            let (file, start, rows_now) = self.prepare_write(dir, *first, rest)?;
             let (now, later) = rest.split_at(rows_now);
-            let bodies: Vec<_> = now.iter().map(|(key, body)| (revision_of(key), body)).collect();
-            write_rows(&*file, u64::from(start), &bodies)?;
-            let mut files = self.files_mut();
-            let last = files.last_mut().expect("the file that was just written");
-            bodies.iter().for_each(|(at, body)| last.push(*at, body.len()));
+            let starts = write_rows(&*file, start, now)?;
+            self.files_mut().last_mut().expect("the file was just written").extend(now, &starts);
             rest = later;
         }
         Ok(())
@@ -210,7 +216,7 @@ impl ValueFiles {
         &self,
         dir: &Path,
         first: Revision,
-        rows: &[(Bytes, Bytes)],
+        rows: &[(Revision, Bytes)],
     ) -> io::Result<(Arc<dyn DiskFile>, u32, usize)> {
         let takes = |file: &ValueFile| {
             file.seal.is_none() && file.row_bytes() < FILE_BYTES_MAX && file.can_add(first)
@@ -222,8 +228,8 @@ impl ValueFiles {
         let files = self.files();
         let last = files.last().expect("there is one");
         let mut end = last.row_bytes();
-        let fitting = rows.iter().take_while(|(key, row)| {
-            let fits = end < FILE_BYTES_MAX && last.can_add(revision_of(key));
+        let fitting = rows.iter().take_while(|(at, row)| {
+            let fits = end < FILE_BYTES_MAX && last.can_add(*at);
             end = end.saturating_add((row.len() + CRC_BYTES) as u32);
             fits
         });
@@ -288,9 +294,10 @@ impl ValueFiles {
         let is_obsolete = |number: &u32| unflushed.obsolete.contains(number);
         let puts = unflushed.sealed.iter().filter(|(number, _)| !is_obsolete(number));
         let put = |(number, seal): &(u32, Seal)| {
-            let mut row = Vec::with_capacity(12);
+            let mut row = Vec::new();
             row.put_u64_le(seal.file_bytes);
             row.put_u32_le(seal.footer_crc);
+            row.put_u8(FORMAT);
             (file_row(*number), row.into())
         };
         let deletes = unflushed.obsolete.iter().map(|number| file_row(*number)).collect();
@@ -322,30 +329,23 @@ impl ValueFiles {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let at = revision_of(key);
-        let Some((file, offset, bytes)) = self.place(at) else { return Ok(None) };
-        let mut row = vec![0; bytes];
-        match read_full_at(&*file, &mut row, offset)? {
-            count if count < bytes => Err(io::ErrorKind::UnexpectedEof.into()),
-            _ => checked_body(at, row.into()).map(Some),
-        }
+        let Some(place) = place_of(&self.files(), revision_of(key)) else { return Ok(None) };
+        read_row(&place, Blocking::Allowed)
     }
 
-    /// Like [`Self::get`]. `None` if the row can only be read from the disk.
-    pub(super) fn get_from_memory(&self, key: &[u8]) -> io::Result<Option<Option<Bytes>>> {
-        let at = revision_of(key);
-        let Some((file, offset, bytes)) = self.place(at) else { return Ok(Some(None)) };
-        let mut row = vec![0; bytes];
-        match file.read_from_memory_at(&mut row, offset) {
-            true => Ok(Some(Some(checked_body(at, row.into())?))),
-            false => Ok(None),
+    /// See [`Reader::get_values`](super::Reader::get_values).
+    pub(super) fn get_many(
+        &self,
+        revisions: &[Revision],
+        blocking: Blocking,
+    ) -> io::Result<ValueRead> {
+        let (files, mut places) = (self.files(), Vec::with_capacity(revisions.len()));
+        for at in revisions {
+            let Some(place) = place_of(&files, *at) else { return Ok(ValueRead::Missing(*at)) };
+            places.push(place);
         }
-    }
-
-    fn place(&self, at: Revision) -> Option<(Arc<dyn DiskFile>, u64, usize)> {
-        let files = self.files();
-        let (file, row) = find(&files, at)?;
-        Some(files[file].place(row))
+        drop(files);
+        Ok(read_rows(&places, blocking)?.map_or(ValueRead::WouldBlock, ValueRead::Found))
     }
 
     /// Returns some rows of a range, in order.
@@ -357,7 +357,7 @@ impl ValueFiles {
             VALUE_ROWS => lowest_revision(key),
             _ => beyond,
         };
-        let mut from = match start {
+        let from = match start {
             Bound::Included(key) => lowest(key, false),
             Bound::Excluded(key) => lowest(key, true),
             Bound::Unbounded => Revision::default(),
@@ -367,11 +367,19 @@ impl ValueFiles {
             Bound::Excluded(key) => lowest(key, false),
             Bound::Unbounded => beyond,
         };
+        let ValueStep { rows, next } = self.scan(from..end, StepLimit::SHORT)?;
+        let rows = rows.into_iter().map(|(at, row)| (key_of(at), row)).collect();
+        Ok(ScanStep { rows, next: (next < end).then(|| Bound::Included(key_of(next))) })
+    }
+
+    /// See [`Reader::scan_values`](super::Reader::scan_values).
+    pub(super) fn scan(&self, range: Range<Revision>, limit: StepLimit) -> io::Result<ValueStep> {
+        let Range { start: mut from, end } = range;
         while from < end {
             let files = self.files();
             let place = files.partition_point(|file| file.first() <= from).saturating_sub(1);
             let Some(file) = files.get(place) else { break };
-            let (run, next) = file.run(file.position(from), end, STEP);
+            let (places, next) = file.places(file.position(from), end, limit);
             let next = match files.get(place + 1) {
                 _ if next < file.len() => file.revision(next),
                 Some(next_file) => next_file.first(),
@@ -379,13 +387,11 @@ impl ValueFiles {
             };
             drop(files);
             from = next;
-            if !run.is_empty() {
-                let rows = run.read()?.into_iter().map(|(at, row)| (key_of(at), row)).collect();
-                let next = (from < end).then(|| Bound::Included(key_of(from)));
-                return Ok(ScanStep { rows, next });
+            if !places.is_empty() {
+                return Ok(ValueStep { rows: read_with_revisions(&places)?, next: from.min(end) });
             }
         }
-        Ok(ScanStep::default())
+        Ok(ValueStep { rows: Vec::new(), next: end })
     }
 
     /// Bytes that the positions of all rows take in memory.
@@ -399,6 +405,10 @@ impl ValueFiles {
 fn find(files: &[ValueFile], at: Revision) -> Option<(usize, usize)> {
     let place = files.partition_point(|file| file.first() <= at).checked_sub(1)?;
     Some((place, files[place].find(at)?))
+}
+
+fn place_of(files: &[ValueFile], at: Revision) -> Option<RowPlace> {
+    find(files, at).map(|(file, row)| files[file].place(row))
 }
 
 /// Compares the value rows of an engine with the rows that a store has, when the store is opened.

@@ -6,6 +6,7 @@ use std::path::Path;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use super::row_io::checked_body;
 use super::*;
 use crate::disk::SimulatedDisk;
 
@@ -66,8 +67,7 @@ impl Subject {
     /// Adds rows from a revision on, in place of all that are there from it on.
     fn append(&mut self, from: Revision, rows: Vec<(Revision, Bytes)>) {
         self.rows.split_off(&from);
-        let batch: Vec<_> = rows.iter().map(|(at, row)| (key_of(*at), row.clone())).collect();
-        self.files.append(dir(), &batch).unwrap();
+        self.files.append(dir(), &rows).unwrap();
         self.rows.extend(rows);
     }
 
@@ -101,12 +101,11 @@ impl Subject {
 
     fn check(&self) {
         assert!(contents(&self.files) == self.rows);
+        let (some, rows): (Vec<_>, Vec<_>) = self.rows.clone().into_iter().rev().step_by(3).unzip();
+        let read = self.files.get_many(&some, Blocking::Forbidden).unwrap();
+        assert!(read == ValueRead::Found(rows));
         for (at, row) in self.rows.iter().take(20) {
             assert_eq!(self.files.get(&key_of(*at)).unwrap().as_ref(), Some(row));
-            assert_eq!(
-                self.files.get_from_memory(&key_of(*at)).unwrap().unwrap().as_ref(),
-                Some(row)
-            );
             let absent = key_of(Revision::new(at.main, at.sub + 7));
             assert_eq!(self.files.get(&absent).unwrap(), None);
         }
@@ -115,7 +114,8 @@ impl Subject {
 
 fn row(random: &mut StdRng) -> Bytes {
     let length = if random.random_ratio(1, 50) { 200_000 } else { random.random_range(1..2000) };
-    vec![random.random(); length].into()
+    // Begins like an encoded `KeyValue`, so that it is sorted.
+    [vec![0x0a, 1], vec![random.random(); length]].concat().into()
 }
 
 /// Rows of the next revisions, some of which have several.
@@ -252,16 +252,16 @@ fn many_small_files_become_one_and_removed_rows_free_their_space() {
 }
 
 #[test]
-fn a_row_takes_12_bytes_of_memory() {
+fn a_row_takes_16_bytes_of_memory() {
     let mut subject = Subject::new();
     let rows = |from: i64| (from..from + 5000).map(|n| (Revision::new(n, 0), Bytes::from("v")));
     for from in [1, 5001, 10_001] {
         subject.append(Revision::new(from, 0), rows(from).collect());
         subject.flush();
     }
-    assert_eq!(subject.files.memory_bytes(), 15_000 * 12);
+    assert_eq!(subject.files.memory_bytes(), 15_000 * 16);
     subject.restart(1);
-    assert_eq!(subject.files.memory_bytes(), 15_000 * 12);
+    assert_eq!(subject.files.memory_bytes(), 15_000 * 16);
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn damage_is_detected_when_the_files_are_opened() {
         assert!(damaged(&|content| content.truncate(length)), "cut to {length}");
     }
     for (at, body) in &subject.rows {
-        assert!(checked_body(*at, body.clone()).is_err(), "a row without its CRC");
+        assert!(checked_body(*at, body).is_err(), "a row without its CRC");
     }
     let disk = subject.disk.copy();
     disk.delete_file(&path);
@@ -317,4 +317,29 @@ fn large_files_are_merged_if_there_are_too_many() {
     }
     assert!(merged);
     subject.check();
+}
+
+#[test]
+fn rows_of_neighbouring_keys_are_neighbours_also_after_a_merge() {
+    let key = |main: i64| (main * 37 % 251) as u8;
+    let mut subject = Subject::new();
+    let rows = (1..=250).map(|main| (Revision::new(main, 0), vec![0x0a, 1, key(main)].into()));
+    subject.append(Revision::new(1, 0), rows.collect());
+    subject.flush();
+    let check = |subject: &Subject| {
+        let place = |at: &Revision| place_of(&subject.files.files(), *at).unwrap();
+        let mut places: Vec<RowPlace> = subject.rows.keys().map(place).collect();
+        places.sort_by_key(|place| key(place.at.main));
+        assert!(places.windows(2).all(|pair| pair[0].end == pair[1].start));
+    };
+    check(&subject);
+    (1..200).for_each(|main| subject.remove(Revision::new(main, 0)));
+    subject.merge_all();
+    check(&subject);
+}
+
+#[test]
+fn files_of_another_format_are_not_called_damaged() {
+    let file_rows = FileRows::from([(file_row(0), Bytes::from(vec![0; 12]))]);
+    assert!(matches!(open(&SimulatedDisk::new(), &file_rows), Err(OpenError::OtherFormat)));
 }

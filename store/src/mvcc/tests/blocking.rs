@@ -7,14 +7,18 @@ use bytes::Bytes;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest,
 };
 use proto::internal::{Command, command::Op};
 
 use super::{apply_next, refused, run};
-use crate::engine::{Engine, EngineStats, MemoryEngine, Reader, Visit, WriteBatch};
+use crate::engine::{
+    Blocking, Engine, EngineStats, MemoryEngine, Reader, ValueRead, Visit, WriteBatch,
+};
+use crate::mvcc::blocking::DELETED_KEYS_MAX;
 use crate::mvcc::{Step, Store, StoreOptions};
-use crate::{Fatal, ReadError};
+use crate::{Fatal, ReadError, Revision};
 
 type Range<'r> = (std::ops::Bound<&'r [u8]>, std::ops::Bound<&'r [u8]>);
 
@@ -52,8 +56,12 @@ impl Engine for ColdEngine {
 }
 
 impl Reader for ColdEngine {
-    fn get_from_memory(&self, _key: &[u8]) -> Result<Option<Option<Bytes>>, Fatal> {
-        Ok(None)
+    fn get_values(&self, revisions: &[Revision], blocking: Blocking) -> Result<ValueRead, Fatal> {
+        if blocking == Blocking::Forbidden {
+            return Ok(ValueRead::WouldBlock);
+        }
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.rows.get_values(revisions, blocking)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
@@ -189,4 +197,27 @@ fn commands_that_read_from_the_engine_are_recognized() {
         let was_read = engine.reads.load(Ordering::Relaxed) > before;
         assert_eq!(was_read, needs_disk, "{what}");
     }
+}
+
+/// On the raft thread they would delay the heartbeats.
+#[test]
+fn commands_that_delete_many_keys_are_recognized() {
+    let (store, _) = cold_store();
+    apply_next(&store, &Command::from(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })));
+    let add = |number: usize| {
+        let put = PutRequest { key: format!("m{number}").into(), lease: 7, ..Default::default() };
+        apply_next(&store, &Command::from(Op::Put(put))).outcome.unwrap();
+    };
+    let delete = DeleteRangeRequest { key: "m".into(), range_end: "n".into(), prev_kv: false };
+    let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete.clone())) }];
+    let commands = [
+        Op::DeleteRange(delete),
+        Op::Txn(TxnRequest { success, ..Default::default() }),
+        Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }),
+    ]
+    .map(Command::from);
+    (0..DELETED_KEYS_MAX).for_each(add);
+    assert!(commands.iter().all(|command| !store.apply_would_block(command)));
+    add(DELETED_KEYS_MAX);
+    assert!(commands.iter().all(|command| store.apply_would_block(command)));
 }

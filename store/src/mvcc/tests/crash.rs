@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::Harness;
 use crate::Fatal;
 use crate::engine::{Engine, EngineStats, MemoryEngine, Reader, WriteBatch};
+use crate::mvcc::key_row::tests::versions_in;
 use crate::mvcc::{Store, StoreOptions};
 
 /// An engine that fails every call after the first few.
@@ -163,7 +164,7 @@ fn check_checkpoint(
         let again = harness.engine.after_crash(0);
         harness.reopen(again);
         harness.check_all();
-        assert_eq!(rows_in(&harness.engine, 0xE0), harness.model.rows_after_compaction().len());
+        assert_eq!(versions_in(&harness.engine).len(), harness.model.rows_after_compaction().len());
         assert_eq!(rows_in(&harness.engine, 0xE1), 0);
         assert_eq!(rows_in(&harness.engine, 0x03), harness.model.leases.len());
     }

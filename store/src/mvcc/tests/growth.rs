@@ -186,12 +186,12 @@ fn a_single_large_deletion_is_no_backlog() {
     let all = DeleteRangeRequest { key: vec![0], range_end: vec![0], ..Default::default() };
     apply(&store, Op::DeleteRange(all));
     let sizes = store.sizes();
-    assert!(sizes.recent_bytes > 200_000 && sizes.backlog_bytes < 1000, "{sizes:?}");
+    assert!(sizes.recent_bytes > 200_000 && store.backlog_bytes() < 1000, "{sizes:?}");
     for n in 0..1000 {
         let key = format!("{n:03}").into_bytes();
         apply(&store, Op::Put(PutRequest { key, ..Default::default() }));
     }
-    assert!(store.sizes().backlog_bytes > 200_000, "{:?}", store.sizes());
+    assert!(store.backlog_bytes() > 200_000, "{:?}", store.sizes());
 }
 
 /// A stream that its client does not read holds one chunk.
