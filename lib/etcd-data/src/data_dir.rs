@@ -14,10 +14,11 @@ use store::{Fatal, LogId};
 
 use crate::log::{self, Entry};
 use crate::requests::{command_of, needs_space};
-use crate::{Database, Error, SourceData, check_free_space};
+use crate::{Database, Error, SourceData, check_free_space, raft_snapshot};
 
 pub struct DataDir {
     database: Database,
+    snap: PathBuf,
     wal: PathBuf,
 }
 
@@ -44,7 +45,11 @@ impl DataDir {
             return Err(Error::Unusable(message));
         }
         let wal = wal.map_or_else(|| member.join("wal"), Path::to_owned);
-        Ok(Self { database: Database::open(&database, Checksum::Skip)?, wal })
+        Ok(Self {
+            database: Database::open(&database, Checksum::Skip)?,
+            snap: member.join("snap"),
+            wal,
+        })
     }
 
     pub fn members(&self) -> Vec<Member> {
@@ -66,7 +71,8 @@ impl DataDir {
         let mut ids: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
         end.entries.iter().for_each(|entry| apply_change(&mut ids, entry));
         ids.insert(identity.member);
-        if ids.len() > 1 {
+        // After a restore by etcd 3.4, the database also has the members of the snapshot's cluster.
+        if ids.len() > 1 && self.raft_members() != Some([identity.member].into()) {
             return Err(Error::SeveralMembers(ids.len()));
         }
         let listed = members.iter().find(|member| member.id == identity.member);
@@ -78,6 +84,14 @@ impl DataDir {
         });
         let members = [(identity.member, listed.unwrap_or(own))].into();
         Ok(InitialMembers { cluster_id: identity.cluster, members })
+    }
+
+    /// Returns the members according to the Raft snapshot and the log, if both can be read.
+    fn raft_members(&self) -> Option<BTreeSet<u64>> {
+        let (index, mut ids) = raft_snapshot::newest_membership(&self.snap)?;
+        let entries = log::read_after(&self.wal, index).ok()?.entries;
+        entries.iter().for_each(|entry| apply_change(&mut ids, entry));
+        Some(ids)
     }
 
     fn applied(&self) -> u64 {

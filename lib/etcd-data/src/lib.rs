@@ -7,6 +7,7 @@
 mod data_dir;
 mod database;
 mod log;
+mod raft_snapshot;
 mod requests;
 
 use std::any::Any;
