@@ -390,6 +390,8 @@ fn assemble(
         frames: SectorBuffer::resume(recovery.position, &recovery.tail),
         state: replay.state,
         chain: replay.chain,
+        segment_groups: 0,
+        segment_start: recovery.position,
         fsync: options.fsync,
         on_fatal: options.on_fatal,
         group: WriteGroup::after(replay.point_sampler, recovery.position),

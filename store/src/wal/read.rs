@@ -16,6 +16,8 @@ use super::shared::Shared;
 
 /// Bytes read from a segment at a time.
 const CHUNK: usize = 64 << 10;
+/// RAM of a cached entry beyond its payload.
+const ENTRY_BYTES: usize = 112;
 
 type Entries = Vec<(LogId, Bytes)>;
 
@@ -146,7 +148,7 @@ impl Cache {
         if let Some((last, _)) = self.entries.back() {
             assert_eq!(last.index + 1, id.index, "entries in the cache are consecutive");
         }
-        self.bytes += payload.len();
+        self.bytes += payload.len() + ENTRY_BYTES;
         self.entries.push_back((id, payload));
     }
 
@@ -185,7 +187,7 @@ impl Cache {
     pub(super) fn truncate_after(&mut self, index: u64) {
         while self.entries.back().is_some_and(|(id, _)| id.index > index) {
             let (_, payload) = self.entries.pop_back().expect("just seen");
-            self.bytes -= payload.len();
+            self.bytes -= payload.len() + ENTRY_BYTES;
         }
     }
 
@@ -197,7 +199,7 @@ impl Cache {
 
     fn pop_front(&mut self) {
         if let Some((_, payload)) = self.entries.pop_front() {
-            self.bytes -= payload.len();
+            self.bytes -= payload.len() + ENTRY_BYTES;
         }
     }
 }

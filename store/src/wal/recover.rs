@@ -74,7 +74,7 @@ fn create(
     let salt = new_salt();
     let header = Header { salt, sequence: 1, bytes: segment_bytes };
     // Nothing else is written yet, so the whole file can be synced at once.
-    let segment = segment::prepare(disk, dir, &header, None, u64::MAX)
+    let segment = segment::prepare(disk, dir, &header, None, segment::Fill::AtOnce)
         .map_err(|error| Fatal::io("create log segment", dir.join(name(1)), error))?;
     Ok(Recovery {
         replay: Replay::default(),

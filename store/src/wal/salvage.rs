@@ -20,7 +20,7 @@ use super::recover::{open_segment, spare_after};
 use super::repair::{self, StreamEnd};
 use super::scan::{Scan, StreamEndReason};
 use super::sector::{SECTOR, SectorState, file_offset, sector_of};
-use super::segment::{Header, Segment, name, parse_name, prepare};
+use super::segment::{Fill, Header, Segment, name, parse_name, prepare};
 use super::{Wal, WalOptions, damaged};
 
 /// Bytes read at a time. Small, because one unreadable sector fails the whole read.
@@ -146,7 +146,7 @@ pub fn salvage(
         *sink.lock().unwrap_or_else(PoisonError::into_inner) = Some(fatal);
     });
     let header = Header { salt: id, sequence: 1, bytes: options.segment_bytes };
-    prepare(&**disk, to, &header, None, u64::MAX)
+    prepare(&**disk, to, &header, None, Fill::AtOnce)
         .map_err(|error| Fatal::io("create log segment", to.join(name(1)), error))?;
     let (log, _) = Wal::open(disk.clone(), to, options)?;
     if base.index > 0 {

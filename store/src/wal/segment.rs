@@ -15,7 +15,7 @@ const MAGIC: &[u8; 8] = b"kvdlog\r\n";
 const CRC: usize = SECTOR - 4;
 /// Bytes after which a new file is synced while it is filled with zeroes. One large sync would
 /// stall the syncs of the log.
-pub(super) const FILL_BYTES: u64 = 1 << 20;
+const FILL_BYTES: u64 = 1 << 20;
 /// Source of zeroes for new files. Small and static: an idle process would keep the memory of an
 /// allocated buffer.
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
@@ -125,22 +125,33 @@ pub(super) fn recycled_name(sequence: u32) -> String {
     format!("recycled-{sequence:08x}.tmp")
 }
 
+/// The way in which a new file gets its zeroes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fill {
+    /// Written, so that later syncs have no metadata to write.
+    AtOnce,
+    /// The same, with a sync after each [`FILL_BYTES`].
+    InSteps,
+    /// Only allocated, if the file system can. A sync of new blocks then writes metadata, too.
+    Allocated,
+}
+
 /// Makes a segment ready for records under its final name, durably. `recycled` is a file of the
 /// same size and the same log; its old sectors stay, because they are never taken for new ones.
-/// Without it a new file is filled with zeroes, and synced after each `fill_bytes`.
+/// Without it a new file is filled with zeroes.
 pub(super) fn prepare(
     disk: &dyn Disk,
     dir: &Path,
     header: &Header,
     recycled: Option<&Path>,
-    fill_bytes: u64,
+    fill: Fill,
 ) -> io::Result<Segment> {
     let path = dir.join(name(header.sequence));
     let temporary = recycled.map_or_else(|| dir.join(new_name(header.sequence)), Path::to_owned);
     let result = (|| {
         let file = match recycled {
             Some(_) => disk.open(&temporary)?,
-            None => zero_filled(disk, &temporary, header.bytes, fill_bytes)?,
+            None => zero_filled(disk, &temporary, header.bytes, fill)?,
         };
         write_all_at(&*file, &header.encode(), 0)?;
         file.sync()?;
@@ -163,7 +174,7 @@ fn zero_filled(
     disk: &dyn Disk,
     path: &Path,
     bytes: u64,
-    fill_bytes: u64,
+    fill: Fill,
 ) -> io::Result<Arc<dyn DiskFile>> {
     let file = match disk.create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -174,12 +185,15 @@ fn zero_filled(
     };
     // Shows first whether there is enough space, instead of filling the disk completely.
     file.allocate(bytes)?;
+    if fill == Fill::Allocated && file.size()? == bytes {
+        return Ok(file);
+    }
     let mut offset = 0;
     while offset < bytes {
         let count = ZEROES.len().min((bytes - offset) as usize);
         write_all_at(&*file, &ZEROES[..count], offset)?;
         offset += count as u64;
-        if offset.is_multiple_of(fill_bytes) && offset < bytes {
+        if fill != Fill::AtOnce && offset.is_multiple_of(FILL_BYTES) && offset < bytes {
             file.sync()?;
         }
     }

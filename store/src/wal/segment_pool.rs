@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use crate::disk::Disk;
 
 use super::RECYCLED_MAX;
-use super::segment::{FILL_BYTES, Header, Segment, prepare, recycled_name};
+use super::segment::{Fill, Header, Segment, prepare, recycled_name};
 
 pub(super) struct SegmentPool {
     disk: Arc<dyn Disk>,
@@ -30,6 +30,8 @@ struct State {
     due: bool,
     /// Sequence of the next segment.
     sequence: u32,
+    /// For the next new file.
+    fill: Fill,
     recycled: Vec<PathBuf>,
     /// Segments without any record that is still needed.
     retired: VecDeque<Arc<Segment>>,
@@ -65,6 +67,7 @@ impl SegmentPool {
             spare,
             due: false,
             sequence,
+            fill: Fill::InSteps,
             recycled,
             retired: VecDeque::new(),
             failure: None,
@@ -146,8 +149,9 @@ impl SegmentPool {
     }
 
     /// Reports that the segment returned by [`Self::take`] is in use. The next one may be made.
-    pub(super) fn finish_roll_over(&self) {
+    pub(super) fn finish_roll_over(&self, fill: Fill) {
         let mut state = self.lock();
+        state.fill = fill;
         (state.is_rolling_over, state.due) = (false, false);
         state.sequence += 1;
         state.failure = None;
@@ -235,7 +239,8 @@ impl SegmentPool {
 
     fn make(&self, sequence: u32, bytes: u64, recycled: Option<&PathBuf>) -> io::Result<Segment> {
         let header = Header { salt: self.salt, sequence, bytes };
-        prepare(&*self.disk, &self.dir, &header, recycled.map(PathBuf::as_path), FILL_BYTES)
+        let fill = self.lock().fill;
+        prepare(&*self.disk, &self.dir, &header, recycled.map(PathBuf::as_path), fill)
     }
 
     /// Waits until no other thread is busy, and sets `busy`.

@@ -12,11 +12,14 @@ use crate::{Fatal, LogId};
 use super::index::{IndexPoint, PointSampler};
 use super::record::{HEADER, Record, SEAL, State};
 use super::sector::{LastSector, PAYLOAD, SECTOR, SectorBuffer};
-use super::segment::{SIZE_UNIT, Segment};
+use super::segment::{Fill, SIZE_UNIT, Segment};
 use super::shared::{LogFailure, Shared, WriteOp};
 
 /// The next segment is made once a 16th of the current one is used.
 const USED_BEFORE_NEXT: u32 = 16;
+/// Mean size of the groups in a segment from which on new segments are not filled with zeroes: that
+/// would write more than the metadata of their few syncs, which is about 16 KiB each.
+const LARGE_GROUP_BYTES: u64 = 64 << 10;
 /// Maximum size of the buffer. A larger group is written in pieces.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
@@ -28,6 +31,9 @@ pub(super) struct Writer {
     pub(super) state: State,
     /// Checksum of the record that closed the previous segment.
     pub(super) chain: u32,
+    /// Groups that began in this segment, and the position of the first of them.
+    pub(super) segment_groups: u64,
+    pub(super) segment_start: u32,
     pub(super) fsync: bool,
     pub(super) on_fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     pub(super) group: WriteGroup,
@@ -94,6 +100,7 @@ impl Writer {
 
     fn write_group(&mut self, committed: Option<LogId>) -> Result<(), Fatal> {
         self.frames.begin_group();
+        self.segment_groups += 1;
         if self.frames.position() == 0 {
             self.begin_segment();
         }
@@ -185,7 +192,10 @@ impl Writer {
         self.chain = Record::Seal.put(&self.segment.key, &mut self.frames);
         self.write(LastSector::Included)?;
         self.sync()?;
-        self.shared.reserve.finish_roll_over();
+        let bytes = self.frames.position() - std::mem::take(&mut self.segment_start);
+        let groups = std::mem::take(&mut self.segment_groups).max(1);
+        let is_bulk = u64::from(bytes) / groups >= LARGE_GROUP_BYTES;
+        self.shared.reserve.finish_roll_over(if is_bulk { Fill::Allocated } else { Fill::InSteps });
         self.segment = next;
         self.frames.restart();
         self.group.maker.begin_segment();

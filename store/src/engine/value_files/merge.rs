@@ -48,7 +48,7 @@ impl ValueFiles {
     }
 
     /// Copies rows in slices. The rows of a slice are sorted together, also if they are from several
-    /// files. Each slice is synced, so that a sync of the log waits for one slice at most.
+    /// files.
     fn copy_rows(&self, files: Range<usize>, merged: &mut ValueFile) -> io::Result<()> {
         let (mut slice, mut bytes) = (Vec::new(), 0);
         let (mut file, mut row) = (files.start, 0);
@@ -62,9 +62,6 @@ impl ValueFiles {
             if StepLimit::LONG.is_reached(slice.len(), bytes) || file == files.end {
                 let rows = read_with_revisions(&std::mem::take(&mut slice))?;
                 merged.extend(&rows, &write_rows(&*merged.file, merged.row_bytes(), &rows)?);
-                if file < files.end {
-                    merged.file.sync()?;
-                }
                 bytes = 0;
             }
         }

@@ -18,6 +18,8 @@ pub(super) const CRC_BYTES: usize = 4;
 const GAP_BYTES_MAX: u32 = 4096;
 /// Bytes of a read or write after which no further row is added. They fit into a processor's cache.
 const CALL_BYTES: u32 = 256 << 10;
+/// A file is synced after this many bytes, so that a sync of the log does not wait for more.
+const SYNC_BYTES: u32 = 4 << 20;
 
 /// The place of a row with its CRC. The row can be read even if its file is removed meanwhile.
 pub(super) struct RowPlace {
@@ -38,8 +40,7 @@ pub(super) fn write_rows(
     let (mut starts, mut buffer) = (vec![0; bodies.len()], Vec::new());
     for position in sorted_positions(keys.len(), |position| keys[position]) {
         if buffer.len() >= CALL_BYTES as usize {
-            write_all_at(file, &buffer, start.into())?;
-            start += buffer.len() as u32;
+            start = write(file, &buffer, start)?;
             buffer.clear();
         }
         let (at, body) = &bodies[position];
@@ -47,8 +48,18 @@ pub(super) fn write_rows(
         buffer.put_slice(body);
         buffer.put_u32_le(crc_of(*at, body));
     }
-    write_all_at(file, &buffer, start.into())?;
+    write(file, &buffer, start)?;
     Ok(starts)
+}
+
+/// Returns the end of the bytes in the file.
+fn write(file: &dyn DiskFile, bytes: &[u8], start: u32) -> io::Result<u32> {
+    write_all_at(file, bytes, start.into())?;
+    let end = start + bytes.len() as u32;
+    if end / SYNC_BYTES > start / SYNC_BYTES {
+        file.sync()?;
+    }
+    Ok(end)
 }
 
 /// Returns the first field of an encoded `KeyValue`. `None` for a tombstone, which no range reads.

@@ -142,3 +142,27 @@ fn a_record_larger_than_a_segment_gets_its_own_segment() {
     log.purge(199);
     assert!(log.wal.retained_bytes() < 8192);
 }
+
+#[test]
+fn new_segments_are_filled_with_zeroes_only_while_groups_are_small() {
+    const SEGMENT_BYTES: u64 = 1 << 20;
+    let disk = SimulatedDisk::new();
+    let open = |disk| open_with(Arc::new(disk), dir(), options(SEGMENT_BYTES, 0)).unwrap();
+    let (log, mut all) = (open(disk.clone()), Vec::new());
+    // Returns the number of writes that prepare the segment after the next one.
+    let mut fill_segment = |group_bytes: usize| {
+        let other_writes = || {
+            assert!(log.wal.wait_reserve());
+            disk.count(crate::disk::Call::Write) - log.wal.stats().writes
+        };
+        let (before, segments) = (other_writes(), log.wal.stats().segments);
+        while log.wal.stats().segments == segments {
+            all.push((id(1, all.len() as u64 + 1), Bytes::from(vec![7; group_bytes])));
+            assert!(log.append(all[all.len() - 1..].to_vec()));
+        }
+        other_writes() - before
+    };
+    // The header, with or without zeroes in pieces of 64 KiB.
+    assert_eq!([8 << 10, 100 << 10, 100 << 10, 8 << 10].map(&mut fill_segment), [17, 1, 1, 17]);
+    assert!(open(disk.power_cut(1)).entries() == all);
+}
