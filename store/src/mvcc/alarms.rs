@@ -132,7 +132,7 @@ pub(super) fn put_grows(state: &State, put: &PutRequest) -> bool {
 impl Store {
     /// The kinds of alarms that at least one member has.
     pub fn active_alarms(&self) -> Alarms {
-        self.state().alarms
+        self.state.alarms()
     }
 
     pub fn has_alarm(&self, alarm: AlarmType, member_id: u64) -> bool {

@@ -182,6 +182,7 @@ impl Store {
         };
         drop(state);
         drop(freed);
+        self.state.yield_to_waiting();
         slice
     }
 }

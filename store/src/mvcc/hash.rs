@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::compact::Pin;
 use super::index::IndexVisitor;
-use super::leaf::KeyParts;
+use super::key_list::KeyParts;
 use super::range::STEP_KEYS;
 use super::scan::{Scan, StoredRow};
 use super::slot::Slot;

@@ -204,7 +204,7 @@ fn from_ram(
     span: KeySpan<'_>,
 ) -> (Vec<Arc<RevisionEvents>>, i64) {
     let end = from.max(state.revision + 1);
-    if let Some(Changes { mut records, end }) = span.changes(&state.index, from..end, count) {
+    if let Some(Changes { mut records, end, .. }) = span.changes(&state.index, from..end, count) {
         records.dedup_by_key(|record| record.main);
         let events = |record: &Record| state.events(record.main).expect("it has rows").clone();
         return (records.iter().map(events).collect(), end);

@@ -1,14 +1,14 @@
 //! The index: all keys with their records, ordered, in RAM. It has no values.
 //!
-//! The keys are in leaves of up to 128, which an ordered map holds by separator: the leaf of a
-//! separator has the keys from it up to the next separator. Each leaf has sums over its keys, so
-//! that counts and compactions can skip it without reading its keys.
+//! The keys are in leaves of up to 128. Each leaf has sums over its keys, so that counts and
+//! compactions can skip it without reading its keys.
 
-use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 
-use super::leaf::{KeyParts, LEAF_SLOTS_MAX, Leaf, shared_prefix};
+use super::key_list::{KeyParts, shared_prefix};
+use super::leaf::{LEAF_SLOTS_MAX, Leaf};
 use super::leases::LeaseHandle;
+use super::leaves::{LeafPlace, Leaves};
 use super::slot::{CompactedSlot, Generation, Record, Slot};
 use crate::Revision;
 use crate::mutants::{Bug, injected};
@@ -18,8 +18,7 @@ const LEAF_SLOTS_MIN: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Index {
-    /// Never empty: the first separator is the empty key.
-    leaves: BTreeMap<Box<[u8]>, Leaf>,
+    leaves: Leaves,
     live: u64,
 }
 
@@ -53,7 +52,7 @@ pub(super) trait IndexVisitor<'a> {
 
 impl Index {
     pub(super) fn new() -> Self {
-        Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]), live: 0 }
+        Self { leaves: Leaves::new(), live: 0 }
     }
 
     /// Number of live keys.
@@ -62,13 +61,8 @@ impl Index {
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Option<&Slot> {
-        let (_, leaf) = self.leaves.range::<[u8], _>(up_to(key)).next_back()?;
+        let leaf = &self.leaves[self.leaves.place_of(key)];
         leaf.find(key).ok().map(|position| leaf.slot(position))
-    }
-
-    fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
-        let leaf = self.leaves.range_mut::<[u8], _>(up_to(key)).next_back();
-        leaf.expect("the first separator is the empty key").1
     }
 
     /// Records a put of `key`, attached to `lease`.
@@ -93,7 +87,7 @@ impl Index {
         key: &[u8],
         at: Revision,
     ) -> Option<(Record, Option<LeaseHandle>)> {
-        let leaf = self.leaf_mut(key);
+        let leaf = self.leaves.leaf_mut(key);
         let position = leaf.find(key).ok()?;
         if !leaf.slot(position).is_live() {
             return None;
@@ -126,7 +120,7 @@ impl Index {
         lease: Option<LeaseHandle>,
         generation: impl FnOnce(Option<&Slot>) -> Generation,
     ) -> PutOutcome {
-        let leaf = self.leaf_mut(key);
+        let leaf = self.leaves.leaf_mut(key);
         let found = leaf.find(key);
         let before = found.ok().map(|position| leaf.slot(position));
         let (generation, was_live) = (generation(before), before.is_some_and(Slot::is_live));
@@ -142,14 +136,15 @@ impl Index {
     }
 
     fn insert_into_full_leaf(&mut self, key: &[u8], position: usize, slot: Slot) {
-        let leaf = self.leaf_mut(key);
+        let place = self.leaves.place_of(key);
+        let leaf = &mut self.leaves[place];
         if position == leaf.len() {
             // The leaf is not split: keys that are added in ascending order leave full leaves
             // behind.
             let last = leaf.key(position - 1).to_vec();
             let mut right = Leaf::default();
             right.insert(0, key, slot);
-            self.leaves.insert(separator(&last, key), right);
+            self.leaves.insert_after(place, separator(&last, key), right);
             return;
         }
         let middle = LEAF_SLOTS_MAX / 2;
@@ -160,7 +155,7 @@ impl Index {
             None => leaf.insert(position, key, slot),
         }
         let last = leaf.key(leaf.len() - 1).to_vec();
-        self.leaves.insert(separator(&last, &first), right);
+        self.leaves.insert_after(place, separator(&last, &first), right);
     }
 
     /// Visits the slots of `[from, end)` in key order; without `end`, all from `from` on. Returns
@@ -175,14 +170,15 @@ impl Index {
             return None;
         }
         let before = |key: KeyParts<'_>| end.is_none_or(|end| key.cmp(end).is_lt());
-        let first = self.leaves.range::<[u8], _>(up_to(from)).next_back();
-        let first = first.map_or(&[][..], |(separator, _)| &**separator);
-        for (_, leaf) in self.leaves.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)) {
-            let start = leaf.find(from).unwrap_or_else(|position| position);
+        let first = self.leaves.place_of(from);
+        let mut next_start = self.leaves[first].find(from).unwrap_or_else(|position| position);
+        for leaf in self.leaves.from(first) {
+            let start = std::mem::take(&mut next_start);
             if start == leaf.len() {
                 continue;
             }
-            if start == 0 && before(leaf.key(leaf.len() - 1)) {
+            let ends_inside = before(leaf.key(leaf.len() - 1));
+            if start == 0 && ends_inside {
                 match visitor.leaf(leaf) {
                     LeafAction::Enter => {}
                     LeafAction::Skip => continue,
@@ -191,7 +187,7 @@ impl Index {
             }
             for position in start..leaf.len() {
                 let key = leaf.key(position);
-                if !before(key) {
+                if !ends_inside && !before(key) {
                     return None;
                 }
                 if visitor.slot(key, leaf.slot(position)).is_break() {
@@ -211,10 +207,9 @@ impl Index {
         mut budget: usize,
         mut dropped: impl FnMut(usize, Record),
     ) -> Option<Vec<u8>> {
-        let first = self.leaves.range::<[u8], _>(up_to(from)).next_back();
-        let mut at: Box<[u8]> = first.map_or(Box::default(), |(separator, _)| separator.clone());
+        let mut place = self.leaves.place_of(from);
         loop {
-            let leaf = self.leaves.get_mut(&at).expect("only this walk removes leaves");
+            let leaf = &mut self.leaves[place];
             let mut position = leaf.find(from).unwrap_or_else(|position| position);
             while leaf.with_history() > 0 && position < leaf.len() {
                 let key_bytes = leaf.key(position).len();
@@ -225,52 +220,101 @@ impl Index {
                     CompactedSlot::Unfinished => return Some(leaf.key(position).to_vec()),
                 }
             }
-            budget = budget.saturating_sub(1);
-            let next = self.merge_short_leaf(&at)?;
+            // Leaves without history are passed quickly.
+            budget = budget.saturating_sub(1 + leaf.with_history() as usize / 4);
+            let next = self.merge_short_leaf(place)?;
             if budget == 0 {
-                return Some(next.into_vec());
+                return Some(next);
             }
-            at = next;
+            place = self.leaves.place_of(&next);
         }
     }
 
     /// Removes an empty leaf, or merges a short one with the next. Returns the separator to
     /// continue from.
-    fn merge_short_leaf(&mut self, at: &[u8]) -> Option<Box<[u8]>> {
-        let length = self.leaves.get(at).map_or(0, Leaf::len);
-        let after = (Bound::Excluded(at), Bound::Unbounded);
-        let next = self.leaves.range::<[u8], _>(after).next();
-        let next = next.map(|(separator, right)| (separator.clone(), right.len()));
-        if length == 0 && !at.is_empty() {
-            self.leaves.remove(at);
-            return next.map(|(separator, _)| separator);
+    fn merge_short_leaf(&mut self, place: LeafPlace) -> Option<Vec<u8>> {
+        let (length, next) = (self.leaves[place].len(), self.leaves.next(place));
+        let separator = next.map(|next| self.leaves.separator(next).to_vec());
+        if length == 0 && place != LeafPlace::FIRST {
+            self.leaves.remove(place);
+        } else if let Some(next) = next
+            && length < LEAF_SLOTS_MIN
+            && length + self.leaves[next].len() <= LEAF_SLOTS_MAX - LEAF_SLOTS_MIN
+        {
+            let right = self.leaves.remove(next);
+            self.leaves[place].merge(right);
         }
-        let (next, right) = next?;
-        if length < LEAF_SLOTS_MIN && length + right <= LEAF_SLOTS_MAX - LEAF_SLOTS_MIN {
-            let right = self.leaves.remove(&next).expect("just seen");
-            self.leaves.get_mut(at).expect("just seen").merge(right);
-            // The keys of the merged leaf have not been trimmed yet.
-            return Some(at.into());
-        }
-        Some(next)
+        separator
     }
 
     /// Bytes that the index has on the heap, without the overhead of the allocator.
     #[cfg(test)]
     pub(super) fn heap_bytes(&self) -> usize {
-        // A node of the map is about two thirds full.
-        let entry = (size_of::<Box<[u8]>>() + size_of::<Leaf>()) * 3 / 2;
-        let bytes = self.leaves.iter().map(|(key, leaf)| key.len() + leaf.heap_bytes() + entry);
-        bytes.sum()
+        self.leaves.heap_bytes()
     }
 }
 
-fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
-    (Bound::Unbounded, Bound::Included(key))
+/// The shortest key above `left` and not above `right`.
+fn separator<'r>(left: &[u8], right: &'r [u8]) -> &'r [u8] {
+    debug_assert!(left < right);
+    &right[..=shared_prefix(left, right)]
 }
 
-/// The shortest key above `left` and not above `right`.
-fn separator(left: &[u8], right: &[u8]) -> Box<[u8]> {
-    debug_assert!(left < right);
-    right[..=shared_prefix(left, right)].into()
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    impl IndexVisitor<'_> for Vec<(Vec<u8>, i64)> {
+        fn slot(&mut self, key: KeyParts<'_>, slot: &Slot) -> ControlFlow<()> {
+            self.push((key.to_vec(), slot.newest.main));
+            ControlFlow::Continue(())
+        }
+    }
+
+    /// Many keys are prefixes of others.
+    fn random_key(random: &mut StdRng) -> Vec<u8> {
+        let parts: [&[u8]; 5] = [b"\0", b"a", b"/registry/pods/", b"/registry/nodes/", b"\xff"];
+        let count = random.random_range(0..9);
+        (0..count).flat_map(|_| parts[random.random_range(0..parts.len())].to_vec()).collect()
+    }
+
+    #[test]
+    fn the_index_matches_a_map_while_leaves_are_split_merged_and_removed() {
+        let mut random = StdRng::seed_from_u64(3);
+        let (mut index, mut model, mut main) = (Index::new(), BTreeMap::new(), 1);
+        for share in [0.0, 0.5, 0.9, 1.0].repeat(5) {
+            for _ in 0..6000 {
+                let key = random_key(&mut random);
+                main += 1;
+                let put = index.put(&key, Record::put(Revision::new(main, 0), 1, false), None);
+                assert_eq!(put.superseded.map(|record| record.main), model.insert(key, main));
+            }
+            let mut bounds = [random_key(&mut random), random_key(&mut random)];
+            bounds.sort();
+            let [start, end] = bounds;
+            let mut found = Vec::new();
+            index.walk(&start, Some(&end), &mut found);
+            assert!(found.iter().map(|(key, main)| (key, main)).eq(model.range(start..end)));
+            for (key, _) in found.iter().filter(|_| random.random_bool(share)) {
+                main += 1;
+                let (deleted, _) = index.delete(key, Revision::new(main, 0)).unwrap();
+                assert_eq!(Some(deleted.main), model.remove(key));
+            }
+            let mut from = Some(Vec::new());
+            while let Some(key) = from {
+                from = index.trim(&key, main + 1, random.random_range(1..300), |_, _| {});
+            }
+            let mut all = Vec::new();
+            index.walk(b"", None, &mut all);
+            assert!(all.into_iter().eq(model.clone()));
+            assert!(model.keys().all(|key| index.find(key).is_some_and(|it| !it.has_history())));
+            let live = index.leaves.from(LeafPlace::FIRST).map(|leaf| u64::from(leaf.live())).sum();
+            assert_eq!((index.live(), live), (model.len() as u64, model.len() as u64));
+        }
+    }
 }

@@ -21,7 +21,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::leaf::shared_prefix;
+use super::key_list::shared_prefix;
 use super::rows::{self, KEY_REST_ROWS, KEY_ROWS};
 use super::slot::{Generation, Record};
 use crate::engine::{ROW_BYTES_MAX, Reader, WriteBatch};

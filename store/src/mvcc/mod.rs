@@ -22,7 +22,9 @@
 //! - The result of a command depends on the state and the command alone.
 
 mod chunks;
+mod key_list;
 mod leaf;
+mod leaves;
 mod slot;
 
 mod index;
@@ -37,6 +39,7 @@ mod leases;
 mod members;
 mod meta;
 mod state;
+mod state_lock;
 
 mod store;
 
@@ -60,6 +63,7 @@ mod backlog;
 mod checkpoint;
 mod compact;
 mod open;
+mod rebuild;
 
 #[cfg(test)]
 mod tests;

@@ -1,33 +1,30 @@
-//! Opens a store: rebuilds the index from the key rows of the engine. Values are not read.
+//! Opens a store on an engine, and fills an empty engine.
 
-use std::ops::{Bound, ControlFlow, Range};
-use std::sync::{Arc, Mutex, RwLock};
+use std::ops::{Bound, ControlFlow};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
 use super::apply::ApplyPosition;
 use super::auth::{self, Auth};
-use super::backlog::RemovalBacklog;
 use super::checkpoint::CheckpointState;
 use super::compact::Pins;
-use super::key_row::{self, KeyVersion};
-use super::leases::{self, Lease, LeaseHandle};
+use super::leases::{self, Lease};
 use super::meta::{Meta, unreadable};
+use super::rebuild::rebuild_index;
 use super::rows::{self, VersionBatch};
-use super::slot::{Generation, Record};
+use super::slot::Record;
 use super::state::State;
+use super::state_lock::StateLock;
 use super::store::Cache;
-use super::store::{Store, StoreOptions, missing_row_error};
+use super::store::{Store, StoreOptions};
 use crate::engine::{Engine, OpenError, Reader, WriteBatch};
-use crate::key_order::sorted_positions;
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, Revision};
 use proto::EncodedKeyValue;
 
 /// Records trimmed in one call. Large, because no other thread waits for the store yet.
 const TRIM_RECORDS: usize = 1 << 16;
-/// RAM of the versions that are sorted together before they are added to the index.
-const SORTED_BYTES: usize = if cfg!(test) { 1 << 10 } else { 16 << 20 };
 /// Bytes of leases, users and roles in one batch.
 const BATCH_BYTES: usize = 1 << 20;
 /// Bytes without values after which the engine is maintained, which frees the memory that it keeps
@@ -51,7 +48,7 @@ impl Store {
         let is_cut_off = has_rows_above(&*reader, meta.revision).map_err(unreadable)?;
         let mut state = State::new(meta);
         restore_leases(&mut state, &*reader).map_err(unreadable)?;
-        let backlog = rebuild(&mut state, &*reader).map_err(unreadable)?;
+        let backlog = rebuild_index(&mut state, &*reader).map_err(unreadable)?;
         prune(&mut state);
         let found = state.counters();
         if counters.is_some_and(|counters| counters != found) {
@@ -63,7 +60,7 @@ impl Store {
             checkpointing: Mutex::new(CheckpointState::new(applied, backlog, &auth, is_cut_off)),
             cursor: Mutex::new(ApplyPosition { applied, revision }),
             compacting: Mutex::new(None),
-            state: RwLock::new(state),
+            state: StateLock::new(state),
             auth: auth::AuthCell::new(auth.auth),
             cache: Mutex::new(Cache::new(options.cache_bytes)),
             pins: Arc::new(Pins::default()),
@@ -107,84 +104,6 @@ fn restore_leases(state: &mut State, reader: &dyn Reader) -> Result<(), Fatal> {
         state.leases.restore(id, lease);
         Ok(ControlFlow::Continue(()))
     })
-}
-
-/// Fills the index from the key rows. Returns the dropped rows that no checkpoint has removed yet.
-fn rebuild(state: &mut State, reader: &dyn Reader) -> Result<RemovalBacklog, Fatal> {
-    let mut values = reader.check_values();
-    let mut backlog = RemovalBacklog::default();
-    let listed = backlog.read_list(reader)?;
-    let mut dropped = Vec::new();
-    let end = rows::row_key(rows::KEY_ROWS, Revision::new(state.revision + 1, 0));
-    let mut unsorted = UnsortedVersions::default();
-    let mut add = |version: KeyVersion<'_>| {
-        let at = version.record.revision();
-        let has_value = values.as_mut().is_none_or(|values| values.has(at));
-        backlog.add_stored_row(version.record);
-        if listed.binary_search(&at).is_ok() {
-            dropped.push(version.record);
-            return Ok(());
-        }
-        let key = version.key(reader)?.filter(|_| has_value);
-        unsorted.add(state, &key.ok_or_else(|| missing_row_error(at))?, &version);
-        Ok(())
-    };
-    rows::scan(reader, (&[rows::KEY_ROWS], &end), |row_key, row| {
-        key_row::for_each_version(row_key, row, &mut add).map(ControlFlow::Continue)
-    })?;
-    unsorted.move_to_index(state);
-    if let Some(values) = values {
-        values.finish();
-    }
-    backlog.extend(dropped);
-    Ok(backlog)
-}
-
-/// Versions in order of revision. They are added to the index in the order of their keys, in which
-/// the processor's cache has the leaf of most of them.
-#[derive(Default)]
-struct UnsortedVersions {
-    keys: Vec<u8>,
-    versions: Vec<UnsortedVersion>,
-}
-
-struct UnsortedVersion {
-    key: Range<u32>,
-    record: Record,
-    generation: Generation,
-    lease: Option<LeaseHandle>,
-}
-
-impl UnsortedVersions {
-    fn add(&mut self, state: &mut State, key: &[u8], version: &KeyVersion<'_>) {
-        let KeyVersion { record, generation, lease, .. } = *version;
-        // A snapshot made by etcd's tools may have keys whose lease does not exist.
-        let lease = state.leases.handle(lease).filter(|_| !record.is_tombstone());
-        let start = self.keys.len() as u32;
-        self.keys.extend_from_slice(key);
-        let key = start..self.keys.len() as u32;
-        self.versions.push(UnsortedVersion { key, record, generation, lease });
-        if self.keys.len() + size_of_val(&self.versions[..]) >= SORTED_BYTES {
-            self.move_to_index(state);
-        }
-    }
-
-    fn key(&self, position: usize) -> &[u8] {
-        let Range { start, end } = self.versions[position].key;
-        &self.keys[start as usize..end as usize]
-    }
-
-    fn move_to_index(&mut self, state: &mut State) {
-        for position in sorted_positions(self.versions.len(), |position| self.key(position)) {
-            let UnsortedVersion { record, generation, lease, .. } = self.versions[position];
-            let key = self.key(position);
-            let before = state.index.restore(key, record, generation, lease);
-            state.count_version(key.len(), record, before.superseded);
-            state.leases.move_key(key, before.detached, lease);
-        }
-        self.keys.clear();
-        self.versions.clear();
-    }
 }
 
 /// Removes from the index what completed compactions have dropped: the engine still has rows whose

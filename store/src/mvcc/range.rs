@@ -15,7 +15,8 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use super::compact::Pin;
 use super::index::{IndexVisitor, LeafAction};
-use super::leaf::{KeyParts, Leaf};
+use super::key_list::KeyParts;
+use super::leaf::Leaf;
 use super::rows;
 use super::slot::{Generation, Record, Slot};
 use super::state::State;

@@ -3,7 +3,8 @@
 use std::ops::{ControlFlow, Range};
 
 use super::index::{Index, IndexVisitor, LeafAction};
-use super::leaf::{KeyParts, Leaf};
+use super::key_list::KeyParts;
+use super::leaf::Leaf;
 use super::slot::{Record, Slot};
 
 /// Maximum number of keys of a span that are examined for one change, and for many. The tests have
@@ -35,7 +36,7 @@ impl KeySpan<'_> {
     /// there is none. `None` if the span has too many keys to examine.
     pub(super) fn next_change(&self, index: &Index, from: i64) -> Option<i64> {
         let mut next = i64::MAX;
-        self.visit_changed(index, from, KEYS_FOR_ONE_MAX, |slot| {
+        self.visit_changed(index, from, KEYS_FOR_ONE_MAX, |_, slot| {
             next = slot.records_from(from).next().map_or(next, |record| next.min(record.main));
         })?;
         Some(next)
@@ -49,14 +50,15 @@ impl KeySpan<'_> {
         range: Range<i64>,
         count: usize,
     ) -> Option<Changes> {
-        let mut changes = Changes { records: Vec::new(), end: range.end };
+        let mut changes = Changes { records: Vec::new(), end: range.end, longest_key: 0 };
         let mut kept = count;
-        self.visit_changed(index, range.start, KEYS_FOR_MANY_MAX, |slot| {
+        self.visit_changed(index, range.start, KEYS_FOR_MANY_MAX, |key_bytes, slot| {
             for record in slot.records_from(range.start) {
                 if record.main >= changes.end {
                     break;
                 }
                 changes.records.push(*record);
+                changes.longest_key = changes.longest_key.max(key_bytes);
                 if changes.records.len() / 2 > kept {
                     changes.keep_first(count);
                     kept = changes.records.len();
@@ -74,16 +76,19 @@ impl KeySpan<'_> {
         index.walk(start, end, &mut KeyCounter { from: 0, left: keys }).is_some()
     }
 
-    /// Visits the keys that may have changed from a revision on. `None` if these are too many.
+    /// Visits length and slot of the keys that may have changed from a revision on. `None` if these
+    /// are too many.
     fn visit_changed(
         &self,
         index: &Index,
         from: i64,
         keys_max: usize,
-        visit: impl FnMut(&Slot),
+        mut visit: impl FnMut(usize, &Slot),
     ) -> Option<()> {
         match *self {
-            KeySpan::Key(key) => index.find(key).into_iter().for_each(visit),
+            KeySpan::Key(key) => {
+                index.find(key).into_iter().for_each(|slot| visit(key.len(), slot))
+            }
             KeySpan::Range { start, end } => {
                 if index.walk(start, end, &mut KeyCounter { from, left: keys_max }).is_some() {
                     return None;
@@ -100,6 +105,7 @@ pub(super) struct Changes {
     pub(super) records: Vec<Record>,
     /// The first revision that is not included.
     pub(super) end: i64,
+    longest_key: usize,
 }
 
 impl Changes {
@@ -112,11 +118,11 @@ impl Changes {
         }
     }
 
-    /// Ends the changes with the revision in which their values reach `bytes_max`.
+    /// Ends the changes with the revision in which their rows may reach `bytes_max`.
     pub(super) fn keep_bytes(&mut self, bytes_max: usize) {
         let mut bytes = 0;
         let last = self.records.iter().find(|record| {
-            bytes += record.value_bytes();
+            bytes += self.longest_key + record.value_bytes();
             bytes >= bytes_max
         });
         self.end = last.map_or(self.end, |last| last.main + 1);
@@ -153,13 +159,13 @@ struct ChangedKeys<F> {
     visit: F,
 }
 
-impl<F: FnMut(&Slot)> IndexVisitor<'_> for ChangedKeys<F> {
+impl<F: FnMut(usize, &Slot)> IndexVisitor<'_> for ChangedKeys<F> {
     fn leaf(&mut self, leaf: &Leaf) -> LeafAction {
         if leaf.newest() < self.from { LeafAction::Skip } else { LeafAction::Enter }
     }
 
-    fn slot(&mut self, _: KeyParts<'_>, slot: &Slot) -> ControlFlow<()> {
-        (self.visit)(slot);
+    fn slot(&mut self, key: KeyParts<'_>, slot: &Slot) -> ControlFlow<()> {
+        (self.visit)(key.len(), slot);
         ControlFlow::Continue(())
     }
 }

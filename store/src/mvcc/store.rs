@@ -1,7 +1,7 @@
 //! The store: shared by the apply thread, the readers and the maintenance thread.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
 
 use proto::{EncodedKeyValue, internal};
 
@@ -13,6 +13,7 @@ use super::meta::Member;
 use super::scan::StoredRow;
 use super::slot::Slot;
 use super::state::State;
+use super::state_lock::{StateLock, StateWriteGuard};
 use super::{auth, rows};
 use crate::engine::{Blocking, Engine, EngineStats, Reader};
 use crate::{Fatal, LogId, Revision};
@@ -53,7 +54,7 @@ pub struct Store {
     /// Locked while a command is applied, so that a checkpoint never has a part of one.
     pub(super) cursor: Mutex<ApplyPosition>,
     pub(super) compacting: Mutex<Option<RunningCompaction>>,
-    pub(super) state: RwLock<State>,
+    pub(super) state: StateLock,
     pub(super) auth: auth::AuthCell,
     pub(super) cache: Mutex<Cache>,
     pub(super) pins: Arc<Pins>,
@@ -146,7 +147,7 @@ impl Store {
     /// not be divided: writes need not wait because of a single one, such as the deletion of a
     /// million keys.
     pub fn backlog_bytes(&self) -> usize {
-        self.state().backlog_bytes()
+        self.state.backlog_bytes()
     }
 
     /// Statistics of the engine. Accesses its files.
@@ -163,8 +164,7 @@ impl Store {
     /// Bytes that count towards the quota: live keys, history, and leases, which nothing else would
     /// limit.
     pub fn used_bytes(&self) -> u64 {
-        let state = self.state();
-        state.live_bytes + state.history_bytes + state.leases.used_bytes()
+        self.state.used_bytes()
     }
 
     /// Returns the row written at `at`. `None` if there never was one, or if it was removed after a
@@ -190,11 +190,11 @@ impl Store {
     }
 
     pub(super) fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().expect("no code panics while it holds this lock")
+        self.state.read()
     }
 
-    pub(super) fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().expect("no code panics while it holds this lock")
+    pub(super) fn state_mut(&self) -> StateWriteGuard<'_> {
+        self.state.write()
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {

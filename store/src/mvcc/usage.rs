@@ -18,7 +18,8 @@ use proto::kvdpb::{PrefixUsage, PrefixesRequest, PrefixesResponse};
 
 use super::compact::Pin;
 use super::index::{IndexVisitor, LeafAction};
-use super::leaf::{KeyParts, Leaf};
+use super::key_list::KeyParts;
+use super::leaf::Leaf;
 use super::range::STEP_KEYS;
 use super::slot::Slot;
 use super::span_end;

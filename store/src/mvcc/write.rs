@@ -2,8 +2,9 @@
 //! together.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, RwLockWriteGuard};
+use std::sync::Arc;
 
+use prost::encoding::encoded_len_varint;
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -12,12 +13,13 @@ use proto::etcdserverpb::{
 use proto::mvccpb::event::EventType;
 
 use super::index::IndexVisitor;
-use super::leaf::KeyParts;
+use super::key_list::KeyParts;
 use super::leases::LeaseHandle;
 use super::range::{RangeWork, STEP_KEYS};
 use super::recent::{ChangeEvent, RevisionEvents};
 use super::slot::{Record, Slot};
 use super::state::State;
+use super::state_lock::StateWriteGuard;
 use super::store::{Step, Store};
 use super::{rows, span_end};
 use crate::mutants::{Bug, injected};
@@ -28,7 +30,7 @@ use crate::{Fatal, LogId, Refusal, Revision};
 /// use.
 pub(super) struct CommandWriter<'a> {
     pub(super) store: &'a Store,
-    state: Option<RwLockWriteGuard<'a, State>>,
+    state: Option<StateWriteGuard<'a>>,
     /// The revision before this command.
     pub(super) revision_before: i64,
     pub(super) changes: i64,
@@ -51,6 +53,12 @@ impl<'a> CommandWriter<'a> {
     /// state itself.
     pub(super) fn release(&mut self) {
         self.state = None;
+    }
+
+    /// Lets other threads have the lock between two steps of a long command.
+    fn pause(&mut self) {
+        self.release();
+        self.store.state.yield_to_waiting();
     }
 
     /// The revision as seen by this command: raised by its first change.
@@ -178,7 +186,7 @@ impl<'a> CommandWriter<'a> {
             in_step += 1;
             if in_step == STEP_KEYS {
                 in_step = 0;
-                self.release();
+                self.pause();
             }
         }
     }
@@ -193,7 +201,7 @@ impl<'a> CommandWriter<'a> {
                 deleted += i64::from(self.delete(&key));
             }
             if from.is_some() {
-                self.release();
+                self.pause();
             }
         }
         deleted
@@ -207,8 +215,10 @@ fn event(
     previous: Option<Revision>,
     create: bool,
 ) -> ChangeEvent {
-    let field = rows::own_fields(&kv).key;
-    debug_assert_eq!(field.len(), key_bytes);
+    // The key is the first field.
+    let start = if key_bytes == 0 { 0 } else { 1 + encoded_len_varint(key_bytes as u64) };
+    let field = start..start + key_bytes;
+    debug_assert_eq!(field, rows::own_fields(&kv).key);
     ChangeEvent { kind, key: kv.as_bytes().slice(field), kv, previous, create }
 }
 

@@ -35,7 +35,9 @@ fn rows_of_every_kind_stay_below_the_limit() {
         for lease in [0, -1] {
             let put = |batch: &mut WriteBatch, key: usize, value: usize| {
                 let kv = rows::encode(&vec![7; key], generation, LAST.main, &vec![7; value], lease);
-                rows::put_row(batch, LAST, false, &kv);
+                let mut versions = rows::VersionBatch::default();
+                versions.put(LAST, false, &kv);
+                *batch = versions.take();
             };
             let of_keys = longest(|batch, length| put(batch, length, 1));
             let of_values = longest(|batch, length| put(batch, 1, length));
