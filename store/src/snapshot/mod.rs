@@ -18,6 +18,7 @@ mod read;
 mod save;
 mod source;
 mod status;
+mod stream;
 
 #[cfg(test)]
 mod tests;
@@ -27,3 +28,4 @@ pub use read::{Changes, Checksum, Snapshot};
 pub use save::{Saved, file_name, list, prune, remove_unfinished, save, unfinished_name};
 pub use source::{Change, INITIAL_LOG_ID, Source, State, WithBumpedRevision, WithNewMembership};
 pub use status::Status;
+pub use stream::SnapshotStream;

@@ -67,8 +67,36 @@ fn write(
     let io = |source| Fatal::io("write", path, source);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(true).mode(0o600);
-    let mut writer = bolt::Writer::new(options.open(path).map_err(io)?).map_err(io)?;
+    let mut file = bolt::ImageFile::new(options.open(path).map_err(io)?);
+    let Some((image, changes)) = write_pages(source, &mut file, path, progress)? else {
+        return Ok(None);
+    };
+    let mut file = file.finish(&image).map_err(io)?;
+    file.sync_data().map_err(io)?;
 
+    // Compares the bytes that the disk returns with those that were written.
+    let written = BoltImage::open(path)?;
+    let (sha, crc) = written.digest()?;
+    if crc != image.crc || written.image_bytes() != image.bytes {
+        return Err(written.damaged(0, "the file differs from the data that was written".into()));
+    }
+    io::Seek::seek(&mut file, io::SeekFrom::End(0)).map_err(io)?;
+    file.write_all(&sha).map_err(io)?;
+    file.sync_all().map_err(io)?;
+    let bytes = image.bytes + SHA_BYTES;
+    Ok(Some(Saved { path: path.to_owned(), bytes, changes, sha }))
+}
+
+/// Writes all pages but the first two. Returns the image and its number of changes, or `None` if
+/// `progress` breaks. `path` is for errors.
+pub(super) fn write_pages(
+    source: &dyn Source,
+    pages: &mut dyn Write,
+    path: &Path,
+    progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
+) -> Result<Option<(bolt::Image, u64)>, Fatal> {
+    let io = |source| Fatal::io("write", path, source);
+    let mut writer = bolt::Writer::new(pages);
     let state = source.state();
     let mut names: BTreeSet<&str> = buckets::EXPECTED.into();
     names.extend(state.tables.keys().map(String::as_str));
@@ -94,20 +122,7 @@ fn write(
         }
         rows.bucket.finish().map_err(io)?;
     }
-    let (mut file, image) = writer.finish().map_err(io)?;
-    file.sync_data().map_err(io)?;
-
-    // Compares the bytes that the disk returns with those that were written.
-    let written = BoltImage::open(path)?;
-    let (sha, crc) = written.digest()?;
-    if crc != image.crc || written.image_bytes() != image.bytes {
-        return Err(written.damaged(0, "the file differs from the data that was written".into()));
-    }
-    io::Seek::seek(&mut file, io::SeekFrom::End(0)).map_err(io)?;
-    file.write_all(&sha).map_err(io)?;
-    file.sync_all().map_err(io)?;
-    let bytes = image.bytes + SHA_BYTES;
-    Ok(Some(Saved { path: path.to_owned(), bytes, changes, sha }))
+    Ok(Some((writer.finish().map_err(io)?, changes)))
 }
 
 /// Rows since the last report of progress, and bytes written until then.
@@ -118,13 +133,13 @@ struct ProgressReporter<'a> {
 }
 
 /// A bucket being written, with reports of progress.
-struct Rows<'a, 'b> {
-    bucket: bolt::Bucket<'a>,
+struct Rows<'a, 'b, 'o> {
+    bucket: bolt::Bucket<'a, 'o>,
     path: &'a Path,
     pace: &'a mut ProgressReporter<'b>,
 }
 
-impl Rows<'_, '_> {
+impl Rows<'_, '_, '_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<ControlFlow<()>, Fatal> {
         self.bucket.put(key, value).map_err(|source| Fatal::io("write", self.path, source))?;
         let (pace, bytes) = (&mut *self.pace, self.bucket.bytes_written());
@@ -152,7 +167,7 @@ impl Rows<'_, '_> {
 /// Writes the bucket `key` and counts its changes.
 fn write_changes(
     source: &dyn Source,
-    rows: &mut Rows<'_, '_>,
+    rows: &mut Rows<'_, '_, '_>,
     changes: &mut u64,
 ) -> Result<ControlFlow<()>, Fatal> {
     let mut control = Ok(ControlFlow::Continue(()));

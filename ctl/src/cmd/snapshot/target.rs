@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use tokio::sync::mpsc;
 
 use crate::failure::{Exit, Failure, root_cause};
@@ -56,7 +56,7 @@ pub(super) struct Writer {
     pub(super) path: PathBuf,
     file: File,
     pub(super) size: u64,
-    hash: Sha256,
+    hash: digest::Context,
     /// The last bytes received. They are hashed only when others follow, since the checksum is at
     /// the end.
     tail: Vec<u8>,
@@ -83,7 +83,7 @@ impl PartFile {
             Failure::new(Exit::Interrupted, format!("cannot create {path}: {why}; {NOTHING}"))
                 .etcdctl(format!("could not open {path} (open {path}: {why})"))
         })?;
-        let (size, hash, tail) = (0, Sha256::new(), Vec::new());
+        let (size, hash, tail) = (0, digest::Context::new(&SHA256), Vec::new());
         let left = if is_stream { INCOMPLETE } else { NOTHING };
         let writer = Writer { path: path.clone(), file, size, hash, tail, failure_note: left };
         let path = if is_stream { PathBuf::new() } else { path };
@@ -160,7 +160,7 @@ impl Writer {
             let words = format!("sha256 checksum not found [bytes: {size}]");
             return Err(Failure::new(Exit::Interrupted, message).etcdctl(words));
         }
-        if self.hash.clone().finalize().as_slice() != self.tail {
+        if self.hash.clone().finish().as_ref() != self.tail {
             let message = format!(
                 "the snapshot from {endpoint} does not match its checksum: it was corrupted in \
                  transit; {}, try again",
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn a_snapshot_damaged_in_transit_is_refused() {
         let data = [7; 1024];
-        let hash = Sha256::digest(data);
+        let hash = digest::digest(&SHA256, &data).as_ref().to_vec();
         assert_eq!(failure_of(&[&data, &hash]), None);
         assert_eq!(failure_of(&[&data[..1000], &data[1000..], &hash[..5], &hash[5..]]), None);
         let mut flipped = data;

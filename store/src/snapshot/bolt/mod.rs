@@ -26,7 +26,7 @@ mod writer;
 mod tests;
 
 pub(super) use reader::{BoltImage, BucketRoot, Item, Rows};
-pub(super) use writer::{Bucket, Writer};
+pub(super) use writer::{Bucket, Image, ImageFile, Writer};
 
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::{
     BRANCH, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, META, META_BYTES, Meta, PAGE_HEADER_BYTES,
@@ -103,7 +103,7 @@ impl BoltImage {
 
     /// Reads the whole image and computes its SHA-256 and CRC-32C.
     pub(in crate::snapshot) fn digest(&self) -> Result<([u8; 32], u32), Fatal> {
-        let mut sha = Sha256::new();
+        let mut sha = Context::new(&SHA256);
         let mut crc = 0;
         let mut buffer = vec![0; HASH_STEP_BYTES];
         let mut at = 0;
@@ -111,11 +111,11 @@ impl BoltImage {
             let rest = usize::try_from(self.image_bytes - at).unwrap_or(usize::MAX);
             let step = &mut buffer[..rest.min(HASH_STEP_BYTES)];
             self.read_exact(step, at)?;
-            sha.update(&*step);
+            sha.update(step);
             crc = crc32c::crc32c_append(crc, step);
             at += step.len() as u64;
         }
-        Ok((sha.finalize().into(), crc))
+        Ok((sha.finish().as_ref().try_into().expect("a SHA-256 has 32 bytes"), crc))
     }
 
     /// Compares the image with the SHA-256 after it.

@@ -15,7 +15,8 @@ type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 fn write(path: &Path, buckets: &Buckets) {
     let file = File::create(path).unwrap();
-    let mut writer = Writer::new(file).unwrap();
+    let mut file = super::ImageFile::new(file);
+    let mut writer = Writer::new(&mut file);
     for (name, rows) in buckets {
         let mut bucket = writer.bucket(name);
         for (key, value) in rows {
@@ -23,7 +24,8 @@ fn write(path: &Path, buckets: &Buckets) {
         }
         bucket.finish().unwrap();
     }
-    let (_, image) = writer.finish().unwrap();
+    let image = writer.finish().unwrap();
+    file.finish(&image).unwrap();
     assert_eq!(std::fs::metadata(path).unwrap().len(), image.bytes);
     assert_eq!(BoltImage::open(path).unwrap().digest().unwrap().1, image.crc);
 }

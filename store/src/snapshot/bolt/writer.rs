@@ -2,7 +2,7 @@
 //! level.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
 use super::{
@@ -18,44 +18,44 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// the log would wait for all of them.
 const SYNC_BYTES: u64 = 16 << 20;
 
-/// Writes an image into an empty file. Buckets must come in the order of their names.
-pub(in crate::snapshot) struct Writer {
-    out: Output,
+/// Writes all pages of an image but the first two. Buckets must come in the order of their names.
+pub(in crate::snapshot) struct Writer<'o> {
+    out: Output<'o>,
     /// The root bucket, with the names of the finished buckets.
     root: Tree,
     last_name: Option<Vec<u8>>,
 }
 
 /// A bucket being written. Rows must come in ascending order.
-pub(in crate::snapshot) struct Bucket<'a> {
-    writer: &'a mut Writer,
+pub(in crate::snapshot) struct Bucket<'a, 'o> {
+    writer: &'a mut Writer<'o>,
     name: Vec<u8>,
     tree: Tree,
 }
 
 /// Size and checksum of a finished image.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::snapshot) struct Image {
+    /// The first two pages, which depend on all others.
+    pub(in crate::snapshot) metas: Vec<u8>,
     pub(in crate::snapshot) bytes: u64,
     /// CRC-32C of all bytes passed to the file, so that a reader can verify what was written.
     pub(in crate::snapshot) crc: u32,
 }
 
-impl Writer {
-    pub(in crate::snapshot) fn new(file: File) -> io::Result<Self> {
-        // The metas are written last, because they depend on everything else.
+impl<'o> Writer<'o> {
+    pub(in crate::snapshot) fn new(pages: &'o mut dyn Write) -> Self {
         let out = Output {
-            file,
+            pages,
             buffer: Vec::with_capacity(BUFFER_BYTES + PAGE_BYTES),
             next_page: 2,
             written: (2 * PAGE_BYTES) as u64,
-            unsynced: 0,
             crc: 0,
         };
-        Ok(Self { out, root: Tree::new(), last_name: None })
+        Self { out, root: Tree::new(), last_name: None }
     }
 
-    pub(in crate::snapshot) fn bucket(&mut self, name: &[u8]) -> Bucket<'_> {
+    pub(in crate::snapshot) fn bucket(&mut self, name: &[u8]) -> Bucket<'_, 'o> {
         assert!(self.last_name.as_deref().is_none_or(|last| last < name), "buckets out of order");
         self.last_name = Some(name.to_vec());
         Bucket { name: name.to_vec(), tree: Tree::new(), writer: self }
@@ -65,10 +65,10 @@ impl Writer {
         self.out.written + self.out.buffer.len() as u64
     }
 
-    /// Completes the image and returns the file, which is fully written but not fully synced.
-    pub(in crate::snapshot) fn finish(mut self) -> io::Result<(File, Image)> {
+    /// Writes the last pages.
+    pub(in crate::snapshot) fn finish(mut self) -> io::Result<Image> {
         let root = match self.root.finish(&mut self.out)? {
-            0 => self.out.page(LEAF, 0, &[])?,
+            0 => self.out.page(LEAF, 0, [&[], &[]])?,
             root => root,
         };
         let out = &mut self.out;
@@ -86,14 +86,13 @@ impl Writer {
             let end = PAGE_HEADER_BYTES + super::META_BYTES;
             page[PAGE_HEADER_BYTES..end].copy_from_slice(&meta.encode());
         }
-        out.file.write_all_at(&metas, 0)?;
         let rest = out.written - metas.len() as u64;
         let crc = crc32c::crc32c_combine(crc32c::crc32c(&metas), out.crc, rest as usize);
-        Ok((self.out.file, Image { bytes: self.out.written, crc }))
+        Ok(Image { metas, bytes: self.out.written, crc })
     }
 }
 
-impl Bucket<'_> {
+impl Bucket<'_, '_> {
     pub(in crate::snapshot) fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.tree.put(&mut self.writer.out, 0, key, value)
     }
@@ -126,7 +125,13 @@ impl Tree {
         Self { levels: vec![Page::default()], last_key: None }
     }
 
-    fn put(&mut self, out: &mut Output, flags: u32, key: &[u8], value: &[u8]) -> io::Result<()> {
+    fn put(
+        &mut self,
+        out: &mut Output<'_>,
+        flags: u32,
+        key: &[u8],
+        value: &[u8],
+    ) -> io::Result<()> {
         assert!(self.last_key.as_deref().is_none_or(|last| last < key), "rows out of order");
         let last = self.last_key.get_or_insert_default();
         last.clear();
@@ -140,8 +145,8 @@ impl Tree {
     }
 
     /// Writes the unfinished page of a level, and adds it to the level above. Returns its number.
-    fn close_page(&mut self, out: &mut Output, level: usize) -> io::Result<u64> {
-        let page = std::mem::take(&mut self.levels[level]);
+    fn close_page(&mut self, out: &mut Output<'_>, level: usize) -> io::Result<u64> {
+        let mut page = std::mem::take(&mut self.levels[level]);
         let id = page.write(out, level > 0)?;
         if level + 1 == self.levels.len() {
             self.levels.push(Page::default());
@@ -154,11 +159,15 @@ impl Tree {
             self.close_page(out, level + 1)?;
         }
         self.levels[level + 1].push(first, &[], Slot::Branch { child: id });
+        // Its memory is used for the next page.
+        page.elements.clear();
+        page.data.clear();
+        self.levels[level] = page;
         Ok(id)
     }
 
     /// Writes the unfinished pages and returns the page of the root; 0 if there are no rows.
-    fn finish(&mut self, out: &mut Output) -> io::Result<u64> {
+    fn finish(&mut self, out: &mut Output<'_>) -> io::Result<u64> {
         let mut root = 0;
         let mut level = 0;
         while level < self.levels.len() {
@@ -217,9 +226,9 @@ impl Page {
         &self.data[..self.elements[0].key_bytes as usize]
     }
 
-    fn write(&self, out: &mut Output, branch: bool) -> io::Result<u64> {
+    fn write(&self, out: &mut Output<'_>, branch: bool) -> io::Result<u64> {
         let count = u16::try_from(self.elements.len()).expect("4 KiB hold fewer elements");
-        let mut body = Vec::with_capacity(self.elements.len() * ELEMENT_BYTES + self.data.len());
+        let mut body = Vec::with_capacity(self.elements.len() * ELEMENT_BYTES);
         for (n, element) in self.elements.iter().enumerate() {
             let before_data = (self.elements.len() - n) * ELEMENT_BYTES;
             let offset = (before_data + element.start) as u32;
@@ -236,8 +245,7 @@ impl Page {
                 }
             }
         }
-        body.extend_from_slice(&self.data);
-        out.page(if branch { BRANCH } else { LEAF }, count, &body)
+        out.page(if branch { BRANCH } else { LEAF }, count, [&body, &self.data])
     }
 }
 
@@ -250,27 +258,26 @@ fn page_header(id: u64, flags: u16, count: u16, overflow: u32) -> [u8; PAGE_HEAD
     bytes
 }
 
-/// The file, with a buffer of whole pages.
-struct Output {
-    file: File,
+/// The receiver of the pages, with a buffer.
+struct Output<'o> {
+    pages: &'o mut dyn Write,
     buffer: Vec<u8>,
     next_page: u64,
     /// Position of the buffer in the file.
     written: u64,
-    unsynced: u64,
     /// CRC-32C of everything from page 2 on.
     crc: u32,
 }
 
-impl Output {
+impl Output<'_> {
     /// Appends a page, with as many overflow pages as the body needs, and returns its number.
-    fn page(&mut self, flags: u16, count: u16, body: &[u8]) -> io::Result<u64> {
+    fn page(&mut self, flags: u16, count: u16, body: [&[u8]; 2]) -> io::Result<u64> {
         let id = self.next_page;
-        let pages = (PAGE_HEADER_BYTES + body.len()).div_ceil(PAGE_BYTES);
+        let pages = (PAGE_HEADER_BYTES + body[0].len() + body[1].len()).div_ceil(PAGE_BYTES);
         let overflow = u32::try_from(pages - 1).map_err(io::Error::other)?;
         let start = self.buffer.len();
         self.buffer.extend_from_slice(&page_header(id, flags, count, overflow));
-        self.buffer.extend_from_slice(body);
+        body.iter().for_each(|part| self.buffer.extend_from_slice(part));
         self.buffer.resize(start + pages * PAGE_BYTES, 0);
         self.next_page += pages as u64;
         if self.buffer.len() >= BUFFER_BYTES {
@@ -281,14 +288,43 @@ impl Output {
 
     fn drain(&mut self) -> io::Result<()> {
         self.crc = crc32c::crc32c_append(self.crc, &self.buffer);
-        self.file.write_all_at(&self.buffer, self.written)?;
+        self.pages.write_all(&self.buffer)?;
         self.written += self.buffer.len() as u64;
-        self.unsynced += self.buffer.len() as u64;
         self.buffer.clear();
-        if self.unsynced >= SYNC_BYTES {
-            self.file.sync_data()?;
-            self.unsynced = 0;
-        }
         Ok(())
+    }
+}
+
+/// An empty file that receives the pages of a [`Writer`].
+pub(in crate::snapshot) struct ImageFile {
+    file: File,
+    position: u64,
+    synced: u64,
+}
+
+impl ImageFile {
+    pub(in crate::snapshot) fn new(file: File) -> Self {
+        Self { file, position: (2 * PAGE_BYTES) as u64, synced: 0 }
+    }
+
+    /// Adds the first two pages. Returns the file, which is fully written but not fully synced.
+    pub(in crate::snapshot) fn finish(self, image: &Image) -> io::Result<File> {
+        self.file.write_all_at(&image.metas, 0).map(|()| self.file)
+    }
+}
+
+impl Write for ImageFile {
+    fn write(&mut self, pages: &[u8]) -> io::Result<usize> {
+        self.file.write_all_at(pages, self.position)?;
+        self.position += pages.len() as u64;
+        if self.position - self.synced >= SYNC_BYTES {
+            self.flush()?;
+        }
+        Ok(pages.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.synced = self.position;
+        self.file.sync_data()
     }
 }
