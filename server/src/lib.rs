@@ -50,6 +50,7 @@ mod telemetry;
 
 pub mod config;
 
+mod allocator;
 mod consensus;
 pub mod limits;
 mod stop;

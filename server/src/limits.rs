@@ -12,15 +12,31 @@ pub const APPLY_MESSAGES_MAX: u64 = 1 << 16;
 /// heartbeats, and the 64 messages that openraft lets wait for a follower's disk fit into its memory.
 pub const APPEND_BYTES_MAX: usize = 512 << 10;
 
-/// Bytes of proposals that wait for a result. Above it, clients get "too many requests".
+/// Bytes of proposals that wait for a result. Above it, connections that write much get "too many
+/// requests". Others have a quarter more.
 pub const PROPOSAL_BYTES_MAX: usize = 64 << 20;
 
 /// Rows that wait in memory for a checkpoint, in percent of the configured limit. Above the first
-/// value, a compaction pauses for the checkpoint. Above the second, apply waits for it, but only
-/// for a limited time. Above the third, proposals wait for it.
+/// value, a compaction pauses for the checkpoint. Above the second, the proposals of connections
+/// that write much are delayed. Above the third, all proposals and apply wait for it.
 pub const RECENT_PERCENT_OVERDUE: usize = 150;
-pub const RECENT_PERCENT_WAIT: usize = 300;
+pub const RECENT_PERCENT_BULK: usize = 300;
 pub const RECENT_PERCENT_MAX: usize = 500;
+
+/// Rate above which a connection writes much, and the memory of a row beyond its key and value, which
+/// counts towards it. An API server of a small cluster writes a few kilobytes a second.
+pub const BULK_BYTES_PER_SECOND: usize = 256 << 10;
+pub const ROW_OVERHEAD_BYTES: usize = 256;
+
+/// Rate of all these connections together while they are delayed, and the longest delay.
+pub const DELAYED_BYTES_PER_SECOND: usize = 1 << 20;
+pub const BULK_DELAY_MAX: Duration = Duration::from_secs(3);
+
+/// Interval at which each runtime returns free memory to the kernel.
+pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time for which a connection polls its calls, after which other connections have their turn.
+pub const CONNECTION_TURN: Duration = Duration::from_micros(500);
 
 /// Bytes that a message may have beyond `--max-request-bytes` before it is refused undecoded, as in etcd.
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
@@ -162,6 +178,13 @@ pub const ENDED_WATCHER_BYTES: usize = 64;
 /// Snapshots that clients may read at the same time.
 pub const SNAPSHOT_READERS_MAX: usize = 16;
 
+/// Size of the data up to which a client gets its snapshot from a file.
+pub const SNAPSHOT_FILE_FOR_CLIENT_BYTES_MAX: u64 = 64 << 20;
+/// Time for which a compaction waits for a client that gets its snapshot from the store, and the
+/// interval at which that is checked.
+pub const SNAPSHOT_READER_GRACE: Duration = Duration::from_secs(5);
+pub const SNAPSHOT_READER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Time without reads after which a client can lose the rest of its response, if others need the
 /// memory.
 pub const STALLED_READER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -261,6 +284,9 @@ pub const NAME_BYTES_MAX: usize = 32 << 10;
 
 /// Client reads that wait for the disk at the same time, each on its own thread. More reads wait for these.
 pub const DISK_READS_MAX: usize = 16;
+
+/// Hashes of the data that are computed for clients at the same time, with about 10 MiB each. More wait.
+pub const HASHES_MAX: usize = 2;
 
 /// Passwords that are hashed at the same time, and how many may wait before clients get "too many
 /// requests". One hash takes about 50 ms of a core at the default cost.

@@ -14,7 +14,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, AuthRoleAddRequest, AuthRoleListRequest,
     AuthUserAddRequest, AuthUserListRequest, CompactionRequest, DeleteRangeRequest, HashKvRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+    PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, request_op,
 };
 use tonic::Code;
 
@@ -337,4 +337,65 @@ async fn a_killed_member_without_its_engine_keeps_its_history() {
         assert!(everything(&mut client, revision).await == kvs, "at {revision}");
     }
     assert_eq!(change(&mut client, 1).await, last + 1, "it continues from there");
+}
+
+/// A large snapshot is sent as it is read from the store, which changes meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_snapshot_needs_no_file_and_does_not_block_compactions() {
+    let Some([release, _]) = releases() else { return };
+    let node = Node::start(NodeOptions::new(Target::Kvd).arg("--snapshot-log-bytes=1GiB")).unwrap();
+    let mut ours = Client::connect(&node.endpoint()).await.unwrap();
+    let mut last = 0;
+    for round in 0..70 {
+        ours.kv.put(put(format!("big/{round}"), vec![round as u8; 1 << 20])).await.unwrap();
+        last = change(&mut ours, round).await;
+    }
+    ours.kv.compact(CompactionRequest { revision: last / 2, physical: true }).await.unwrap();
+    let expected = hash_kv(&mut ours, last).await;
+    let mut reader = Client::connect(&node.endpoint()).await.unwrap();
+    let mut copies = Vec::new();
+    for is_slow in [false, true] {
+        let mut rest = reader.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+        let first = rest.message().await.unwrap().unwrap();
+        if is_slow {
+            ours.kv.delete_range(delete("a", "z")).await.unwrap();
+            // The rows are removed although the client does not read.
+            let removed = ours.kv.compact(CompactionRequest { revision: last + 1, physical: true });
+            tokio::time::timeout(2 * harness::WAIT_TIMEOUT, removed).await.unwrap().unwrap();
+        }
+        let announced = first.blob.len() + first.remaining_bytes as usize;
+        let mut bytes = first.blob;
+        while let Some(message) = rest.message().await.unwrap() {
+            bytes.extend(message.blob);
+        }
+        assert_eq!(bytes.len(), announced + 32, "the image and its checksum");
+        copies.push(bytes);
+    }
+    assert!(copies[0] == copies[1]);
+    assert_eq!(fs::read_dir(node.member_dir().join("snap")).unwrap().count(), 0);
+    let file = node.dir().join("saved.db");
+    fs::write(&file, &copies[1]).unwrap();
+    let other = restored(&release, file.to_str().unwrap());
+    let mut theirs = Client::connect(&other.endpoint()).await.unwrap();
+    assert_eq!(hash_kv(&mut theirs, 0).await, expected);
+}
+
+/// After a restore by etcd 3.4, the database also has the members of the snapshot's cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kvd_takes_over_a_restored_etcd() {
+    let (Some(etcdctl), Some(releases)) = (debian("etcdctl"), releases()) else { return };
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    change(&mut client, 1).await;
+    let expected = everything(&mut client, 0).await.unwrap();
+    let file = node.dir().join("saved.db").to_str().unwrap().to_owned();
+    succeed(&etcdctl, &["--endpoints", &node.endpoint(), "snapshot", "save", &file]);
+    for release in releases {
+        let mut etcd = restored(&release, &file);
+        etcd.stop().unwrap();
+        let options = NodeOptions { target: Target::Kvd, program: None, ..etcd.options().clone() };
+        let kvd = Node::start(options.dir(etcd.dir())).unwrap_or_else(|error| panic!("{error:#}"));
+        let mut client = Client::connect(&kvd.endpoint()).await.unwrap();
+        assert_eq!(everything(&mut client, 0).await.unwrap(), expected);
+    }
 }

@@ -9,6 +9,7 @@ use super::status;
 use crate::limits;
 
 static READS: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
+static SCANS: Semaphore = Semaphore::const_new(limits::HASHES_MAX);
 
 /// Runs one step of a read on a thread that may wait for the disk. Returns the read and the result.
 pub async fn step<R, T>(
@@ -31,7 +32,7 @@ where
     Ok((read, result.map_err(status::read_failed)?))
 }
 
-/// Runs all steps of a read on such threads. Other reads can run between two steps.
+/// Runs all steps of a scan of all rows on such threads. Other reads can run between two steps.
 pub async fn run<R, T>(
     mut read: R,
     work: fn(&mut R) -> Result<Step<T>, ReadError>,
@@ -40,6 +41,7 @@ where
     R: Send + 'static,
     T: Send + 'static,
 {
+    let _place = SCANS.acquire().await.expect("the semaphore is never closed");
     loop {
         let (rest, done) = step(read, work).await?;
         match done {

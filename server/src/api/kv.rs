@@ -11,7 +11,7 @@ use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use proto::internal::command::Op;
+use proto::internal::{Command, command::Op};
 use store::ReadError;
 use store::mvcc::{self, Need, RangeRead, Response as Answer, Step, TxnRead, check};
 use tokio_stream::Stream;
@@ -22,9 +22,19 @@ use crate::auth::{AuthorizedAt, Client};
 use crate::limits;
 use crate::net::budget::{self, BudgetShare};
 use crate::net::response_buffer;
+use crate::net::write_rate::WriteRate;
 use crate::replica::Replica;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::slow;
+
+/// A response with its memory reservation.
+pub type KvResult<T> = Result<(T, BudgetShare), Status>;
+
+/// The client of a call that may write, and the writes of its connection.
+pub struct Writer {
+    pub client: Client,
+    pub writes: WriteRate,
+}
 
 pub struct Kv {
     replica: Replica,
@@ -44,10 +54,71 @@ impl Kv {
         Self { replica, identity, max_txn_ops, request_bytes_max }
     }
 
-    /// Returns the response and its memory reservation.
-    async fn propose(&self, client: &Client, op: Op) -> Result<(Answer, BudgetShare), Status> {
-        let caller = self.replica.authorizer().caller(client).await?;
-        let completion = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
+    pub async fn serve_range(
+        &self,
+        client: &Client,
+        range: &RangeRequest,
+    ) -> KvResult<RangeResponse> {
+        if !range.serializable && self.replica.status().is_learner {
+            return Err(status::not_for_learner());
+        }
+        check::range(range).map_err(status::refused)?;
+        let asked = Instant::now();
+        let read = self.read_range(client, range).await;
+        METRICS.requests.ranges[usize::from(read.is_ok())].record(asked.elapsed());
+        let (mut response, claim) = read?;
+        self.identity.complete(&self.replica, &mut response.header);
+        Ok((response, claim))
+    }
+
+    pub async fn serve_put(&self, writer: &Writer, put: PutRequest) -> KvResult<PutResponse> {
+        check::put(&put).map_err(status::refused)?;
+        let (answer, claim) = self.propose(writer, Op::Put(put)).await?;
+        let Answer::Put(mut response) = answer else { wrong_response() };
+        self.identity.complete(&self.replica, &mut response.header);
+        Ok((response, claim))
+    }
+
+    pub async fn serve_delete(
+        &self,
+        writer: &Writer,
+        delete: DeleteRangeRequest,
+    ) -> KvResult<DeleteRangeResponse> {
+        check::delete_range(&delete).map_err(status::refused)?;
+        let (answer, claim) = self.propose(writer, Op::DeleteRange(delete)).await?;
+        let Answer::DeleteRange(mut response) = answer else { wrong_response() };
+        self.identity.complete(&self.replica, &mut response.header);
+        Ok((response, claim))
+    }
+
+    pub async fn serve_txn(&self, writer: &Writer, txn: TxnRequest) -> KvResult<TxnResponse> {
+        check::txn(&txn, self.max_txn_ops).map_err(status::refused)?;
+        let (mut response, claim) = match check::is_read_only(&txn) {
+            true => {
+                let asked = Instant::now();
+                let read = self.read_txn(&writer.client, &txn).await;
+                METRICS.requests.reads[usize::from(read.is_ok())].record(asked.elapsed());
+                read?
+            }
+            false => match self.propose(writer, Op::Txn(txn)).await? {
+                (Answer::Txn(response), claim) => (response, claim),
+                _ => wrong_response(),
+            },
+        };
+        self.identity.complete(&self.replica, &mut response.header);
+        Ok((response, claim))
+    }
+
+    fn writer<T>(&self, request: &Request<T>) -> Writer {
+        let writes = request.extensions().get().cloned().unwrap_or_default();
+        Writer { client: self.replica.authorizer().client(request), writes }
+    }
+
+    async fn propose(&self, writer: &Writer, op: Op) -> KvResult<Answer> {
+        let caller = self.replica.authorizer().caller(&writer.client).await?;
+        let command = Command { caller, ..Command::from(op) };
+        let completion = self.replica.propose_counted(command, &writer.writes).await;
+        let completion = completion.map_err(status::unavailable)?;
         Ok((completion.outcome.map_err(status::refused)?, completion.reservation))
     }
 
@@ -58,75 +129,53 @@ impl Kv {
         }
     }
 
-    /// Reads a range, and begins again if there was no memory for the response, as soon as there is.
-    async fn read_range(
-        &self,
-        client: &Client,
-        range: &RangeRequest,
-    ) -> Result<(RangeResponse, BudgetShare), Status> {
-        let first = self.try_read_range(client, range).await;
-        if first.as_ref().err().is_none_or(|status| status.code() != Code::ResourceExhausted) {
-            return first;
-        }
-        let retried = async {
-            loop {
-                budget::RESPONSES.wait_for_room().await;
-                match self.try_read_range(client, range).await {
-                    Err(status) if status.code() == Code::ResourceExhausted => {}
-                    read => return read,
-                }
-            }
-        };
-        tokio::time::timeout(limits::RESPONSE_MEMORY_WAIT_MAX, retried).await.unwrap_or(first)
+    /// Returns the response without the IDs in its header.
+    async fn read_range(&self, client: &Client, range: &RangeRequest) -> KvResult<RangeResponse> {
+        self.barrier(range.serializable).await?;
+        let began = Instant::now();
+        let read = Box::pin(with_memory(|| self.try_read_range(client, range))).await;
+        let took = began.elapsed();
+        METRICS.count_range(read.is_ok(), took);
+        slow::log_slow_range(range, read.as_ref().err(), took);
+        read
     }
 
-    /// Returns the response, without the IDs in its header, and its memory reservation.
     async fn try_read_range(
         &self,
         client: &Client,
         range: &RangeRequest,
-    ) -> Result<(RangeResponse, BudgetShare), Status> {
-        self.barrier(range.serializable).await?;
-        let began = Instant::now();
+    ) -> KvResult<RangeResponse> {
+        let pass = self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
         let mut claim = budget::RESPONSES.claim();
-        let read = async {
-            let pass =
-                self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
-            let mut read = self.replica.store().range(range).map_err(status::refused)?;
-            loop {
-                // Memory for partial results is reserved before other tasks run.
-                let step = match read.try_step().map_err(status::read_failed)? {
-                    Some(step) => step,
-                    None => {
-                        let (rest, step) = disk::step(read, RangeRead::step).await?;
-                        read = rest;
-                        step
-                    }
-                };
-                match step {
-                    Step::Done(response) => {
-                        response_buffer::reserve(&mut claim, response.encoded_len())?;
-                        self.replica.authorizer().recheck(pass)?;
-                        return Ok(response);
-                    }
-                    Step::More => response_buffer::reserve(&mut claim, read.held_bytes())?,
+        let mut read = self.replica.store().range(range).map_err(status::refused)?;
+        loop {
+            // Memory for partial results is reserved before other tasks run.
+            let step = match read.try_step().map_err(status::read_failed)? {
+                Some(step) => step,
+                None => {
+                    let (rest, step) = Box::pin(disk::step(read, RangeRead::step)).await?;
+                    read = rest;
+                    step
                 }
-                tokio::task::yield_now().await;
+            };
+            match step {
+                Step::Done(response) => {
+                    response_buffer::reserve(&mut claim, response.encoded_len())?;
+                    self.replica.authorizer().recheck(pass)?;
+                    return Ok((response, claim));
+                }
+                Step::More => response_buffer::reserve(&mut claim, read.held_bytes())?,
             }
-        };
-        let read: Result<RangeResponse, Status> = read.await;
-        let took = began.elapsed();
-        METRICS.count_range(read.is_ok(), took);
-        slow::log_slow_range(range, read.as_ref().err(), took);
-        Ok((read?, claim))
+            tokio::task::yield_now().await;
+        }
     }
 
-    async fn read_txn(
-        &self,
-        client: &Client,
-        txn: &TxnRequest,
-    ) -> Result<(TxnResponse, BudgetShare), Status> {
+    async fn read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         self.barrier(check::is_serializable(txn)).await?;
+        Box::pin(with_memory(|| self.try_read_txn(client, txn))).await
+    }
+
+    async fn try_read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         let pass = self.replica.authorizer().authorize(client, &Need::of_txn(txn)).await?;
         let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().read_txn(txn).map_err(status::refused)?;
@@ -149,6 +198,28 @@ impl Kv {
             }
         }
     }
+}
+
+/// Reads, and begins again if there was no memory for the response, as soon as there may be. Callers
+/// box this, so that the many reads that wait for a read index have small futures.
+async fn with_memory<T, F: Future<Output = KvResult<T>>>(read: impl Fn() -> F) -> KvResult<T> {
+    let (mut deadline, mut pause) = (None, limits::BUDGET_CHECK_INTERVAL);
+    loop {
+        let refused = match read().await {
+            Err(status) if status.code() == Code::ResourceExhausted => status,
+            read => return read,
+        };
+        let now = tokio::time::Instant::now();
+        let deadline = *deadline.get_or_insert(now + limits::RESPONSE_MEMORY_WAIT_MAX);
+        let room = budget::RESPONSES.wait_for_room(pause);
+        tokio::time::timeout_at(deadline, room).await.map_err(|_| refused)?;
+        // A very large response fails even with room, and each attempt reads much of it.
+        pause *= 2;
+    }
+}
+
+fn with_reservation<T>((response, claim): (T, BudgetShare)) -> Response<T> {
+    response_buffer::with_reservation(response, claim)
 }
 
 /// Runs all steps of a read. Other tasks can run between them.
@@ -238,17 +309,7 @@ impl kv_server::Kv for Kv {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         let client = self.replica.authorizer().client(&request);
-        let range = request.into_inner();
-        if !range.serializable && self.replica.status().is_learner {
-            return Err(status::not_for_learner());
-        }
-        check::range(&range).map_err(status::refused)?;
-        let asked = Instant::now();
-        let read = self.read_range(&client, &range).await;
-        METRICS.requests.ranges[usize::from(read.is_ok())].record(asked.elapsed());
-        let (mut response, claim) = read?;
-        self.identity.complete(&self.replica, &mut response.header);
-        Ok(response_buffer::with_reservation(response, claim))
+        self.serve_range(&client, request.get_ref()).await.map(with_reservation)
     }
 
     type RangeStreamStream = RangeStream;
@@ -280,55 +341,27 @@ impl kv_server::Kv for Kv {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let client = self.replica.authorizer().client(&request);
-        let put = request.into_inner();
-        check::put(&put).map_err(status::refused)?;
-        let (answer, claim) = self.propose(&client, Op::Put(put)).await?;
-        let Answer::Put(mut response) = answer else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
-        Ok(response_buffer::with_reservation(response, claim))
+        self.serve_put(&self.writer(&request), request.into_inner()).await.map(with_reservation)
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let client = self.replica.authorizer().client(&request);
-        let delete = request.into_inner();
-        check::delete_range(&delete).map_err(status::refused)?;
-        let (answer, claim) = self.propose(&client, Op::DeleteRange(delete)).await?;
-        let Answer::DeleteRange(mut response) = answer else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
-        Ok(response_buffer::with_reservation(response, claim))
+        self.serve_delete(&self.writer(&request), request.into_inner()).await.map(with_reservation)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let client = self.replica.authorizer().client(&request);
-        let txn = request.into_inner();
-        check::txn(&txn, self.max_txn_ops).map_err(status::refused)?;
-        let (mut response, claim) = match check::is_read_only(&txn) {
-            true => {
-                let asked = Instant::now();
-                let read = self.read_txn(&client, &txn).await;
-                METRICS.requests.reads[usize::from(read.is_ok())].record(asked.elapsed());
-                read?
-            }
-            false => match self.propose(&client, Op::Txn(txn)).await? {
-                (Answer::Txn(response), claim) => (response, claim),
-                _ => wrong_response(),
-            },
-        };
-        self.identity.complete(&self.replica, &mut response.header);
-        Ok(response_buffer::with_reservation(response, claim))
+        self.serve_txn(&self.writer(&request), request.into_inner()).await.map(with_reservation)
     }
 
     async fn compact(
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let client = self.replica.authorizer().client(&request);
+        let writer = self.writer(&request);
         let compaction = request.into_inner();
-        let answer = self.propose(&client, Op::Compaction(compaction)).await;
+        let answer = self.propose(&writer, Op::Compaction(compaction)).await;
         // Also if it was refused because another compaction came first, as in etcd.
         if compaction.physical && compaction.revision <= self.replica.store().compacted() {
             self.replica.wait_compacted(compaction.revision).await.map_err(status::unavailable)?;

@@ -1,7 +1,6 @@
 //! `etcdserverpb.Maintenance`: status, hashes, alarms, defragmentation, snapshots, leadership transfer
 //! and downgrades.
 
-use std::io::Read;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,15 +17,15 @@ use proto::etcdserverpb::{
 use proto::internal::{self, command::Op};
 use store::mvcc::{HashKvRead, HashRead, Response as Answer};
 use store::wal::Wal;
-use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
+use super::snapshot::{SnapshotData, SnapshotSender};
 use super::{Identity, disk, status, wrong_response};
 use crate::net::budget;
 use crate::raft::requests::Admin;
 use crate::replica::Replica;
-use crate::storage::snapshots::{DefragmentError, SnapshotReader, Snapshots};
+use crate::storage::snapshots::{DefragmentError, Snapshots};
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Minor;
 
@@ -62,41 +61,6 @@ fn alarm_text(alarm: &AlarmMember) -> String {
     }
     fields.join(" ")
 }
-
-/// Returns the messages in which etcd streams a snapshot file: blobs of the image, then the checksum alone.
-fn blobs(
-    mut file: SnapshotReader,
-    version: String,
-) -> impl Iterator<Item = Result<SnapshotResponse, Status>> + Send {
-    let mut remaining = file.bytes;
-    std::iter::from_fn(move || {
-        if remaining == 0 {
-            return None;
-        }
-        let checksum_only = remaining == CHECKSUM_BYTES;
-        let image_left = remaining.saturating_sub(CHECKSUM_BYTES);
-        let take = if checksum_only { CHECKSUM_BYTES } else { image_left.min(BLOB_BYTES) };
-        let mut blob = vec![0; take as usize];
-        if let Err(error) = file.file.read_exact(&mut blob) {
-            remaining = 0;
-            return Some(Err(Status::internal(format!("cannot read the snapshot file: {error}"))));
-        }
-        remaining -= take;
-        Some(Ok(SnapshotResponse {
-            header: None,
-            remaining_bytes: remaining.saturating_sub(CHECKSUM_BYTES),
-            blob,
-            version: version.clone(),
-        }))
-    })
-}
-
-/// Bytes of the image in one message, as in etcd.
-const BLOB_BYTES: u64 = 32 << 10;
-/// Maximum number of messages that wait for the client.
-const BLOBS_AHEAD: usize = 8;
-/// Size of the SHA-256 that follows the image.
-const CHECKSUM_BYTES: u64 = 32;
 
 #[tonic::async_trait]
 impl maintenance_server::Maintenance for Maintenance {
@@ -242,22 +206,14 @@ impl maintenance_server::Maintenance for Maintenance {
         place.resize(1)?;
         let store = self.replica.store();
         let snapshots = self.snapshots.clone();
-        let file = tokio::task::spawn_blocking(move || snapshots.open_current(&store))
-            .await
-            .map_err(|error| Status::internal(error.to_string()))?
-            .unwrap_or_else(|fatal| crate::stop::fatal(&fatal))
-            .ok_or_else(status::no_room_for_snapshot)?;
+        let data = tokio::task::spawn_blocking(move || SnapshotData::open(snapshots, store));
+        let data = data.await.map_err(|error| Status::internal(error.to_string()))??;
         let version = self.replica.versions().cluster();
-        let blobs = blobs(file, version.map_or_else(String::new, |it| it.to_string()));
-        let (ready, stream) = mpsc::channel(BLOBS_AHEAD);
-        // Reads as fast as the client receives, and ends when the client disconnects.
+        let (sender, stream) =
+            SnapshotSender::new(version.map_or_else(String::new, |it| it.to_string()));
         tokio::task::spawn_blocking(move || {
             let _place = place;
-            for blob in blobs {
-                if ready.blocking_send(blob).is_err() {
-                    return;
-                }
-            }
+            sender.send(data);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }

@@ -11,6 +11,7 @@ mod health;
 mod kv;
 mod lease;
 pub mod maintenance;
+mod snapshot;
 pub mod status;
 mod usage;
 pub mod watch;
@@ -19,17 +20,20 @@ pub use auth::Auth;
 pub use cluster::Cluster;
 pub use concurrency::{Election, LocalClient, Lock};
 pub use health::Health;
-pub use kv::{Kv, run};
+pub use kv::{Kv, KvResult, Writer, run};
 pub use lease::Lease;
 pub use maintenance::Maintenance;
 pub use usage::Usage;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
 use crate::raft::Identity;
 use crate::replica::Replica;
+
+static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 impl Identity {
     pub fn header(&self, replica: &Replica, revision: i64) -> ResponseHeader {
@@ -55,12 +59,16 @@ fn wrong_response() -> ! {
 
 /// True if the client requires a leader: without one, it expects an error instead of a response.
 pub fn needs_leader(headers: &HeaderMap) -> bool {
-    headers.get("hasleader").is_some_and(|value| value == "true")
+    headers.get(&HAS_LEADER).is_some_and(|value| value == "true")
+}
+
+pub fn client_version(headers: &HeaderMap) -> Option<&str> {
+    headers.get(&CLIENT_VERSION)?.to_str().ok()
 }
 
 /// Checks that the client's API version is text. It has no other effect on the response.
 pub fn check_client_version(headers: &HeaderMap) -> Result<(), Status> {
-    match headers.get("client-api-version") {
+    match headers.get(&CLIENT_VERSION) {
         Some(version) if std::str::from_utf8(version.as_bytes()).is_err() => {
             Err(Status::invalid_argument("etcdserver: invalid client api version"))
         }

@@ -73,7 +73,8 @@ impl Authorizer {
             return Ok(None);
         }
         match (&client.token, &client.common_name) {
-            (Some(token), _) => Ok(Some(self.tokens.caller(token, &self.current).await?)),
+            // Boxed, so that the futures of calls without a token are small.
+            (Some(token), _) => Ok(Some(Box::pin(self.tokens.caller(token, &self.current)).await?)),
             (None, Some(name)) => {
                 let auth_revision = self.current.load().auth().revision();
                 Ok(Some(Caller { user: name.as_ref().to_owned(), auth_revision }))
@@ -161,6 +162,11 @@ impl Client {
 
     /// A token has priority over a certificate. The certificate of a gateway does not authenticate its users.
     pub fn new(headers: &HeaderMap, extensions: &Extensions) -> Self {
+        Self::with_name(headers, extensions.get::<CommonName>())
+    }
+
+    /// Like [`Self::new`], for a call without extensions.
+    pub fn with_name(headers: &HeaderMap, name: Option<&CommonName>) -> Self {
         let header = headers.get("token").or_else(|| headers.get("authorization"));
         let token = header.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned());
         let token = token.map(|token| match token.strip_prefix("Bearer ") {
@@ -168,7 +174,7 @@ impl Client {
             None => token,
         });
         let through_gateway = headers.contains_key("grpcgateway-accept");
-        let name = extensions.get::<CommonName>().filter(|_| !through_gateway && token.is_none());
+        let name = name.filter(|_| !through_gateway && token.is_none());
         Self { token, common_name: name.map(|name| name.0.clone()) }
     }
 }

@@ -83,9 +83,9 @@ pub fn build(mut settings: Settings) -> Result<Config, Error> {
         fsync: !flag("unsafe-no-fsync")?,
         snapshot_log_bytes: bytes(s, "snapshot-log-bytes", 1 << 20, i64::MAX)?,
         log_retention_bytes: bytes(s, "log-retention-bytes", 0, i64::MAX)?,
-        log_cache_bytes: bytes(s, "log-cache-bytes", 0, MEMORY_BYTES_MAX)? as usize,
-        recent_bytes_max: bytes(s, "recent-bytes-max", 1 << 20, MEMORY_BYTES_MAX)? as usize,
-        client_memory_bytes: client_memory_bytes(s)?,
+        log_cache_bytes: memory_bytes(s, &memory::LOG_CACHE, 0)?,
+        recent_bytes_max: memory_bytes(s, &memory::RECENT_ROWS, 1 << 20)?,
+        client_memory_bytes: memory_bytes(s, &memory::CLIENTS, 16 << 20)?,
         row_cache_bytes: bytes(s, "row-cache-bytes", 0, MEMORY_BYTES_MAX)? as usize,
         disk_reserve: Some(bytes(s, "disk-reserve-bytes", 0, i64::MAX)?).filter(|bytes| *bytes > 0),
         lock_memory: flag("memory-mlock")?,
@@ -105,10 +105,10 @@ fn progress_interval(s: &Settings) -> Result<Duration, Error> {
     s.parse("watch-progress-notify-interval", progress_notify)
 }
 
-fn client_memory_bytes(s: &Settings) -> Result<usize, Error> {
-    let bytes = match bytes(s, "client-memory-bytes", 0, MEMORY_BYTES_MAX)? {
-        0 => memory::client_bytes(),
-        bytes => bytes,
+fn memory_bytes(s: &Settings, option: &memory::MemoryOption, min: i64) -> Result<usize, Error> {
+    let bytes = match s.given(option.name) {
+        Some(_) => bytes(s, option.name, min, MEMORY_BYTES_MAX)?,
+        None => option.default_for(memory::available_bytes()),
     };
     Ok(bytes as usize)
 }
@@ -394,6 +394,8 @@ fn check_listeners(s: &Settings, config: &Config) -> Result<(), Error> {
 
 /// Adds warnings about settings that work but carry a risk.
 fn add_warnings(settings: &mut Settings, config: &Config) {
+    let reduced = memory::reductions(memory::available_bytes(), |it| settings.given(it).is_some());
+    settings.notes.extend(reduced);
     let has_local_ip = config.peer_local_ip.is_some();
     let warnings = &mut settings.warnings;
     if !config.fsync {

@@ -4,18 +4,61 @@
 use std::fs;
 use std::path::Path;
 
-/// Part of the memory that clients may occupy by default, and its bounds in bytes.
-const CLIENT_PART: u64 = 4;
-const CLIENT_BYTES_MIN: u64 = 32 << 20;
-const CLIENT_BYTES_MAX: u64 = 512 << 20;
-
-/// Returns the default of `--client-memory-bytes`.
-pub fn client_bytes() -> u64 {
-    part_for_clients(machine_bytes().min(cgroup_bytes()))
+/// An option whose default is a part of the memory.
+pub struct MemoryOption {
+    pub name: &'static str,
+    divisor: u64,
+    /// Bounds of the default, in bytes.
+    min: u64,
+    max: u64,
+    /// Effect of a default below `max`.
+    effect: &'static str,
 }
 
-fn part_for_clients(bytes: u64) -> u64 {
-    (bytes / CLIENT_PART).clamp(CLIENT_BYTES_MIN, CLIENT_BYTES_MAX)
+pub const CLIENTS: MemoryOption = MemoryOption {
+    name: "client-memory-bytes",
+    divisor: 4,
+    min: 32 << 20,
+    max: 512 << 20,
+    effect: "fewer large requests and responses at a time",
+};
+pub const RECENT_ROWS: MemoryOption = MemoryOption {
+    name: "recent-bytes-max",
+    divisor: 64,
+    min: 2 << 20,
+    max: 16 << 20,
+    effect: "more checkpoints",
+};
+pub const LOG_CACHE: MemoryOption = MemoryOption {
+    name: "log-cache-bytes",
+    divisor: 128,
+    min: 1 << 20,
+    max: 8 << 20,
+    effect: "more disk reads for members that lag",
+};
+pub const OPTIONS: [MemoryOption; 3] = [CLIENTS, RECENT_ROWS, LOG_CACHE];
+
+impl MemoryOption {
+    /// Returns the default for this much memory, in whole mebibytes.
+    pub fn default_for(&self, memory: u64) -> u64 {
+        (memory / self.divisor).clamp(self.min, self.max) >> 20 << 20
+    }
+}
+
+/// Returns the memory of the machine, or the limit of the cgroup if that is less.
+pub fn available_bytes() -> u64 {
+    machine_bytes().min(cgroup_bytes())
+}
+
+/// Returns a line for the log with the defaults that this much memory reduces.
+pub fn reductions(memory: u64, is_given: impl Fn(&str) -> bool) -> Option<String> {
+    let reduced = OPTIONS.iter().filter(|it| !is_given(it.name) && it.default_for(memory) < it.max);
+    let describe = |it: &MemoryOption| {
+        let (mib, max) = (it.default_for(memory) >> 20, it.max >> 20);
+        format!("--{} is {mib}MiB and not {max}MiB ({})", it.name, it.effect)
+    };
+    let list = reduced.map(describe).collect::<Vec<_>>().join(", ");
+    (!list.is_empty()).then(|| format!("the member has {} MiB of memory, so {list}", memory >> 20))
 }
 
 fn machine_bytes() -> u64 {
@@ -34,20 +77,18 @@ fn limit_of(groups: &str, root: &Path) -> u64 {
     let limits = groups.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
-        let (top, name) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
+        let (top, names): (_, &[&str]) = match controllers {
+            "" => (root.to_owned(), &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|it| it == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
+                (root.join("memory"), &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
         let group = top.join(path.trim_start_matches('/'));
         let groups = group.ancestors().take_while(|group| group.starts_with(&top));
         // Without a limit the file has the word "max", or does not exist.
-        let limits = groups.filter_map(|group| {
-            fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok()
-        });
-        limits.min()
+        let files = groups.flat_map(|group| names.iter().map(|name| group.join(name)));
+        files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok()).min()
     });
     limits.min().unwrap_or(u64::MAX)
 }
@@ -57,11 +98,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_a_quarter_within_bounds() {
-        for (gigabytes, megabytes) in [(0, 32), (1, 256), (2, 512), (64, 512)] {
-            assert_eq!(part_for_clients(gigabytes << 30), megabytes << 20);
+    fn defaults_are_parts_of_the_memory_within_bounds() {
+        for (memory, expected) in
+            [(0, [32, 2, 1]), (512, [128, 8, 4]), (1024, [256, 16, 8]), (65_536, [512, 16, 8])]
+        {
+            assert_eq!(OPTIONS.map(|option| option.default_for(memory << 20) >> 20), expected);
         }
-        assert!((CLIENT_BYTES_MIN..=CLIENT_BYTES_MAX).contains(&client_bytes()));
+    }
+
+    #[test]
+    fn the_log_names_only_the_defaults_that_are_reduced() {
+        assert_eq!(reductions(2 << 30, |_| false), None);
+        assert_eq!(
+            reductions(512 << 20, |name| name != RECENT_ROWS.name).unwrap(),
+            "the member has 512 MiB of memory, so --recent-bytes-max is 8MiB and not 16MiB (more \
+             checkpoints)"
+        );
     }
 
     #[test]
@@ -77,6 +129,8 @@ mod tests {
         write("system/kvd/memory.max", "max\n");
         write("system/memory.max", "1000\n");
         assert_eq!(limit("0::/system/kvd\n"), 1000);
+        write("system/kvd/memory.high", "900\n");
+        assert_eq!(limit("0::/system/kvd\n"), 900);
         // A container without its own namespace has the path of the machine.
         write("memory.max", "700\n");
         assert_eq!(limit("0::/kubepods/pod1\n"), 700);

@@ -72,6 +72,7 @@ impl ClientRuntime {
 
     pub async fn run(self, completions: CompletionReceiver) {
         let Self { identity, config, .. } = self;
+        tokio::spawn(crate::allocator::keep_releasing_free_memory());
         let replica = Replica::new(self.shared, completions, self.waker, self.compacted);
         if let Some(done) = self.publish {
             spawn_member_tasks(&replica, &config, identity, &self.wal, done);
@@ -240,5 +241,11 @@ pub fn connection_options(config: &Config) -> ConnectionOptions {
 
 /// Builds a runtime that runs on the thread that calls `block_on`.
 pub fn runtime() -> std::io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
+    // A task may run for a whole turn of a connection. By default, new requests and results would wait
+    // for up to 61 of these.
+    tokio::runtime::Builder::new_current_thread()
+        .event_interval(12)
+        .global_queue_interval(4)
+        .enable_all()
+        .build()
 }

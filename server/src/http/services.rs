@@ -79,10 +79,10 @@ impl ConnectionHandler for Services {
         if let Err(exhausted) = count_headers(&mut request) {
             return answer(exhausted.into());
         }
-        if let Some(certificate) = way.certificate.as_ref().filter(|_| self.certificates_name_users)
-        {
-            request.extensions_mut().insert(CommonName(certificate.common_name.clone()));
+        if let Some(name) = self.common_name(way) {
+            request.extensions_mut().insert(name);
         }
+        request.extensions_mut().insert(way.writes.clone());
         if let Some(address) = way.local_address {
             request.extensions_mut().insert(address);
         }
@@ -110,6 +110,12 @@ impl Services {
         self.certificates_name_users && self.replica.authorizer().is_on()
     }
 
+    /// The name in the certificate of a connection, if certificates authenticate users.
+    pub(super) fn common_name(&self, way: &ConnectionInfo) -> Option<CommonName> {
+        let certificate = way.certificate.as_ref().filter(|_| self.certificates_name_users)?;
+        Some(CommonName(certificate.common_name.clone()))
+    }
+
     /// Answers a gRPC call, from a connection or from the gateway.
     pub fn call(&self, request: Request<RequestBody>) -> Answer {
         let Some(method) = Method::of(request.uri().path()) else {
@@ -118,8 +124,7 @@ impl Services {
         if budget::STREAMS.is_exceeded() {
             return answer(BudgetExhausted.into());
         }
-        let version = request.headers().get("client-api-version").and_then(|v| v.to_str().ok());
-        method.started(version);
+        method.started(api::client_version(request.headers()));
         let span = CallSpan::start(&request);
         let (now, unary) = (Instant::now(), matches!(method.kind(), MethodKind::Unary));
         let began = self.extensive_metrics.then_some(now);
@@ -196,7 +201,7 @@ impl Services {
         if self.replica.is_diverging() && DATA_PATHS.iter().any(|data| path.starts_with(data)) {
             return Err(status::refused(Refusal::Corrupt));
         }
-        if api::needs_leader(headers) && standing.leader == 0 {
+        if standing.leader == 0 && api::needs_leader(headers) {
             return Err(status::unavailable(Unavailable::NoLeader));
         }
         Ok(())

@@ -6,15 +6,13 @@ use std::time::Instant;
 use bytes::{BufMut as _, Bytes};
 use http::{HeaderValue, header::CONTENT_TYPE};
 use prost::Message;
-use proto::etcdserverpb::kv_server::Kv as _;
-use tokio::task::unconstrained;
-use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
 use super::services::{Services, is_grpc};
-use crate::auth::CommonName;
+use crate::api::{self, KvResult, Writer};
+use crate::auth::Client;
 use crate::limits;
-use crate::net::budget;
+use crate::net::budget::{self, BudgetShare};
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::http2::{RequestHead, UnaryBody, UnaryCall, UnaryResponse};
 use crate::net::response_buffer::{self, ReservedMemory};
@@ -53,28 +51,33 @@ impl Services {
         let method = Method::of(path).filter(|_| is_served)?;
         let begun = Begun { method, at: Instant::now(), is_timed: self.extensive_metrics };
         let kv = self.calls.clone();
-        let call = match name {
+        // Credentials have no effect while authentication is disabled.
+        let client = match self.replica.authorizer().is_on() {
+            true => Client::with_name(&head.headers, self.common_name(way).as_ref()),
+            false => Client::default(),
+        };
+        let writer = |client| Writer { client, writes: way.writes.clone() };
+        let call: UnaryCall = match name {
             "Range" => {
-                let request = self.request(message, head, way);
-                call(begun, async move { kv.range(request?).await })
+                let range = Message::decode(message).ok()?;
+                Box::pin(async move { response(begun, kv.serve_range(&client, &range).await) })
             }
             "Put" => {
-                let request = self.request(message, head, way);
-                call(begun, async move { kv.put(request?).await })
+                let (put, writer) = (Message::decode(message).ok()?, writer(client));
+                Box::pin(async move { response(begun, kv.serve_put(&writer, put).await) })
             }
             "Txn" => {
-                let request = self.request(message, head, way);
-                call(begun, async move { kv.txn(request?).await })
+                let (txn, writer) = (Message::decode(message).ok()?, writer(client));
+                Box::pin(async move { response(begun, kv.serve_txn(&writer, txn).await) })
             }
             "DeleteRange" => {
-                let request = self.request(message, head, way);
-                call(begun, async move { kv.delete_range(request?).await })
+                let (delete, writer) = (Message::decode(message).ok()?, writer(client));
+                Box::pin(async move { response(begun, kv.serve_delete(&writer, delete).await) })
             }
             _ => return None,
         };
         way.meter.set_counter(|| &METRICS.clients);
-        let version = head.headers.get("client-api-version").and_then(|v| v.to_str().ok());
-        method.started(version);
+        method.started(api::client_version(&head.headers));
         Some(call)
     }
 
@@ -86,67 +89,33 @@ impl Services {
         (is_compressed == 0 && is_whole && message.len() <= self.message_bytes_max)
             .then_some(message)
     }
-
-    fn request<Q: Message + Default>(
-        &self,
-        message: &[u8],
-        head: &RequestHead,
-        way: &ConnectionInfo,
-    ) -> Result<Request<Q>, Status> {
-        let message = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-        let mut request = Request::new(message);
-        // Credentials have no effect while authentication is disabled.
-        if self.replica.authorizer().is_on() {
-            *request.metadata_mut() = MetadataMap::from_headers(head.headers.clone());
-            let certificate = way.certificate.as_ref().filter(|_| self.certificates_name_users);
-            if let Some(certificate) = certificate {
-                request.extensions_mut().insert(CommonName(certificate.common_name.clone()));
-            }
-        }
-        Ok(request)
-    }
 }
 
-/// The budget of tokio is for tasks that could run without end, and the connection limits its turns.
-fn call<A: Message + 'static>(
-    begun: Begun,
-    call: impl Future<Output = Result<Response<A>, Status>> + Send + 'static,
-) -> UnaryCall {
-    Box::pin(unconstrained(async move { response(begun, call.await) }))
-}
-
-fn response<A: Message>(begun: Begun, result: Result<Response<A>, Status>) -> UnaryResponse {
+fn response<A: Message>(begun: Begun, result: KvResult<A>) -> UnaryResponse {
     let took = begun.at.elapsed();
     slow::log_slow_call(begun.method.path(), took);
     let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
     begun.method.ended(code, begun.is_timed.then_some(took));
-    let mut response = match result {
+    let (message, reserved) = match result {
         Ok(response) => response,
         Err(status) => return UnaryResponse::Other(status.into_http()),
     };
-    let reserved = response.extensions_mut().remove::<ReservedMemory>();
-    let message = response.into_inner();
     let length = message.encoded_len();
     let mut encoded = Vec::with_capacity(MESSAGE_HEADER_BYTES + length);
     encoded.put_u8(0);
     encoded.put_u32(length as u32);
     message.encode_raw(&mut encoded);
-    match reserved {
-        None if encoded.len() <= limits::RESPONSE_CHUNK_BYTES => UnaryResponse::Message(encoded),
-        reserved => UnaryResponse::Other(large_response(encoded.into(), reserved)),
+    match reserved.size() {
+        0 if encoded.len() <= limits::RESPONSE_CHUNK_BYTES => UnaryResponse::Message(encoded),
+        _ => UnaryResponse::Other(large_response(encoded.into(), reserved)),
     }
 }
 
 /// Returns a response of which the client gets one piece after another.
-fn large_response(
-    message: Bytes,
-    reserved: Option<ReservedMemory>,
-) -> http::Response<tonic::body::Body> {
+fn large_response(message: Bytes, reserved: BudgetShare) -> http::Response<tonic::body::Body> {
     let body = tonic::body::Body::new(UnaryBody::new(message));
     let mut response = http::Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    if let Some(reserved) = reserved {
-        response.extensions_mut().insert(reserved);
-    }
+    response.extensions_mut().insert(ReservedMemory::new(reserved));
     response_buffer::in_pieces(response, proto::MethodKind::Unary)
 }

@@ -12,6 +12,7 @@ use store::Fatal;
 use store::wal::Wal;
 use tokio::sync::watch;
 
+use crate::allocator::release_free_memory;
 use crate::limits;
 use crate::replica::ReplicaContext;
 use crate::storage::maintenance_waker::MaintenanceSignals;
@@ -231,14 +232,6 @@ impl MaintenanceThread {
             further || full
         });
     }
-}
-
-/// Returns memory to the kernel that was freed at least a second ago. The allocator does that only
-/// during later allocations, and an idle member makes none.
-#[expect(unsafe_code, reason = "a function of the allocator that has no safe name")]
-fn release_free_memory() {
-    // SAFETY: it may be called by any thread at any time, whichever allocator the program has.
-    unsafe { libmimalloc_sys::mi_collect(false) };
 }
 
 /// State for deciding when the next snapshot file is due.

@@ -3,6 +3,7 @@
 //! of any size is admitted while no other holds a part of the budget.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use tonic::Status;
 
@@ -68,10 +69,10 @@ impl Budget {
         self.used.load(Relaxed) > self.max.load(Relaxed)
     }
 
-    /// Returns when half of the budget is free, but never at once: a caller that needs more than half
-    /// tries again, and the tasks that hold the budget have to run in between.
-    pub async fn wait_for_room(&self) {
-        tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
+    /// Returns when half of the budget is free, but not before the pause: a caller that needs more than
+    /// half tries again, and the tasks that hold the budget have to run in between.
+    pub async fn wait_for_room(&self, pause: Duration) {
+        tokio::time::sleep(pause).await;
         while self.used.load(Relaxed) > self.max.load(Relaxed) / 2 {
             tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
         }
@@ -118,7 +119,10 @@ impl BudgetShare {
 
 impl Drop for BudgetShare {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.size, Relaxed);
+        // Most parts stay empty, and all threads share the counter.
+        if self.size > 0 {
+            self.budget.used.fetch_sub(self.size, Relaxed);
+        }
     }
 }
 
@@ -149,7 +153,7 @@ mod tests {
     #[tokio::test]
     async fn other_tasks_run_during_each_wait_for_room() {
         let other = tokio::spawn(async {});
-        Budget::new(10).wait_for_room().await;
+        Budget::new(10).wait_for_room(limits::BUDGET_CHECK_INTERVAL).await;
         assert!(other.is_finished());
     }
 }

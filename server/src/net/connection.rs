@@ -23,6 +23,7 @@ use crate::net::page::Answer;
 use crate::net::request_body::Incoming;
 use crate::net::rewound::Rewound;
 use crate::net::tls::{Acceptor, ClientCertificate, Stream};
+use crate::net::write_rate::WriteRate;
 use crate::telemetry::spans::LocalAddress;
 
 /// Serves the requests of connections.
@@ -52,6 +53,7 @@ pub struct ConnectionInfo {
     pub certificate: Option<ClientCertificate>,
     /// Counts the bytes of the connection.
     pub meter: TrafficMeter,
+    pub writes: WriteRate,
     /// Address of this member. None unless spans are recorded.
     pub local_address: Option<LocalAddress>,
 }
@@ -145,7 +147,13 @@ async fn connection<S: ConnectionHandler>(
     };
     let meter = S::meter();
     let mut stream = MeteredStream::new(stream, meter.clone());
-    let info = ConnectionInfo { listener_config, certificate, meter, local_address };
+    let info = ConnectionInfo {
+        listener_config,
+        certificate,
+        meter,
+        writes: WriteRate::default(),
+        local_address,
+    };
     let first = match tokio::time::timeout(limits::PREFACE_TIMEOUT, preface(&mut stream)).await {
         Ok(Ok(first)) => first,
         Ok(Err(error)) => return log_end(peer, &error),

@@ -12,3 +12,4 @@ pub mod request_body;
 pub mod response_buffer;
 mod rewound;
 pub mod tls;
+pub mod write_rate;

@@ -274,7 +274,7 @@ impl Member {
             forwarded: forwarded.clone(),
             snapshots: self.snapshots.clone(),
             waker: waker.clone(),
-            backpressure: apply_backpressure(config),
+            backlog_bytes_max: config.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100,
             written_bytes: 0,
         }
     }
@@ -344,6 +344,7 @@ fn spawn_raft(
     stop: watch::Receiver<bool>,
 ) -> std::io::Result<(Handle, JoinHandle<anyhow::Result<()>>)> {
     let runtime = runtime()?;
+    runtime.spawn(crate::allocator::keep_releasing_free_memory());
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name("kvd-raft".into()).spawn(move || {
         let result = runtime.block_on(raft::start(start, stop));
@@ -355,16 +356,7 @@ fn spawn_raft(
     Ok((handle, thread))
 }
 
-fn apply_backpressure(config: &Config) -> raft::ApplyBackpressure {
-    let percent = |percent| config.recent_bytes_max * percent / 100;
-    raft::ApplyBackpressure {
-        soft_limit_bytes: percent(limits::RECENT_PERCENT_WAIT),
-        hard_limit_bytes: percent(limits::RECENT_PERCENT_MAX),
-    }
-}
-
 fn admission(config: &Config, current: &Arc<StoreHandle>) -> AdmissionControl {
-    let recent_bytes_max = config.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100;
     let part =
         limits::part_of_client_memory(limits::PROPOSAL_BYTES_MAX, config.client_memory_bytes);
     // A few of the largest requests always have room.
@@ -373,7 +365,7 @@ fn admission(config: &Config, current: &Arc<StoreHandle>) -> AdmissionControl {
         current.clone(),
         config.max_request_bytes,
         proposal_bytes_max,
-        recent_bytes_max,
+        config.recent_bytes_max,
     )
 }
 
@@ -438,9 +430,14 @@ struct MemberParts {
 }
 
 fn watch_limits(config: &Config) -> crate::watch::Limits {
+    let defaults = crate::watch::Limits::default();
+    let lane_bytes = limits::part_of_client_memory(defaults.lane_bytes, config.client_memory_bytes);
     crate::watch::Limits {
         progress_interval: config.watch_progress_notify_interval,
-        ..Default::default()
+        // The ring shares most of its events with the rows that wait for a checkpoint.
+        ring_bytes: config.recent_bytes_max / 2,
+        lane_bytes,
+        ..defaults
     }
 }
 

@@ -1,5 +1,6 @@
 //! Admission control: rejects proposals before they enter the log, if they are too large, or if
-//! memory or disk space is short. Proposals wait while too many rows have no checkpoint.
+//! memory or disk space is short. Proposals wait while too many rows have no checkpoint: first those
+//! of the connections that write much, and all others only if that is not enough.
 //!
 //! The member that receives a client's proposal checks it, and counts its bytes until the proposal
 //! has a result, even if the client gives up earlier. The leader checks forwarded proposals again,
@@ -7,12 +8,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::{TxnRequest, request_op::Request};
 use proto::internal::command::Op;
+use store::mvcc::Store;
 
 use crate::consensus::Unavailable;
-use crate::limits;
+use crate::limits::{self, RECENT_PERCENT_BULK, RECENT_PERCENT_MAX};
+use crate::net::write_rate::WriteRate;
 use crate::raft::types::Proposal;
 use crate::storage::space::DiskGauge;
 use crate::storage::store_handle::StoreHandle;
@@ -23,7 +27,7 @@ pub struct AdmissionControl {
     request_bytes_max: usize,
     /// Bytes of proposals that may have no result yet.
     proposal_bytes_max: usize,
-    /// Bytes of rows that may wait in memory for a checkpoint. Above it, proposals wait as well.
+    /// Bytes of rows in memory at which a checkpoint is due.
     recent_bytes_max: usize,
     /// Bytes of the proposals that have no result yet.
     waiting_bytes: AtomicUsize,
@@ -72,6 +76,7 @@ impl AdmissionControl {
         self: &Arc<Self>,
         proposal: &Proposal,
         grows: bool,
+        writes: &WriteRate,
     ) -> Result<ProposalReservation, Unavailable> {
         let bytes = proposal.command_len();
         if bytes > self.request_bytes_max {
@@ -80,7 +85,8 @@ impl AdmissionControl {
         if grows && self.disk.is_full() {
             return Err(Unavailable::NoSpace);
         }
-        if self.waiting_bytes.load(Ordering::Relaxed) + bytes > self.proposal_bytes_max {
+        let (all, max) = (self.waiting_bytes() as usize + bytes, self.proposal_bytes_max);
+        if all > max && (all > max + max / 4 || is_bulk(proposal, writes)) {
             return Err(Unavailable::TooManyRequests);
         }
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -88,19 +94,34 @@ impl AdmissionControl {
         Ok(ProposalReservation { admission: self.clone(), bytes })
     }
 
-    /// Waits until checkpoints have caught up with the writes. One client's large write thus delays
-    /// those of others, but they do not fail.
-    pub async fn wait_for_checkpoint(&self) -> Result<(), Unavailable> {
-        if !self.is_behind() {
-            return Ok(());
+    /// True if proposals have to pass [`Self::delay`].
+    pub fn is_delaying(&self, store: &Store) -> bool {
+        self.is_above(store, RECENT_PERCENT_BULK)
+    }
+
+    /// Delays a proposal of a connection that writes much, so that those of others need not wait.
+    pub async fn delay(&self, proposal: &Proposal, writes: &WriteRate) -> Result<(), Unavailable> {
+        if is_bulk(proposal, writes) {
+            // Clients make their next proposals after these, so the delay sets their rate.
+            let seconds = self.waiting_bytes() as f64 / limits::DELAYED_BYTES_PER_SECOND as f64;
+            let delay = Duration::from_secs_f64(seconds).min(limits::BULK_DELAY_MAX);
+            self.wait_until_below(RECENT_PERCENT_BULK, delay).await;
         }
-        let mut rounds = self.current.rounds();
-        let caught_up = async {
-            // No checkpoint is written on a full disk.
-            while self.is_behind() && !self.disk.is_full() && rounds.changed().await.is_ok() {}
-        };
-        let _ = tokio::time::timeout(limits::CHECKPOINT_WAIT_MAX, caught_up).await;
+        self.wait_for_checkpoint().await
+    }
+
+    /// Waits until checkpoints have caught up with the writes.
+    pub async fn wait_for_checkpoint(&self) -> Result<(), Unavailable> {
+        self.wait_until_below(RECENT_PERCENT_MAX, limits::CHECKPOINT_WAIT_MAX).await;
         if self.is_behind() { Err(Unavailable::TooManyRequests) } else { Ok(()) }
+    }
+
+    async fn wait_until_below(&self, percent: usize, timeout: Duration) {
+        let mut rounds = self.current.rounds();
+        // No checkpoint is written on a full disk.
+        let must_wait = || self.is_above(&self.current.load(), percent) && !self.disk.is_full();
+        let caught_up = async { while must_wait() && rounds.changed().await.is_ok() {} };
+        let _ = tokio::time::timeout(timeout, caught_up).await;
     }
 
     /// Checks a proposal that another member has admitted and forwarded to this one.
@@ -115,8 +136,17 @@ impl AdmissionControl {
 
     /// True if checkpoints cannot keep up with the writes.
     fn is_behind(&self) -> bool {
-        self.current.load().backlog_bytes() > self.recent_bytes_max
+        self.is_above(&self.current.load(), RECENT_PERCENT_MAX)
     }
+
+    fn is_above(&self, store: &Store, percent: usize) -> bool {
+        store.backlog_bytes() > self.recent_bytes_max * percent / 100
+    }
+}
+
+/// Counts a proposal. Returns true if its connection writes much.
+fn is_bulk(proposal: &Proposal, writes: &WriteRate) -> bool {
+    writes.add(proposal.command_len() + limits::ROW_OVERHEAD_BYTES, Instant::now())
 }
 
 /// True if a command can add a value or a lease.
@@ -134,4 +164,59 @@ fn may_put(txn: &TxnRequest) -> bool {
         Some(Request::RequestTxn(nested)) => may_put(nested),
         _ => false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+    use proto::etcdserverpb::PutRequest;
+    use proto::internal::Command;
+    use store::LogId;
+    use store::engine::MemoryEngine;
+    use store::mvcc::{ApplyInput, StoreOptions};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn put(bytes: usize) -> Command {
+        Op::Put(PutRequest { key: "k".into(), value: vec![0; bytes], ..Default::default() }).into()
+    }
+
+    /// No timer fires, because the test does not yield to the runtime.
+    #[tokio::test]
+    async fn bulk_writers_wait_for_a_checkpoint_before_others_do() {
+        let store = Store::open(Arc::new(MemoryEngine::new()), StoreOptions::default()).unwrap();
+        let current = Arc::new(StoreHandle::new(store.clone()));
+        let admission = Arc::new(AdmissionControl::new(current.clone(), 2 * MIB, 8 * MIB, MIB));
+        let fill = |percent| {
+            while !admission.is_above(&store, percent) {
+                let id = LogId { term: 1, index: store.applied().index + 1 };
+                store.apply(id, ApplyInput::Command(&put(MIB / 4))).unwrap();
+            }
+        };
+        let (small, large) = (Proposal::new(&put(100)), Proposal::new(&put(MIB)));
+        let (few, many) = (WriteRate::default(), WriteRate::default());
+        let counted: Vec<_> =
+            std::iter::from_fn(|| admission.claim(&small, true, &many).ok()).collect();
+        assert!(counted.len() * small.command_len() >= 8 * MIB);
+        assert!(admission.claim(&small, true, &few).is_ok(), "only the bulk writer is refused");
+        assert!(!admission.is_delaying(&store));
+
+        fill(RECENT_PERCENT_BULK);
+        assert!(admission.is_delaying(&store));
+        let mut bulk = pin!(admission.delay(&large, &many));
+        assert_eq!(bulk.as_mut().now_or_never(), None);
+        assert_eq!(admission.delay(&small, &few).now_or_never(), Some(Ok(())));
+
+        fill(RECENT_PERCENT_MAX);
+        let mut other = pin!(admission.delay(&small, &few));
+        assert_eq!(other.as_mut().now_or_never(), None);
+
+        store.checkpoint().unwrap();
+        current.on_maintenance_done();
+        assert_eq!((bulk.now_or_never(), other.now_or_never()), (Some(Ok(())), Some(Ok(()))));
+    }
 }

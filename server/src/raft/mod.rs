@@ -20,6 +20,7 @@
 //!   leader lease.
 
 pub mod admission;
+pub mod answer_group;
 mod change;
 mod core;
 mod corruption;
@@ -59,4 +60,4 @@ pub use self::forward::ForwardedProposals;
 pub use self::log::Log;
 pub use self::peer_pages::Identity;
 pub use self::peer_pool::{LocalIdentity, MovedTo, REMOVED_REMEDY};
-pub use self::state_machine::{ApplyBackpressure, StateMachine};
+pub use self::state_machine::StateMachine;

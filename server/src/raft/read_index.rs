@@ -156,9 +156,8 @@ fn answer_all(
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
-
     use super::*;
+    use crate::raft::answer_group::AnswerGroups;
 
     #[test]
     fn a_read_is_refused_if_the_leader_lacks_applied_entries() {
@@ -178,10 +177,10 @@ mod tests {
     #[test]
     fn abandoned_reads_are_dropped() {
         let mut waiting = Vec::new();
-        let mut receivers = Vec::new();
+        let (mut receivers, mut groups) = (Vec::new(), AnswerGroups::default());
         for _ in 0..100 {
-            let (answer, gone) = oneshot::channel();
-            let (other, stays) = oneshot::channel();
+            let (answer, gone) = groups.channel();
+            let (other, stays) = groups.channel();
             for answer in [answer, other] {
                 let mut reads = PendingReads::default();
                 reads.waiting.push(answer);

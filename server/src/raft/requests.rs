@@ -11,6 +11,7 @@ use store::mvcc::Response;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admission;
+use super::answer_group::AnswerSender;
 use super::change::{Change, ChangeError};
 use super::types::{Outcome, Proposal};
 use crate::consensus::Unavailable;
@@ -63,7 +64,7 @@ pub type Answer = Result<Completion, Unavailable>;
 pub struct ProposalWaiter {
     pub completion_queues: Arc<CompletionQueues>,
     pub runtime: usize,
-    pub answer: oneshot::Sender<Answer>,
+    pub answer: AnswerSender<Completion>,
     /// Memory reservation of the proposal. It holds as long as this exists, even if the caller has
     /// stopped waiting.
     pub reservation: admission::ProposalReservation,
@@ -80,13 +81,12 @@ impl ProposalWaiter {
 
     /// True if the caller still waits.
     pub fn is_waiting(&self) -> bool {
-        !self.answer.is_closed()
+        self.answer.is_waiting()
     }
 
     /// Answers at once: the proposal did not get into the log, or was removed from it.
     pub fn failed(self, why: Unavailable) {
-        // The receiver is dropped if the caller has stopped waiting.
-        let _ = self.answer.send(Err(why));
+        self.answer.send(Err(why));
     }
 }
 
@@ -101,13 +101,13 @@ fn reserve_response(outcome: Outcome) -> Answer {
     Ok(Completion { outcome: outcome.0, reservation: claim })
 }
 
-type Pending = Vec<(oneshot::Sender<Answer>, Answer)>;
+type Pending = Vec<(AnswerSender<Completion>, Answer)>;
 
 /// Results for a runtime, sent as one message because waking its thread costs more than all the
 /// rest.
 pub enum CompletionBatch {
     Answers(Pending),
-    Reads(Vec<oneshot::Sender<Result<(), Unavailable>>>, Result<(), Unavailable>),
+    Reads(Vec<AnswerSender<()>>, Result<(), Unavailable>),
 }
 
 struct CompletionQueue {
@@ -154,7 +154,7 @@ impl CompletionQueues {
 #[derive(Default)]
 pub struct PendingReads {
     pub runtime: usize,
-    pub waiting: Vec<oneshot::Sender<Result<(), Unavailable>>>,
+    pub waiting: Vec<AnswerSender<()>>,
 }
 
 impl PendingReads {
@@ -164,7 +164,7 @@ impl PendingReads {
 
     /// Removes the reads whose callers have stopped waiting. `None` if no read is left.
     pub fn still_waiting(mut self) -> Option<PendingReads> {
-        self.waiting.retain(|waiter| !waiter.is_closed());
+        self.waiting.retain(AnswerSender::is_waiting);
         (!self.waiting.is_empty()).then_some(self)
     }
 
@@ -179,17 +179,16 @@ impl PendingReads {
 
 /// Passes results to the waiters of this runtime.
 pub async fn deliver(mut deliveries: mpsc::UnboundedReceiver<CompletionBatch>) {
-    // The receiver is dropped if the caller has stopped waiting.
     while let Some(delivery) = deliveries.recv().await {
         match delivery {
             CompletionBatch::Answers(answers) => {
                 for (waiter, answer) in answers {
-                    let _ = waiter.send(answer);
+                    waiter.send(answer);
                 }
             }
             CompletionBatch::Reads(waiting, result) => {
                 for waiter in waiting {
-                    let _ = waiter.send(result);
+                    waiter.send(result);
                 }
             }
         }

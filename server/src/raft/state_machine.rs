@@ -49,27 +49,16 @@ pub struct StateMachine {
     pub forwarded: Arc<ForwardedProposals>,
     pub snapshots: Arc<Snapshots>,
     pub waker: MaintenanceWaker,
-    pub backpressure: ApplyBackpressure,
+    /// Bytes of rows in memory above which applying waits for a checkpoint.
+    pub backlog_bytes_max: usize,
     /// Bytes of commands applied since the rows in memory were last checked. They are added up over
     /// several calls of `apply`, because members that catch up, and slow ones, get their entries a
     /// few at a time. Results of commands are not counted.
     pub written_bytes: usize,
 }
 
-/// Limits for the bytes of rows in memory, above which applying waits for a checkpoint.
-#[derive(Clone, Copy, Debug)]
-pub struct ApplyBackpressure {
-    /// Soft limit: applying waits for one maintenance round at most, so that clients do not wait
-    /// for a slow disk's whole checkpoint.
-    pub soft_limit_bytes: usize,
-    /// Hard limit: applying waits for up to `limits::APPLY_WAITS_MAX` rounds, because nothing else
-    /// keeps the leader from sending more.
-    pub hard_limit_bytes: usize,
-}
-
 impl StateMachine {
-    async fn apply_entry(&self, entry: &Entry) -> Result<ApplyResult, io::Error> {
-        let store = self.current.load();
+    async fn apply_entry(&self, store: &Arc<Store>, entry: &Entry) -> io::Result<ApplyResult> {
         let id = types::log_id(&entry.log_id);
         let applied = match &entry.payload {
             EntryPayload::Blank => store.apply(id, ApplyInput::Blank),
@@ -79,7 +68,7 @@ impl StateMachine {
                     io::Error::new(io::ErrorKind::InvalidData, what)
                 })?;
                 let began = Instant::now();
-                let (command, applied) = apply_command(&store, id, command).await?;
+                let (command, applied) = apply_command(store, id, command).await?;
                 if let Ok(applied) = &applied {
                     let took = began.elapsed();
                     METRICS.count_command(&command, applied, took);
@@ -139,11 +128,11 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut run = ApplyBatch::default();
+        let (store, mut run) = (self.current.load(), ApplyBatch::default());
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             run.began.get_or_insert_with(Instant::now);
-            let applied = self.apply_entry(&entry).await?;
+            let applied = self.apply_entry(&store, &entry).await?;
             run.events.extend(applied.events);
             let outcome = Outcome(applied.outcome);
             if let EntryPayload::Normal(proposal) = &entry.payload {
@@ -168,7 +157,7 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         self.end(run).await;
         self.current.notify_applied();
-        if self.current.load().checkpoint_due() {
+        if store.checkpoint_due() {
             self.waker.wake();
         }
         Ok(())
@@ -247,18 +236,13 @@ impl StateMachine {
     }
 
     /// Waits while too many rows are in memory: a member that catches up applies faster than its
-    /// disk takes rows. Above the soft limit it waits for one round of the maintenance thread,
-    /// above the hard limit for more. Then applying continues, even if the rows could not be
-    /// written, as on a full disk.
+    /// disk takes rows, and nothing else keeps the leader from sending more. After some rounds of
+    /// the maintenance thread, applying continues even if the rows could not be written, as on a
+    /// full disk.
     async fn wait_for_checkpoint(&self) {
         let mut rounds = self.current.rounds();
-        for round in 0..limits::APPLY_WAITS_MAX {
-            let bound = if round == 0 {
-                self.backpressure.soft_limit_bytes
-            } else {
-                self.backpressure.hard_limit_bytes
-            };
-            if self.current.load().backlog_bytes() <= bound {
+        for _ in 0..limits::APPLY_WAITS_MAX {
+            if self.current.load().backlog_bytes() <= self.backlog_bytes_max {
                 return;
             }
             self.current.notify_applied();
@@ -286,9 +270,8 @@ impl StateMachine {
     }
 }
 
-/// Applies a command, on another thread if it needs rows that are not in memory: the raft thread
-/// must not wait for the disk, because heartbeats would be late. The caller must apply nothing else
-/// meanwhile.
+/// Applies a command, on another thread if it needs rows that are not in memory or deletes many
+/// keys: heartbeats would be late. The caller must apply nothing else meanwhile.
 async fn apply_command(
     store: &Arc<Store>,
     id: LogId,

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio_stream::StreamExt as _;
 
 use super::types::{self, Entry, Proposal, Types};
-use super::{ApplyBackpressure, ForwardedProposals, Log, StateMachine};
+use super::{ForwardedProposals, Log, StateMachine};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::lease::Lessor;
 use crate::limits;
@@ -31,8 +31,7 @@ use crate::storage::space::Space;
 use crate::storage::store_handle::StoreHandle;
 use crate::watch::{self, Hub};
 
-const NO_BOUND: ApplyBackpressure =
-    ApplyBackpressure { soft_limit_bytes: usize::MAX, hard_limit_bytes: usize::MAX };
+const NO_BOUND: usize = usize::MAX;
 
 /// Removes the folder after the files in it are closed: fields are dropped in order.
 struct Guard {
@@ -119,7 +118,7 @@ impl StoreBuilder<Types, LogWithOffset, StateMachine, Guard> for Builder {
     }
 }
 
-fn open(room: ApplyBackpressure) -> Result<(Guard, LogWithOffset, StateMachine), io::Error> {
+fn open(room: usize) -> Result<(Guard, LogWithOffset, StateMachine), io::Error> {
     let folder = tempfile::tempdir()?;
     let data_dir = DataDir::open(folder.path().join("data")).map_err(io::Error::other)?;
     let fatal = |fatal: store::Fatal| panic!("{fatal}");
@@ -153,7 +152,7 @@ fn open(room: ApplyBackpressure) -> Result<(Guard, LogWithOffset, StateMachine),
         forwarded,
         snapshots: Arc::new(snapshots),
         waker,
-        backpressure: room,
+        backlog_bytes_max: room,
         written_bytes: 0,
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
@@ -276,8 +275,7 @@ fn single_entries_respect_the_apply_backpressure() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.expect("a runtime");
     let _entered = runtime.enter();
-    let (_guard, _log, mut machine) =
-        open(ApplyBackpressure { soft_limit_bytes: 0, hard_limit_bytes: 0 }).expect("a machine");
+    let (_guard, _log, mut machine) = open(0).expect("a machine");
     let current = machine.current.clone();
     let mut waker = std::task::Context::from_waker(std::task::Waker::noop());
     let mut applied_bytes = 0;

@@ -134,7 +134,8 @@ impl Proposal {
     }
 
     pub fn command(&self) -> Result<internal::Command, prost::DecodeError> {
-        internal::Command::decode(self.command_bytes())
+        // From a slice, prost would copy each key and value twice.
+        internal::Command::decode(self.0.slice_ref(self.command_bytes()))
     }
 }
 

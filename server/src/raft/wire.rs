@@ -48,12 +48,19 @@ fn entry(entry: &Entry) -> peer::Entry {
     peer::Entry { term, index, payload: types::encode_payload(&entry.payload) }
 }
 
-fn to_entry(message: peer::Entry) -> Result<Entry, Malformed> {
-    let id = types::openraft_log_id(LogId { term: message.term, index: message.index });
-    // Copied, because any part of the message would keep its whole buffer in memory.
-    let payload = types::decode_payload(Bytes::copy_from_slice(&message.payload));
-    let payload = payload.map_err(|what| format!("an entry has an unknown payload: {what}"))?;
-    Ok(Entry::new(id.ok_or("an entry has no index")?, payload))
+/// The payloads are copied, because any part of the message would keep the connection's whole buffer
+/// in memory. They share one allocation: the log drops them in their order.
+fn to_entries(messages: &[peer::Entry]) -> Result<Vec<Entry>, Malformed> {
+    let payloads: Vec<&[u8]> = messages.iter().map(|message| &message.payload[..]).collect();
+    let mut payloads = Bytes::from(payloads.concat());
+    let mut entries = Vec::with_capacity(messages.len());
+    for message in messages {
+        let id = types::openraft_log_id(LogId { term: message.term, index: message.index });
+        let payload = types::decode_payload(payloads.split_to(message.payload.len()));
+        let payload = payload.map_err(|what| format!("an entry has an unknown payload: {what}"))?;
+        entries.push(Entry::new(id.ok_or("an entry has no index")?, payload));
+    }
+    Ok(entries)
 }
 
 /// `acknowledged`: a committed entry that the receiver has acknowledged.
@@ -76,7 +83,7 @@ pub fn to_append(message: peer::AppendRequest) -> Result<AppendEntriesRequest<Ty
     Ok(AppendEntriesRequest {
         vote: some_vote(message.vote)?,
         prev_log_id: to_log_id(message.previous),
-        entries: message.entries.into_iter().map(to_entry).collect::<Result<_, _>>()?,
+        entries: to_entries(&message.entries)?,
         leader_commit: to_log_id(message.committed),
     })
 }

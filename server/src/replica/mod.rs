@@ -5,34 +5,36 @@
 //! of a gRPC runtime go to the raft thread as one message. All results of one applied run return as
 //! one message per runtime, and the waiters are woken there.
 
+mod batcher;
 pub mod quota;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::AlarmType;
 use proto::internal::{Caller, Command, command};
 use store::mvcc::{Response, Store};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::auth::Authorizer;
 use crate::consensus::RaftStatus;
 use crate::consensus::Unavailable;
 use crate::lease::{self, Lessor};
 use crate::limits;
+use crate::net::write_rate::WriteRate;
 use crate::raft::admission::{AdmissionControl, may_grow};
 use crate::raft::requests::{
     Admin, AdminError, Completion, CompletionQueues, CompletionReceiver, ProposalWaiter,
     RequestBatch, deliver,
 };
 use crate::raft::types::Proposal;
+use crate::replica::batcher::RequestBatcher;
 use crate::replica::quota::{Quota, QuotaDecision};
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::space::DiskGauge;
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Versions;
-use panics::lock;
 
 /// Number of election timeouts without a leader after which streams that need one are ended, as in
 /// etcd.
@@ -77,14 +79,6 @@ pub struct Replica {
     compacted: watch::Receiver<i64>,
 }
 
-/// Collects the requests of one turn of the runtime. They are sent when everything that was ready
-/// has run.
-struct RequestBatcher {
-    runtime: usize,
-    requests: Mutex<RequestBatch>,
-    gathered: Notify,
-}
-
 impl Replica {
     /// Creates the handle of one runtime. Must be called on that runtime, because it spawns two
     /// tasks.
@@ -94,14 +88,10 @@ impl Replica {
         waker: MaintenanceWaker,
         compacted: watch::Receiver<i64>,
     ) -> Self {
-        let turn = Arc::new(RequestBatcher {
-            runtime: completions.runtime,
-            requests: Mutex::default(),
-            gathered: Notify::new(),
-        });
-        tokio::spawn(send_batches(turn.clone(), shared.to_raft.clone()));
+        let (to_raft, timeout) = (shared.to_raft.clone(), shared.options.timeout);
+        let batcher = RequestBatcher::spawn(completions.runtime, to_raft, timeout);
         tokio::spawn(deliver(completions.answers));
-        Self { shared, batcher: turn, waker, compacted }
+        Self { shared, batcher, waker, compacted }
     }
 
     pub fn store(&self) -> Arc<Store> {
@@ -173,47 +163,67 @@ impl Replica {
         caller: Option<Caller>,
         op: command::Op,
     ) -> Result<Completion, Unavailable> {
-        let waiting_bytes = self.shared.admission.waiting_bytes();
-        let check = || self.shared.quota.check(&self.store(), waiting_bytes, &op);
-        let mut verdict = check();
+        self.propose_counted(Command { caller, ..Command::from(op) }, &WriteRate::default()).await
+    }
+
+    /// Replicates a command that counts towards the writes of its connection. The rare waits are
+    /// boxed, because thousands of these futures exist at a time.
+    pub async fn propose_counted(
+        &self,
+        command: Command,
+        writes: &WriteRate,
+    ) -> Result<Completion, Unavailable> {
+        let ReplicaContext { admission, quota, completion_queues, .. } = &*self.shared;
+        let op = command.op.as_ref().expect("a proposed command has an operation");
+        let store = self.store();
+        let mut verdict = quota.check(&store, admission.waiting_bytes(), op);
+        let is_delayed = admission.is_delaying(&store);
+        drop(store);
         if matches!(verdict, QuotaDecision::Full(_)) {
-            // Old versions count until the compaction has removed them. On a full disk it cannot.
-            let removal = self.wait_compacted(self.store().compacted());
-            let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
-            verdict = check();
+            verdict = Box::pin(self.check_quota_after_compaction(op)).await?;
         }
-        if let QuotaDecision::Full(refused_bytes) = verdict {
-            self.shared.quota.raise(self, self.shared.member_id, refused_bytes).await;
-            return Err(Unavailable::NoSpace);
-        }
-        let grows = may_grow(&op);
-        let durations = METRICS.requests.of(&op);
-        let proposal = Proposal::new(&Command { caller, ..Command::from(op) });
-        let claim = self.shared.admission.claim(&proposal, grows)?;
+        let durations = METRICS.requests.of(op);
+        let proposal = Proposal::new(&command);
+        let reservation = admission.claim(&proposal, may_grow(op), writes)?;
+        drop(command);
         // As in etcd, a command that is too large gets that error first, even while there is an
         // alarm.
         if verdict == QuotaDecision::Refused {
             return Err(Unavailable::NoSpace);
         }
-        self.shared.admission.wait_for_checkpoint().await?;
+        if is_delayed {
+            Box::pin(admission.delay(&proposal, writes)).await?;
+        }
 
-        let (answer, answered) = oneshot::channel();
-        let (completion_queues, runtime) =
-            (self.shared.completion_queues.clone(), self.batcher.runtime);
-        let waiter = ProposalWaiter { completion_queues, runtime, answer, reservation: claim };
         let (begun, before) = (Instant::now(), self.status());
-        self.batcher.add(|requests| requests.proposals.push((proposal, waiter)));
-        let answer = tokio::time::timeout(self.shared.options.timeout, answered).await;
-        let is_answered = matches!(answer, Ok(Ok(Ok(_))));
-        durations[usize::from(is_answered)].record(begun.elapsed());
-        let failed = match answer {
-            Ok(Ok(Ok(completion))) => return Ok(completion),
-            Ok(Ok(Err(why))) => why,
-            Ok(Err(_)) => Unavailable::Stopped,
-            Err(_) => self.timed_out(begun, before),
-        };
-        METRICS.raft.proposals_failed.add(1);
-        Err(failed)
+        let answered = self.batcher.add(|turn| {
+            let (answer, answered) = turn.proposal_answers.channel();
+            let (completion_queues, runtime) = (completion_queues.clone(), self.batcher.runtime);
+            let waiter = ProposalWaiter { completion_queues, runtime, answer, reservation };
+            turn.requests.proposals.push((proposal, waiter));
+            answered
+        });
+        let answer = answered.await;
+        durations[usize::from(answer.is_ok())].record(begun.elapsed());
+        answer.map_err(|why| {
+            METRICS.raft.proposals_failed.add(1);
+            if why == Unavailable::Timeout { self.timed_out(begun, before) } else { why }
+        })
+    }
+
+    /// Checks a command that did not fit again, and raises the alarm if it still does not. Old
+    /// versions count until the compaction has removed them. On a full disk it cannot.
+    async fn check_quota_after_compaction(
+        &self,
+        op: &command::Op,
+    ) -> Result<QuotaDecision, Unavailable> {
+        let ReplicaContext { admission, quota, member_id, .. } = &*self.shared;
+        let removal = self.wait_compacted(self.store().compacted());
+        let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
+        let verdict = quota.check(&self.store(), admission.waiting_bytes(), op);
+        let QuotaDecision::Full(refused_bytes) = verdict else { return Ok(verdict) };
+        quota.raise(self, *member_id, refused_bytes).await;
+        Err(Unavailable::NoSpace)
     }
 
     /// Returns etcd's error for a proposal without an answer. It depends on whether there was no
@@ -237,7 +247,7 @@ impl Replica {
     pub async fn administer(&self, admin: Admin) -> Result<(), AdminError> {
         let (answer, answered) = oneshot::channel();
         let (begun, before) = (Instant::now(), self.status());
-        self.batcher.add(|requests| requests.admin.push((admin, answer)));
+        self.batcher.add(|turn| turn.requests.admin.push((admin, answer)));
         match tokio::time::timeout(self.shared.options.timeout, answered).await {
             Ok(Ok(done)) => done,
             Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
@@ -248,14 +258,12 @@ impl Replica {
     /// Returns once reading this member's store is linearizable: everything that was committed
     /// when this was called is applied here.
     pub async fn read_barrier(&self) -> Result<(), Unavailable> {
-        let (answer, answered) = oneshot::channel();
-        self.batcher.add(|requests| requests.reads.waiting.push(answer));
-        let failed = match tokio::time::timeout(self.shared.options.timeout, answered).await {
-            Ok(Ok(Ok(()))) => return Ok(()),
-            Ok(Ok(Err(why))) => why,
-            Ok(Err(_)) => Unavailable::Stopped,
-            Err(_) => Unavailable::Timeout,
-        };
+        let answered = self.batcher.add(|turn| {
+            let (answer, answered) = turn.read_answers.channel();
+            turn.requests.reads.waiting.push(answer);
+            answered
+        });
+        let Err(failed) = answered.await else { return Ok(()) };
         METRICS.raft.read_indexes_failed.add(1);
         METRICS.raft.slow_read_indexes.add(u64::from(failed == Unavailable::Timeout));
         Err(failed)
@@ -306,34 +314,5 @@ impl Replica {
         let mut compacted = self.compacted.clone();
         let gone = compacted.wait_for(|finished| *finished >= revision).await;
         gone.map(|_| ()).map_err(|_| Unavailable::Stopped)
-    }
-}
-
-impl RequestBatcher {
-    fn add(&self, push: impl FnOnce(&mut RequestBatch)) {
-        let first = {
-            let mut requests = lock(&self.requests);
-            let first = requests.proposals.is_empty()
-                && requests.reads.is_empty()
-                && requests.admin.is_empty();
-            push(&mut requests);
-            first
-        };
-        if first {
-            self.gathered.notify_one();
-        }
-    }
-}
-
-/// Sends the requests of each turn as one message. The first request of a turn wakes this task. It
-/// runs after everything that was ready before it, so the message has all requests of the turn.
-async fn send_batches(turn: Arc<RequestBatcher>, to_raft: mpsc::UnboundedSender<RequestBatch>) {
-    loop {
-        turn.gathered.notified().await;
-        let mut requests = std::mem::take(&mut *lock(&turn.requests));
-        requests.reads.runtime = turn.runtime;
-        if to_raft.send(requests).is_err() {
-            return;
-        }
     }
 }

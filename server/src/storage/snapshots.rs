@@ -276,6 +276,17 @@ impl Snapshots {
         open(&written.path).map(Some).map_err(|error| Fatal::io("open", &written.path, error))
     }
 
+    /// Creates a file without a name, if the disk has twice this much space. For one caller at a time.
+    pub fn temporary_file(&self, bytes: u64) -> std::io::Result<File> {
+        if !self.space.has_room(2 * bytes) {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let path = self.places.snap.join(snapshot::unfinished_name("for-client"));
+        let file =
+            File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
+        std::fs::remove_file(path).map(|()| file)
+    }
+
     /// True if this file is damaged and could not be replaced.
     pub fn is_damaged(&self, path: &Path) -> bool {
         self.lock().damaged.as_deref() == Some(path)
@@ -333,7 +344,7 @@ fn is_about_this_process(error: &Fatal) -> bool {
     errno.is_some_and(|errno| [Errno::MFILE, Errno::NFILE, Errno::NOMEM].contains(&errno))
 }
 
-fn is_out_of_space(error: &std::io::Error) -> bool {
+pub fn is_out_of_space(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 

@@ -151,10 +151,10 @@ impl LaneState {
         let changes = revisions.filter(|it| it.main > self.cursor).flat_map(|it| &it.events);
         let replaced = changes.filter(|change| !change.create);
         let on_disk = replaced.filter_map(|change| {
-            let at = change.previous.filter(|at| self.hub.source.row_would_block(*at))?;
+            let at = change.previous?;
             let mut is_wanted = false;
             self.index.wanting(&change.key, |key| is_wanted |= self.watchers[key].spec.prev_kv);
-            is_wanted.then_some(at)
+            (is_wanted && self.hub.source.row_would_block(at)).then_some(at)
         });
         on_disk.collect()
     }

@@ -9,15 +9,16 @@ pub static OPTIONS: &[OptionSpec] = &[
     option(
         "client-memory-bytes",
         Bytes,
-        "0",
-        "Memory that requests, responses and watchers of clients may take; 0 means a quarter of the \
-         memory of the machine or its cgroup, at most 512MiB.",
+        "512MiB",
+        "Memory that requests, responses and watchers of clients may take. The default is at most a \
+         quarter of the memory of the machine or its cgroup.",
     ),
     option(
         "recent-bytes-max",
         Bytes,
         "16MiB",
-        "Memory for changes that are not in the storage engine yet; a checkpoint frees it.",
+        "Memory for changes that are not in the storage engine yet; a checkpoint frees it. The \
+         default is at most 1/64 of the memory.",
     ),
     option(
         "row-cache-bytes",
@@ -25,7 +26,12 @@ pub static OPTIONS: &[OptionSpec] = &[
         "0",
         "Memory for rows read from disk, besides the kernel's page cache.",
     ),
-    option("log-cache-bytes", Bytes, "8MiB", "Memory for the cache of recent log entries."),
+    option(
+        "log-cache-bytes",
+        Bytes,
+        "8MiB",
+        "Memory for the cache of recent log entries. The default is at most 1/128 of the memory.",
+    ),
     option(
         "snapshot-log-bytes",
         Bytes,

@@ -41,6 +41,7 @@ use crate::limits;
 use crate::net::budget::{self, BudgetShare};
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
+use crate::net::write_rate::WriteRate;
 
 /// Marks calls from the gateway, so that the certificate of the connection does not authenticate
 /// them, as in etcd.
@@ -109,6 +110,9 @@ async fn call_service(
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(path);
     *request.headers_mut() = metadata(&parts.headers);
+    request
+        .extensions_mut()
+        .insert(parts.extensions.get::<WriteRate>().cloned().unwrap_or_default());
     match services.call(request).await {
         Ok(response) => Ok(response),
         Err(never) => match never {},

@@ -101,6 +101,8 @@ impl Pages {
                 return ready(error(StatusCode::BAD_REQUEST, NO_COMMON_NAME.to_owned()));
             }
             way.meter.set_counter(|| &METRICS.clients);
+            let mut request = request;
+            request.extensions_mut().insert(way.writes.clone());
             return gateway::answer(services.clone(), request);
         }
         if self.profiles

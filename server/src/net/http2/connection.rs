@@ -5,6 +5,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::has_budget_remaining;
@@ -270,15 +271,21 @@ where
         for place in woken.bodies.drain(..) {
             self.return_window(place);
         }
-        let mut has_more = false;
-        for place in woken.calls.drain(..) {
-            self.streams.clear_woken(place);
-            if has_more || !has_budget_remaining() {
-                has_more = true;
-                self.streams.wake(place);
-            } else {
-                self.poll_call(place);
+        let end = Instant::now() + limits::CONNECTION_TURN;
+        let mut polled = 0;
+        for place in woken.calls.iter().copied() {
+            // Most calls are short, so the clock is not read after each.
+            let is_late = polled % 4 == 1 && Instant::now() >= end;
+            if is_late || !has_budget_remaining() {
+                break;
             }
+            self.streams.clear_woken(place);
+            self.poll_call(place);
+            polled += 1;
+        }
+        let has_more = polled < woken.calls.len();
+        if has_more {
+            self.streams.put_back(&woken.calls[polled..]);
         }
         self.streams.reuse(woken);
         has_more

@@ -1,6 +1,7 @@
 //! Frames that wait to be written. All frames of a turn are one write: with many clients on a
 //! connection, a system call for each response would be half of the work of a read.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,8 +22,14 @@ const BYTES_MAX: usize = 64 << 10;
 const OVERLOAD_BYTES_MAX: usize = 8 << 10;
 /// Size of the buffer up to which a small response is added as a whole, which is faster than in steps.
 const BURST_BYTES_MAX: usize = 512 << 10;
-/// Capacity above which an empty buffer is freed.
+/// Capacity above which a connection does not keep an empty buffer.
 const IDLE_CAPACITY_MAX: usize = 4 << 10;
+
+thread_local! {
+    /// The last large buffer that a connection of this thread has emptied. The next connection with much
+    /// data takes it, because a buffer that grows copies its contents several times.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 pub(super) struct Output {
     bytes: Vec<u8>,
@@ -71,6 +78,12 @@ impl Output {
 
     pub(super) fn data(&mut self, stream: u32, data: &[u8], is_last: bool) {
         self.has_answered = true;
+        let needed = self.bytes.len() + FRAME_HEADER_BYTES + data.len();
+        if needed > IDLE_CAPACITY_MAX && self.bytes.capacity() <= IDLE_CAPACITY_MAX {
+            let mut larger = SPARE_BUFFER.take();
+            larger.extend_from_slice(&self.bytes);
+            self.bytes = larger;
+        }
         self.frame(kind::DATA, if is_last { flag::END_STREAM } else { 0 }, stream, data);
     }
 
@@ -149,6 +162,7 @@ impl Output {
             self.bytes.drain(..self.written);
             self.written = 0;
         }
+        self.bytes.shrink_to(4 * self.bytes.len());
         self.needs_flush = true;
         self.budget_share.force_resize(self.bytes.capacity());
     }
@@ -184,10 +198,9 @@ impl Output {
             self.budget_share.force_resize(0);
         }
         self.written = 0;
+        self.bytes.clear();
         if self.bytes.capacity() > IDLE_CAPACITY_MAX {
-            self.bytes = Vec::new();
-        } else {
-            self.bytes.clear();
+            SPARE_BUFFER.set(std::mem::take(&mut self.bytes));
         }
         Poll::Ready(Ok(()))
     }

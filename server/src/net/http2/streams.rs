@@ -194,6 +194,11 @@ impl Streams {
         }
     }
 
+    /// Makes woken calls that were not polled the first of the next turn, which the caller must cause.
+    pub(super) fn put_back(&self, calls: &[usize]) {
+        lock(&self.woken.places).calls.splice(..0, calls.iter().copied());
+    }
+
     /// Takes the vectors back.
     pub(super) fn reuse(&mut self, mut woken: WokenPlaces) {
         woken.calls.clear();

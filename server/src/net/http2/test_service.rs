@@ -67,6 +67,7 @@ pub fn connection<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Connection<S,
         listener_config: Arc::new(listener),
         certificate: None,
         meter: TrafficMeter::default(),
+        writes: Default::default(),
         local_address: None,
     };
     let options = ConnectionOptions {

@@ -60,13 +60,15 @@ fn row<'a>(settings: &'a Settings, option: &'static OptionSpec) -> Option<Option
 
 /// Returns the default of an option. Some defaults depend on other options.
 fn default(settings: &Settings, option: &OptionSpec) -> String {
+    if let Some(part) = memory::OPTIONS.iter().find(|it| it.name == option.name) {
+        return format!("{}MiB", part.default_for(memory::available_bytes()) >> 20);
+    }
     let name = settings.text("name");
     match option.name {
         "initial-cluster" => {
             let urls = value::list(settings.text("initial-advertise-peer-urls"));
             urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
         }
-        "client-memory-bytes" => memory::client_bytes().to_string(),
         _ => option.default.replace("${name}", name),
     }
 }
