@@ -56,6 +56,8 @@ pub trait DiskFile: Send + Sync {
     fn write_sectors(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         write_all_at(self, bytes, offset)
     }
+    /// Frees what [`Self::write_sectors`] needs. The file stays open.
+    fn finish_sectors(&self) {}
     /// Reserves the blocks of the first `bytes` bytes, or fails without using up the free space.
     /// Does nothing if the file system does not support it.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
@@ -183,6 +185,10 @@ impl DiskFile for RealFile {
             return Ok(());
         }
         write_all_at(self, bytes, offset)
+    }
+
+    fn finish_sectors(&self) {
+        self.sectors.close();
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {

@@ -7,8 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, MutexGuard};
 
 use rustix::fs::OFlags;
 
@@ -20,36 +19,55 @@ const BYTES_MAX: usize = 32 << 10;
 /// Writer for one file. It opens the file a second time, because direct I/O is a property of the open
 /// file, and reads are to use the page cache.
 #[derive(Default)]
-pub(super) struct SectorWriter {
-    /// `None` if the file system has no direct I/O.
-    direct: OnceLock<Option<File>>,
-    /// The disk has larger sectors. No further write is tried: even a refused one removes its pages from
-    /// the page cache, and the write that replaces it has to read them from the disk.
-    is_refused: AtomicBool,
-    buffer: Mutex<Vec<u8>>,
+pub(super) struct SectorWriter(Mutex<State>);
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Unopened,
+    Open {
+        direct: File,
+        buffer: Vec<u8>,
+    },
+    /// The file is complete, the file system has no direct I/O, or the disk has larger sectors. No
+    /// further write is tried: even a refused one removes its pages from the page cache, and the write
+    /// that replaces it has to read them from the disk.
+    Closed,
 }
 
 impl SectorWriter {
     /// Returns false if nothing was written, and the bytes have to be written in another way.
     pub(super) fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<bool> {
-        if bytes.len() > BYTES_MAX || self.is_refused.load(Relaxed) {
+        if bytes.len() > BYTES_MAX {
             return Ok(false);
         }
-        let Some(direct) = self.direct.get_or_init(|| open(file)) else { return Ok(false) };
-        let mut buffer = self.buffer.lock().expect("nothing panics while it is held");
-        buffer.resize(BYTES_MAX + ALIGNMENT, 0);
+        let mut state = self.state();
+        if matches!(*state, State::Unopened) {
+            let buffer = vec![0; BYTES_MAX + ALIGNMENT];
+            *state = open(file).map_or(State::Closed, |direct| State::Open { direct, buffer });
+        }
+        let State::Open { direct, buffer } = &mut *state else { return Ok(false) };
         let start = buffer.as_ptr().align_offset(ALIGNMENT);
         let aligned = &mut buffer[start..start + bytes.len()];
         aligned.copy_from_slice(bytes);
         match direct.write_at(aligned, offset) {
             Ok(count) => Ok(count == bytes.len()),
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                self.is_refused.store(true, Relaxed);
+                *state = State::Closed;
                 Ok(false)
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    /// Frees the second file descriptor and the buffer.
+    pub(super) fn close(&self) {
+        *self.state() = State::Closed;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("nothing panics while it is held")
     }
 }
 

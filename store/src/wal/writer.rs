@@ -196,6 +196,7 @@ impl Writer {
         let groups = std::mem::take(&mut self.segment_groups).max(1);
         let is_bulk = u64::from(bytes) / groups >= LARGE_GROUP_BYTES;
         self.shared.reserve.finish_roll_over(if is_bulk { Fill::Allocated } else { Fill::InSteps });
+        self.segment.file.finish_sectors();
         self.segment = next;
         self.frames.restart();
         self.group.maker.begin_segment();

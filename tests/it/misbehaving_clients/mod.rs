@@ -118,12 +118,15 @@ fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// Counts the open files, without those of the engine, which has one for each size of rows.
+/// Counts the open files, without those whose number depends on the data: the files of the engine, and
+/// one for each segment of the log.
 fn open_files(node: &Node) -> usize {
-    let engine = node.member_dir().join("db");
+    let (engine, log) = (node.member_dir().join("db"), node.member_dir().join("wal"));
+    let mut segments = std::collections::BTreeSet::new();
     let files = fs::read_dir(format!("/proc/{}/fd", node.pid().unwrap())).unwrap();
     let files = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
-    files.filter(|path| !path.starts_with(&engine)).count()
+    let files = files.filter(|path| !path.starts_with(&engine));
+    files.filter(|path| !path.starts_with(&log) || !segments.insert(path.clone())).count()
 }
 
 /// Returns a field of `/proc/<pid>/status` in KiB.

@@ -166,3 +166,14 @@ fn new_segments_are_filled_with_zeroes_only_while_groups_are_small() {
     assert_eq!([8 << 10, 100 << 10, 100 << 10, 8 << 10].map(&mut fill_segment), [17, 1, 1, 17]);
     assert!(open(disk.power_cut(1)).entries() == all);
 }
+
+#[test]
+fn a_complete_segment_has_one_file_descriptor() {
+    let temporary = tempfile::tempdir().unwrap();
+    let path = temporary.path().canonicalize().unwrap();
+    let log = open_with(Arc::new(RealDisk), &path, options(8192, 0)).unwrap();
+    assert!((0..10).all(|group| log.append(entries(1, group * 10 + 1..group * 10 + 11))));
+    let files = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let paths = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+    assert_eq!(paths.filter(|open| *open == path.join(segment::name(1))).count(), 1);
+}
