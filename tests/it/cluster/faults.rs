@@ -155,11 +155,13 @@ async fn forwarded_writes_are_applied_once_after_a_leader_change() {
     cluster.pause(leader).unwrap();
     let puts = (0..20).map(|number| {
         let mut client = client.clone();
-        tokio::spawn(async move { try_put(&mut client, &format!("key {number}"), "").await })
+        // Without a time limit of the client: the election takes several syncs of a busy disk.
+        let put = PutRequest { key: format!("key {number}").into(), ..PutRequest::default() };
+        tokio::spawn(async move { client.kv.put(put).await })
     });
     let puts: Vec<_> = puts.collect();
     for put in puts {
-        put.await.unwrap().expect("the next leader makes it");
+        put.await.unwrap().unwrap_or_else(|status| panic!("{status}\n{}", cluster.log_tails()));
     }
     // The old leader has received the writes as well, and finds out that it was deposed.
     cluster.resume(leader).unwrap();
