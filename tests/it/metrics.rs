@@ -298,6 +298,8 @@ async fn metrics_pages_can_be_compressed_and_are_not_counted() {
     client.kv.put(put).await.unwrap();
     let range = RangeRequest { key: "a".into(), ..Default::default() };
     client.kv.range(range).await.unwrap();
+    // The server counts bytes after the write returns, which is before it sends the next response.
+    client.kv.range(RangeRequest { key: "b".into(), ..Default::default() }).await.unwrap();
     assert!(sent() >= before + 10_000.0);
 }
 
