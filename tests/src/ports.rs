@@ -1,8 +1,10 @@
 //! Assigns free TCP ports to server processes.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::sync::{Mutex, PoisonError};
+
+use tokio::net::TcpSocket;
 
 /// First port. All ports are below the range of local ports that the kernel gives to outgoing
 /// connections, so that none is taken between its choice and its use.
@@ -34,10 +36,18 @@ pub fn free_port() -> u16 {
         }
         let port = own_ports.next;
         own_ports.next += 1;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        if is_free(port) {
             return port;
         }
     }
+}
+
+/// Binds the port without listening. A process that another thread starts meanwhile has a copy of the
+/// socket until its exec, and a listening copy would keep the port from its user.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("sockets can be made");
+    socket.set_reuseaddr(true).expect("Linux has this option");
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
 }
 
 impl Ports {
@@ -59,5 +69,34 @@ impl Ports {
             "no free port on 127.0.0.1 from {FIRST_PORT}: {BLOCKS} files in {} are locked",
             dir.display()
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_free_port_can_be_used_while_processes_are_started() {
+        let port = free_port();
+        std::thread::scope(|scope| {
+            let start = || (0..200).for_each(|_| assert!(Command::new("true").status().is_ok()));
+            let starter = scope.spawn(start);
+            while !starter.is_finished() {
+                if is_free(port) {
+                    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn a_port_with_a_listener_is_not_free() {
+        let port = free_port();
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert!(!is_free(port));
     }
 }
