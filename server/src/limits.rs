@@ -12,6 +12,14 @@ pub const APPLY_MESSAGES_MAX: u64 = 1 << 16;
 /// heartbeats, and the 64 messages that openraft lets wait for a follower's disk fit into its memory.
 pub const APPEND_BYTES_MAX: usize = 512 << 10;
 
+/// Bytes of entries in a message from which on a follower keeps them in the buffer that received them.
+pub const APPEND_BYTES_SHARED_MIN: usize = 32 << 10;
+
+/// Bytes that a connection between members moves with one system call: its largest HTTP/2 frame, and
+/// its buffers below TLS. Without them, TLS writes 16 KiB at a time and reads 4 KiB.
+pub const PEER_FRAME_BYTES_MAX: usize = 256 << 10;
+pub const PEER_READ_BYTES: usize = 64 << 10;
+
 /// Bytes of proposals that wait for a result. Above it, connections that write much get "too many
 /// requests". Others have a quarter more.
 pub const PROPOSAL_BYTES_MAX: usize = 64 << 20;

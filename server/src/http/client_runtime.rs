@@ -236,6 +236,7 @@ pub fn connection_options(config: &Config) -> ConnectionOptions {
         keepalive_interval: config.grpc_keepalive_interval,
         keepalive_timeout: config.grpc_keepalive_timeout,
         window_budget: Some(&budget::WINDOWS),
+        data_frame_bytes_max: None,
     }
 }
 

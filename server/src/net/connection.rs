@@ -99,6 +99,8 @@ pub struct ConnectionOptions {
     pub keepalive_timeout: Option<Duration>,
     /// Budget for the connection windows. `None`: every connection gets the largest window.
     pub window_budget: Option<&'static Budget>,
+    /// Largest frame with data. `None`: 16 KiB, as for all other frames.
+    pub data_frame_bytes_max: Option<usize>,
 }
 
 /// Serves the connections of this runtime until `stop`, then waits for open requests to finish.

@@ -397,6 +397,7 @@ fn peer_options(config: &Config) -> ConnectionOptions {
         keepalive_interval: Some(limits::PEER_PING_INTERVAL),
         keepalive_timeout: Some(limits::PEER_PING_TIMEOUT),
         window_budget: None,
+        data_frame_bytes_max: Some(limits::PEER_FRAME_BYTES_MAX),
         ..connection_options(config)
     }
 }

@@ -12,6 +12,7 @@ use proto::peer::{self, append_response, replicate_response};
 use store::LogId;
 
 use super::types::{self, Entry, Types};
+use crate::limits;
 
 /// Description of what a message lacks, or has and should not.
 pub type Malformed = String;
@@ -48,15 +49,21 @@ fn entry(entry: &Entry) -> peer::Entry {
     peer::Entry { term, index, payload: types::encode_payload(&entry.payload) }
 }
 
-/// The payloads are copied, because any part of the message would keep the connection's whole buffer
-/// in memory. They share one allocation: the log drops them in their order.
-fn to_entries(messages: &[peer::Entry]) -> Result<Vec<Entry>, Malformed> {
-    let payloads: Vec<&[u8]> = messages.iter().map(|message| &message.payload[..]).collect();
-    let mut payloads = Bytes::from(payloads.concat());
+/// The payloads of a small message are copied, because any part of it would keep the connection's whole
+/// buffer in memory. They share one allocation: the log drops them in their order.
+fn to_entries(messages: Vec<peer::Entry>) -> Result<Vec<Entry>, Malformed> {
+    let bytes: usize = messages.iter().map(|message| message.payload.len()).sum();
+    let mut copy = (bytes < limits::APPEND_BYTES_SHARED_MIN).then(|| {
+        let payloads: Vec<&[u8]> = messages.iter().map(|message| &message.payload[..]).collect();
+        Bytes::from(payloads.concat())
+    });
     let mut entries = Vec::with_capacity(messages.len());
-    for message in messages {
-        let id = types::openraft_log_id(LogId { term: message.term, index: message.index });
-        let payload = types::decode_payload(payloads.split_to(message.payload.len()));
+    for peer::Entry { term, index, payload } in messages {
+        let id = types::openraft_log_id(LogId { term, index });
+        let payload = types::decode_payload(match &mut copy {
+            Some(copy) => copy.split_to(payload.len()),
+            None => payload,
+        });
         let payload = payload.map_err(|what| format!("an entry has an unknown payload: {what}"))?;
         entries.push(Entry::new(id.ok_or("an entry has no index")?, payload));
     }
@@ -83,7 +90,7 @@ pub fn to_append(message: peer::AppendRequest) -> Result<AppendEntriesRequest<Ty
     Ok(AppendEntriesRequest {
         vote: some_vote(message.vote)?,
         prev_log_id: to_log_id(message.previous),
-        entries: to_entries(&message.entries)?,
+        entries: to_entries(message.entries)?,
         leader_commit: to_log_id(message.committed),
     })
 }
@@ -267,6 +274,20 @@ mod tests {
         assert!(
             matches!(&members.payload, EntryPayload::Membership(found) if *found == membership)
         );
+    }
+
+    #[test]
+    fn only_small_messages_are_copied() {
+        for (bytes, is_copied) in [(100, true), (limits::APPEND_BYTES_SHARED_MIN, false)] {
+            let proposal = Proposal::new(&command(&"x".repeat(bytes)));
+            let payload = types::encode_payload(&EntryPayload::Normal(proposal));
+            let entry = |index| peer::Entry { term: 1, index, payload: payload.clone() };
+            for arrived in to_entries(vec![entry(1), entry(2)]).unwrap() {
+                let arrived = types::encode_payload(&arrived.payload);
+                assert!(arrived == payload);
+                assert_eq!(arrived.as_ptr() != payload.as_ptr(), is_copied);
+            }
+        }
     }
 
     #[test]

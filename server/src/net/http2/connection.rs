@@ -10,7 +10,7 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::has_budget_remaining;
 
-use super::frame::{ErrorCode, kind, setting};
+use super::frame::{ErrorCode, FrameHeader, PAYLOAD_BYTES_MAX, kind, setting};
 use super::head::HeadDecoder;
 use super::keepalive::{Keepalive, KeepaliveAction, PingCounter};
 use super::output::Output;
@@ -69,6 +69,9 @@ pub struct Connection<S, H> {
     /// Beginning of a frame that has not arrived completely.
     pub(super) partial_frame: Vec<u8>,
     pub(super) partial_headers: Option<PartialHeaders>,
+    /// A large frame with data is processed as it arrives. This header has the length of its rest.
+    pub(super) partial_data: Option<FrameHeader>,
+    pub(super) data_frame_bytes_max: usize,
     pub(super) heads: HeadDecoder,
     pub(super) streams: Streams,
     pub(super) streams_max: usize,
@@ -106,9 +109,11 @@ where
     ) -> Self {
         let streams_max = options.concurrent_streams_max.min(limits::H2_STREAMS_MAX);
         let mut output = Output::new();
+        let data_frame_bytes_max = options.data_frame_bytes_max.unwrap_or(PAYLOAD_BYTES_MAX);
         let settings = [
             (setting::MAX_CONCURRENT_STREAMS, streams_max),
             (setting::INITIAL_WINDOW_SIZE, limits::H2_STREAM_WINDOW),
+            (setting::MAX_FRAME_SIZE, data_frame_bytes_max as u32),
             (setting::MAX_HEADER_LIST_SIZE, limits::H2_HEADER_LIST_BYTES_MAX),
         ];
         let settings =
@@ -124,6 +129,8 @@ where
             info,
             partial_frame: Vec::new(),
             partial_headers: None,
+            partial_data: None,
+            data_frame_bytes_max,
             heads: HeadDecoder::default(),
             // Connections of members have no budgets, so that clients cannot make them close.
             streams: Streams::new(options.window_budget.and(Some(&budget::STREAMS))),

@@ -4,7 +4,7 @@
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Length (3 bytes), type, flags, stream (4 bytes).
 pub const FRAME_HEADER_BYTES: usize = 9;
-/// Largest payload that this server accepts, and that every client accepts.
+/// Largest payload that every client accepts. This server accepts more only as data from members.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 
 pub mod kind {
@@ -36,6 +36,7 @@ pub mod setting {
     pub const HEADER_TABLE_SIZE: u16 = 0x1;
     pub const MAX_CONCURRENT_STREAMS: u16 = 0x3;
     pub const INITIAL_WINDOW_SIZE: u16 = 0x4;
+    pub const MAX_FRAME_SIZE: u16 = 0x5;
     pub const MAX_HEADER_LIST_SIZE: u16 = 0x6;
 }
 

@@ -52,18 +52,35 @@ where
 {
     /// Processes all complete frames, and returns their length.
     pub(super) fn process(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
-        let mut processed = 0;
+        let mut processed = self.continue_data(bytes)?;
         while let Some((header, rest)) = bytes[processed..].split_first_chunk() {
             let header = FrameHeader::decode(*header);
-            if header.length > PAYLOAD_BYTES_MAX {
-                let reason = "a frame is larger than 16 KiB";
+            if header.length <= PAYLOAD_BYTES_MAX {
+                let Some(payload) = rest.get(..header.length) else { break };
+                self.frame(header, payload)?;
+                processed += FRAME_HEADER_BYTES + header.length;
+                continue;
+            }
+            let is_plain_data = header.kind == kind::DATA && !header.has(flag::PADDED);
+            if !is_plain_data || header.length > self.data_frame_bytes_max {
+                let reason = "a frame is too large";
                 return Err(ConnectionError::Closed { code: ErrorCode::FrameSize, reason });
             }
-            let Some(payload) = rest.get(..header.length) else { break };
-            self.frame(header, payload)?;
-            processed += FRAME_HEADER_BYTES + header.length;
+            self.partial_data = Some(header);
+            processed += FRAME_HEADER_BYTES + self.continue_data(rest)?;
         }
         Ok(processed)
+    }
+
+    /// Processes the bytes that belong to a large frame like a frame of their own. Returns their length.
+    fn continue_data(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
+        let Some(rest) = self.partial_data.filter(|_| !bytes.is_empty()) else { return Ok(0) };
+        let length = rest.length.min(bytes.len());
+        self.partial_data =
+            (length < rest.length).then(|| FrameHeader { length: rest.length - length, ..rest });
+        let flags = if self.partial_data.is_some() { 0 } else { rest.flags };
+        self.frame(FrameHeader { length, flags, ..rest }, &bytes[..length])?;
+        Ok(length)
     }
 
     fn frame(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {

@@ -76,6 +76,7 @@ pub fn connection<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Connection<S,
         keepalive_interval: None,
         keepalive_timeout: None,
         window_budget: None,
+        data_frame_bytes_max: Some(limits::PEER_FRAME_BYTES_MAX),
     };
     Connection::new(stream, EchoService, info, &options, limits::H2_CONNECTION_WINDOW)
 }

@@ -91,6 +91,38 @@ async fn calls_are_answered_with_and_without_all_data_at_once() {
     assert_eq!(client.response(5).await.1, b"message");
 }
 
+/// The frames are longer than a read, and end within one.
+#[tokio::test]
+async fn large_data_frames_are_received_whole() {
+    let mut client = Client::connect().await;
+    let window = 1_u32 << 20;
+    let size = [&setting::INITIAL_WINDOW_SIZE.to_be_bytes()[..], &window.to_be_bytes()].concat();
+    client.send(kind::SETTINGS, 0, 0, &size).await;
+    client.send(kind::WINDOW_UPDATE, 0, 0, &window.to_be_bytes()).await;
+    let data: Vec<u8> = (0..400_000).map(|at| (at % 251) as u8).collect();
+    let (first, second) = data.split_at(limits::PEER_FRAME_BYTES_MAX);
+    client.open(1, "/echo", false).await;
+    client.send(kind::DATA, 0, 1, first).await;
+    client.send(kind::DATA, flag::END_STREAM, 1, second).await;
+    assert!(client.response(1).await.1 == data);
+}
+
+#[tokio::test]
+async fn other_large_frames_end_the_connection() {
+    for (kind, flags, length) in [
+        (kind::DATA, 0, limits::PEER_FRAME_BYTES_MAX + 1),
+        (kind::DATA, flag::PADDED, frame::PAYLOAD_BYTES_MAX + 1),
+        (kind::HEADERS, 0, frame::PAYLOAD_BYTES_MAX + 1),
+    ] {
+        let mut client = Client::connect().await;
+        client.open(1, "/echo", false).await;
+        client.send(kind, flags, 1, &vec![0; length]).await;
+        assert_eq!(client.receive().await.0.kind, kind::GOAWAY);
+        drop(client.stream);
+        assert_eq!(client.served.await.unwrap().unwrap_err(), "a frame is too large");
+    }
+}
+
 #[tokio::test]
 async fn a_response_waits_for_both_windows() {
     const SIZE: usize = 100_000;

@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use x509::{CertificateNames, is_version_1, names};
@@ -17,7 +17,7 @@ use x509_parser::parse_x509_crl;
 
 use super::files::{self, Reloadable};
 use super::verify::{AllowedNames, ClientVerifier};
-use super::{ClientCertificate, Stream, reason};
+use super::{ClientCertificate, Stream, UNBUFFERED, reason};
 use crate::config::tls::Settings;
 use crate::limits;
 
@@ -41,6 +41,8 @@ pub struct Acceptor {
     peer_role: &'static str,
     config: Reloadable<ServerConfig>,
     check_address: bool,
+    /// Size of each connection's buffer below TLS. Clients have none, because there are thousands.
+    read_buffer_bytes: usize,
     last_refusal: Mutex<Option<(String, Instant)>>,
 }
 
@@ -59,7 +61,14 @@ impl Acceptor {
         })
         .context(what)?;
         let check_address = settings.check_address;
-        Ok(Acceptor { peer_role: who, config, check_address, last_refusal: Mutex::default() })
+        let read_buffer_bytes = if who == "client" { UNBUFFERED } else { limits::PEER_READ_BYTES };
+        Ok(Acceptor {
+            peer_role: who,
+            config,
+            check_address,
+            read_buffer_bytes,
+            last_refusal: Mutex::default(),
+        })
     }
 
     /// Performs the TLS handshake. A connection without TLS is accepted only if `may_be_plain`.
@@ -113,10 +122,11 @@ impl Acceptor {
             return Err(PLAIN_TEXT_ERROR.to_owned());
         }
         let acceptor = TlsAcceptor::from(self.config.current());
+        let stream = BufReader::with_capacity(self.read_buffer_bytes, stream);
         let stream = match acceptor.accept(stream).into_fallible().await {
             Ok(stream) => stream,
             Err((error, stream)) => {
-                linger_close(stream).await;
+                linger_close(stream.into_inner()).await;
                 return Err(failed(error));
             }
         };

@@ -9,14 +9,16 @@ use std::sync::{Arc, OnceLock};
 use anyhow::Context;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::io::BufReader;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 
 use super::files::Reloadable;
 use super::verify::{AllowedNames, MemberVerifier};
-use super::{Stream, reason};
+use super::{Stream, UNBUFFERED, reason};
 use crate::config::Url;
 use crate::config::tls::Settings;
+use crate::limits;
 
 /// Connects to members.
 pub struct Connector {
@@ -80,8 +82,11 @@ impl Connector {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| unusable("the host name is not valid in certificates".to_owned()))?;
         let connector = TlsConnector::from(config);
+        // Only short responses are read, so there is no buffer for them.
         let stream = connector
-            .connect(name, stream)
+            .connect_with(name, BufReader::with_capacity(UNBUFFERED, stream), |connection| {
+                connection.set_buffer_limit(Some(limits::PEER_FRAME_BYTES_MAX));
+            })
             .await
             .map_err(|error| io::Error::new(error.kind(), reason::describe(&error)))?;
         Ok(Stream::Tls(Box::new(stream.into())))

@@ -27,13 +27,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::config::tls::Settings;
 use crate::config::{Config, Url};
 use files::make_certificate;
+
+/// Size of a read buffer that is never used, because every read asks for at least as much.
+const UNBUFFERED: usize = 1;
 
 /// Verified certificate of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +87,7 @@ impl TlsContexts {
 /// compiled only once.
 pub enum Stream {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<BufReader<TcpStream>>>),
 }
 
 /// Evaluates the same expression for either kind of connection.
