@@ -84,6 +84,9 @@ pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without progress while the engine opens, after which it counts as damaged.
 pub const ENGINE_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Time without a checkpoint after which an engine that was kept open for the next one is closed.
+pub const ENGINE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Interval at which the maintenance thread checks sizes and free space. The check writes nothing.
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 

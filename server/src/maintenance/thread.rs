@@ -55,7 +55,7 @@ impl MaintenanceThread {
             compacted: Some(self.store().compaction_finished()),
             ..Default::default()
         };
-        let mut pause = limits::MAINTENANCE_INTERVAL;
+        let (mut pause, mut last_checkpoint) = (limits::MAINTENANCE_INTERVAL, Instant::now());
         self.check_disk_space();
         while signals.wait(pause) {
             self.check_disk_space();
@@ -65,7 +65,11 @@ impl MaintenanceThread {
             };
             if self.store().checkpoint_due() {
                 self.checkpoint()?;
+                last_checkpoint = Instant::now();
             } else {
+                if last_checkpoint.elapsed() >= limits::ENGINE_IDLE_TIMEOUT {
+                    self.store().finish_checkpoints()?;
+                }
                 self.free_unused_space()?;
             }
             self.shared.current.on_maintenance_done();
@@ -73,7 +77,8 @@ impl MaintenanceThread {
             self.purge();
             release_free_memory();
         }
-        self.checkpoint()
+        self.checkpoint()?;
+        self.store().finish_checkpoints()
     }
 
     fn store(&self) -> Arc<store::mvcc::Store> {

@@ -48,7 +48,7 @@ impl Installation {
     /// Replaces the engine of `before` by the new one. `before` writes nothing from then on. Its
     /// files take no disk space once nothing reads them.
     pub fn finish(self, before: &Store) -> Result<(), Fatal> {
-        before.retire();
+        before.retire()?;
         let Self { places, engine, store } = self;
         store.without_checkpoint(|| {
             rebuild::move_aside(&places, rebuild::REPLACED_EXTENSION)?;

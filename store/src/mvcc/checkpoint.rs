@@ -11,7 +11,8 @@
 //!    [`RemovalBacklog`].
 //!
 //! The engine keeps all that it rewrites in memory until it is maintained. So it is also maintained
-//! during a checkpoint, each time that enough bytes have been rewritten.
+//! during a checkpoint, each time that enough bytes have been rewritten. It is maintained at the end
+//! of a checkpoint unless the next one will follow soon: that takes a dozen syncs.
 //!
 //! If a checkpoint is interrupted at any point, the engine has the state of its meta row. It may
 //! also have rows above that revision, which the next checkpoint removes, and rows that compactions
@@ -49,6 +50,8 @@ const DROPPED_VALUES_FACTOR: usize = 4;
 /// Portions of the backlog that are removed even if the next checkpoint is due, so that the backlog
 /// cannot grow without limit.
 const PORTIONS_MIN: usize = 2;
+/// The store is under load if this part of the RAM for rows fills during a checkpoint.
+const LOAD_DIVISOR: usize = 16;
 
 /// The rows and the state that a checkpoint is writing. Readers still find the rows here.
 #[derive(Debug)]
@@ -76,6 +79,8 @@ pub(super) struct CheckpointState {
     rewritten: u64,
     /// Number of times that the engine was maintained in this checkpoint.
     maintained: u32,
+    /// The last checkpoint has ended without maintaining the engine.
+    is_maintenance_delayed: bool,
     /// The engine has rows of a checkpoint that was interrupted before it wrote its meta row.
     has_interrupted_checkpoint: bool,
     /// Set by `retire`: this store must not write to the engine.
@@ -99,6 +104,7 @@ impl CheckpointState {
             auth_rows,
             rewritten,
             maintained,
+            is_maintenance_delayed: false,
             has_interrupted_checkpoint: is_cut_off,
             retired,
         }
@@ -150,9 +156,12 @@ impl Store {
     }
 
     /// Ends all writes to the engine, because another store is about to replace this one. Waits for
-    /// a checkpoint in progress.
-    pub fn retire(&self) {
-        self.checkpointing.lock().expect("a panic ends the process").retired = true;
+    /// a checkpoint in progress, and maintains the engine: one that is open would write when it is
+    /// dropped.
+    pub fn retire(&self) -> Result<(), Fatal> {
+        let mut work = self.checkpointing.lock().expect("a panic ends the process");
+        work.retired = true;
+        self.maintain_if_delayed(&mut work)
     }
 
     /// Like [`Store::checkpoint`], but first asks `durable` whether the log is durable up to the
@@ -187,15 +196,33 @@ impl Store {
         let released = self.state_mut().frozen.take();
         drop((released, frozen));
         let removed = self.remove_dropped(&mut work)?;
-        self.maintain(&mut work)?;
+        work.is_maintenance_delayed = true;
+        if !self.is_under_load() || self.engine.has_unused_space() {
+            self.maintain(&mut work)?;
+        }
         let left = work.backlog.len();
         let maintained = std::mem::take(&mut work.maintained);
         tracing::debug!(frozen_bytes, removed, left, maintained, "checkpoint");
         Ok(true)
     }
 
+    /// True if so many rows were written during a checkpoint that the next one will follow soon.
+    fn is_under_load(&self) -> bool {
+        self.state().recent.bytes() > self.options.recent_bytes_max / LOAD_DIVISOR
+    }
+
+    /// Maintains the engine, if the last checkpoint has left that to the next one. To be called when
+    /// none has followed for a while.
+    pub fn finish_checkpoints(&self) -> Result<(), Fatal> {
+        self.maintain_if_delayed(&mut self.checkpointing.lock().expect("a panic ends the process"))
+    }
+
+    fn maintain_if_delayed(&self, work: &mut CheckpointState) -> Result<(), Fatal> {
+        if work.is_maintenance_delayed { self.maintain(work) } else { Ok(()) }
+    }
+
     fn maintain(&self, work: &mut CheckpointState) -> Result<(), Fatal> {
-        work.rewritten = 0;
+        (work.rewritten, work.is_maintenance_delayed) = (0, false);
         work.maintained += 1;
         self.engine.maintain()
     }

@@ -1,6 +1,7 @@
 //! Costs that must stay small with many keys, versions or writes.
 
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -63,8 +64,10 @@ fn the_cost_of_overwriting_one_key_is_not_quadratic() {
 }
 
 /// An engine so slow that a client writes before each scan.
+#[derive(Default)]
 struct SlowEngine {
     inner: MemoryEngine,
+    maintained: AtomicU32,
     writes_to: Arc<OnceLock<Weak<Store>>>,
 }
 
@@ -109,6 +112,7 @@ impl Engine for SlowEngine {
     }
 
     fn maintain(&self) -> Result<(), Fatal> {
+        self.maintained.fetch_add(1, Relaxed);
         self.inner.maintain()
     }
 
@@ -122,7 +126,7 @@ fn writes_during_a_compaction_stay_within_the_memory_limit() {
     const RECENT_BYTES_MAX: usize = 16 * VALUE_BYTES;
     const STEP_WRITES: u64 = 4;
     let writes_to = Arc::new(OnceLock::new());
-    let engine = SlowEngine { inner: MemoryEngine::new(), writes_to: writes_to.clone() };
+    let engine = SlowEngine { writes_to: writes_to.clone(), ..SlowEngine::default() };
     let store = Arc::new(Store::open(Arc::new(engine), StoreOptions::default()).unwrap());
     for key in 0..20_000_u32 {
         let put = PutRequest { key: key.to_le_bytes().to_vec(), ..Default::default() };
@@ -141,6 +145,31 @@ fn writes_during_a_compaction_stay_within_the_memory_limit() {
     }
     assert_eq!(store.compaction_finished(), revision);
     assert!(rounds > 3, "{} bytes were written meanwhile", store.sizes().live_bytes);
+}
+
+#[test]
+fn the_engine_stays_open_only_while_checkpoints_follow_each_other() {
+    let engine = Arc::new(SlowEngine::default());
+    let options = StoreOptions { recent_bytes_max: 4 * VALUE_BYTES, ..StoreOptions::default() };
+    let store = Store::open(engine.clone(), options).unwrap();
+    let put = || {
+        let value = vec![1; VALUE_BYTES];
+        apply(&store, Op::Put(PutRequest { key: "k".into(), value, ..Default::default() }));
+        true
+    };
+    let checkpoint_with_writes = || assert!(store.checkpoint_if(|_| put()).unwrap());
+    let maintained = || engine.maintained.swap(0, Relaxed);
+    put();
+    (0..3).for_each(|_| checkpoint_with_writes());
+    assert_eq!(maintained(), 0);
+    (0..2).for_each(|_| store.finish_checkpoints().unwrap());
+    assert_eq!(maintained(), 1);
+    store.checkpoint().unwrap();
+    assert_eq!(maintained(), 1);
+    put();
+    checkpoint_with_writes();
+    store.retire().unwrap();
+    assert_eq!(maintained(), 1);
 }
 
 /// No client writes after the compaction.
