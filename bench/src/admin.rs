@@ -6,20 +6,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::Client;
+use harness::http::HttpRequest;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, StatusRequest,
+    RangeRequest,
 };
 
 const RETRY_EVERY: Duration = Duration::from_millis(2);
 const REVOKE_ATTEMPTS: u32 = 20;
 
-/// Returns the version that a server reports.
+/// Returns the version of a server's program. kvd reports that of etcd's API, and its own beside it.
 pub(crate) fn version(endpoint: &str) -> Result<String> {
-    block_on(async {
-        let mut client = Client::connect(endpoint).await?;
-        Ok(client.maintenance.status(StatusRequest {}).await?.into_inner().version)
-    })
+    let page = HttpRequest::get(endpoint, "/version").send()?.text()?;
+    let versions: serde_json::Value = serde_json::from_str(&page).context("the page /version")?;
+    let version = ["kvd", "etcdserver"].into_iter().find_map(|name| versions[name].as_str());
+    Ok(version.context("the page /version has no version")?.to_owned())
 }
 
 /// Waits until a linearizable read succeeds.

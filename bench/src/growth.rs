@@ -160,7 +160,9 @@ fn with_keys(existing: u32, keys: u32, servers: &mut Servers<'_>, size: &RunSize
     }
     puts.fill_in_batches(&servers.leader()?, existing, 0)?;
     servers.wait_until_idle()?;
+    servers.load_into_page_cache()?;
     let read = at_leader(&Scenario { kind: Kind::Range, ..puts.clone() }, servers, size)?;
+    servers.load_into_page_cache()?;
     let lists = Scenario { kind: Kind::Page, ..puts.clone() }.clients(10, 10);
     let list = at_leader(&lists, servers, size)?;
     let (rss, restart) = (servers.resident_mb()?, servers.restart()?);

@@ -1,6 +1,7 @@
 //! Servers that kvbench starts: one member or a cluster on this machine, on empty data directories.
 
 use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -182,6 +183,21 @@ impl Servers<'_> {
             }
         }
         print::progress("the servers are busy without requests; the next figures include that");
+        Ok(())
+    }
+
+    /// Reads the leader's files, so that the page cache has them. Some virtual machines empty it although
+    /// there is free memory, and reads of a large store would then measure the disk.
+    pub(crate) fn load_into_page_cache(&self) -> Result<()> {
+        let member = self.cluster.node(self.leader).member_dir();
+        // The values of kvd, and the database of etcd.
+        let values = std::fs::read_dir(member.join("db/values")).into_iter().flatten().flatten();
+        for path in values.map(|file| file.path()).chain([member.join("snap/db")]) {
+            match File::open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => drop(io::copy(&mut file?, &mut io::sink())?),
+            }
+        }
         Ok(())
     }
 

@@ -89,7 +89,9 @@ pub(super) fn large_reads(servers: &Servers<'_>, size: &RunSize) -> Result<Figur
     let reads = Scenario::streams(Kind::Range).keys(size.keys);
     reads.fill_in_batches(&servers.leader()?, 0, 0)?;
     servers.wait_until_idle()?;
+    servers.load_into_page_cache()?;
     let read = at_leader(&reads, servers, size)?;
+    servers.load_into_page_cache()?;
     let list = at_leader(&Scenario { kind: Kind::Page, ..reads }.clients(10, 10), servers, size)?;
     Ok(vec![
         ("rate", read.tally.per_second()),
