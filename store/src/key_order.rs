@@ -2,8 +2,21 @@
 //! that compares them would spend its time on both. This one sorts numbers that have a few bytes of
 //! each key, and reads further bytes only of keys that are equal up to there.
 
+use std::ops::Range;
+
+use prost::encoding::decode_varint;
+
 /// Bytes of a key in a number. The last byte of the number is their count.
 const DIGIT_BYTES: usize = 7;
+
+/// Returns the key of an encoded `KeyValue`, which is its first field. Empty if there is none.
+pub(crate) fn key_in(kv: &[u8]) -> &[u8] {
+    let key = kv.strip_prefix(&[0x0a]).and_then(|mut field| {
+        let length = decode_varint(&mut field).ok()?;
+        field.get(..usize::try_from(length).ok()?)
+    });
+    key.unwrap_or_default()
+}
 
 /// Returns the positions `0..count` in the order of their keys. Equal keys keep their order.
 pub(crate) fn sorted_positions<'k>(
@@ -21,8 +34,7 @@ pub(crate) fn sorted_positions<'k>(
         }
         part.sort_by_key(|(number, _)| *number);
         for equal in part.chunk_by(|a, b| a.0 == b.0) {
-            let may_continue = usize::from(equal[0].0 as u8) == DIGIT_BYTES;
-            if equal.len() > 1 && may_continue {
+            if equal.len() > 1 && may_continue(equal[0].0) {
                 unsorted.push((start..start + equal.len(), depth + DIGIT_BYTES));
             }
             start += equal.len();
@@ -31,14 +43,28 @@ pub(crate) fn sorted_positions<'k>(
     order.into_iter().map(|(_, position)| position)
 }
 
-fn digit(rest: &[u8]) -> u64 {
-    let mut bytes = rest.first_chunk().copied().unwrap_or_else(|| {
-        let mut padded = [0; DIGIT_BYTES + 1];
-        padded[..rest.len()].copy_from_slice(rest);
-        padded
-    });
-    bytes[DIGIT_BYTES] = rest.len().min(DIGIT_BYTES) as u8;
-    u64::from_be_bytes(bytes)
+/// Returns a number with the first bytes of a key. Keys with different numbers are in their order.
+#[inline]
+pub(crate) fn digit(key: &[u8]) -> u64 {
+    digit_in(key, 0..key.len())
+}
+
+/// The same for a key in a buffer. It is faster if other bytes follow a short key.
+#[inline]
+pub(crate) fn digit_in(buffer: &[u8], key: Range<usize>) -> u64 {
+    let rest = &buffer[key.start..];
+    let word = match rest.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        None => rest.iter().rfold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+    };
+    let count = key.len().min(DIGIT_BYTES);
+    word & !(u64::MAX >> (8 * count)) | count as u64
+}
+
+/// True if keys that have this number can be different.
+#[inline]
+pub(crate) fn may_continue(digit: u64) -> bool {
+    usize::from(digit as u8) == DIGIT_BYTES
 }
 
 #[cfg(test)]

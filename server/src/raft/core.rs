@@ -395,7 +395,17 @@ impl RaftDriver {
         self.refresh_leader().await?;
         self.promote_next();
         self.transfer_if_disk_is_slow();
+        self.evict_entries();
         Ok(())
+    }
+
+    /// Frees the memory of the entries that are applied and, at a leader, that all members have.
+    fn evict_entries(&self) {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let replicated = metrics.replication.iter().flat_map(BTreeMap::values);
+        let done = replicated.fold(metrics.last_applied, |done, id| done.min(*id));
+        self.log.evict(done.map_or(0, |id| id.index + 1));
     }
 
     /// Returns an error, which ends the process, if openraft has stopped. Also drops forwarded

@@ -8,11 +8,13 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use store::mutants::{Bug, injected};
+use store::prefetch::prefetch_start;
 use store::wal::Wal;
 use store::{Fatal, LogId};
 use tokio::sync::oneshot;
@@ -54,6 +56,11 @@ impl Log {
         self.wal.wait_flushed(index.min(self.last().index));
     }
 
+    /// Frees the memory of the entries up to `index`, as far as they are synced.
+    pub fn evict(&self, index: u64) {
+        self.wal.evict(index);
+    }
+
     /// The newest term in which this member has voted or followed a leader.
     pub fn term(&self) -> u64 {
         self.newest_vote().map_or(0, |vote| vote.leader_id.term)
@@ -87,7 +94,22 @@ impl Log {
     /// Reads the entries `first..end`, counted from 1: at least one, and then up to `bytes_max`.
     fn read(&self, first: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let entries = self.wal.read(first, end, bytes_max).map_err(to_io)?;
-        entries.into_iter().map(|(id, payload)| entry(id, payload)).collect()
+        entries.iter().for_each(|(_, payload)| prefetch_start(payload));
+        let mut decoded = Vec::with_capacity(entries.len());
+        for (id, payload) in entries {
+            decoded.push(entry(id, payload)?);
+        }
+        Ok(decoded)
+    }
+
+    /// Like `read`. Reads from the disk on another thread, so that heartbeats do not wait for it.
+    async fn read_beside(&self, first: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        if self.wal.is_in_memory(first) {
+            return self.read(first, end, bytes_max);
+        }
+        let log = self.clone();
+        let read = move || log.read(first, end, bytes_max);
+        tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
     }
 
     /// Converts an openraft range to positions counted from 1, and limits it to existing entries.
@@ -178,14 +200,7 @@ impl RaftLogReader<Types> for Log {
         if first >= end {
             return Ok(Vec::new());
         }
-        if self.wal.is_in_memory(first) {
-            return self.read(first, end, limits::APPEND_BYTES_MAX);
-        }
-        // For a follower that is behind. On another thread, so that heartbeats to the other members
-        // do not wait for the disk.
-        let log = self.clone();
-        let read = move || log.read(first, end, limits::APPEND_BYTES_MAX);
-        tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+        self.read_beside(first, end, limits::APPEND_BYTES_MAX).await
     }
 
     /// Reads lazily, so that the replay of a long log holds one group of entries in memory at a
@@ -197,34 +212,18 @@ impl RaftLogReader<Types> for Log {
     where
         R: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
     {
-        let (mut next, end, mut purged) = match self.clamp_unpurged(range) {
-            Ok((next, end)) => (next, end, None),
-            Err(error) => (0, 0, Some(error)),
-        };
-        let log = self.clone();
-        let mut group = Vec::new().into_iter();
-        tokio_stream::iter(std::iter::from_fn(move || {
-            if let Some(error) = purged.take() {
-                return Some(Err(error));
+        let unread = (self.clone(), self.clamp_unpurged(range));
+        let groups = stream::try_unfold(unread, async |(log, range)| {
+            let (first, end) = range?;
+            if first >= end {
+                return Ok(None);
             }
-            if let Some(entry) = group.next() {
-                return Some(Ok(entry));
-            }
-            if next >= end {
-                return None;
-            }
-            match log.read(next, end, limits::APPLY_BYTES_MAX) {
-                Ok(entries) => {
-                    next += entries.len() as u64;
-                    group = entries.into_iter();
-                    group.next().map(Ok)
-                }
-                Err(error) => {
-                    next = end;
-                    Some(Err(error))
-                }
-            }
-        }))
+            let group = log.read_beside(first, end, limits::APPLY_BYTES_MAX).await?;
+            let rest = (log, Ok((first + group.len() as u64, end)));
+            let has_entries = !group.is_empty();
+            io::Result::Ok(has_entries.then(|| (stream::iter(group).map(Ok), rest)))
+        });
+        groups.try_flatten()
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>, io::Error> {

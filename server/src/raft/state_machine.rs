@@ -18,7 +18,7 @@ use tokio_stream::StreamExt;
 
 use super::forward::ForwardedProposals;
 use super::install::{PreparedInstallation, PreparedState};
-use super::types::{self, Entry, Outcome, Types};
+use super::types::{self, Entry, Outcome, Proposal, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
 use crate::limits;
@@ -57,32 +57,98 @@ pub struct StateMachine {
     pub written_bytes: usize,
 }
 
+/// A committed entry, and the receiver of its result.
+struct Committed {
+    entry: Entry,
+    /// The decoded proposal, if the entry has one.
+    command: Option<Command>,
+    responder: Option<ApplyResponder<Types>>,
+}
+
+/// Number and size in bytes of the entries that are decoded together. They fit into the processor's
+/// cache, with their parts of the index.
+const GROUP_ENTRIES_MAX: usize = 32;
+const GROUP_BYTES_MAX: usize = 32 << 10;
+
+/// Fills `group` with the next entries. It stays empty at the end of the stream.
+async fn next_group(
+    entries: &mut (impl Stream<Item = io::Result<EntryResponder<Types>>> + Unpin),
+    group: &mut Vec<Committed>,
+) -> io::Result<()> {
+    let mut bytes = 0;
+    while group.len() < GROUP_ENTRIES_MAX && bytes < GROUP_BYTES_MAX {
+        let Some((entry, responder)) = entries.try_next().await? else { break };
+        if let EntryPayload::Normal(proposal) = &entry.payload {
+            proposal.prefetch();
+            bytes += proposal.command_len();
+        }
+        group.push(Committed { entry, command: None, responder });
+    }
+    for Committed { entry, command, .. } in group {
+        let EntryPayload::Normal(proposal) = &entry.payload else { continue };
+        *command = Some(proposal.command().map_err(|error| {
+            let id = types::log_id(&entry.log_id);
+            let what = format!("log entry {id} is not a command: {error}");
+            io::Error::new(io::ErrorKind::InvalidData, what)
+        })?);
+    }
+    Ok(())
+}
+
 impl StateMachine {
-    async fn apply_entry(&self, store: &Arc<Store>, entry: &Entry) -> io::Result<ApplyResult> {
+    /// Applies an entry, and adds its results to the run.
+    async fn apply_entry(
+        &self,
+        store: &Arc<Store>,
+        Committed { entry, command, responder }: Committed,
+        run: &mut ApplyBatch,
+    ) -> io::Result<()> {
         let id = types::log_id(&entry.log_id);
-        let applied = match &entry.payload {
-            EntryPayload::Blank => store.apply(id, ApplyInput::Blank),
-            EntryPayload::Normal(proposal) => {
-                let command = proposal.command().map_err(|error| {
-                    let what = format!("log entry {id} is not a command: {error}");
-                    io::Error::new(io::ErrorKind::InvalidData, what)
-                })?;
-                let began = Instant::now();
-                let (command, applied) = apply_command(store, id, command).await?;
-                if let Ok(applied) = &applied {
-                    let took = began.elapsed();
-                    METRICS.count_command(&command, applied, took);
-                    slow::log_slow_command(&command, applied, took);
-                    self.lessor.applied(&command, &applied.outcome);
-                    self.authorizer.applied(id, &command, &applied.outcome);
-                }
-                applied
+        run.began.get_or_insert_with(Instant::now);
+        let applied = match (command, &entry.payload) {
+            (Some(command), _) => self.apply_command(store, id, command).await?,
+            (None, EntryPayload::Membership(membership)) => {
+                let membership = types::membership_message(membership);
+                store.apply(id, ApplyInput::Membership(&membership)).map_err(io::Error::other)?
             }
-            EntryPayload::Membership(membership) => {
-                store.apply(id, ApplyInput::Membership(&types::membership_message(membership)))
-            }
+            (None, _) => store.apply(id, ApplyInput::Blank).map_err(io::Error::other)?,
         };
-        applied.map_err(io::Error::other)
+        run.events.extend(applied.events);
+        let outcome = Outcome(applied.outcome);
+        let proposal = match &entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal),
+            _ => None,
+        };
+        run.written_bytes += proposal.map_or(0, Proposal::command_len);
+        if let Some(responder) = responder {
+            run.answer_bytes += outcome.held_bytes();
+            run.answers.push((responder, outcome));
+        } else if let Some(waiter) = proposal.and_then(|proposal| self.forwarded.take(proposal)) {
+            run.answer_bytes += outcome.held_bytes();
+            run.forwarded.push((waiter, outcome));
+        }
+        Ok(())
+    }
+
+    async fn apply_command(
+        &self,
+        store: &Arc<Store>,
+        id: LogId,
+        mut command: Command,
+    ) -> io::Result<ApplyResult> {
+        let began = Instant::now();
+        let applied;
+        if store.apply_would_block(&command) {
+            (command, applied) = apply_beside(store.clone(), id, command).await?;
+        } else {
+            applied = store.apply(id, ApplyInput::Command(&command));
+        }
+        let (applied, took) = (applied.map_err(io::Error::other)?, began.elapsed());
+        METRICS.count_command(&command, &applied, took);
+        slow::log_slow_command(&command, &applied, took);
+        self.lessor.applied(&command, &applied.outcome);
+        self.authorizer.applied(id, &command, &applied.outcome);
+        Ok(applied)
     }
 }
 
@@ -129,30 +195,18 @@ impl RaftStateMachine<Types> for StateMachine {
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         let (store, mut run) = (self.current.load(), ApplyBatch::default());
-        while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            run.began.get_or_insert_with(Instant::now);
-            let applied = self.apply_entry(&store, &entry).await?;
-            run.events.extend(applied.events);
-            let outcome = Outcome(applied.outcome);
-            if let EntryPayload::Normal(proposal) = &entry.payload {
-                run.written_bytes += proposal.command_len();
+        let mut group = Vec::new();
+        loop {
+            next_group(&mut entries, &mut group).await?;
+            if group.is_empty() {
+                break;
             }
-            match (&entry.payload, responder) {
-                (EntryPayload::Normal(proposal), None) => {
-                    if let Some(waiter) = self.forwarded.take(proposal) {
-                        run.answer_bytes += outcome.held_bytes();
-                        run.forwarded.push((waiter, outcome));
-                    }
+            store.prefetch(group.iter().filter_map(|it| it.command.as_ref()));
+            for committed in group.drain(..) {
+                self.apply_entry(&store, committed, &mut run).await?;
+                if run.is_long() {
+                    self.end(std::mem::take(&mut run)).await;
                 }
-                (_, Some(responder)) => {
-                    run.answer_bytes += outcome.held_bytes();
-                    run.answers.push((responder, outcome));
-                }
-                (_, None) => {}
-            }
-            if run.is_long() {
-                self.end(std::mem::take(&mut run)).await;
             }
         }
         self.end(run).await;
@@ -270,18 +324,13 @@ impl StateMachine {
     }
 }
 
-/// Applies a command, on another thread if it needs rows that are not in memory or deletes many
-/// keys: heartbeats would be late. The caller must apply nothing else meanwhile.
-async fn apply_command(
-    store: &Arc<Store>,
+/// Applies a command on another thread. It needs rows that are not in memory or deletes many keys, so
+/// heartbeats would be late. The caller must apply nothing else meanwhile.
+async fn apply_beside(
+    store: Arc<Store>,
     id: LogId,
     command: Command,
 ) -> Result<(Command, Result<ApplyResult, Fatal>), io::Error> {
-    if !store.apply_would_block(&command) {
-        let applied = store.apply(id, ApplyInput::Command(&command));
-        return Ok((command, applied));
-    }
-    let store = store.clone();
     let work = move || {
         let applied = store.apply(id, ApplyInput::Command(&command));
         (command, applied)

@@ -150,7 +150,7 @@ impl Hub {
         batch: &mut Batch,
     ) -> Result<(), Fatal> {
         for change in &revision.events {
-            if spec.wants(change.kind) && spec.span.contains(&change.key) {
+            if spec.wants(change.kind) && spec.span.contains(change.key()) {
                 let mut previous = PreviousValue::new(&*self.source, revision, change);
                 let prev_kv = if spec.prev_kv { previous.get()? } else { None };
                 batch.push(revision.main, change, prev_kv);

@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     fn run(revisions: std::ops::RangeInclusive<i64>) -> Run {
-        let revision = |main| Arc::new(RevisionEvents { main, events: Vec::new() });
+        let revision = |main| Arc::new(RevisionEvents { main, events: Default::default() });
         Arc::new(revisions.map(revision).collect())
     }
 

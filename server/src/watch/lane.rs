@@ -153,7 +153,7 @@ impl LaneState {
         let on_disk = replaced.filter_map(|change| {
             let at = change.previous?;
             let mut is_wanted = false;
-            self.index.wanting(&change.key, |key| is_wanted |= self.watchers[key].spec.prev_kv);
+            self.index.wanting(change.key(), |key| is_wanted |= self.watchers[key].spec.prev_kv);
             (is_wanted && self.hub.source.row_would_block(at)).then_some(at)
         });
         on_disk.collect()
@@ -166,7 +166,7 @@ impl LaneState {
             for change in &revision.events {
                 let mut previous = PreviousValue::new(source, revision, change);
                 let mut outcome = Ok(());
-                index.wanting(&change.key, |key| {
+                index.wanting(change.key(), |key| {
                     let watcher = &mut watchers[key];
                     let Position::Synced { from } = watcher.place else {
                         unreachable!("the index holds synced watchers only");

@@ -219,7 +219,7 @@ impl Reader for ClosedEngineRows {
 #[cfg(test)]
 mod tests {
     use super::super::conformance::rows;
-    use super::super::{Engine, SledEngine, SledOptions, WriteBatch};
+    use super::super::{Engine, SledEngine, SledOptions};
     use super::*;
 
     fn key(n: u32) -> Bytes {
@@ -234,7 +234,7 @@ mod tests {
         assert!(SledEngine::open_read_only(&db).unwrap().is_none());
         let engine = SledEngine::open(&db, SledOptions::default()).unwrap();
         let row = |n: u32| (key(n * 2), Bytes::from(vec![n as u8; n as usize % 900]));
-        engine.apply(WriteBatch { puts: (0..3000).map(row).collect() }).unwrap();
+        engine.apply((0..3000).map(row).collect()).unwrap();
         engine.delete_many(&(100..700).map(key).collect::<Vec<_>>()).unwrap();
         engine.flush().unwrap();
         let keys = [0, 1, 99, 100, 300, 698, 700, 1023, 4096, 5998, 5999, 9000].map(key);

@@ -341,7 +341,7 @@ fn random_calls_match_a_map<S: TestEngine>() {
                     let puts = puts.into_iter().map(|(n, len)| (key(n), vec![n as u8; len].into()));
                     let puts: Vec<(Bytes, Bytes)> = puts.collect();
                     model.extend(puts.clone());
-                    engine.apply(WriteBatch { puts }).unwrap();
+                    engine.apply(WriteBatch::from_iter(puts)).unwrap();
                 }
                 Call::Delete(keys) => {
                     let keys: Vec<Bytes> = keys.into_iter().map(key).collect();

@@ -43,7 +43,7 @@ impl EngineFixture {
             };
             let puts: Vec<(Bytes, Bytes)> = (0..200).map(row).collect();
             rows.extend(puts.clone());
-            engine.apply(WriteBatch { puts }).unwrap();
+            engine.apply(WriteBatch::from_iter(puts)).unwrap();
             engine.flush().unwrap();
             flushed.push(rows.clone());
         }
@@ -267,7 +267,7 @@ fn an_abandoned_engine_does_not_change_its_files() {
         let engine = SledEngine::open(&dir.path().join("db"), SledOptions::default()).unwrap();
         let put = |key: &'static str| {
             let puts = vec![(Bytes::from(key), Bytes::from("value"))];
-            engine.apply(WriteBatch { puts })
+            engine.apply(WriteBatch::from_iter(puts))
         };
         put("flushed").unwrap();
         engine.flush().unwrap();

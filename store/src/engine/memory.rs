@@ -73,8 +73,8 @@ impl Engine for MemoryEngine {
 
     fn apply(&self, batch: WriteBatch) -> Result<(), Fatal> {
         let mut contents = self.write();
-        let mut undo = Vec::with_capacity(batch.puts.len());
-        for (key, value) in batch.puts {
+        let mut undo = Vec::with_capacity(batch.len());
+        for (key, value) in batch.into_rows() {
             contents.dirty_bytes += (key.len() + value.len()) as u64;
             let old = contents.rows.insert(key.clone(), value);
             undo.push((key, old));
@@ -185,7 +185,7 @@ impl Engine for LayeredEngine {
     }
 
     fn apply(&self, batch: WriteBatch) -> Result<(), Fatal> {
-        self.write().extend(batch.puts.into_iter().map(|(key, value)| (key, Some(value))));
+        self.write().extend(batch.into_rows().map(|(key, value)| (key, Some(value))));
         Ok(())
     }
 
@@ -279,15 +279,15 @@ mod tests {
             (first, last) in (0..30_u8, 0..30_u8),
         ) {
             let mut model: Model = below.iter().map(|(k, v)| (key(*k), key(*v))).collect();
-            let puts = model.clone().into_iter().collect();
+            let puts = model.clone();
             let bottom = MemoryEngine::new();
-            bottom.apply(WriteBatch { puts }).unwrap();
+            bottom.apply(WriteBatch::from_iter(puts)).unwrap();
             let engine = LayeredEngine::new(bottom.reader().into());
             for (n, value) in changes {
                 match value {
                     Some(value) => {
                         model.insert(key(n), key(value));
-                        engine.apply(WriteBatch { puts: vec![(key(n), key(value))] }).unwrap();
+                        engine.apply(WriteBatch::from_iter([(key(n), key(value))])).unwrap();
                     }
                     None => {
                         model.remove(&key(n));
@@ -313,9 +313,9 @@ mod tests {
     #[test]
     fn a_visitor_can_end_the_scan_in_either_layer() {
         let bottom = MemoryEngine::new();
-        bottom.apply(WriteBatch { puts: vec![(key(1), key(1)), (key(3), key(3))] }).unwrap();
+        bottom.apply(WriteBatch::from_iter([(key(1), key(1)), (key(3), key(3))])).unwrap();
         let engine = LayeredEngine::new(bottom.reader().into());
-        engine.apply(WriteBatch { puts: vec![(key(2), key(2)), (key(4), key(4))] }).unwrap();
+        engine.apply(WriteBatch::from_iter([(key(2), key(2)), (key(4), key(4))])).unwrap();
         for count in 1..=4 {
             let mut seen = 0;
             let visit = &mut |_: &[u8], _: &[u8]| {

@@ -53,7 +53,9 @@ pub const ROW_KEY_BYTES_MAX: usize = 32;
 /// Rows to insert or replace together.
 #[derive(Debug, Default)]
 pub struct WriteBatch {
+    /// All rows but value rows.
     puts: Vec<(Bytes, Bytes)>,
+    values: Vec<(Revision, Bytes)>,
 }
 
 impl WriteBatch {
@@ -64,28 +66,40 @@ impl WriteBatch {
     /// unreadable.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
+        if is_value_row(&key) {
+            return self.put_value(value_files::revision_of(&key), value);
+        }
         let bytes = key.len() + value.len();
-        let is_short = bytes <= ROW_BYTES_MAX && key.len() <= ROW_KEY_BYTES_MAX;
         assert!(
-            is_short || is_value_row(&key),
+            bytes <= ROW_BYTES_MAX && key.len() <= ROW_KEY_BYTES_MAX,
             "a row of {bytes} bytes, {} of them its key, is too long for the engine",
             key.len()
         );
         self.puts.push((key, value));
     }
 
-    pub fn rows(&self) -> &[(Bytes, Bytes)] {
-        &self.puts
+    /// Adds the value row of a revision.
+    pub fn put_value(&mut self, at: Revision, value: Bytes) {
+        self.values.push((at, value));
+    }
+
+    /// Returns the rows with their keys, value rows last.
+    pub fn into_rows(self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let values = self.values.into_iter().map(|(at, row)| (value_files::key_of(at), row));
+        self.puts.into_iter().chain(values)
+    }
+
+    pub fn len(&self) -> usize {
+        self.puts.len() + self.values.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.puts.is_empty()
+        self.len() == 0
     }
 
     /// Bytes of all rows but value rows. The engine keeps these in memory until it is maintained.
     pub fn bytes_without_values(&self) -> usize {
-        let others = self.puts.iter().filter(|(key, _)| !is_value_row(key));
-        others.map(|(key, value)| key.len() + value.len()).sum()
+        self.puts.iter().map(|(key, value)| key.len() + value.len()).sum()
     }
 }
 

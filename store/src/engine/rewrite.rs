@@ -25,7 +25,7 @@ pub(super) fn copy_rows(from: &dyn Reader, to: &dyn Engine) -> Result<(), Fatal>
     from.scan((Bound::Unbounded, Bound::Unbounded), &mut |key, value| {
         batch_bytes += key.len() + value.len();
         batch.put(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        if !StepLimit::LONG.is_reached(batch.rows().len(), batch_bytes) {
+        if !StepLimit::LONG.is_reached(batch.len(), batch_bytes) {
             return ControlFlow::Continue(());
         }
         batch_bytes = 0;

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use super::closed_engine::{ClosedEngine, before_values, continue_with_values, open_values};
 use super::closed_rows::ClosedEngineRows;
 use super::flush_mark::FlushMark;
-use super::value_files::{FileRowChanges, ValueCheck, ValueFiles, is_value_row, revision_of};
+use super::value_files::{FileRowChanges, KEY_BYTES, ValueCheck, ValueFiles, is_value_row};
 use super::{
     Blocking, Engine, EngineStats, OpenError, ROW_BYTES_MAX, ROW_KEY_BYTES_MAX, Reader, ScanStep,
     StepLimit, ValueRead, ValueStep, Visit, WriteBatch, integrity, rewrite, scan_in_steps,
@@ -189,12 +189,9 @@ impl Engine for SledEngine {
 
     fn apply(&self, batch: WriteBatch) -> Result<(), Fatal> {
         let shared = &self.shared;
-        let is_value = |(key, _): &(Bytes, Bytes)| is_value_row(key);
-        let (values, others): (Vec<_>, Vec<_>) = batch.puts.into_iter().partition(is_value);
-        let length = |(key, value): &(Bytes, Bytes)| (key.len() + value.len()) as u64;
-        let bytes: u64 = values.iter().chain(&others).map(length).sum();
-        let values: Vec<_> =
-            values.into_iter().map(|(key, row)| (revision_of(&key), row)).collect();
+        let value_bytes: usize = batch.values.iter().map(|(_, row)| KEY_BYTES + row.len()).sum();
+        let bytes = (batch.bytes_without_values() + value_bytes) as u64;
+        let WriteBatch { puts: others, values } = batch;
         shared.open_if_closed()?;
         shared.change_values("write", |files, dir| files.append(dir, &values))?;
         let mut rows = ::sled::Batch::default();

@@ -7,7 +7,7 @@ use proto::EncodedKeyValue;
 use proto::etcdserverpb::{
     AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeRequest,
     DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest,
-    PutResponse, ResponseHeader, ResponseOp, TxnResponse, response_op,
+    PutResponse, RequestOp, ResponseHeader, ResponseOp, TxnResponse, request_op, response_op,
 };
 use proto::internal::{self, command::Op};
 
@@ -16,6 +16,7 @@ use super::auth::Need;
 use super::check;
 use super::leases::Lease;
 use super::members;
+use super::range::STEP_KEYS;
 use super::recent::RevisionEvents;
 use super::store::Store;
 use super::write::{CommandWriter, header};
@@ -91,6 +92,22 @@ pub(super) struct ApplyPosition {
 }
 
 impl Store {
+    /// Loads the parts of the index that these commands will change into the processor's cache. That
+    /// takes less time for many commands together than for one after another.
+    pub fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c internal::Command>) {
+        let mut keys: Vec<&[u8]> = Vec::new();
+        for command in commands {
+            match &command.op {
+                Some(Op::Put(put)) => keys.push(&put.key),
+                Some(Op::Txn(txn)) => keys.extend(txn.success.iter().filter_map(key_of_put)),
+                _ => {}
+            }
+        }
+        if keys.len() > 1 {
+            self.state().index.prefetch(&keys[..keys.len().min(STEP_KEYS)]);
+        }
+    }
+
     /// Applies the entry that follows the last one applied. Called by one thread.
     ///
     /// # Errors
@@ -118,6 +135,13 @@ impl Store {
         cursor.applied = id;
         cursor.revision = events.as_ref().map_or(cursor.revision, |events| events.main);
         Ok(ApplyResult { outcome, events })
+    }
+}
+
+fn key_of_put(op: &RequestOp) -> Option<&[u8]> {
+    match &op.request {
+        Some(request_op::Request::RequestPut(put)) => Some(&put.key),
+        _ => None,
     }
 }
 

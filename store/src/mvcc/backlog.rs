@@ -239,9 +239,10 @@ mod tests {
         let mut written = backlog(&all);
         let mut batch = WriteBatch::default();
         written.put_list(&mut batch);
-        assert!(batch.rows().len() > 1);
-        let (first, row) = batch.rows()[0].clone();
-        engine.apply(batch).unwrap();
+        let rows: Vec<_> = batch.into_rows().collect();
+        assert!(rows.len() > 1);
+        let (first, row) = rows[0].clone();
+        engine.apply(rows.into_iter().collect()).unwrap();
         let mut read = RemovalBacklog::default();
         let listed = read.read_list(&*engine.reader()).unwrap();
         assert_eq!(listed.iter().map(|at| at.main).collect::<Vec<_>>(), all);

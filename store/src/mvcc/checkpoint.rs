@@ -257,12 +257,12 @@ impl Store {
     /// Writes the frozen rows that no compaction has dropped.
     fn write_rows(&self, frozen: &FrozenRecent, work: &mut CheckpointState) -> Result<(), Fatal> {
         let mut batch = VersionBatch::default();
-        for events in frozen.rows.from(frozen.rows.first()) {
+        for events in frozen.rows.all() {
             let has_all_rows = frozen.rows.has_all_rows(events);
             for (event, sub) in events.events.iter().zip(0..) {
                 let at = Revision::new(events.main, sub);
                 let is_kept = has_all_rows
-                    || self.state().index.find(&event.key).is_some_and(|slot| slot.contains(at));
+                    || self.state().index.find(event.key()).is_some_and(|slot| slot.contains(at));
                 if !is_kept || at.main % 100 == 0 && injected(Bug::LosesRowAtCheckpoint) {
                     continue;
                 }

@@ -178,7 +178,7 @@ impl Store {
                 let event = event(row, previous.map(|(record, _)| record.revision()));
                 match revisions.last_mut().filter(|last| last.main == main) {
                     Some(last) => last.events.push(event),
-                    None => revisions.push(RevisionEvents { main, events: vec![event] }),
+                    None => revisions.push(RevisionEvents { main, events: [event].into() }),
                 }
             }
         }
@@ -187,13 +187,12 @@ impl Store {
 }
 
 fn event(row: StoredRow, previous: Option<Revision>) -> ChangeEvent {
-    let key = row.kv.as_bytes().slice_ref(row.key());
     let (kind, kv) = match row.tombstone {
-        true => (EventType::Delete, rows::encode_deleted(&key, row.at.main)),
+        true => (EventType::Delete, rows::encode_deleted(row.key(), row.at.main)),
         false => (EventType::Put, row.kv),
     };
     let create = kind == EventType::Put && rows::own_fields(&kv).generation.created == row.at.main;
-    ChangeEvent { kind, key, kv, previous, create }
+    ChangeEvent { kind, kv, previous, create }
 }
 
 /// Returns wanted revisions from RAM, and the first revision that was not examined.
@@ -211,7 +210,7 @@ fn from_ram(
     }
     let mut revisions = state.events_from(from);
     let examined = revisions.by_ref().take(STEP_REVISIONS);
-    let wanted = examined.filter(|it| it.events.iter().any(|event| span.contains(&event.key)));
+    let wanted = examined.filter(|it| it.events.iter().any(|event| span.contains(event.key())));
     (wanted.cloned().collect(), revisions.next().map_or(end, |next| next.main))
 }
 

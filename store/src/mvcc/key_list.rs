@@ -2,6 +2,10 @@
 //! buffer. So a key needs no allocation of its own, and a search reads little memory.
 
 use std::cmp::Ordering;
+use std::hint::select_unpredictable;
+
+use crate::key_order::{digit, digit_in, may_continue};
+use crate::prefetch::prefetch;
 
 /// Keys for which a full list makes room.
 pub(super) const GROWTH: usize = 16;
@@ -66,23 +70,37 @@ impl KeyList {
         &self.bytes[self.start(position)..self.ends[position] as usize]
     }
 
+    pub(super) fn prefetch(&self) {
+        prefetch(&self.ends[..]);
+        prefetch(&self.bytes[..]);
+    }
+
     /// Returns the position of `key`, or as the error the position at which to insert it.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (start, suffix) = key.split_at(self.prefix_bytes.min(key.len()));
-        let (mut low, mut high) = match compare(start, self.prefix()) {
-            Ordering::Less => return Err(0),
-            Ordering::Equal => (0, self.len()),
+        match compare(start, self.prefix()) {
+            Ordering::Equal if self.len() > 0 => {}
             Ordering::Greater => return Err(self.len()),
-        };
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match compare(self.suffix(middle), suffix) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => high = middle,
-            }
+            _ => return Err(0),
         }
-        Err(low)
+        let wanted = digit(suffix);
+        let compare_at = |position: usize| {
+            let found = digit_in(&self.bytes, self.start(position)..self.ends[position] as usize);
+            match found == wanted && may_continue(wanted) {
+                true => compare(self.suffix(position), suffix),
+                false => found.cmp(&wanted),
+            }
+        };
+        let (mut low, mut count) = (0, self.len());
+        while count > 1 {
+            let middle = low + count / 2;
+            low = select_unpredictable(compare_at(middle).is_gt(), low, middle);
+            count -= count / 2;
+        }
+        match compare_at(low) {
+            Ordering::Equal => Ok(low),
+            order => Err(low + usize::from(order.is_lt())),
+        }
     }
 
     /// Inserts a new key at the position that [`KeyList::find`] returns for it.

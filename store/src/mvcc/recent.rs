@@ -5,29 +5,31 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use proto::EncodedKeyValue;
 use proto::mvccpb::event::EventType;
+use smallvec::SmallVec;
 
 use super::chunks::Chunks;
 use crate::Revision;
+use crate::key_order::key_in;
+use crate::prefetch::{prefetch, prefetch_start};
 
 /// Approximate RAM of a row beyond its encoded bytes: the event, its list, counters.
 const EVENT_BYTES: usize = 208;
+/// Distance in revisions at which a pass over all rows loads their events, and at half of it the rows.
+const PREFETCH_REVISIONS: usize = 16;
 
 /// All changes of one revision.
 #[derive(Debug)]
 pub struct RevisionEvents {
     pub main: i64,
-    /// In order of sub-revision.
-    pub events: Vec<ChangeEvent>,
+    /// In order of sub-revision. Most revisions have one.
+    pub events: SmallVec<[ChangeEvent; 1]>,
 }
 
 #[derive(Clone, Debug)]
 pub struct ChangeEvent {
     pub kind: EventType,
-    /// Shares the bytes of `kv`.
-    pub key: Bytes,
     /// For a put the whole key-value pair, for a delete the key and the revision.
     pub kv: EncodedKeyValue,
     /// The version that was live before this revision.
@@ -36,7 +38,13 @@ pub struct ChangeEvent {
     pub create: bool,
 }
 
-#[derive(Debug, Default)]
+impl ChangeEvent {
+    pub fn key(&self) -> &[u8] {
+        key_in(self.kv.as_bytes())
+    }
+}
+
+#[derive(Debug)]
 pub(super) struct RecentRows {
     /// Main revision of the first entry.
     first: i64,
@@ -57,7 +65,7 @@ struct Entry {
 impl RecentRows {
     /// Creates an empty `RecentRows`. The first revision that is pushed must be `first`.
     pub(super) fn new(first: i64) -> Self {
-        Self { first, ..Self::default() }
+        Self { first, entries: Chunks::default(), bytes: 0, largest: 0 }
     }
 
     /// The lowest main revision that can be in here.
@@ -97,6 +105,22 @@ impl RecentRows {
         self.entries.iter_from(position).filter_map(|entry| entry.events.as_ref())
     }
 
+    /// All revisions that still have rows, for a caller that reads the beginning of each row.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<RevisionEvents>> {
+        self.entries.iter().enumerate().filter_map(|(position, entry)| {
+            self.prefetch_after(position);
+            entry.events.as_ref()
+        })
+    }
+
+    fn prefetch_after(&self, position: usize) {
+        let later = |distance| self.entries.get(position + distance)?.events.as_deref();
+        later(PREFETCH_REVISIONS).into_iter().for_each(prefetch);
+        if let Some(event) = later(PREFETCH_REVISIONS / 2).and_then(|it| it.events.first()) {
+            prefetch_start(event.kv.as_bytes());
+        }
+    }
+
     /// True if no compaction has dropped a row of this revision.
     pub(super) fn has_all_rows(&self, events: &RevisionEvents) -> bool {
         let entry = self.position(events.main).and_then(|position| self.entries.get(position));
@@ -123,6 +147,15 @@ impl RecentRows {
             self.first += 1;
         }
         events
+    }
+}
+
+impl Drop for RecentRows {
+    /// The allocator writes to the beginning of each row that it frees.
+    fn drop(&mut self) {
+        while self.entries.pop_front().is_some() {
+            self.prefetch_after(0);
+        }
     }
 }
 

@@ -204,7 +204,7 @@ impl VersionBatch {
         // The key counts again for its key row.
         self.bytes += bytes.len() + key.len() + BATCH_ROW_BYTES;
         self.key_rows.put(&mut self.rows, &bytes[key], (record, generation, lease));
-        self.rows.put(Bytes::copy_from_slice(&value_key(at)), value_row);
+        self.rows.put_value(at, value_row);
         record
     }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use proto::internal;
+use smallvec::SmallVec;
 
 use super::alarms::Alarms;
 use super::checkpoint::FrozenRecent;
@@ -29,7 +30,7 @@ pub(super) struct State {
     pub(super) engine_revision: i64,
     /// Changes of the command being applied, at `revision + 1`. Readers see them only once
     /// `revision` is raised.
-    pub(super) pending: Vec<ChangeEvent>,
+    pub(super) pending: SmallVec<[ChangeEvent; 1]>,
     pub(super) applied: LogId,
     pub(super) revision: i64,
     pub(super) compacted: i64,
@@ -61,7 +62,7 @@ impl State {
             recent: RecentRows::new(meta.revision + 1),
             frozen: None,
             engine_revision: meta.revision,
-            pending: Vec::new(),
+            pending: SmallVec::new(),
             applied: meta.applied,
             revision: meta.revision,
             compacted: meta.compacted,

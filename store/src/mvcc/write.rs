@@ -4,8 +4,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use prost::encoding::encoded_len_varint;
-use proto::EncodedKeyValue;
 use proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader,
@@ -74,8 +72,7 @@ impl<'a> CommandWriter<'a> {
         if state.pending.is_empty() {
             return None;
         }
-        // Without spare capacity: most revisions have one event, and a vector grows to four at once.
-        let mut events = std::mem::replace(&mut state.pending, Vec::with_capacity(1));
+        let mut events = std::mem::take(&mut state.pending);
         events.shrink_to_fit();
         let events = Arc::new(RevisionEvents { main, events });
         state.recent.push(events.clone());
@@ -161,7 +158,7 @@ impl<'a> CommandWriter<'a> {
         state.count_version(key.len(), record, put.superseded);
         let previous = put.superseded.and_then(|record| previous(state, key, record, at.main));
         let create = put.generation.created == at.main;
-        state.pending.push(event(EventType::Put, key.len(), kv, previous, create));
+        state.pending.push(ChangeEvent { kind: EventType::Put, kv, previous, create });
     }
 
     fn delete(&mut self, key: &[u8]) -> bool {
@@ -172,7 +169,7 @@ impl<'a> CommandWriter<'a> {
         state.count_version(key.len(), Record::tombstone(at), Some(superseded));
         let kv = rows::encode_deleted(key, at.main);
         let previous = previous(state, key, superseded, at.main);
-        state.pending.push(event(EventType::Delete, key.len(), kv, previous, false));
+        state.pending.push(ChangeEvent { kind: EventType::Delete, kv, previous, create: false });
         self.changes += 1;
         true
     }
@@ -206,20 +203,6 @@ impl<'a> CommandWriter<'a> {
         }
         deleted
     }
-}
-
-fn event(
-    kind: EventType,
-    key_bytes: usize,
-    kv: EncodedKeyValue,
-    previous: Option<Revision>,
-    create: bool,
-) -> ChangeEvent {
-    // The key is the first field.
-    let start = if key_bytes == 0 { 0 } else { 1 + encoded_len_varint(key_bytes as u64) };
-    let field = start..start + key_bytes;
-    debug_assert_eq!(field, rows::own_fields(&kv).key);
-    ChangeEvent { kind, key: kv.as_bytes().slice(field), kv, previous, create }
 }
 
 /// The version that was live before revision `main`, given the record that was the newest.

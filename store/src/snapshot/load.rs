@@ -193,7 +193,8 @@ impl SnapshotRows {
             let mut rows = mvcc::VersionBatch::default();
             let value = Bytes::copy_from_slice(change.value);
             mvcc::put_stored_row(&mut rows, change.revision, change.tombstone, value)?;
-            for (key, row) in rows.take().rows().iter().filter(|(key, _)| key[0] == kind) {
+            for (key, row) in rows.take().into_rows().filter(|(key, _)| key[0] == kind) {
+                let key = &key[..];
                 let is_before = match start {
                     Bound::Excluded(last) => key <= last,
                     _ => key < first,
@@ -201,7 +202,7 @@ impl SnapshotRows {
                 if is_before {
                     continue;
                 }
-                if is_after(key) || visit(key, row).is_break() {
+                if is_after(key) || visit(key, &row).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }

@@ -170,6 +170,13 @@ impl Wal {
         self.enqueue(state, WriteOp::Purge(upto));
     }
 
+    /// Frees the memory of the durable entries up to `index`. They can still be read from the disk.
+    pub fn evict(&self, index: u64) {
+        let mut state = self.lock();
+        let upto = index.min(state.flushed);
+        state.cache.purge(upto);
+    }
+
     /// True if [`Self::read`] from `first` on needs no disk access.
     pub fn is_in_memory(&self, first: u64) -> bool {
         self.lock().cache.first().is_some_and(|cached| cached <= first)

@@ -18,6 +18,8 @@ use super::shared::Shared;
 const CHUNK: usize = 64 << 10;
 /// RAM of a cached entry beyond its payload.
 const ENTRY_BYTES: usize = 112;
+/// Entries for which a read makes room before it knows their size.
+const RESERVED_ENTRIES_MAX: u64 = 1024;
 
 type Entries = Vec<(LogId, Bytes)>;
 
@@ -162,7 +164,7 @@ impl Cache {
     fn read(&self, first: u64, end: u64, bytes_max: usize) -> Vec<(LogId, Bytes)> {
         let begin = self.first().expect("a read from the cache finds its first entry in it");
         let mut bytes = 0;
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity((end - first).min(RESERVED_ENTRIES_MAX) as usize);
         for entry in self.entries.range((first - begin) as usize..) {
             bytes += entry.1.len();
             if entry.0.index >= end || (bytes > bytes_max && !entries.is_empty()) {
@@ -178,7 +180,11 @@ impl Cache {
         while self.bytes > self.bytes_max && self.first().is_some_and(|index| index <= flushed) {
             self.pop_front();
         }
-        // Releases memory after a burst of entries.
+        self.shrink();
+    }
+
+    /// Releases memory after a burst of entries.
+    fn shrink(&mut self) {
         if self.entries.capacity() > 4096 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
         }
@@ -195,6 +201,7 @@ impl Cache {
         while self.first().is_some_and(|first| first <= index) {
             self.pop_front();
         }
+        self.shrink();
     }
 
     fn pop_front(&mut self) {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::mutants::{Bug, injected};
+use crate::prefetch::prefetch;
 use crate::{Fatal, LogId};
 
 use super::index::{IndexPoint, PointSampler};
@@ -22,6 +23,8 @@ const USED_BEFORE_NEXT: u32 = 16;
 const LARGE_GROUP_BYTES: u64 = 64 << 10;
 /// Maximum size of the buffer. A larger group is written in pieces.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
+/// Distance at which entries are loaded before they are encoded. Another thread has written them.
+const PREFETCH_ENTRIES: usize = 2;
 
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
@@ -125,7 +128,10 @@ impl Writer {
     fn encode(&mut self, op: &WriteOp) -> Result<(), Fatal> {
         match op {
             WriteOp::Entries(entries, _) => {
-                for (id, payload) in entries {
+                for (position, (id, payload)) in entries.iter().enumerate() {
+                    if let Some((_, later)) = entries.get(position + PREFETCH_ENTRIES) {
+                        prefetch(&later[..]);
+                    }
                     self.entry(*id, payload)?;
                 }
             }

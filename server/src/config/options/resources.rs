@@ -30,7 +30,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "log-cache-bytes",
         Bytes,
         "8MiB",
-        "Memory for the cache of recent log entries. The default is at most 1/128 of the memory.",
+        "Memory for the log entries that are not applied or that a follower still needs. The \
+         default is at most 1/128 of the memory.",
     ),
     option(
         "snapshot-log-bytes",

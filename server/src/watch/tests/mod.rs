@@ -310,7 +310,7 @@ impl Expected {
         for revision in model.all() {
             if (self.next..=last).contains(&revision.main) {
                 let changes = revision.events.iter().filter(|change| {
-                    self.spec.wants(change.kind) && self.spec.span.contains(&change.key)
+                    self.spec.wants(change.kind) && self.spec.span.contains(change.key())
                 });
                 wanted.extend(changes.map(|change| (revision.main, change.clone())));
             }

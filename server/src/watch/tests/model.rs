@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use bytes::Bytes;
 use proto::mvccpb::event::EventType;
 use proto::{EncodedKeyValue, KeyValue};
 use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents};
@@ -47,7 +46,7 @@ impl Model {
         if events.is_empty() {
             return None;
         }
-        let revision = Arc::new(RevisionEvents { main, events });
+        let revision = Arc::new(RevisionEvents { main, events: events.into() });
         state.revisions.push(revision.clone());
         Some(revision)
     }
@@ -90,7 +89,6 @@ impl State {
         self.rows.insert(at, encoded.clone());
         ChangeEvent {
             kind,
-            key: Bytes::from(key.to_owned()),
             kv: encoded,
             create: kind == EventType::Put && previous.is_none(),
             previous: previous.map(|(at, _)| at),
@@ -113,7 +111,7 @@ impl HistorySource for Model {
             return Err(Refusal::Compacted.into());
         }
         let changes = |events: &Arc<RevisionEvents>| {
-            events.main >= from && events.events.iter().any(|event| span.contains(&event.key))
+            events.main >= from && events.events.iter().any(|event| span.contains(event.key()))
         };
         let next = state.revisions.iter().find(|events| changes(events));
         Ok(next.map_or(i64::MAX, |events| events.main))
@@ -135,10 +133,11 @@ impl HistorySource for Model {
         let after = state.revisions.iter().filter(|revision| revision.main >= from);
         for revision in after.take(limits.revisions) {
             next = revision.main + 1;
-            let wanted = revision.events.iter().filter(|event| span.contains(&event.key)).cloned();
+            let wanted = revision.events.iter().filter(|event| span.contains(event.key())).cloned();
             let wanted = wanted.collect::<Vec<_>>();
             if !wanted.is_empty() {
-                events.push(Arc::new(RevisionEvents { main: revision.main, events: wanted }));
+                events
+                    .push(Arc::new(RevisionEvents { main: revision.main, events: wanted.into() }));
             }
             if events.iter().flat_map(|revision| &revision.events).count() * 64 >= limits.bytes {
                 break;

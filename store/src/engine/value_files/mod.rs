@@ -43,7 +43,7 @@ use crate::disk::{Disk, DiskFile};
 /// First byte of the keys of rows that are in value files. Two numbers of 8 bytes follow: main and
 /// sub-revision.
 pub(crate) const VALUE_ROWS: u8 = 0xF0;
-const KEY_BYTES: usize = 17;
+pub(super) const KEY_BYTES: usize = 17;
 /// First byte of the keys of sled's rows about value files.
 pub(super) const FILE_ROWS: u8 = 0xFF;
 const DIR: &str = "values";
@@ -115,7 +115,7 @@ pub(crate) fn value_key(at: Revision) -> [u8; KEY_BYTES] {
     key
 }
 
-fn key_of(at: Revision) -> Bytes {
+pub(super) fn key_of(at: Revision) -> Bytes {
     Bytes::copy_from_slice(&value_key(at))
 }
 
@@ -339,11 +339,14 @@ impl ValueFiles {
         revisions: &[Revision],
         blocking: Blocking,
     ) -> io::Result<ValueRead> {
-        let (files, mut places) = (self.files(), Vec::with_capacity(revisions.len()));
+        let (files, mut found) = (self.files(), Vec::with_capacity(revisions.len()));
+        // Two passes: a place has a counted reference, and counting waits for all earlier reads of memory.
         for at in revisions {
-            let Some(place) = place_of(&files, *at) else { return Ok(ValueRead::Missing(*at)) };
-            places.push(place);
+            let Some(row) = find(&files, *at) else { return Ok(ValueRead::Missing(*at)) };
+            found.push(row);
         }
+        let places: Vec<RowPlace> =
+            found.into_iter().map(|(file, row)| files[file].place(row)).collect();
         drop(files);
         Ok(read_rows(&places, blocking)?.map_or(ValueRead::WouldBlock, ValueRead::Found))
     }

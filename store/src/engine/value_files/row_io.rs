@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use prost::encoding::decode_varint;
 
 use crate::Revision;
 use crate::disk::{DiskFile, read_full_at, write_all_at};
 use crate::engine::Blocking;
-use crate::key_order::sorted_positions;
+use crate::key_order::{key_in, sorted_positions};
+use crate::prefetch::prefetch;
 
 /// Length of the CRC-32 at the end of each row.
 pub(super) const CRC_BYTES: usize = 4;
@@ -20,6 +20,9 @@ const GAP_BYTES_MAX: u32 = 4096;
 const CALL_BYTES: u32 = 256 << 10;
 /// A file is synced after this many bytes, so that a sync of the log does not wait for more.
 const SYNC_BYTES: u32 = 4 << 20;
+/// Distance at which rows are loaded before they are written. In the order of their keys, they are in
+/// random places of the memory.
+const PREFETCH_ROWS: usize = 4;
 
 /// The place of a row with its CRC. The row can be read even if its file is removed meanwhile.
 pub(super) struct RowPlace {
@@ -36,9 +39,14 @@ pub(super) fn write_rows(
     mut start: u32,
     bodies: &[(Revision, Bytes)],
 ) -> io::Result<Vec<u32>> {
-    let keys: Vec<&[u8]> = bodies.iter().map(|(_, body)| key_in(body).unwrap_or(&[])).collect();
+    // The row of a tombstone has no key at its beginning. No range reads it.
+    let keys: Vec<&[u8]> = bodies.iter().map(|(_, body)| key_in(body)).collect();
+    let order: Vec<usize> = sorted_positions(keys.len(), |position| keys[position]).collect();
     let (mut starts, mut buffer) = (vec![0; bodies.len()], Vec::new());
-    for position in sorted_positions(keys.len(), |position| keys[position]) {
+    for (rank, &position) in order.iter().enumerate() {
+        let later = |distance| order.get(rank + distance).map(|position| &bodies[*position]);
+        later(2 * PREFETCH_ROWS).into_iter().for_each(prefetch);
+        later(PREFETCH_ROWS).into_iter().for_each(|(_, body)| prefetch(&body[..]));
         if buffer.len() >= CALL_BYTES as usize {
             start = write(file, &buffer, start)?;
             buffer.clear();
@@ -60,13 +68,6 @@ fn write(file: &dyn DiskFile, bytes: &[u8], start: u32) -> io::Result<u32> {
         file.sync()?;
     }
     Ok(end)
-}
-
-/// Returns the first field of an encoded `KeyValue`. `None` for a tombstone, which no range reads.
-fn key_in(body: &[u8]) -> Option<&[u8]> {
-    let mut field = body.strip_prefix(&[0x0a])?;
-    let length = decode_varint(&mut field).ok()?;
-    field.get(..usize::try_from(length).ok()?)
 }
 
 /// Returns the body of one row. `None` if that would wait for the disk and `blocking` forbids it.

@@ -141,7 +141,7 @@ fn a_revoke_deletes_its_keys_in_order_in_one_revision() {
     assert_eq!(harness.store.lease_keys(7), Some(vec![b"a".to_vec(), b"c".to_vec()]));
     harness.revoke(7);
     let events = harness.published.last().unwrap();
-    let deleted: Vec<_> = events.events.iter().map(|event| &event.key[..]).collect();
+    let deleted: Vec<_> = events.events.iter().map(|event| event.key()).collect();
     assert_eq!(deleted, [b"a", b"c"]);
     assert!(events.events.iter().all(|it| it.kind == EventType::Delete && it.previous.is_some()));
     // Revoking a lease without keys does not raise the revision.

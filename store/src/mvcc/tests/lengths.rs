@@ -22,7 +22,7 @@ fn longest(write: impl Fn(&mut WriteBatch, usize)) -> usize {
     let longest = LENGTHS.map(|length| {
         let mut batch = WriteBatch::default();
         write(&mut batch, length);
-        let lengths = batch.rows().iter().map(|(key, row)| key.len() + row.len());
+        let lengths = batch.into_rows().map(|(key, row)| key.len() + row.len());
         lengths.max().unwrap_or(0)
     });
     longest.max().unwrap()

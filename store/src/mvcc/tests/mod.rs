@@ -198,9 +198,16 @@ impl Harness {
 /// Describes the wanted events as text, without the previous version, which a compaction may have
 /// removed.
 fn describe(events: &RevisionEvents, span: KeySpan<'_>) -> Vec<String> {
-    let wanted = events.events.iter().filter(|event| span.contains(&event.key));
+    let wanted = events.events.iter().filter(|event| span.contains(event.key()));
     let word = |event: &ChangeEvent| {
-        format!("{} {:?} {:?} {:?} {}", events.main, event.kind, event.key, event.kv, event.create)
+        format!(
+            "{} {:?} {:?} {:?} {}",
+            events.main,
+            event.kind,
+            event.key(),
+            event.kv,
+            event.create
+        )
     };
     wanted.map(word).collect()
 }

@@ -29,6 +29,19 @@ fn appended_entries_are_read_back() {
 }
 
 #[test]
+fn evicted_entries_are_read_from_the_disk() {
+    let log = open(&SimulatedDisk::new()).unwrap();
+    assert!(log.append(entries(1, 1..101)));
+    log.wal.evict(60);
+    assert!(!log.wal.is_in_memory(60) && log.wal.is_in_memory(61));
+    assert_eq!(log.entries(), entries(1, 1..101));
+    log.wal.evict(u64::MAX);
+    assert!(!log.wal.is_in_memory(100));
+    assert!(log.append(entries(1, 101..111)));
+    assert_eq!(log.entries(), entries(1, 1..111));
+}
+
+#[test]
 fn entries_are_read_back_from_a_real_disk() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("wal");
