@@ -15,9 +15,11 @@ pub const APPEND_BYTES_MAX: usize = 512 << 10;
 /// Bytes of entries in a message from which on a follower keeps them in the buffer that received them.
 pub const APPEND_BYTES_SHARED_MIN: usize = 32 << 10;
 
-/// Bytes that a connection between members moves with one system call: its largest HTTP/2 frame, and
-/// its buffers below TLS. Without them, TLS writes 16 KiB at a time and reads 4 KiB.
+/// Largest HTTP/2 frame with data between members, and their write buffer for TLS. Each frame is a
+/// system call.
 pub const PEER_FRAME_BYTES_MAX: usize = 256 << 10;
+
+/// Read buffer below TLS of a connection of another member. Without it, TLS reads 4 KiB at a time.
 pub const PEER_READ_BYTES: usize = 64 << 10;
 
 /// Bytes of proposals that wait for a result. Above it, connections that write much get "too many

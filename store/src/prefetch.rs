@@ -33,7 +33,7 @@ fn prefetch_line(address: *const u8) {
         std::arch::x86_64::_mm_prefetch(address.cast(), std::arch::x86_64::_MM_HINT_T0);
     }
     #[cfg(target_arch = "aarch64")]
-    // SAFETY: the same holds for this one.
+    // SAFETY: every AArch64 has the instruction. It changes nothing, and accepts any address.
     unsafe {
         std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }

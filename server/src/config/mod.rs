@@ -142,7 +142,7 @@ pub struct Config {
     pub snapshot_log_bytes: u64,
     /// Bytes of the log that are kept below the newest snapshot, for members that lag.
     pub log_retention_bytes: u64,
-    /// Bytes of recent log entries kept in memory.
+    /// Bytes of log entries in memory that are not applied or replicated.
     pub log_cache_bytes: usize,
     /// Limit in bytes for rows in memory that no checkpoint has moved to the engine yet.
     pub recent_bytes_max: usize,

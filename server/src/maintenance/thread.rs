@@ -63,14 +63,13 @@ impl MaintenanceThread {
                 true => Duration::ZERO,
                 false => limits::MAINTENANCE_INTERVAL,
             };
-            if self.store().checkpoint_due() {
-                self.checkpoint()?;
-                last_checkpoint = Instant::now();
-            } else {
-                if last_checkpoint.elapsed() >= limits::ENGINE_IDLE_TIMEOUT {
-                    self.store().finish_checkpoints()?;
-                }
+            if !self.store().checkpoint_due() {
                 self.free_unused_space()?;
+            } else if self.checkpoint()? {
+                last_checkpoint = Instant::now();
+            }
+            if last_checkpoint.elapsed() >= limits::ENGINE_IDLE_TIMEOUT {
+                self.store().finish_checkpoints()?;
             }
             self.shared.current.on_maintenance_done();
             self.snapshot(&mut snapshots);
@@ -143,16 +142,16 @@ impl MaintenanceThread {
 
     /// Writes a checkpoint once the log is synced, because the engine must not hold entries that
     /// the log could still lose. On a full disk the rows stay in memory and in the log: a failed
-    /// write of the engine would end the process.
-    fn checkpoint(&self) -> Result<(), Fatal> {
+    /// write of the engine would end the process. Returns false if there was no room.
+    fn checkpoint(&self) -> Result<bool, Fatal> {
         let sizes = self.store().sizes();
         if !self.snapshots.space().has_room(2 * sizes.recent_bytes + self.copied_bytes()) {
-            return Ok(());
+            return Ok(false);
         }
         let began = Instant::now();
         self.store().checkpoint_if(|applied| self.wal.wait_flushed(applied.index))?;
         METRICS.disk.checkpoints.record(began.elapsed());
-        Ok(())
+        Ok(true)
     }
 
     /// Frees some of the disk space that removed rows take. The next round continues.

@@ -99,7 +99,8 @@ pub struct ConnectionOptions {
     pub keepalive_timeout: Option<Duration>,
     /// Budget for the connection windows. `None`: every connection gets the largest window.
     pub window_budget: Option<&'static Budget>,
-    /// Largest frame with data. `None`: 16 KiB, as for all other frames.
+    /// Largest frame with data and without padding. `None`: 16 KiB. HTTP/2 announces one size for all
+    /// frames, but members send no others that are larger, and such frames end the connection.
     pub data_frame_bytes_max: Option<usize>,
 }
 

@@ -4,7 +4,7 @@
 //! it opens, hangs after a failed flush, and panics or loops forever on files that it does not
 //! expect. Therefore:
 //!
-//! - sled is open only while a checkpoint writes: the first change opens it, `maintain` closes it.
+//! - sled is open only during checkpoints: the first change opens it, `maintain` closes it.
 //!   At all other times rows are read from the files without it ([`ClosedEngineRows`]). A start
 //!   needs no sync.
 //! - Opening and closing hold no lock that a reader needs. A flush writes leaves only to places

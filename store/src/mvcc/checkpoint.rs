@@ -11,8 +11,8 @@
 //!    [`RemovalBacklog`].
 //!
 //! The engine keeps all that it rewrites in memory until it is maintained. So it is also maintained
-//! during a checkpoint, each time that enough bytes have been rewritten. It is maintained at the end
-//! of a checkpoint unless the next one will follow soon: that takes a dozen syncs.
+//! during a checkpoint, each time that enough bytes have been rewritten. Maintenance takes a dozen
+//! syncs, so a checkpoint ends without it if the next one will follow soon.
 //!
 //! If a checkpoint is interrupted at any point, the engine has the state of its meta row. It may
 //! also have rows above that revision, which the next checkpoint removes, and rows that compactions
@@ -197,7 +197,9 @@ impl Store {
         drop((released, frozen));
         let removed = self.remove_dropped(&mut work)?;
         work.is_maintenance_delayed = true;
-        if !self.is_under_load() || self.engine.has_unused_space() {
+        // Only what writes nothing may be delayed: the disk can be full by then.
+        let has_writes = self.engine.stats().dirty_bytes > 0 || self.engine.has_unused_space();
+        if has_writes || !self.is_under_load() {
             self.maintain(&mut work)?;
         }
         let left = work.backlog.len();

@@ -14,7 +14,7 @@ use crate::Revision;
 use crate::key_order::key_in;
 use crate::prefetch::{prefetch, prefetch_start};
 
-/// Approximate RAM of a row beyond its encoded bytes: the event, its list, counters.
+/// Approximate RAM of a row beyond its encoded bytes: the event, counters, rounding by the allocator.
 const EVENT_BYTES: usize = 208;
 /// Distance in revisions at which a pass over all rows loads their events, and at half of it the rows.
 const PREFETCH_REVISIONS: usize = 16;

@@ -132,7 +132,8 @@ fn read_segments(place: SegmentRange, bytes_max: usize) -> Result<Entries, Fatal
     unreachable!("the last segment has no closing record while it is the last")
 }
 
-/// The newest entries, in memory: all that are not durable yet, and as many older ones as fit.
+/// The newest entries, in memory: all that are not durable yet, and as many older ones as fit,
+/// until [`Wal::evict`](super::Wal::evict) frees them.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     /// Entries with consecutive indices.

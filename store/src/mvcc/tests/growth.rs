@@ -166,10 +166,29 @@ fn the_engine_stays_open_only_while_checkpoints_follow_each_other() {
     assert_eq!(maintained(), 1);
     store.checkpoint().unwrap();
     assert_eq!(maintained(), 1);
-    put();
+
+    let revision = store.revision();
+    apply(&store, Op::Compaction(CompactionRequest { revision, physical: false }));
+    while store.compact(usize::MAX).unwrap() {}
+    checkpoint_with_writes();
+    assert_eq!(maintained(), 1, "removals are flushed by their checkpoint");
     checkpoint_with_writes();
     store.retire().unwrap();
     assert_eq!(maintained(), 1);
+}
+
+#[test]
+fn an_engine_under_load_is_maintained_after_enough_bytes() {
+    let engine = Arc::new(SlowEngine::default());
+    let options = StoreOptions { recent_bytes_max: 0, rewrite_bytes: 4000, ..Default::default() };
+    let store = Store::open(engine.clone(), options).unwrap();
+    let put = |n: u8| {
+        apply(&store, Op::Put(PutRequest { key: vec![n; 500], ..Default::default() }));
+        true
+    };
+    (0..80).for_each(|n| assert!(store.checkpoint_if(|_| put(n)).unwrap() && put(n + 100)));
+    let maintained = engine.maintained.load(Relaxed);
+    assert!((15..40).contains(&maintained), "{maintained}");
 }
 
 /// No client writes after the compaction.
