@@ -76,9 +76,11 @@ stopped_leader_after() {
   on pi$((leader % 3 + 1)) 'kvctl --endpoints http://127.0.0.1:2379 --command-timeout 30s put key value'
 }
 
+# KVD_RELEASE_BEFORE is the server of an older release. Without it, this release plays that part.
 release_before_before() {
   members
-  on pi1 "cp /usr/local/bin/kvd ~/kvd; cp /run/kvd.pid ~/old.pid"
+  cp "${KVD_RELEASE_BEFORE:-$given/bin/kvd}" "$lan/pi1/root/root/kvd"
+  on pi1 "cp /run/kvd.pid ~/old.pid"
 }
 
 release_before_after() {
