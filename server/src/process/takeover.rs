@@ -36,18 +36,10 @@ impl EtcdMember {
         if !matches!(DataDir::read_identity(path), Err(DataDirError::Etcd { .. })) {
             return Ok(None);
         }
-        if let Some(log) = &config.wal_dir {
-            let (path, log) = (path.display(), log.display());
-            let why = format!(
-                "{path} has the data of etcd, whose log is in a directory of its own: convert it \
-                 with `kvutl migrate --from {path} --wal-dir {log} --data-dir <new directory>`"
-            );
-            return Err(PermanentFailure(why).into());
-        }
         let mut peer_urls = config.initial_advertise_peer_urls.clone();
         peer_urls.sort();
         let own = InitialMember { name: config.name.clone(), peer_urls };
-        let opened = etcd_data::DataDir::open(path, None).and_then(|data| {
+        let opened = etcd_data::DataDir::open(path, config.wal_dir.as_deref()).and_then(|data| {
             let cluster = data.cluster_of_one(own)?;
             Ok(Self { data, cluster })
         });
@@ -67,7 +59,7 @@ pub fn take_over(config: &Config) -> anyhow::Result<()> {
     }
     let Some(EtcdMember { data, cluster }) = EtcdMember::find(config)? else { return Ok(()) };
     tracing::info!(data_dir = %path.display(), "converting the data of etcd");
-    let replacement = Replacement::begin(path)?;
+    let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
     let builder = replacement.builder();
     let failed = |error: &Error| refusal(path, error);
     let source = data.read(&builder.scratch()).map_err(|error| failed(&error))?;

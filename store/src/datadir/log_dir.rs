@@ -1,5 +1,8 @@
 //! The log on a disk of its own: `member/wal` is a link to its directory, so that other programs
 //! find the log without an option.
+//!
+//! The log of an etcd that was taken over stays where it is. The log of kvd is in a folder `kvd-<number>`
+//! of that directory.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,6 +13,24 @@ use super::{DataDirError, io_error, layout, make_dir};
 
 /// Extension of the files of the log.
 const EXTENSION: &str = "wal";
+const FOLDER_PREFIX: &str = "kvd-";
+
+/// Returns a folder without a log in the directory that has the log of etcd.
+pub(super) fn folder_beside_etcd(dir: &Path) -> Result<PathBuf, DataDirError> {
+    let mut number = 1;
+    loop {
+        let folder = dir.join(format!("{FOLDER_PREFIX}{number}"));
+        if files(&folder)?.is_empty() {
+            return Ok(folder);
+        }
+        number += 1;
+    }
+}
+
+fn is_folder_in(folder: &Path, dir: &Path) -> bool {
+    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with(FOLDER_PREFIX) && folder.parent().is_some_and(|parent| is_same(parent, dir))
+}
 
 /// Makes `wal` a link to the directory `wanted`. `has_run` is true if the member has an identity,
 /// and so a log.
@@ -21,6 +42,9 @@ pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataD
     let target = fs::read_link(wal).ok();
     if wal.exists() && is_same(wal, &wanted) {
         return Ok(());
+    }
+    if target.as_ref().is_some_and(|target| is_folder_in(target, &wanted)) {
+        return check(wal);
     }
     let begun = !files(wal)?.is_empty();
     if begun || target.is_some() {
@@ -34,6 +58,7 @@ pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataD
         return Err(DataDirError::ForeignLog { path: wanted });
     }
     make_dir(&wanted)?;
+    layout::sync(wanted.parent().unwrap_or(&wanted))?;
     match fs::remove_dir(wal) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             return Err(io_error("remove", wal, error));

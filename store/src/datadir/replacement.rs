@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use super::layout::{self, ETCD_PREFIX, MEMBER};
-use super::{DataDir, DataDirBuilder, DataDirError, Identity, builder};
+use super::{DataDir, DataDirBuilder, DataDirError, Identity, builder, log_dir};
 
 const BUILDING: &str = "member.building";
 
@@ -22,12 +22,18 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Begins to build the files for the data directory `path`.
-    pub fn begin(path: &Path) -> Result<Self, DataDirError> {
+    /// Begins to build the files for the data directory `path`. `log` is the directory of etcd's log,
+    /// if it has one of its own.
+    pub fn begin(path: &Path, log: Option<&Path>) -> Result<Self, DataDirError> {
         let building = path.join(BUILDING);
         layout::check_unused(&building)?;
+        log_dir::clear(&building.join(MEMBER).join("wal"))?;
         builder::remove(&building)?;
-        Ok(Self { path: path.to_owned(), builder: DataDirBuilder::begin(building)? })
+        let builder = DataDirBuilder::begin(building)?;
+        if let Some(log) = log {
+            builder.place_log(&log_dir::folder_beside_etcd(log)?)?;
+        }
+        Ok(Self { path: path.to_owned(), builder })
     }
 
     pub fn builder(&self) -> &DataDirBuilder {

@@ -25,7 +25,23 @@ async fn kvd_takes_over_a_single_etcd_and_can_be_rolled_back() {
     if etcdutl().is_none() {
         return;
     }
-    let mut etcd = Node::start_one(Target::Etcd).unwrap();
+    take_over_and_roll_back(NodeOptions::new(Target::Etcd)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_etcd_with_its_log_on_another_disk_is_taken_over() {
+    if etcdutl().is_none() {
+        return;
+    }
+    let disk = tempfile::tempdir().unwrap();
+    let log = disk.path().join("wal");
+    let options = NodeOptions::new(Target::Etcd).arg(format!("--wal-dir={}", log.display()));
+    take_over_and_roll_back(options).await;
+    assert!(["kvd-1", "kvd-2"].iter().all(|name| log.join(name).join("00000001.wal").is_file()));
+}
+
+async fn take_over_and_roll_back(options: NodeOptions) {
+    let mut etcd = Node::start(options).unwrap();
     let mut client = Client::connect(&etcd.endpoint()).await.unwrap();
     client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
     for round in 0..10 {

@@ -12,7 +12,11 @@ fn dir_with_etcd_data() -> tempfile::TempDir {
 }
 
 fn build(path: &Path) -> Replacement {
-    let replacement = Replacement::begin(path).unwrap();
+    build_with_log(path, None)
+}
+
+fn build_with_log(path: &Path, log: Option<&Path>) -> Replacement {
+    let replacement = Replacement::begin(path, log).unwrap();
     fs::write(replacement.builder().wal().join("00000001.wal"), "log").unwrap();
     replacement
 }
@@ -56,4 +60,26 @@ fn replacing_the_data_of_etcd_survives_power_cuts() {
         let _ = fs::remove_dir(path.join("member.building"));
         check_replaced(path);
     }
+}
+
+#[test]
+fn the_log_of_kvd_is_beside_that_of_etcd() {
+    let (dir, log) = (dir_with_etcd_data(), tempfile::tempdir().unwrap());
+    let (path, log) = (dir.path(), log.path());
+    fs::write(log.join("0-0.wal"), "etcd's").unwrap();
+    // The power fails before the first rename.
+    let Replacement { builder, .. } = build_with_log(path, Some(log));
+    builder.complete(IDENTITY).unwrap();
+    builder.finish().unwrap();
+
+    build_with_log(path, Some(log)).finish(IDENTITY).unwrap();
+    check_replaced(path);
+    assert_eq!(names(log), ["0-0.wal", "kvd-1"]);
+    assert_eq!(fs::read_to_string(log.join("0-0.wal")).unwrap(), "etcd's");
+    drop(DataDir::open_with_log(path, Some(log)).unwrap());
+
+    // The disk of the log is not mounted.
+    fs::remove_dir_all(log.join("kvd-1")).unwrap();
+    let error = DataDir::open_with_log(path, Some(log)).unwrap_err();
+    assert!(matches!(error, DataDirError::MissingLogDir { .. }), "{error}");
 }
