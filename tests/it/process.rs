@@ -187,6 +187,19 @@ async fn a_busy_port_is_reported() {
     assert_eq!(value(&node, "a").await, None);
 }
 
+/// The package runs a member without flags in the directory that the guides give as `--data-dir`.
+#[test]
+fn data_in_a_default_directory_below_a_new_one_is_reported() {
+    let mut node = Node::start_one(Target::Kvd).unwrap();
+    node.stop().unwrap();
+    let (moved, below) = (node.dir().join("moved"), node.data_dir().join("default.kvd"));
+    fs::rename(node.data_dir(), &moved).unwrap();
+    fs::create_dir(node.data_dir()).unwrap();
+    fs::rename(&moved, &below).unwrap();
+    node.start_again().unwrap();
+    assert!(node.log().contains(&format!("--data-dir={}", below.display())), "{}", node.log());
+}
+
 #[test]
 fn an_unwritable_directory_is_reported() {
     // Root may write anywhere, so a file takes the place of the directory.

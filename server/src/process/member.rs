@@ -1,7 +1,7 @@
 //! The opened data of this member: identity, log and state.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
@@ -67,9 +67,29 @@ fn replacement_instructions(config: &Config, known: Option<Identity>) -> String 
     )
 }
 
+/// Warning for a new member about data that it was probably meant to use.
+pub fn unused_data(config: &Config) -> Option<String> {
+    unused_etcd_data(config).or_else(|| unused_default_dir(config))
+}
+
+/// Warning if a member without `--data-dir` has run in what is the data directory of this one.
+fn unused_default_dir(config: &Config) -> Option<String> {
+    let has_data = |path: &PathBuf| {
+        path.extension().is_some_and(|extension| extension == "kvd")
+            && matches!(DataDir::read_identity(path), Ok(Some(_)))
+    };
+    let mut paths = std::fs::read_dir(&config.data_dir).ok()?.flatten().map(|entry| entry.path());
+    let found = paths.find(has_data)?;
+    let found = found.display();
+    Some(format!(
+        "{found} contains the data of a member, which this new member does not use; to use it, give \
+         --data-dir={found}"
+    ))
+}
+
 /// Warning if etcd's data is in etcd's default directory, and this member starts without it in its
 /// own default directory.
-pub fn unused_etcd_data(config: &Config) -> Option<String> {
+fn unused_etcd_data(config: &Config) -> Option<String> {
     let (etcd, own) = (format!("{}.etcd", config.name), format!("{}.kvd", config.name));
     let is_there = config.data_dir == Path::new(&own)
         && matches!(DataDir::read_identity(Path::new(&etcd)), Err(DataDirError::Etcd { .. }));
@@ -121,7 +141,7 @@ impl Member {
         let known = data_dir
             .identity()
             .map(|known| Identity { cluster_id: known.cluster, member_id: known.member });
-        if let (None, Some(what)) = (known, unused_etcd_data(config)) {
+        if let (None, Some(what)) = (known, unused_data(config)) {
             tracing::warn!("{what}");
         }
         // The identity is written after the log was created.

@@ -17,7 +17,7 @@ use crate::config::settings::Settings;
 use crate::config::{Config, Error, LogOutput, Url, value};
 use crate::net::listen::{self, TcpOptions};
 use crate::process::bootstrap;
-use crate::process::member::unused_etcd_data;
+use crate::process::member::unused_data;
 use crate::process::takeover::EtcdMember;
 use crate::telemetry::logging;
 
@@ -94,7 +94,7 @@ fn data_dir(site: &mut PreflightContext<'_>) -> bool {
         let what = format!("{} is in use by process {pid} now", path.display());
         site.note("data-dir", format_args!("{what}; this is expected if it is this member"));
     }
-    if let (false, Some(what)) = (begun, unused_etcd_data(config)) {
+    if let (false, Some(what)) = (begun, unused_data(config)) {
         site.warning("data-dir", what);
     }
     if let Some(wal_dir) = &config.wal_dir {
