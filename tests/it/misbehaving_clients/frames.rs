@@ -93,9 +93,11 @@ async fn random_bytes() {
 #[tokio::test]
 async fn frames_that_are_too_large_end_their_connection() {
     let victim = AttackedMember::start(&[]);
-    for kind in [DATA, HEADERS, SETTINGS, CONTINUATION, 0xee] {
+    let longest = [DATA, HEADERS, SETTINGS, CONTINUATION, 0xee].map(|kind| (kind, [0xff; 3]));
+    // Only members may send more than 16 KiB of data.
+    for (kind, length) in longest.into_iter().chain([(DATA, [0, 0x40, 1])]) {
         let mut stream = victim.connect_http2(&[]);
-        let header = [&[0xff, 0xff, 0xff, kind, 0][..], &1_u32.to_be_bytes()].concat();
+        let header = [&length[..], &[kind, 0], &1_u32.to_be_bytes()].concat();
         assert!(send(&mut stream, &header));
         assert!(has_goaway(&wait_closed(stream)), "{kind}");
     }

@@ -119,6 +119,17 @@ fn a_group_of_appends_takes_one_write_and_one_sync() {
 }
 
 #[test]
+fn entries_that_are_not_synced_are_not_evicted() {
+    let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
+    let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 1 << 20)).unwrap();
+    assert!(log.append(entries(1, 1..11)));
+    let _closed = disk.gate.lock().unwrap();
+    log.wal.append(entries(1, 11..21), Box::new(|_| {}));
+    log.wal.evict(20);
+    assert!(!log.wal.is_in_memory(10) && log.wal.is_in_memory(11));
+}
+
+#[test]
 fn a_flush_does_not_undo_a_concurrent_truncation() {
     let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
     let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 0)).unwrap();
