@@ -78,7 +78,7 @@ three_nodes_after() { on_kvd 3; }
 three_nodes_back() { back_on_etcd 3; }
 
 upgrade_image_before() {
-  nodes 3 docker.io/kvd/etcd:3.7.4-kvd.0.1.0
+  nodes 3 localhost/kvd/etcd:3.7.4-kvd.0.1.0
   on pi1 "pgrep -x etcd >~/old.pid"
 }
 

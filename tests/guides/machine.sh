@@ -60,7 +60,7 @@ kubelet() { # NAME
 }
 
 # ctr --namespace k8s.io images import FILE
-ctr() { echo "docker.io/kvd/etcd:$(sed -n 's/^kvd-etcd-\(.*\)\.tar$/\1/p' <<<"$5")" >>/run/images; }
+ctr() { echo "localhost/kvd/etcd:$(sed -n 's/^kvd-etcd-\(.*\)\.tar$/\1/p' <<<"$5")" >>/run/images; }
 
 # kubeadm init --config FILE: writes the files in ~/kubernetes with the image that the configuration names.
 kubeadm() {
