@@ -40,6 +40,33 @@ async fn an_etcd_with_its_log_on_another_disk_is_taken_over() {
     assert!(["kvd-1", "kvd-2"].iter().all(|name| log.join(name).join("00000001.wal").is_file()));
 }
 
+/// Debian 12 has etcd 3.4, which lacks calls that the tests above compare.
+#[tokio::test]
+async fn debians_etcd_is_taken_over() {
+    let program = Some(PathBuf::from("/usr/bin/etcd")).filter(|program| program.is_file());
+    if program.is_none() {
+        assert!(!harness::etcd_is_required(), "Debian's etcd is missing: apt install etcd-server");
+        return;
+    }
+    let read = async |node: &Node| {
+        let mut client = Client::connect(&node.endpoint()).await.unwrap();
+        let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
+        let answer = client.kv.range(request).await.unwrap().into_inner();
+        let header = answer.header.unwrap();
+        (header.cluster_id, header.member_id, header.revision, answer.kvs)
+    };
+    let mut etcd = Node::start(NodeOptions { program, ..NodeOptions::new(Target::Etcd) }).unwrap();
+    let mut client = Client::connect(&etcd.endpoint()).await.unwrap();
+    for value in ["one", "two"] {
+        client.kv.put(put("k", value, 0)).await.unwrap();
+    }
+    let before = read(&etcd).await;
+    etcd.kill().unwrap();
+    let mut kvd = as_target(&etcd, Target::Kvd);
+    kvd.start_again().unwrap();
+    assert_eq!((before.2, &read(&kvd).await), (3, &before));
+}
+
 async fn take_over_and_roll_back(options: NodeOptions) {
     let mut etcd = Node::start(options).unwrap();
     let mut client = Client::connect(&etcd.endpoint()).await.unwrap();
