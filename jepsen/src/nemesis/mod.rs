@@ -6,7 +6,7 @@ mod injection;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -154,7 +154,7 @@ impl Nemesis {
                 tokio::time::sleep(Duration::from_millis(millis)).await;
                 cluster.resume(place)?;
             }
-            Fault::Exchange(place) => self.switch_version(cluster, place)?,
+            Fault::Exchange(place) => return self.switch_version(cluster, place),
             Fault::BadLog(place) => self.corrupt_log(cluster, place, rng).await?,
             Fault::OldData(place) => return self.restore_old_data(cluster, place, rng).await,
             Fault::Clock(place, hours) => {
@@ -252,12 +252,19 @@ impl Nemesis {
         self.check_files(cluster, place)
     }
 
-    /// Stops a member, and starts it again as the other version.
-    fn switch_version(&mut self, cluster: &mut Cluster, place: usize) -> Result<()> {
+    /// Stops a member, and starts it again as the other version. Returns false if its files are damaged:
+    /// the other version builds a new engine from them.
+    fn switch_version(&mut self, cluster: &mut Cluster, place: usize) -> Result<bool> {
+        if !self.corruptors[place].has_no_damage(&cluster.node(place).member_dir())? {
+            return Ok(false);
+        }
         self.stop(cluster, place)?;
         let program = &mut cluster.node_mut(place).options_mut().program;
         std::mem::swap(program, &mut self.other_programs[place]);
-        cluster.spawn(place)
+        if self.other_programs[place].is_none() {
+            prepare_for_earlier_release(&cluster.node(place).data_dir())?;
+        }
+        cluster.spawn(place).map(|()| true)
     }
 
     /// Damages the log of a killed member. It must start without the damaged part, or report the
@@ -462,4 +469,15 @@ fn disk_fault(fault: Fault) -> Option<(usize, DiskFault)> {
 /// Returns the index of the member that follows `place`, in a ring.
 fn next_member(place: usize, cluster: &Cluster) -> usize {
     (place + 1) % cluster.places().len()
+}
+
+/// Does what the guide for the way back does: earlier releases have their files directly in the data
+/// directory, and an engine of another format.
+fn prepare_for_earlier_release(data_dir: &Path) -> Result<()> {
+    let member = data_dir.join("member");
+    fs::remove_dir_all(member.join("db"))?;
+    for entry in fs::read_dir(&member)?.collect::<Result<Vec<_>, _>>()? {
+        fs::rename(entry.path(), data_dir.join(entry.file_name()))?;
+    }
+    Ok(fs::remove_dir(member)?)
 }
