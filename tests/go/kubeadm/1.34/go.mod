@@ -1,6 +1,6 @@
 // kubeadm 1.34, built from the published module: its manifest of etcd's pod is what packaging/test-kubeadm runs.
 // Its go.mod names the modules of k8s.io without a version, so that the replacements here are needed.
-// `../../build kubeadm` puts it into target/go/.
+// `../../build kubeadm-1.34` puts it into target/go/.
 module kvd.test/kubeadm
 
 go 1.26.0
