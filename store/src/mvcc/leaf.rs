@@ -61,7 +61,7 @@ impl Leaf {
 
     /// Returns the position of `key`, or as the error the position at which to insert it.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        self.keys.prefetch();
+        self.prefetch_keys();
         self.keys.find(key)
     }
 

@@ -35,6 +35,13 @@ const PLAIN_TEXT_ERROR: &str = "it uses plain text, but TLS is required; check w
 /// again at once.
 const SAME_REASON_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Kind of the side that connects.
+#[derive(Clone, Copy, Debug)]
+pub enum Role {
+    Client,
+    Member,
+}
+
 /// Performs the TLS handshakes for one kind of listener.
 pub struct Acceptor {
     /// Kind of the connecting side, for log messages: "client" or "member".
@@ -49,8 +56,11 @@ pub struct Acceptor {
 impl Acceptor {
     /// # Errors
     /// If a file that the settings name cannot be used.
-    pub fn new(who: &'static str, settings: &Settings) -> anyhow::Result<Acceptor> {
-        let what = if who == "client" { "TLS for clients" } else { "TLS for members" };
+    pub fn new(role: Role, settings: &Settings) -> anyhow::Result<Acceptor> {
+        let (peer_role, what, read_buffer_bytes) = match role {
+            Role::Client => ("client", "TLS for clients", UNBUFFERED),
+            Role::Member => ("member", "TLS for members", limits::PEER_READ_BYTES),
+        };
         let own =
             settings.server_key_pair.clone().with_context(|| format!("{what}: no certificate"))?;
         let used =
@@ -61,9 +71,8 @@ impl Acceptor {
         })
         .context(what)?;
         let check_address = settings.check_address;
-        let read_buffer_bytes = if who == "client" { UNBUFFERED } else { limits::PEER_READ_BYTES };
         Ok(Acceptor {
-            peer_role: who,
+            peer_role,
             config,
             check_address,
             read_buffer_bytes,

@@ -17,7 +17,7 @@ mod files;
 mod reason;
 mod verify;
 
-pub use accept::Acceptor;
+pub use accept::{Acceptor, Role};
 pub use connect::Connector;
 pub use files::revocations;
 pub use verify::{CertificateInfo, check_issued};
@@ -69,15 +69,15 @@ impl TlsContexts {
             }
             anyhow::Ok(settings)
         };
-        let accept = |who, settings: &Settings| match settings.server_key_pair {
+        let accept = |role, settings: &Settings| match settings.server_key_pair {
             None => Ok(None),
-            Some(_) => Acceptor::new(who, settings).map(|acceptor| Some(Arc::new(acceptor))),
+            Some(_) => Acceptor::new(role, settings).map(|acceptor| Some(Arc::new(acceptor))),
         };
         let clients = made("client", &config.client_tls, &config.listen_client_urls)?;
         let members = made("peer", &config.peer_tls, &config.listen_peer_urls)?;
         Ok(TlsContexts {
-            clients: accept("client", &clients)?,
-            members: accept("member", &members)?,
+            clients: accept(Role::Client, &clients)?,
+            members: accept(Role::Member, &members)?,
             to_members: Arc::new(Connector::new(&members)?.with_local_ip(config.peer_local_ip)),
         })
     }

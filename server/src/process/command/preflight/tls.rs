@@ -177,11 +177,17 @@ fn check_tls_contexts(site: &mut PreflightContext<'_>) {
     let attempts = [
         (
             "cert-file",
-            clients.server_key_pair.is_some().then(|| tls::Acceptor::new("client", clients).err()),
+            clients
+                .server_key_pair
+                .is_some()
+                .then(|| tls::Acceptor::new(tls::Role::Client, clients).err()),
         ),
         (
             "peer-cert-file",
-            peers.server_key_pair.is_some().then(|| tls::Acceptor::new("member", peers).err()),
+            peers
+                .server_key_pair
+                .is_some()
+                .then(|| tls::Acceptor::new(tls::Role::Member, peers).err()),
         ),
         ("peer-trusted-ca-file", {
             let given = peers.trusted_ca.is_some();
