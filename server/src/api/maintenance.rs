@@ -25,7 +25,8 @@ use super::{Identity, disk, status, wrong_response};
 use crate::net::budget;
 use crate::raft::requests::Admin;
 use crate::replica::Replica;
-use crate::storage::snapshots::{DefragmentError, Snapshots};
+use crate::storage::defragment::{DefragmentError, Defragmenter};
+use crate::storage::snapshots::Snapshots;
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Minor;
 
@@ -34,6 +35,7 @@ pub struct Maintenance {
     identity: Identity,
     wal: Wal,
     snapshots: Arc<Snapshots>,
+    defragmenter: Defragmenter,
     quota_bytes: i64,
 }
 
@@ -43,9 +45,10 @@ impl Maintenance {
         identity: Identity,
         wal: Wal,
         snapshots: Arc<Snapshots>,
+        defragmenter: Defragmenter,
         quota_bytes: i64,
     ) -> Self {
-        Self { replica, identity, wal, snapshots, quota_bytes }
+        Self { replica, identity, wal, snapshots, defragmenter, quota_bytes }
     }
 }
 
@@ -163,35 +166,12 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         _request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        let only_one = self.snapshots.installing().await;
-        let (store, snapshots, wal) =
-            (self.replica.store(), self.snapshots.clone(), self.wal.clone());
-        let work = move || {
-            let _only_one = only_one;
-            let (began, before) = (Instant::now(), store.engine_stats().physical_bytes);
-            METRICS.disk.defragmenting.add(1);
-            let done = snapshots.defragment(&store, &wal);
-            METRICS.disk.defragmenting.subtract(1);
-            METRICS.disk.defragmentations.record(began.elapsed());
-            let (after, took_ms) =
-                (store.engine_stats().physical_bytes, began.elapsed().as_millis());
-            match &done {
-                Ok(()) => {
-                    tracing::info!(before, after, took_ms, "defragmented the data: sizes in bytes")
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "defragmentation failed; the data is unchanged")
-                }
-            }
-            done
-        };
-        let done = tokio::task::spawn_blocking(work).await;
-        match done.map_err(|error| Status::internal(error.to_string()))? {
+        match self.defragmenter.run().await {
             Ok(()) => Ok(Response::new(DefragmentResponse::default())),
             Err(DefragmentError::NoRoom(error)) => {
                 Err(Status::resource_exhausted(error.to_string()))
             }
-            Err(DefragmentError::Fatal(error)) => Err(Status::internal(error.to_string())),
+            Err(error) => Err(Status::internal(error.to_string())),
         }
     }
 

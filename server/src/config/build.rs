@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::settings::{Origin, Settings};
 use super::{
     AutoCompaction, ClusterState, Config, Discovery, Error, HttpConfig, InitialMember,
-    TracingConfig, Url, auth_token, discovery, gates, log, security, value,
+    PeerTimeouts, Retention, TracingConfig, Url, auth_token, discovery, gates, log, security,
+    value,
 };
 use crate::config::memory;
 use crate::limits;
@@ -27,17 +28,25 @@ const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between the server's pings. More frequent ones would drain the batteries of
 /// clients; gRPC raises shorter intervals, too.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// etcd raises shorter timeouts of connections between members to this, too.
+const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 pub fn build(mut settings: Settings) -> Result<Config, Error> {
     settings.check()?;
-    let s = &settings;
+    let config = parse(&settings)?;
+    check_conflicts(&settings, &config)?;
+    add_warnings(&mut settings, &config);
+    Ok(Config { warnings: settings.warnings, notes: settings.notes, ..config })
+}
+
+fn parse(s: &Settings) -> Result<Config, Error> {
     let duration = |name| s.parse(name, value::duration);
     let flag = |name| s.parse(name, value::boolean);
     let name = name(s)?;
     let data_dir = data_dir(s, &name)?;
     let initial_advertise_peer_urls = urls(s, "initial-advertise-peer-urls")?;
     let discovery = discovery::config(s)?;
-    let config = Config {
+    Ok(Config {
         initial_cluster: initial_cluster(s, &name, &initial_advertise_peer_urls, &discovery)?,
         initial_cluster_origin: initial_cluster_origin(s, &discovery),
         name,
@@ -62,11 +71,12 @@ pub fn build(mut settings: Settings) -> Result<Config, Error> {
         heartbeat_interval: s.parse("heartbeat-interval", value::milliseconds)?,
         election_timeout: s.parse("election-timeout", value::milliseconds)?,
         pre_vote: flag("pre-vote")?,
+        peer_timeouts: peer_timeouts(s)?,
         quota_backend_bytes: s.parse("quota-backend-bytes", quota)?,
         auto_compaction: auto_compaction(s)?,
         corrupt_check: positive(duration("corrupt-check-time")?),
         compact_hash_check: compact_hash_check(s)?,
-        initial_corrupt_check: initial_corrupt_check(s)?,
+        initial_corrupt_check: gate(s, "InitialCorruptCheck")?,
         strict_etcd_quota: flag("strict-etcd-quota")?,
         max_txn_ops: integer(s, "max-txn-ops")? as usize,
         max_request_bytes: bytes(s, "max-request-bytes", 1, REQUEST_BYTES_MAX)? as usize,
@@ -81,8 +91,11 @@ pub fn build(mut settings: Settings) -> Result<Config, Error> {
         warning_apply_duration: duration("warning-apply-duration")?,
         warning_unary_request_duration: duration("warning-unary-request-duration")?,
         fsync: !flag("unsafe-no-fsync")?,
-        snapshot_log_bytes: bytes(s, "snapshot-log-bytes", 1 << 20, i64::MAX)?,
-        log_retention_bytes: bytes(s, "log-retention-bytes", 0, i64::MAX)?,
+        retention: Retention::parse(s)?,
+        compaction_batch: positive_integer(s, "compaction-batch-limit")?.map(|n| n as usize),
+        compaction_pause: positive(duration("compaction-sleep-interval")?),
+        defragment_threshold: defragment_threshold(s)?,
+        unhealthy_while_defragmenting: gate(s, "StopGRPCServiceOnDefrag")?,
         log_cache_bytes: memory_bytes(s, &memory::LOG_CACHE, 0)?,
         recent_bytes_max: memory_bytes(s, &memory::RECENT_ROWS, 1 << 20)?,
         client_memory_bytes: memory_bytes(s, &memory::CLIENTS, 16 << 20)?,
@@ -95,10 +108,7 @@ pub fn build(mut settings: Settings) -> Result<Config, Error> {
         server_version: s.parse("server-version", server_version)?,
         warnings: Vec::new(),
         notes: Vec::new(),
-    };
-    check_conflicts(s, &config)?;
-    add_warnings(&mut settings, &config);
-    Ok(Config { warnings: settings.warnings, notes: settings.notes, ..config })
+    })
 }
 
 fn progress_interval(s: &Settings) -> Result<Duration, Error> {
@@ -113,10 +123,22 @@ fn memory_bytes(s: &Settings, option: &memory::MemoryOption, min: i64) -> Result
     Ok(bytes as usize)
 }
 
-/// Older etcds have an option for this, newer ones a feature gate.
-fn initial_corrupt_check(s: &Settings) -> Result<bool, Error> {
-    let is_given = s.parse("experimental-initial-corrupt-check", value::boolean)?;
-    Ok(is_given || gates::is_switched(s.text("feature-gates"), "InitialCorruptCheck", true))
+/// True if a feature gate is switched on, by its name or by the option of older etcds.
+fn gate(s: &Settings, name: &str) -> Result<bool, Error> {
+    let former = gates::FORMER_OPTIONS.iter().find(|(_, gate)| *gate == name);
+    let is_given = former.map(|(option, _)| s.parse(option, value::boolean)).transpose()?;
+    Ok(is_given == Some(true) || gates::is_switched(s.text("feature-gates"), name, true))
+}
+
+fn defragment_threshold(s: &Settings) -> Result<Option<u64>, Error> {
+    let mib = positive_integer(s, "bootstrap-defrag-threshold-megabytes")?;
+    Ok(mib.map(|mib| mib.saturating_mul(1 << 20)))
+}
+
+fn peer_timeouts(s: &Settings) -> Result<PeerTimeouts, Error> {
+    let timeout =
+        |name| Ok(s.parse_changed(name, value::duration)?.map(|given| given.max(PEER_TIMEOUT_MIN)));
+    Ok(PeerTimeouts { read: timeout("raft-read-timeout")?, write: timeout("raft-write-timeout")? })
 }
 
 fn name(s: &Settings) -> Result<String, Error> {
@@ -184,7 +206,11 @@ fn integer(s: &Settings, name: &str) -> Result<i64, Error> {
     s.parse(name, |text| value::integer(text, 0, i64::MAX))
 }
 
-fn bytes(s: &Settings, name: &str, min: i64, max: i64) -> Result<u64, Error> {
+fn positive_integer(s: &Settings, name: &str) -> Result<Option<u64>, Error> {
+    Ok(Some(integer(s, name)? as u64).filter(|number| *number > 0))
+}
+
+pub(super) fn bytes(s: &Settings, name: &str, min: i64, max: i64) -> Result<u64, Error> {
     s.parse(name, |text| match value::bytes(text)? {
         number if number < min => Err(format!("must be at least {min} bytes, not {text}")),
         number if number > max => Err(format!("must be at most {max} bytes, not {text}")),

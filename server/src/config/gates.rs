@@ -12,18 +12,21 @@ enum Effect {
     Used,
 }
 
+pub(super) const LEASE_CHECKPOINTS: &str = "kvd always replicates the remaining TTL of long leases";
+pub(super) const NO_READ_BUFFER: &str = "kvd's reads do not copy a buffer";
+
 const GATES: &[(&str, Effect)] = &[
     ("AllAlpha", Effect::None("kvd has no alpha features")),
     ("AllBeta", Effect::None("kvd has no beta features")),
     ("CompactHashCheck", Effect::Used),
     ("FastLeaseKeepAlive", Effect::None("keepalives share a round anyway")),
     ("InitialCorruptCheck", Effect::Used),
-    ("LeaseCheckpoint", Effect::None("kvd has no setting for it")),
-    ("LeaseCheckpointPersist", Effect::None("kvd has no setting for it")),
-    ("PriorityRequest", Effect::None("kvd has no setting for it")),
+    ("LeaseCheckpoint", Effect::None(LEASE_CHECKPOINTS)),
+    ("LeaseCheckpointPersist", Effect::None(LEASE_CHECKPOINTS)),
+    ("PriorityRequest", Effect::None("kvd always admits lease revocations before other requests")),
     ("SetMemberLocalAddr", Effect::Used),
-    ("StopGRPCServiceOnDefrag", Effect::None("kvd serves requests during a defragmentation")),
-    ("TxnModeWriteWithSharedBuffer", Effect::None("kvd's reads do not copy a buffer")),
+    ("StopGRPCServiceOnDefrag", Effect::Used),
+    ("TxnModeWriteWithSharedBuffer", Effect::None(NO_READ_BUFFER)),
 ];
 
 /// Former options that etcd replaced by gates, each with its gate.

@@ -36,6 +36,7 @@ mod log;
 mod man;
 pub mod memory;
 pub(crate) mod options;
+mod retention;
 mod security;
 pub(crate) mod settings;
 mod suggest;
@@ -55,6 +56,7 @@ pub use discovery::Discovery;
 pub use error::Error;
 use flags::{CommandLine, Flag};
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
+pub use retention::{LogGrowth, Retention};
 use settings::{Origin, Settings};
 pub use store::cluster::{InitialMember, Url, ids};
 
@@ -101,6 +103,7 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
     pub pre_vote: bool,
+    pub peer_timeouts: PeerTimeouts,
 
     /// Quota on the size of the data, in bytes; None: no quota.
     pub quota_backend_bytes: Option<u64>,
@@ -136,12 +139,15 @@ pub struct Config {
 
     /// False: acknowledged writes may be lost when the power fails.
     pub fsync: bool,
-    /// Growth of the log since the last snapshot, in bytes, above which the next one is due. If
-    /// twice the size of the data (live and history) is more, that counts instead. Takes the place
-    /// of etcd's `--snapshot-count`.
-    pub snapshot_log_bytes: u64,
-    /// Bytes of the log that are kept below the newest snapshot, for members that lag.
-    pub log_retention_bytes: u64,
+    pub retention: Retention,
+    /// Number of revisions that a compaction removes at a time; None: the store's default.
+    pub compaction_batch: Option<usize>,
+    /// Pause between two batches of a compaction; None: no pause.
+    pub compaction_pause: Option<Duration>,
+    /// Unused bytes in the engine's files from which they are defragmented at the start.
+    pub defragment_threshold: Option<u64>,
+    /// True if gRPC's health service reports `NOT_SERVING` during a defragmentation.
+    pub unhealthy_while_defragmenting: bool,
     /// Bytes of log entries in memory that are not applied or replicated.
     pub log_cache_bytes: usize,
     /// Limit in bytes for rows in memory that no checkpoint has moved to the engine yet.
@@ -166,6 +172,15 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// Notes on accepted options that have no effect, to be logged likewise.
     pub notes: Vec<String>,
+}
+
+/// Timeouts of connections between members. None: derived from the election timeout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerTimeouts {
+    /// Time for which a connection may be silent after a ping.
+    pub read: Option<Duration>,
+    /// Time for which requests may be sent without a response to any of them.
+    pub write: Option<Duration>,
 }
 
 /// HTTP services beside gRPC, and where they listen.

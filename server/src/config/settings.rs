@@ -60,6 +60,12 @@ pub struct GivenValue {
     pub origin: Origin,
 }
 
+impl GivenValue {
+    fn is_default(&self, option: &OptionSpec) -> bool {
+        self.text.is_empty() || value::is_equivalent(option.kind, &self.text, option.default)
+    }
+}
+
 /// Given values by option name. Later sources replace earlier ones.
 #[derive(Clone, Default)]
 pub struct Settings {
@@ -125,6 +131,17 @@ impl Settings {
         parse(self.text(name)).map_err(|why| self.error(name, why, format!("correct --{name}")))
     }
 
+    /// Parses an option's value if it differs from the default.
+    pub fn parse_changed<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Error> {
+        let option = options::by_name(name).expect("the table of options has this name");
+        let is_changed = self.given(name).is_some_and(|given| !given.is_default(option));
+        is_changed.then(|| self.parse(name, parse)).transpose()
+    }
+
     /// An error about an option's value, or about its default if none was given.
     pub fn error(&self, name: &str, why: impl Into<String>, remedy: impl Into<String>) -> Error {
         match self.given(name) {
@@ -150,9 +167,7 @@ impl Settings {
             let option = options::by_name(name).expect("the names were taken from the table");
             value::check(option.kind, &given.text)
                 .map_err(|why| Error::of_value(&given.origin, why, "see kvd --help"))?;
-            if given.text.is_empty()
-                || value::is_equivalent(option.kind, &given.text, option.default)
-            {
+            if given.is_default(option) {
                 continue;
             }
             match option.state {

@@ -35,6 +35,7 @@ use crate::raft::Identity;
 use crate::raft::requests::CompletionReceiver;
 use crate::replica::quota;
 use crate::replica::{Replica, ReplicaContext};
+use crate::storage::defragment::Defragmenter;
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::snapshots::Snapshots;
 use crate::watch::Hub;
@@ -48,6 +49,7 @@ pub struct ClientRuntime {
     pub compacted: watch::Receiver<i64>,
     pub wal: Wal,
     pub snapshots: Arc<Snapshots>,
+    pub defragmenter: Defragmenter,
     pub config: Config,
     pub connections: mpsc::UnboundedReceiver<AcceptedConnection>,
     /// Set for one runtime only, which publishes the member's attributes. Notified when that is done.
@@ -76,13 +78,18 @@ impl ClientRuntime {
         let replica = Replica::new(self.shared, completions, self.waker, self.compacted);
         if let Some(done) = self.publish {
             spawn_member_tasks(&replica, &config, identity, &self.wal, done);
+            if let Some(bytes) = config.defragment_threshold {
+                tokio::spawn(self.defragmenter.clone().run_if_unused(bytes));
+            }
         }
         let message_bytes_max = config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
         let kv = Kv::new(replica.clone(), identity, config.max_txn_ops, config.max_request_bytes);
         let kv = Arc::new(kv);
         let quota = config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64);
+        let is_busy = config.unhealthy_while_defragmenting.then(|| self.defragmenter.is_running());
+        let (wal, snapshots) = (self.wal.clone(), self.snapshots);
         let maintenance =
-            Maintenance::new(replica.clone(), identity, self.wal.clone(), self.snapshots, quota);
+            Maintenance::new(replica.clone(), identity, wal, snapshots, self.defragmenter, quota);
         let header = headers(&replica, identity);
         let lease = Lease::new(
             replica.clone(),
@@ -119,7 +126,7 @@ impl ClientRuntime {
                 .max_decoding_message_size(message_bytes_max),
             election: ElectionServer::new(Election::new(caller, self.stop.clone()))
                 .max_decoding_message_size(message_bytes_max),
-            health: HealthServer::new(Health::new(self.stop.clone())),
+            health: HealthServer::new(Health::new(is_busy, self.stop.clone())),
             usage: UsageServer::new(Usage::new(replica.clone(), identity)),
             replica,
             pages: Arc::new(pages(&config, sources)),
@@ -163,6 +170,7 @@ fn member_metrics(
         election_timeout: config.election_timeout,
         compact_hash_check: config.compact_hash_check.is_some(),
         initial_corrupt_check: config.initial_corrupt_check,
+        unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
         sets_local_ip: config.wants_local_ip,
     }
 }

@@ -13,6 +13,7 @@ use store::wal::Wal;
 use tokio::sync::watch;
 
 use crate::allocator::release_free_memory;
+use crate::config::{LogGrowth, Retention};
 use crate::limits;
 use crate::replica::ReplicaContext;
 use crate::storage::maintenance_waker::MaintenanceSignals;
@@ -30,8 +31,9 @@ pub struct MaintenanceThread {
     pub snapshots: Arc<Snapshots>,
     /// Returns the free bytes that only the log may use, for a disk of the given size.
     pub disk_reserve: Box<dyn Fn(u64) -> u64 + Send>,
-    pub snapshot_log_bytes: u64,
-    pub log_retention_bytes: u64,
+    pub retention: Retention,
+    /// Pause between two batches of a compaction.
+    pub compaction_pause: Option<Duration>,
     /// Requests a snapshot from the raft thread.
     pub request_snapshot: watch::Sender<u64>,
     /// Index up to which the raft thread may purge the log.
@@ -56,13 +58,14 @@ impl MaintenanceThread {
             ..Default::default()
         };
         let (mut pause, mut last_checkpoint) = (limits::MAINTENANCE_INTERVAL, Instant::now());
+        let mut next_batch = Instant::now();
         self.check_disk_space();
         while signals.wait(pause) {
             self.check_disk_space();
-            pause = match self.compact()? {
-                true => Duration::ZERO,
-                false => limits::MAINTENANCE_INTERVAL,
-            };
+            if self.shared.admission.disk.is_full() {
+                self.snapshots.remove_extra_files()?;
+            }
+            pause = self.compact(&mut next_batch)?.min(limits::MAINTENANCE_INTERVAL);
             if !self.store().checkpoint_due() {
                 self.free_unused_space()?;
             } else if self.checkpoint()? {
@@ -87,8 +90,12 @@ impl MaintenanceThread {
 
     /// Returns the log bytes that earlier runs have written since the newest snapshot file.
     fn wal_bytes_before_start(&self) -> u64 {
-        let newest = self.snapshots.newest(self.store().applied());
-        self.wal.bytes_after(newest.map_or(0, |newest| newest.applied.index))
+        self.wal.bytes_after(self.newest_snapshot_index())
+    }
+
+    /// Returns the last entry in the newest snapshot file, or 0 if there is none.
+    fn newest_snapshot_index(&self) -> u64 {
+        self.snapshots.newest(self.store().applied()).map_or(0, |newest| newest.applied.index)
     }
 
     /// Measures the free disk space. Writes that grow the data are refused while only the log's reserve is
@@ -129,15 +136,27 @@ impl MaintenanceThread {
         }
     }
 
-    /// Removes compacted rows until none are left or a checkpoint is overdue: rows wait for it in
-    /// memory, and writes are refused when there are too many. Returns true if there is more to do.
-    fn compact(&self) -> Result<bool, Fatal> {
+    /// Removes compacted rows: one batch if there are pauses between batches, or else until none are
+    /// left or a checkpoint is overdue. Returns the time until there is more to do.
+    fn compact(&self, next_batch: &mut Instant) -> Result<Duration, Fatal> {
+        if let Some(early) = next_batch.checked_duration_since(Instant::now()) {
+            return Ok(early);
+        }
         let store = self.store();
+        // Rows wait for a checkpoint in memory, and writes are refused when there are too many.
         let overdue = self.shared.options.recent_bytes_max * limits::RECENT_PERCENT_OVERDUE / 100;
-        let more = store.compact(overdue)?;
+        let more = match self.compaction_pause {
+            Some(_) => store.compact_step()?,
+            None => store.compact(overdue)?,
+        };
         let finished = store.compaction_finished();
         self.compacted.send_if_modified(|known| std::mem::replace(known, finished) != finished);
-        Ok(more)
+        if !more {
+            return Ok(Duration::MAX);
+        }
+        let pause = self.compaction_pause.unwrap_or_default();
+        *next_batch = Instant::now() + pause;
+        Ok(pause)
     }
 
     /// Writes a checkpoint once the log is synced, because the engine must not hold entries that
@@ -185,10 +204,13 @@ impl MaintenanceThread {
         let written = clock.wal_bytes_before_start + self.wal.bytes_written();
         let compacted = Some(self.store().compaction_finished());
         let sizes = self.store().sizes();
-        let due = self.snapshot_log_bytes.max(2 * (sizes.live_bytes + sizes.history_bytes));
+        let growth = LogGrowth {
+            entries: self.store().applied().index.saturating_sub(self.newest_snapshot_index()),
+            bytes: written.saturating_sub(clock.log_bytes),
+        };
         // On a full disk, a compaction frees space only once the log is purged, which takes a new
         // snapshot file.
-        let due = written.saturating_sub(clock.log_bytes) > due
+        let due = self.retention.is_snapshot_due(growth, sizes.live_bytes + sizes.history_bytes)
             || (self.shared.admission.disk.is_full() && compacted != clock.compacted);
         let waits = clock.not_before.is_some_and(|until| Instant::now() < until);
         if clock.writer.is_some() || waits || !due {
@@ -215,20 +237,25 @@ impl MaintenanceThread {
         }
     }
 
-    /// Allows the raft thread to purge the log. Two snapshot files and a part of the log before them are
-    /// kept, for a damaged file and for members that lag behind. On a full disk only the newest file counts.
+    /// Returns the last entry that neither a member that lags nor the second newest snapshot file
+    /// needs.
+    fn last_unneeded_entry(&self) -> u64 {
+        let Some(older) = self.snapshots.purgeable() else { return 0 };
+        let Retention { log_bytes, log_entries, log_files, .. } = self.retention;
+        let closed_bytes = log_files.saturating_sub(1).saturating_mul(self.wal.segment_bytes());
+        let by_bytes = self.wal.entry_before(older.index, log_bytes);
+        let by_entries = self.newest_snapshot_index().saturating_sub(log_entries);
+        let by_files = self.wal.entry_before(self.store().applied().index, closed_bytes);
+        by_bytes.min(by_entries).min(by_files)
+    }
+
+    /// Allows the raft thread to purge the log: on a full disk, up to the newest snapshot file.
     fn purge(&self) {
         let full = self.shared.admission.disk.is_full();
-        let upto = match full {
-            true => {
-                self.snapshots.newest(self.store().applied()).map(|newest| newest.applied.index)
-            }
-            false => self
-                .snapshots
-                .purgeable()
-                .map(|older| self.wal.entry_before(older.index, self.log_retention_bytes)),
-        };
-        let Some(upto) = upto else { return };
+        let upto = if full { self.newest_snapshot_index() } else { self.last_unneeded_entry() };
+        if upto == 0 {
+            return;
+        }
         self.purge.send_if_modified(|known| {
             let further = upto > *known;
             *known = upto.max(*known);

@@ -166,7 +166,8 @@ impl Member {
             return Err(PermanentFailure(raft::REMOVED_REMEDY.to_owned()).into());
         }
         let space = Space::new(config.data_dir.clone(), wal.clone()).with_log_dir(data_dir.wal());
-        let snapshots = Snapshots::open(places, options, space)?;
+        let snapshots =
+            Snapshots::open(places, options, space)?.keeping(config.retention.snapshot_files);
         check_log_covers_state(&store, &wal, &snapshots)
             .map_err(|what| lost_log_error(config, known, &what))?;
         let (incarnation, mut moved_to) = (rand::random(), Vec::new());
@@ -242,12 +243,14 @@ fn open_log(
 }
 
 fn store_options(config: &Config) -> boot::Options {
+    let defaults = StoreOptions::default();
     boot::Options {
         store: StoreOptions {
             max_txn_ops: config.max_txn_ops,
             recent_bytes_max: config.recent_bytes_max,
             cache_bytes: config.row_cache_bytes,
-            ..StoreOptions::default()
+            compaction_batch: config.compaction_batch.unwrap_or(defaults.compaction_batch),
+            ..defaults
         },
         engine: Default::default(),
         stall: limits::ENGINE_STALL_TIMEOUT,

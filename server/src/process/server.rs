@@ -31,6 +31,7 @@ use crate::raft::requests::{Admin, CompletionQueues, CompletionReceiver, Request
 use crate::replica::quota::Quota;
 use crate::replica::{ReplicaContext, ReplicaOptions};
 use crate::stop;
+use crate::storage::defragment::Defragmenter;
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics;
@@ -154,6 +155,8 @@ impl Member {
         let permits = Arc::new(Semaphore::new(max_client_connections()));
         let mut dispatcher =
             ConnectionDispatcher { runtimes: Vec::new(), permits, stop: stop.clone() };
+        let defragmenter =
+            Defragmenter::new(self.current.clone(), self.snapshots.clone(), self.wal.clone());
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();
@@ -166,6 +169,7 @@ impl Member {
                 compacted: parts.compacted.clone(),
                 wal: self.wal.clone(),
                 snapshots: self.snapshots.clone(),
+                defragmenter: defragmenter.clone(),
                 config: config.clone(),
                 connections,
                 publish: published.take(),
@@ -218,6 +222,7 @@ impl Member {
             election_timeout: config.election_timeout,
             request_timeout: request_timeout(config),
             pre_vote: config.pre_vote,
+            peer_timeouts: config.peer_timeouts,
             strict_reconfig_check: config.strict_reconfig_check,
             max_learners: config.max_learners,
             log: self.log.clone(),
@@ -321,8 +326,8 @@ impl Member {
             shared,
             snapshots: self.snapshots.clone(),
             disk_reserve: Box::new(move |disk_bytes| reserve.disk_reserve_bytes(disk_bytes)),
-            snapshot_log_bytes: config.snapshot_log_bytes,
-            log_retention_bytes: config.log_retention_bytes,
+            retention: config.retention.clone(),
+            compaction_pause: config.compaction_pause,
             request_snapshot: watch::Sender::new(0),
             purge: watch::Sender::new(0),
             compacted: watch::Sender::new(self.current.load().compaction_finished()),
@@ -395,7 +400,7 @@ fn peer_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
         ping_interval_min: None,
         keepalive_interval: Some(limits::PEER_PING_INTERVAL),
-        keepalive_timeout: Some(limits::PEER_PING_TIMEOUT),
+        keepalive_timeout: Some(config.peer_timeouts.read.unwrap_or(limits::PEER_PING_TIMEOUT)),
         window_budget: None,
         data_frame_bytes_max: Some(limits::PEER_FRAME_BYTES_MAX),
         ..connection_options(config)

@@ -75,17 +75,20 @@ impl AdmissionControl {
     pub fn claim(
         self: &Arc<Self>,
         proposal: &Proposal,
-        grows: bool,
+        op: &Op,
         writes: &WriteRate,
     ) -> Result<ProposalReservation, Unavailable> {
         let bytes = proposal.command_len();
         if bytes > self.request_bytes_max {
             return Err(Unavailable::RequestTooLarge);
         }
-        if grows && self.disk.is_full() {
+        if self.disk.is_full() && may_grow(op) {
             return Err(Unavailable::NoSpace);
         }
-        let (all, max) = (self.waiting_bytes() as usize + bytes, self.proposal_bytes_max);
+        // A revocation that is refused keeps keys and locks that their owner has given up.
+        let priority = if matches!(op, Op::LeaseRevoke(_)) { 2 } else { 1 };
+        let (all, max) =
+            (self.waiting_bytes() as usize + bytes, priority * self.proposal_bytes_max);
         if all > max && (all > max + max / 4 || is_bulk(proposal, writes)) {
             return Err(Unavailable::TooManyRequests);
         }
@@ -150,7 +153,7 @@ fn is_bulk(proposal: &Proposal, writes: &WriteRate) -> bool {
 }
 
 /// True if a command can add a value or a lease.
-pub fn may_grow(op: &Op) -> bool {
+fn may_grow(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::LeaseGrant(_) => true,
         Op::Txn(txn) => may_put(txn),
@@ -171,7 +174,7 @@ mod tests {
     use std::pin::pin;
 
     use futures_util::FutureExt as _;
-    use proto::etcdserverpb::PutRequest;
+    use proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
     use proto::internal::Command;
     use store::LogId;
     use store::engine::MemoryEngine;
@@ -199,10 +202,13 @@ mod tests {
         };
         let (small, large) = (Proposal::new(&put(100)), Proposal::new(&put(MIB)));
         let (few, many) = (WriteRate::default(), WriteRate::default());
+        let op = put(100).op.unwrap();
         let counted: Vec<_> =
-            std::iter::from_fn(|| admission.claim(&small, true, &many).ok()).collect();
+            std::iter::from_fn(|| admission.claim(&small, &op, &many).ok()).collect();
         assert!(counted.len() * small.command_len() >= 8 * MIB);
-        assert!(admission.claim(&small, true, &few).is_ok(), "only the bulk writer is refused");
+        assert!(admission.claim(&small, &op, &few).is_ok(), "only the bulk writer is refused");
+        let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: 1 });
+        assert!(admission.claim(&small, &revoke, &many).is_ok(), "a revocation has priority");
         assert!(!admission.is_delaying(&store));
 
         fill(RECENT_PERCENT_BULK);

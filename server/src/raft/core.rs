@@ -20,7 +20,9 @@ use super::lease_consensus::RaftLeaseConsensus;
 use super::log::Log;
 use super::log_check::LogCheck;
 use super::network::PeerNetwork;
-use super::peer_pool::{AddressBook, LocalIdentity, MovedTo, PeerPool, REMOVED_REMEDY};
+use super::peer_pool::{
+    AddressBook, ConnectionTimeouts, LocalIdentity, MovedTo, PeerPool, REMOVED_REMEDY,
+};
 use super::peer_server::PeerServices;
 use super::probe::ReachablePeers;
 use super::read_index::ReadIndexTask;
@@ -29,6 +31,7 @@ use super::snapshot_transfer::SnapshotProvider;
 use super::state_machine::StateMachine;
 use super::types::{Node, Proposal, ProposalCallback, ProposalResponder, Types};
 use super::{change, peer_server, probe};
+use crate::config::PeerTimeouts;
 use crate::consensus::RaftStatus;
 use crate::lease::{self, Lessor, PendingLeaseRequest};
 use crate::limits;
@@ -58,6 +61,7 @@ pub struct Start {
     pub election_timeout: Duration,
     pub request_timeout: Duration,
     pub pre_vote: bool,
+    pub peer_timeouts: PeerTimeouts,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
     pub log: Log,
@@ -161,7 +165,8 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let context = RaftContext::new(&start);
     let Start { me, founders, log, machine, store_handle: current, requests, purge, .. } = start;
     let book = Arc::new(AddressBook::new(current.clone(), start.connector));
-    let pool = PeerPool::new(me, book.clone(), start.election_timeout, start.moved_to);
+    let timeouts = ConnectionTimeouts::new(start.election_timeout, start.peer_timeouts);
+    let pool = PeerPool::new(me, book.clone(), timeouts, start.moved_to);
     let incarnations = Arc::new(Incarnations::new(start.election_timeout / 2));
     let network = PeerNetwork {
         pool: pool.clone(),

@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use super::incarnation::COPIED_DATA_DIR;
 use super::log_check::Acknowledged;
 use super::peer_channel::{AbortHandle, PeerChannel};
+use crate::config::PeerTimeouts;
 use crate::config::Url;
 use crate::limits;
 use crate::net::metered::{MeteredStream, TrafficMeter};
@@ -136,12 +137,33 @@ impl AddressBook {
     }
 }
 
+/// Timeouts of a connection to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionTimeouts {
+    /// For connecting, and for silence before a ping is sent.
+    silence: Duration,
+    /// For the response to a ping.
+    ping: Duration,
+    /// For calls that wait without a response to any of them.
+    stall: Duration,
+}
+
+impl ConnectionTimeouts {
+    pub fn new(election_timeout: Duration, given: PeerTimeouts) -> Self {
+        Self {
+            silence: election_timeout,
+            ping: given.read.unwrap_or(election_timeout),
+            stall: given.write.unwrap_or(STALL_ELECTION_TIMEOUTS * election_timeout),
+        }
+    }
+}
+
 /// The connections of this member to its peers. Clones share them.
 #[derive(Clone)]
 pub struct PeerPool {
     me: LocalIdentity,
     book: Arc<AddressBook>,
-    election_timeout: Duration,
+    timeouts: ConnectionTimeouts,
     moved_to: MovedTo,
     open: Arc<Mutex<HashMap<(u64, PeerChannelKind), PeerChannel>>>,
     acknowledged: Arc<Mutex<HashMap<u64, Arc<Acknowledged>>>>,
@@ -151,11 +173,11 @@ impl PeerPool {
     pub fn new(
         me: LocalIdentity,
         book: Arc<AddressBook>,
-        election_timeout: Duration,
+        timeouts: ConnectionTimeouts,
         moved_to: MovedTo,
     ) -> PeerPool {
         let (open, acknowledged) = Default::default();
-        PeerPool { me, book, election_timeout, moved_to, open, acknowledged }
+        PeerPool { me, book, timeouts, moved_to, open, acknowledged }
     }
 
     pub fn book(&self) -> &AddressBook {
@@ -187,20 +209,18 @@ impl PeerPool {
             let (book, held) = (book.clone(), held.clone());
             async move { book.connect(id).await.map(|stream| TokioIo::new(held.wrap(stream))) }
         });
-        // A peer that is cut off does not close its connection. Pings detect it within two election
-        // timeouts.
+        // A peer that is cut off does not close its connection. Pings detect it.
         let channel = Endpoint::from_static("http://member")
             .user_agent(super::peer_server::user_agent(self.me.member_id))
             .expect("letters and digits are fit for a header")
-            .connect_timeout(self.election_timeout)
-            .http2_keep_alive_interval(self.election_timeout)
-            .keep_alive_timeout(self.election_timeout)
+            .connect_timeout(self.timeouts.silence)
+            .http2_keep_alive_interval(self.timeouts.silence)
+            .keep_alive_timeout(self.timeouts.ping)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(limits::H2_STREAM_WINDOW)
             .initial_connection_window_size(limits::H2_CONNECTION_WINDOW)
             .connect_with_connector_lazy(connector);
-        let stall_after = STALL_ELECTION_TIMEOUTS * self.election_timeout;
-        PeerChannel::new(channel, abort_handle, stall_after, self.moved_to.clone())
+        PeerChannel::new(channel, abort_handle, self.timeouts.stall, self.moved_to.clone())
     }
 }
 

@@ -22,7 +22,7 @@ use crate::consensus::Unavailable;
 use crate::lease::{self, Lessor};
 use crate::limits;
 use crate::net::write_rate::WriteRate;
-use crate::raft::admission::{AdmissionControl, may_grow};
+use crate::raft::admission::AdmissionControl;
 use crate::raft::requests::{
     Admin, AdminError, Completion, CompletionQueues, CompletionReceiver, ProposalWaiter,
     RequestBatch, deliver,
@@ -184,7 +184,7 @@ impl Replica {
         }
         let durations = METRICS.requests.of(op);
         let proposal = Proposal::new(&command);
-        let reservation = admission.claim(&proposal, may_grow(op), writes)?;
+        let reservation = admission.claim(&proposal, op, writes)?;
         drop(command);
         // As in etcd, a command that is too large gets that error first, even while there is an
         // alarm.

@@ -10,11 +10,10 @@ use std::time::Instant;
 use store::boot::{self, Installation, StatePaths};
 use store::mvcc::Store;
 use store::snapshot::{self, Checksum, Snapshot};
-use store::wal::Wal;
 use store::{Fatal, LogId};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::storage::space::{NoRoom, Space};
+use crate::storage::space::Space;
 use crate::telemetry::metrics::METRICS;
 
 /// A snapshot file, with the log ID and the membership of its state.
@@ -30,6 +29,8 @@ pub struct Snapshots {
     places: StatePaths,
     options: boot::Options,
     space: Space,
+    /// Number of files that are kept while the disk has room. Two are always kept.
+    kept_files: usize,
     state: Mutex<State>,
     /// Serializes writing, to limit the load on the engine and the disk.
     write_lock: Mutex<()>,
@@ -55,15 +56,6 @@ struct State {
 pub struct SnapshotReader {
     pub file: BufReader<File>,
     pub bytes: u64,
-}
-
-/// Error of a defragmentation.
-#[derive(Debug, thiserror::Error)]
-pub enum DefragmentError {
-    #[error(transparent)]
-    NoRoom(#[from] NoRoom),
-    #[error(transparent)]
-    Fatal(#[from] Fatal),
 }
 
 /// Result of checking a file that may be damaged.
@@ -93,11 +85,17 @@ impl Snapshots {
             places,
             options,
             space,
+            kept_files: 0,
             state: Mutex::new(state),
             write_lock: writing,
             open_lock: asking,
             installing,
         })
+    }
+
+    /// Keeps this many files while the disk has room for them.
+    pub fn keeping(self, files: usize) -> Self {
+        Self { kept_files: files, ..self }
     }
 
     /// Space on the disk that has the files.
@@ -142,8 +140,12 @@ impl Snapshots {
     fn write_if_room(&self, store: &Arc<Store>) -> Result<Option<SnapshotInfo>, Fatal> {
         let sizes = store.sizes();
         // Twice the size of the file must be free, so that it does not fill the disk.
-        if !self.space.has_room(2 * (sizes.live_bytes + sizes.history_bytes)) {
-            return Ok(None);
+        let has_room = || self.space.has_room(2 * (sizes.live_bytes + sizes.history_bytes));
+        if !has_room() {
+            self.remove_extra_files()?;
+            if !has_room() {
+                return Ok(None);
+            }
         }
         match self.write_while(store, &|| self.space.has_room(0)) {
             Err(Fatal::Io { source, .. }) if is_out_of_space(&source) => Ok(None),
@@ -151,8 +153,19 @@ impl Snapshots {
         }
     }
 
+    /// Removes the files that are kept on request only.
+    pub fn remove_extra_files(&self) -> Result<(), Fatal> {
+        // The writer of a file removes old ones itself.
+        let Ok(_one) = self.write_lock.try_lock() else { return Ok(()) };
+        if self.kept_files > 2 {
+            let in_use = self.lock().files.last().map(|file| file.path.clone());
+            snapshot::prune(&self.places.snap, 2, &in_use.unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
     /// Writes and verifies a file of the store's current state, unless `may_continue` becomes
-    /// false. Then removes all files but the newest two and this one.
+    /// false. Then removes the oldest files.
     fn write_while(
         &self,
         store: &Arc<Store>,
@@ -172,7 +185,7 @@ impl Snapshots {
         METRICS.disk.snapshots.record(began.elapsed());
         tracing::info!(index = applied.index, bytes = saved.bytes, "snapshot file written");
         let written = SnapshotInfo { path, applied, membership };
-        let purgeable = snapshot::prune(&self.places.snap, &written.path)?;
+        let purgeable = snapshot::prune(&self.places.snap, self.kept_files, &written.path)?;
         let mut state = self.lock();
         // openraft gets the newest file: it must not write one itself, as there may be no space for it.
         let prepared = state.prepared.take().map(|_| written.clone());
@@ -221,15 +234,6 @@ impl Snapshots {
         self.installing.clone().lock_owned()
     }
 
-    /// Rewrites the engine's files, so that they hold its rows only. Must not run during an installation.
-    pub fn defragment(&self, store: &Store, wal: &Wal) -> Result<(), DefragmentError> {
-        while store.compact(usize::MAX)? {}
-        store.checkpoint_if(|applied| wal.wait_flushed(applied.index))?;
-        let sizes = store.sizes();
-        self.space.check(sizes.live_bytes + sizes.history_bytes)?;
-        Ok(store.defragment()?)
-    }
-
     /// Builds and opens the state of an accepted file, beside the one in use.
     pub fn prepare_installation(&self, path: &Path) -> Result<Installation, Fatal> {
         let _one = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -253,7 +257,7 @@ impl Snapshots {
     ) -> Result<(), Fatal> {
         let _one = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         installation.finish(before)?;
-        let purgeable = snapshot::prune(&self.places.snap, Path::new(""))?;
+        let purgeable = snapshot::prune(&self.places.snap, self.kept_files, Path::new(""))?;
         self.lock().purgeable = purgeable;
         Ok(())
     }
@@ -415,6 +419,22 @@ mod tests {
         let opened = member.snapshots.open_current(&member.store);
         assert!(opened.is_ok_and(|file| file.is_none()));
         assert_eq!(member.files(), 0);
+    }
+
+    #[test]
+    fn extra_files_are_removed_without_disk_space() {
+        let mut member = Member::new(0);
+        member.snapshots.kept_files = 4;
+        for written in 1..=5 {
+            member.put();
+            assert!(member.snapshots.prepare(&member.store).unwrap());
+            assert_eq!(member.files(), written.min(4));
+        }
+        assert_eq!(member.snapshots.purgeable().unwrap().index, 4);
+        let space = Space::new(member.data_dir.path().to_owned(), member.wal.clone());
+        member.snapshots.space = space.with_margin(u64::MAX);
+        assert!(!member.snapshots.prepare(&member.store).unwrap());
+        assert_eq!(member.files(), 2);
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl Member {
                 _ => {}
             }
         }
-        member.purged = snapshot::prune(&member.places().snap, Path::new("")).unwrap();
+        member.purged = snapshot::prune(&member.places().snap, 2, Path::new("")).unwrap();
         assert!(member.purged.is_some());
         let dump = dump(&store);
         (member, dump)

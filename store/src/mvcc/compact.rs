@@ -8,9 +8,6 @@ use super::hash::{CompactionHash, HASHES_KEPT, HashKv, HashWork, PresentKeys};
 use super::store::{Step, Store};
 use crate::Fatal;
 
-/// Records removed while the lock is held once.
-const SLICE_RECORDS: usize = 2048;
-
 /// Compactions whose rows are not all removed yet, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct PendingCompactions(VecDeque<CompactionJob>);
@@ -166,9 +163,10 @@ impl Store {
             return SliceOutcome::Waiting;
         }
         let mut dropped = Vec::new();
-        let next = state.index.trim(from, target, SLICE_RECORDS, |key_bytes, record| {
-            dropped.push((key_bytes, record));
-        });
+        let next =
+            state.index.trim(from, target, self.options.compaction_batch, |key_bytes, record| {
+                dropped.push((key_bytes, record));
+            });
         for (key_bytes, record) in dropped {
             freed.extend(state.drop_row(key_bytes, record));
         }

@@ -31,6 +31,8 @@ pub struct StoreOptions {
     /// Bytes that the engine may rewrite before it is maintained, which frees the memory it keeps
     /// for them. It needs more than twice as much memory. The limit grows with the engine.
     pub rewrite_bytes: usize,
+    /// Number of records that a compaction removes while it holds the lock once, at least 1.
+    pub compaction_batch: usize,
 }
 
 impl Default for StoreOptions {
@@ -40,6 +42,7 @@ impl Default for StoreOptions {
             recent_bytes_max: 16 << 20,
             cache_bytes: 0,
             rewrite_bytes: 8 << 20,
+            compaction_batch: 1000,
         }
     }
 }

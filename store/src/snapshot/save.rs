@@ -210,7 +210,7 @@ fn meta_rows(state: &State) -> Vec<(&'static [u8], Vec<u8>)> {
     rows
 }
 
-/// Number of files to keep. Two, so that one is left if the newest turns out to be unreadable.
+/// Minimum number of files to keep. Two, so that one is left if the newest turns out to be unreadable.
 const KEPT_FILES: usize = 2;
 const SUFFIX: &str = ".db";
 const UNFINISHED_SUFFIX: &str = ".tmp";
@@ -246,15 +246,15 @@ pub fn list(dir: &Path) -> Result<Vec<(LogId, PathBuf)>, Fatal> {
     Ok(files)
 }
 
-/// Removes all files but the newest two and `in_use`, which is about to be read. Returns the entry
-/// up to which the log may be purged.
+/// Removes all files but the newest `kept`, which are at least two, and `in_use`, which is about to
+/// be read. Returns the entry up to which the log may be purged.
 ///
-/// That is the entry of the older of the two, so that the state survives the loss of one file.
+/// That is the entry of the second newest file, so that the state survives the loss of one file.
 /// Nothing is purged before there are two. To be called only after the newest file was verified, as
 /// [`save`] does.
-pub fn prune(dir: &Path, in_use: &Path) -> Result<Option<LogId>, Fatal> {
+pub fn prune(dir: &Path, kept: usize, in_use: &Path) -> Result<Option<LogId>, Fatal> {
     let files = list(dir)?;
-    for (_, path) in files.iter().skip(KEPT_FILES).filter(|(_, path)| path != in_use) {
+    for (_, path) in files.iter().skip(kept.max(KEPT_FILES)).filter(|(_, path)| path != in_use) {
         std::fs::remove_file(path).map_err(|source| Fatal::io("remove", path, source))?;
     }
     Ok(files.get(KEPT_FILES - 1).map(|(applied, _)| *applied))

@@ -189,11 +189,11 @@ fn a_failed_save_keeps_the_old_file() {
 fn the_newest_two_files_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let nothing = Path::new("");
-    assert_eq!(prune(dir.path(), nothing).unwrap(), None);
+    assert_eq!(prune(dir.path(), 2, nothing).unwrap(), None);
     let id = |index| LogId { term: 1, index };
     for (index, purge) in [(5, None), (300, Some(5)), (20, Some(20)), (0x1000, Some(300))] {
         std::fs::write(dir.path().join(file_name(id(index))), "").unwrap();
-        assert_eq!(prune(dir.path(), nothing).unwrap(), purge.map(id));
+        assert_eq!(prune(dir.path(), 2, nothing).unwrap(), purge.map(id));
     }
     for other in ["notes.txt", "x-y.db", "0000000000000005-0000000000000001.db.tmp"] {
         std::fs::write(dir.path().join(other), "").unwrap();

@@ -191,7 +191,7 @@ fn no_flag_of_etcd_is_ignored_silently() {
     }
     // Without etcd there are no flags. With it, most flags must have the same effect as there.
     let [used, without_effect, refused] = counts;
-    let some = used >= 35 && without_effect <= 10 && refused <= 2;
+    let some = used >= 35 && without_effect <= 5 && refused <= 2;
     assert!(some || counts == [0; 3], "{counts:?}");
 }
 

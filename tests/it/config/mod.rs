@@ -7,6 +7,7 @@ mod discovery;
 mod flags;
 mod installers;
 mod logs;
+mod storage;
 mod traces;
 
 use std::process::{Command, Output};

@@ -5,8 +5,8 @@
 
 use super::Kind::{Bool, Choice, Text};
 use super::{OptionSpec, option};
+use crate::config::gates::{LEASE_CHECKPOINTS, NO_READ_BUFFER};
 
-const GATE: &str = "kvd has no setting for it";
 const DROPPED: &str = "etcd has removed this option";
 const V3: &str = "kvd has no v2 API, which etcd has removed; use the v3 API";
 const PROXY: &str = "it applies only with --proxy, which is not supported";
@@ -32,28 +32,28 @@ pub static OPTIONS: &[OptionSpec] = &[
         "false",
         "Replicate the remaining TTL of leases.",
     )
-    .accepted(GATE),
+    .accepted(LEASE_CHECKPOINTS),
     option(
         "experimental-enable-lease-checkpoint-persist",
         Bool,
         "false",
         "Persist the remaining TTL of leases.",
     )
-    .accepted(GATE),
+    .accepted(LEASE_CHECKPOINTS),
     option(
         "experimental-stop-grpc-service-on-defrag",
         Bool,
         "false",
-        "Reject gRPC requests during a defragmentation.",
-    )
-    .accepted("kvd serves requests during a defragmentation"),
+        "Report NOT_SERVING to gRPC health checks during a defragmentation, like the gate \
+         StopGRPCServiceOnDefrag.",
+    ),
     option(
         "experimental-txn-mode-write-with-shared-buffer",
         Bool,
         "true",
         "Use a shared read buffer in write transactions.",
     )
-    .accepted(GATE),
+    .accepted(NO_READ_BUFFER),
     option("enable-v2", Bool, "false", "Serve the v2 API.").accepted(V3),
     option("experimental-enable-v2v3", Text, "", "Serve the v2 API from v3 data.").accepted(V3),
     option(

@@ -136,10 +136,20 @@ pub static LIMITS: &[OptionSpec] = &[
     )
     .key("socket-options.reuse-address")
     .accepted("kvd always sets SO_REUSEADDR"),
-    option("raft-read-timeout", Duration, "5s", "Timeout for reads from other members.")
-        .accepted("each request between members has its own timeout"),
-    option("raft-write-timeout", Duration, "5s", "Timeout for writes to other members.")
-        .accepted("each request between members has its own timeout"),
+    option(
+        "raft-read-timeout",
+        Duration,
+        "5s",
+        "Time after which a silent connection between members is closed, at least 5s. With the \
+         default, it is derived from --election-timeout.",
+    ),
+    option(
+        "raft-write-timeout",
+        Duration,
+        "5s",
+        "Time after which a connection to a member that responds to no request is closed, at least \
+         5s. With the default, it is three election timeouts.",
+    ),
     option(
         "max-learners",
         Integer(1, i32::MAX as i64),

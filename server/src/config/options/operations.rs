@@ -39,8 +39,6 @@ pub static LOGGING: &[OptionSpec] = &[
     ),
 ];
 
-const PACED: &str = "kvd sets the batches and pauses of a compaction itself";
-
 pub static OPTIONS: &[OptionSpec] = &[
     option(
         "auto-compaction-retention",
@@ -58,14 +56,12 @@ pub static OPTIONS: &[OptionSpec] = &[
     option(
         "compaction-batch-limit",
         Integer(0, i64::MAX),
-        "0",
-        "Number of revisions in a compaction batch.",
+        "1000",
+        "Number of revisions that a compaction removes at a time; 0 means the default.",
     )
-    .experimental()
-    .accepted(PACED),
+    .experimental(),
     option("compaction-sleep-interval", Duration, "0s", "Pause between compaction batches.")
-        .experimental()
-        .accepted(PACED),
+        .experimental(),
     option(
         "feature-gates",
         Gates,

@@ -44,7 +44,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "log-retention-bytes",
         Bytes,
         "16MiB",
-        "Size of the log kept before the newest snapshot for members that lag behind.",
+        "Size of the log kept before the second newest snapshot, for members that lag behind.",
     ),
     option(
         "disk-reserve-bytes",
@@ -69,21 +69,31 @@ pub static OPTIONS: &[OptionSpec] = &[
         "snapshot-count",
         Integer(0, i64::MAX),
         "10000",
-        "Number of log entries between snapshots.",
-    )
-    .accepted("the size of the log triggers snapshots; see --snapshot-log-bytes"),
+        "Number of log entries after which a snapshot is written, once the log has grown by the \
+         size of the data. With the default, only --snapshot-log-bytes applies.",
+    ),
     option(
         "snapshot-catchup-entries",
         Integer(0, i64::MAX),
         "5000",
-        "Number of log entries kept for members that lag behind.",
+        "Minimum number of log entries kept before the newest snapshot. With the default, \
+         --log-retention-bytes applies instead.",
     )
-    .experimental()
-    .accepted("the log is kept by size; see --log-retention-bytes"),
-    option("max-snapshots", Integer(0, i64::MAX), "5", "Number of snapshot files kept.")
-        .accepted("kvd always keeps the newest two snapshots"),
-    option("max-wals", Integer(0, i64::MAX), "5", "Number of log files kept.")
-        .accepted("the log is kept by size; see --log-retention-bytes"),
+    .experimental(),
+    option(
+        "max-snapshots",
+        Integer(0, i64::MAX),
+        "5",
+        "Number of snapshot files kept, at least two; 0 means all that the disk has room for. \
+         With the default, two are kept: each holds all data.",
+    ),
+    option(
+        "max-wals",
+        Integer(0, i64::MAX),
+        "5",
+        "Number of log files kept, or more if they are needed; 0 means all that the disk has room \
+         for. With the default, --log-retention-bytes applies instead.",
+    ),
     option("backend-batch-interval", Duration, "0s", "Time between commits of the storage engine.")
         .accepted(OTHER_ENGINE),
     option(
@@ -105,10 +115,9 @@ pub static OPTIONS: &[OptionSpec] = &[
         "bootstrap-defrag-threshold-megabytes",
         Integer(0, i64::MAX),
         "0",
-        "Free space in the database above which it is defragmented at the start.",
+        "Unused MiB in the database from which it is defragmented at the start; 0 means never.",
     )
-    .experimental()
-    .accepted("kvd frees disk space while it runs"),
+    .experimental(),
     option(
         "memory-mlock",
         Bool,

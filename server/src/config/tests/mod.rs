@@ -8,6 +8,7 @@ use super::*;
 mod discovery;
 mod file;
 mod refusals;
+mod retention;
 
 /// Loads with arguments and `NAME=value` variables, both as one blank-separated line.
 fn load_line(args: &str, variables: &str) -> Result<Startup, Error> {
@@ -241,9 +242,9 @@ fn unknown_variables_cause_a_warning() {
 #[test]
 fn ignored_options_are_noted() {
     let config = config(
-        "--snapshot-count=5000 --logger=zap --max-wals 0 --backend-batch-interval=10ms \
+        "--backend-batch-limit 5 --logger=zap --backend-batch-interval=10ms \
          --experimental-initial-corrupt-check=true --feature-gates=AllAlpha=true \
-         --experimental-snapshot-catchup-entries=7 \
+         --experimental-downgrade-check-time=7s \
          --experimental-watch-progress-notify-interval=5s",
         "",
     );
@@ -254,9 +255,8 @@ fn ignored_options_are_noted() {
         ignored,
         [
             "--backend-batch-interval",
-            "--max-wals",
-            "--experimental-snapshot-catchup-entries",
-            "--snapshot-count",
+            "--backend-batch-limit",
+            "--experimental-downgrade-check-time",
             "the feature gate AllAlpha",
         ]
     );

@@ -42,7 +42,8 @@ fn config_show_prints_the_origin_of_each_value() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"# mine\nmax-txn-ops: 7\nname: n0\n").unwrap();
     let path = file.path().to_str().unwrap();
-    let line = format!("--config-file={path} -name n1 --snapshot-count=5 --discovery-token=secret");
+    let line =
+        format!("--config-file={path} -name n1 --backend-batch-limit=5 --discovery-token=secret");
     let variables = [("ETCD_PRE_VOTE", "false"), ("KVD_PRE_VOTE", "true")];
     let report = show(&line, &variables);
     assert_eq!(report.code, 1, "the token is refused");
@@ -58,11 +59,11 @@ fn config_show_prints_the_origin_of_each_value() {
     assert_eq!(row("initial-cluster"), "initial-cluster n1=http://localhost:2380 default");
     assert_eq!(row("max-txn-ops"), format!("max-txn-ops 7 file {path}:2"));
     assert_eq!(row("pre-vote"), "pre-vote true environment KVD_PRE_VOTE");
-    assert!(row("snapshot-count").starts_with(
-        "snapshot-count 5 flag --snapshot-count (no effect: the size of the log triggers snapshots"
+    assert!(row("backend-batch-limit").starts_with(
+        "backend-batch-limit 5 flag --backend-batch-limit (no effect: kvd's storage engine has no"
     ));
     assert!(row("discovery-token").starts_with("discovery-token ****** flag --discovery-token"));
-    assert!(!report.stdout.contains("secret") && !report.stdout.contains("max-wals"));
+    assert!(!report.stdout.contains("secret") && !report.stdout.contains("backend-batch-interval"));
     let given = show(&format!("{line} --given"), &variables).stdout;
     assert_eq!(given.lines().count(), 7, "{given}");
 }
@@ -160,10 +161,10 @@ fn kvd_config_prints_help_and_usage_errors() {
 
 #[test]
 fn config_check_has_json_output() {
-    let report = run("check --output=json --max-txn-ops=0 --snapshot-count=1", &[]).unwrap();
+    let report = run("check --output=json --max-txn-ops=0 --backend-batch-limit=1", &[]).unwrap();
     let json: serde_json::Value = serde_json::from_str(&report.stdout).unwrap();
     assert_eq!((report.code, &json["ok"]), (1, &serde_json::Value::Bool(false)));
     assert_eq!(json["problems"][0]["what"], "--max-txn-ops");
     assert_eq!(json["problems"][0]["remedy"], "see kvd --help");
-    assert!(json["notes"][0].as_str().unwrap().starts_with("--snapshot-count has no effect"));
+    assert!(json["notes"][0].as_str().unwrap().starts_with("--backend-batch-limit has no effect"));
 }

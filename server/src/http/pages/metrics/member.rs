@@ -26,6 +26,7 @@ pub struct MemberMetrics {
     pub initial_corrupt_check: bool,
     /// True if this member connects to the others from an address that it advertises.
     pub sets_local_ip: bool,
+    pub unhealthy_while_defragmenting: bool,
 }
 
 impl MemberMetrics {
@@ -201,7 +202,7 @@ impl MemberMetrics {
     }
 
     /// Returns the feature gates of etcd 3.7, with the behaviour of kvd: it always writes lease
-    /// checkpoints, and a keepalive does not wait until an entry is applied.
+    /// checkpoints, revocations have priority, and a keepalive does not wait until an entry is applied.
     fn features(&self) -> [(&'static str, &'static str, bool); 11] {
         [
             ("AllAlpha", "ALPHA", false),
@@ -211,9 +212,9 @@ impl MemberMetrics {
             ("InitialCorruptCheck", "ALPHA", self.initial_corrupt_check),
             ("LeaseCheckpoint", "ALPHA", true),
             ("LeaseCheckpointPersist", "ALPHA", true),
-            ("PriorityRequest", "ALPHA", false),
+            ("PriorityRequest", "ALPHA", true),
             ("SetMemberLocalAddr", "ALPHA", self.sets_local_ip),
-            ("StopGRPCServiceOnDefrag", "ALPHA", false),
+            ("StopGRPCServiceOnDefrag", "ALPHA", self.unhealthy_while_defragmenting),
             ("TxnModeWriteWithSharedBuffer", "BETA", false),
         ]
     }

@@ -1,0 +1,95 @@
+//! Defragmentation: rewrites the engine's files while the member continues to read and write.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use store::Fatal;
+use store::mvcc::Store;
+use store::wal::Wal;
+use tokio::sync::watch;
+
+use super::snapshots::Snapshots;
+use super::space::NoRoom;
+use super::store_handle::StoreHandle;
+use crate::telemetry::metrics::METRICS;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DefragmentError {
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+    #[error(transparent)]
+    Stopped(#[from] tokio::task::JoinError),
+}
+
+/// Runs the defragmentations of a member, one at a time. Clones share their state.
+#[derive(Clone)]
+pub struct Defragmenter {
+    current: Arc<StoreHandle>,
+    snapshots: Arc<Snapshots>,
+    wal: Wal,
+    is_running: watch::Sender<bool>,
+}
+
+impl Defragmenter {
+    pub fn new(current: Arc<StoreHandle>, snapshots: Arc<Snapshots>, wal: Wal) -> Self {
+        Self { current, snapshots, wal, is_running: watch::Sender::new(false) }
+    }
+
+    /// Returns a channel whose value is true during a defragmentation.
+    pub fn is_running(&self) -> watch::Receiver<bool> {
+        self.is_running.subscribe()
+    }
+
+    /// Rewrites the engine's files, so that they hold its rows only.
+    pub async fn run(&self) -> Result<(), DefragmentError> {
+        // The installation of a snapshot replaces the engine.
+        let only_one = self.snapshots.installing().await;
+        let this = self.clone();
+        let work = move || {
+            let _only_one = only_one;
+            this.rewrite_and_report(&this.current.load())
+        };
+        tokio::task::spawn_blocking(work).await?
+    }
+
+    /// Defragments if the engine's files have at least this many unused bytes.
+    pub async fn run_if_unused(self, bytes: u64) {
+        let store = self.current.load();
+        let unused = store.engine_stats().physical_bytes.saturating_sub(store.used_bytes());
+        drop(store);
+        if unused < bytes {
+            tracing::info!(unused, threshold = bytes, "the data needs no defragmentation");
+            return;
+        }
+        // A failure is logged, and leaves the data unchanged.
+        let _ = self.run().await;
+    }
+
+    fn rewrite_and_report(&self, store: &Store) -> Result<(), DefragmentError> {
+        let (began, before) = (Instant::now(), store.engine_stats().physical_bytes);
+        METRICS.disk.defragmenting.add(1);
+        self.is_running.send_replace(true);
+        let done = self.rewrite(store);
+        self.is_running.send_replace(false);
+        METRICS.disk.defragmenting.subtract(1);
+        METRICS.disk.defragmentations.record(began.elapsed());
+        let (after, took_ms) = (store.engine_stats().physical_bytes, began.elapsed().as_millis());
+        match &done {
+            Ok(()) => {
+                tracing::info!(before, after, took_ms, "defragmented the data: sizes in bytes");
+            }
+            Err(error) => tracing::warn!(%error, "defragmentation failed; the data is unchanged"),
+        }
+        done
+    }
+
+    fn rewrite(&self, store: &Store) -> Result<(), DefragmentError> {
+        while store.compact(usize::MAX)? {}
+        store.checkpoint_if(|applied| self.wal.wait_flushed(applied.index))?;
+        let sizes = store.sizes();
+        self.snapshots.space().check(sizes.live_bytes + sizes.history_bytes)?;
+        Ok(store.defragment()?)
+    }
+}
