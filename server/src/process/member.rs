@@ -250,6 +250,7 @@ fn store_options(config: &Config) -> boot::Options {
             recent_bytes_max: config.recent_bytes_max,
             cache_bytes: config.row_cache_bytes,
             compaction_batch: config.compaction_batch.unwrap_or(defaults.compaction_batch),
+            immediate_deletions_max: store::mvcc::DELETED_KEYS_MAX,
             ..defaults
         },
         engine: Default::default(),

@@ -12,7 +12,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use proto::internal::Command;
 use store::mutants::{Bug, injected};
-use store::mvcc::{ApplyInput, ApplyResult, RevisionEvents, Store};
+use store::mvcc::{ApplyInput, ApplyResult, DeferredDeletion, RevisionEvents, Store};
 use store::{Fatal, LogId};
 use tokio_stream::StreamExt;
 
@@ -114,6 +114,10 @@ impl StateMachine {
             (None, _) => store.apply(id, ApplyInput::Blank).map_err(io::Error::other)?,
         };
         run.events.extend(applied.events);
+        if let Some(deletion) = applied.deferred {
+            self.hub.publish(std::mem::take(&mut run.events));
+            self.finish_beside(store.clone(), deletion);
+        }
         let outcome = Outcome(applied.outcome);
         let proposal = match &entry.payload {
             EntryPayload::Normal(proposal) => Some(proposal),
@@ -128,6 +132,17 @@ impl StateMachine {
             run.forwarded.push((waiter, outcome));
         }
         Ok(())
+    }
+
+    /// Finishes a deletion of many keys on another thread, while later entries are applied.
+    fn finish_beside(&self, store: Arc<Store>, deletion: DeferredDeletion) {
+        let (hub, waker) = (self.hub.clone(), self.waker.clone());
+        hub.reserve(deletion.revision);
+        tokio::task::spawn_blocking(move || {
+            hub.publish_reserved(deletion.finish(&store));
+            // A checkpoint may be due, and a compaction may have waited.
+            waker.wake();
+        });
     }
 
     async fn apply_command(
@@ -306,7 +321,7 @@ impl StateMachine {
     }
 
     /// Publishes the events before it answers the proposals: a client that has the answer to a
-    /// write may expect the event to be on its way.
+    /// write may expect the event to be on its way, unless a deferred deletion is before it.
     fn publish_results(&self, run: ApplyBatch) {
         if !run.events.is_empty() {
             self.hub.publish(run.events);

@@ -10,6 +10,7 @@ use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents};
 use store::{Fatal, ReadError, Revision};
 use tokio::sync::Notify;
 
+use super::held::HeldRuns;
 use super::lane::Lane;
 use crate::storage::store_handle::StoreHandle;
 
@@ -82,6 +83,8 @@ pub struct Stats {
 pub struct Hub {
     pub(super) source: Arc<dyn HistorySource>,
     pub(super) limits: Limits,
+    /// Locked before `ring`.
+    held: Mutex<HeldRuns>,
     ring: Mutex<Ring>,
     signals: RwLock<Vec<Arc<LaneSignal>>>,
     closed: AtomicBool,
@@ -110,8 +113,8 @@ impl Hub {
         on_fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     ) -> Arc<Self> {
         let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
-        let signals = RwLock::default();
-        Arc::new(Self { source, limits, ring, signals, closed: AtomicBool::new(false), on_fatal })
+        let (held, signals, closed) = Default::default();
+        Arc::new(Self { source, limits, held, ring, signals, closed, on_fatal })
     }
 
     /// Publishes a run of applied revisions, in ascending order and each once. Called by the raft
@@ -122,8 +125,31 @@ impl Hub {
         if run.is_empty() {
             return;
         }
-        let bytes = run_bytes(&run);
-        let displaced = self.ring().push(bytes, Arc::new(run));
+        let run = (run_bytes(&run), Arc::new(run));
+        self.release(|held| held.push(run));
+    }
+
+    /// Reserves the next revision for a deletion whose events do not exist yet. The runs after it are
+    /// held back until [`Hub::publish_reserved`].
+    pub fn reserve(&self, revision: i64) {
+        self.held().reserve(revision);
+    }
+
+    /// Publishes a reserved revision, unless a snapshot was installed meanwhile. Called by any thread.
+    pub fn publish_reserved(&self, events: Arc<RevisionEvents>) {
+        let (revision, run) = (events.main, vec![events]);
+        let run = (run_bytes(&run), Arc::new(run));
+        self.release(|held| held.fill(revision, run));
+    }
+
+    /// Changes the held runs, and adds those that are ready to the ring.
+    fn release(&self, change: impl FnOnce(&mut HeldRuns)) {
+        let (mut held, mut displaced) = (self.held(), Vec::new());
+        change(&mut held);
+        while let Some((bytes, run)) = held.pop_ready() {
+            displaced.extend(self.ring().push(bytes, run));
+        }
+        drop(held);
         self.wake_lanes();
         drop(displaced);
     }
@@ -131,9 +157,15 @@ impl Hub {
     /// Called after an installed snapshot has replaced the source by a newer one. Watchers read
     /// from it what they missed.
     pub fn reset_to_revision(&self, revision: i64) {
-        let displaced = self.ring().restart(revision);
+        let mut held = self.held();
+        let displaced = (std::mem::take(&mut *held), self.ring().restart(revision));
+        drop(held);
         self.wake_lanes();
         drop(displaced);
+    }
+
+    fn held(&self) -> MutexGuard<'_, HeldRuns> {
+        self.held.lock().expect("no panic under the lock")
     }
 
     fn wake_lanes(&self) {

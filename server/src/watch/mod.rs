@@ -32,6 +32,7 @@
 //!   new changes are read on another thread.
 
 mod catch_up;
+mod held;
 mod hub;
 mod index;
 mod lane;

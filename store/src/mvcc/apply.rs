@@ -14,6 +14,7 @@ use proto::internal::{self, command::Op};
 use super::alarms;
 use super::auth::Need;
 use super::check;
+use super::deletion::DeferredDeletion;
 use super::leases::Lease;
 use super::members;
 use super::range::STEP_KEYS;
@@ -35,8 +36,10 @@ pub enum ApplyInput<'a> {
 #[derive(Debug)]
 pub struct ApplyResult {
     pub outcome: Result<Response, Refusal>,
-    /// `None` when no key changed.
+    /// `None` when no key changed, or when the entry is a deferred deletion.
     pub events: Option<Arc<RevisionEvents>>,
+    /// See [`StoreOptions::immediate_deletions_max`](super::StoreOptions).
+    pub deferred: Option<DeferredDeletion>,
 }
 
 /// Response to a command, without the parts that differ between members: headers have the revision
@@ -126,15 +129,20 @@ impl Store {
             ApplyInput::Command(command) if ![0, id.term].contains(&command.only_in_term) => {
                 Ok(Response::None)
             }
-            ApplyInput::Command(command) => match check_permitted(&mut write, command) {
-                Ok(()) => run(&mut write, id, command)?,
-                Err(refusal) => Err(refusal),
-            },
+            ApplyInput::Command(command) => {
+                if command.op.as_ref().is_some_and(|op| write.state().deletion_conflicts_with(op)) {
+                    write.finish_deletion();
+                }
+                match check_permitted(&mut write, command) {
+                    Ok(()) => run(&mut write, id, command)?,
+                    Err(refusal) => Err(refusal),
+                }
+            }
         };
+        let (revision, deferred) = (write.revision(), write.deferred.take());
         let events = write.finish(id);
-        cursor.applied = id;
-        cursor.revision = events.as_ref().map_or(cursor.revision, |events| events.main);
-        Ok(ApplyResult { outcome, events })
+        *cursor = ApplyPosition { applied: id, revision };
+        Ok(ApplyResult { outcome, events, deferred })
     }
 }
 
@@ -229,7 +237,14 @@ fn delete_range(
     write: &mut CommandWriter<'_>,
     request: &DeleteRangeRequest,
 ) -> Result<Outcome, Fatal> {
-    Ok(Ok(Response::DeleteRange(write.delete_request(request)?)))
+    let response = match write.defer_range(request) {
+        Some(keys) => {
+            let header = Some(header(write.revision()));
+            DeleteRangeResponse { header, deleted: keys as i64, prev_kvs: Vec::new() }
+        }
+        None => write.delete_request(request)?,
+    };
+    Ok(Ok(Response::DeleteRange(response)))
 }
 
 fn grant(write: &mut CommandWriter<'_>, request: &LeaseGrantRequest) -> Outcome {
@@ -252,8 +267,13 @@ fn revoke(write: &mut CommandWriter<'_>, id: i64) -> Outcome {
     let Some(handle) = write.state().leases.handle(id) else {
         return Err(Refusal::LeaseNotFound);
     };
-    write.delete_attached(handle);
-    write.state().leases.remove(id);
+    if write.defer_attached(id, handle) {
+        write.state().leases.remove(id);
+    } else {
+        write.delete_attached(handle);
+        write.state().leases.remove(id);
+        write.state().leases.release(handle);
+    }
     let header = Some(header(write.revision()));
     Ok(Response::LeaseRevoke(LeaseRevokeResponse { header }))
 }

@@ -14,7 +14,7 @@ use crate::Revision;
 use crate::engine::Blocking;
 
 /// Keys that a command deletes within a few milliseconds.
-pub(super) const DELETED_KEYS_MAX: usize = 2048;
+pub const DELETED_KEYS_MAX: usize = 2048;
 
 impl Store {
     /// True if [`Store::row`] would wait for the disk.
@@ -37,9 +37,12 @@ impl Store {
 
     /// True if [`Store::apply`] would wait for the disk: the command returns, keeps or compares a
     /// version of a key that is not in memory. Also true if it does so for any range of keys, or
-    /// if it deletes so many keys that this takes as long.
+    /// if it deletes so many keys that this takes as long, or has to finish a deferred deletion.
     pub fn apply_would_block(&self, command: &Command) -> bool {
         let keys = match &command.op {
+            Some(op) if self.state.has_deletion() && self.state().deletion_conflicts_with(op) => {
+                return true;
+            }
             Some(Op::Put(request)) => keys_of_put(request),
             Some(Op::DeleteRange(request)) => match keys_of_delete(&self.state(), request) {
                 Some(keys) => keys,

@@ -231,7 +231,7 @@ impl Store {
 
     /// Sets aside what is to be written. `None` if the engine has everything.
     fn freeze(&self, work: &CheckpointState) -> Option<Arc<FrozenRecent>> {
-        let _between_commands = self.cursor.lock().expect("a panic ends the process");
+        let _between_commands = self.between_commands();
         let mut state = self.state_mut();
         if state.frozen.is_some() {
             return state.frozen.clone();

@@ -8,6 +8,7 @@ use proto::etcdserverpb::{Compare, RangeRequest};
 
 use super::range::RangeWork;
 use super::rows::{self, KeyValueFields};
+use super::span::KeySpan;
 use super::state::State;
 use super::store::{Step, Store};
 use crate::Fatal;
@@ -63,7 +64,7 @@ impl CompareWork {
 /// Decides a condition on a single key whose row is in RAM, or for which the index has enough.
 /// `None` otherwise.
 pub(super) fn decide_in_memory(state: &State, compare: &Compare, revision: i64) -> Option<bool> {
-    if !compare.range_end.is_empty() {
+    if !compare.range_end.is_empty() || state.is_deleting(KeySpan::Key(&compare.key), revision) {
         return None;
     }
     let found = state.index.find(&compare.key).and_then(|slot| slot.at(revision));

@@ -219,6 +219,7 @@ impl HashWork {
         let (revision, compacted) = (self.revision, self.compacted);
         match &mut self.stage {
             Stage::Live(from) => {
+                store.finish_deletion(revision);
                 let counts = self.counts;
                 let mut live =
                     PresentKeySearch { revision, counts, found: false, budget: STEP_KEYS };

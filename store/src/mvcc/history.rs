@@ -44,8 +44,8 @@ pub struct History {
     pub events: Vec<Arc<RevisionEvents>>,
     /// The first revision that was not examined.
     pub next: i64,
-    /// The current revision of the store when the call ended. If `next` is above it, `events` has
-    /// all wanted events.
+    /// The newest revision of the history when the call ended: the current one, or the one before
+    /// an unfinished deletion. If `next` is above it, `events` has all wanted events.
     pub current: i64,
 }
 
@@ -60,7 +60,8 @@ impl Store {
         if from < state.compacted {
             return Err(Refusal::Compacted.into());
         }
-        Ok(span.next_change(&state.index, from).unwrap_or(from))
+        let deletion = state.deletion.as_ref().map_or(i64::MAX, |it| it.main.max(from));
+        Ok(span.next_change(&state.index, from).unwrap_or(from).min(deletion))
     }
 
     /// Returns the revisions from `from` on that changed a key of the span, within the limits.
@@ -94,7 +95,7 @@ impl Store {
                 room.bytes = room.bytes.saturating_sub(bytes_of(&events));
                 history.events.push(events);
             }
-            history.current = self.revision();
+            history.current = self.state().history_end();
             if room.is_used_up() || history.next > history.current {
                 break;
             }
@@ -202,13 +203,13 @@ fn from_ram(
     count: usize,
     span: KeySpan<'_>,
 ) -> (Vec<Arc<RevisionEvents>>, i64) {
-    let end = from.max(state.revision + 1);
+    let end = from.max(state.history_end() + 1);
     if let Some(Changes { mut records, end, .. }) = span.changes(&state.index, from..end, count) {
         records.dedup_by_key(|record| record.main);
         let events = |record: &Record| state.events(record.main).expect("it has rows").clone();
         return (records.iter().map(events).collect(), end);
     }
-    let mut revisions = state.events_from(from);
+    let mut revisions = state.events_from(from).take_while(|it| it.main < end);
     let examined = revisions.by_ref().take(STEP_REVISIONS);
     let wanted = examined.filter(|it| it.events.iter().any(|event| span.contains(event.key())));
     (wanted.cloned().collect(), revisions.next().map_or(end, |next| next.main))

@@ -11,11 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
+use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::rows;
+use super::span::KeySpan;
 use super::store::Store;
 use crate::Fatal;
 use crate::engine::WriteBatch;
@@ -114,20 +116,14 @@ impl LeaseKeys {
         }
     }
 
-    fn first(&self) -> Option<&[u8]> {
-        match self {
-            Self::None => None,
-            Self::One(key) => Some(key),
-            Self::Many(keys) => keys.first().map(|key| &**key),
-        }
-    }
-
-    fn to_vec(&self) -> Vec<Vec<u8>> {
-        match self {
-            Self::None => Vec::new(),
-            Self::One(key) => vec![key.to_vec()],
-            Self::Many(keys) => keys.iter().map(|key| key.to_vec()).collect(),
-        }
+    /// The keys from `start` on, in order.
+    fn from<'k>(&'k self, start: &'k [u8]) -> impl Iterator<Item = &'k [u8]> {
+        let (one, many) = match self {
+            Self::None => (None, None),
+            Self::One(key) => (Some(key).filter(|key| ***key >= *start), None),
+            Self::Many(keys) => (None, Some(keys.range::<[u8], _>((Included(start), Unbounded)))),
+        };
+        one.into_iter().chain(many.into_iter().flatten()).map(|key| &**key)
     }
 }
 
@@ -174,11 +170,6 @@ impl Leases {
         self.by_id.values().map(|handle| self.slots[handle.position()].lease).collect()
     }
 
-    /// The keys of a lease, in order.
-    fn keys(&self, id: i64) -> Option<Vec<Vec<u8>>> {
-        self.handle(id).map(|handle| self.slots[handle.position()].keys.to_vec())
-    }
-
     /// Number of keys of a lease; 0 if there is no such lease.
     pub(super) fn key_count(&self, id: i64) -> usize {
         match self.handle(id).map(|handle| &self.slots[handle.position()].keys) {
@@ -188,9 +179,14 @@ impl Leases {
         }
     }
 
-    /// The first key of a lease.
-    pub(super) fn first_key(&self, handle: LeaseHandle) -> Option<&[u8]> {
-        self.slots[handle.position()].keys.first()
+    /// The first `count` keys of a lease, in order.
+    pub(super) fn first_keys(&self, handle: LeaseHandle, count: usize) -> Vec<Vec<u8>> {
+        self.slots[handle.position()].keys.from(&[]).take(count).map(<[u8]>::to_vec).collect()
+    }
+
+    pub(super) fn has_key_in(&self, handle: LeaseHandle, span: KeySpan<'_>) -> bool {
+        let mut keys = self.slots[handle.position()].keys.from(span.start());
+        keys.next().is_some_and(|key| span.contains(key))
     }
 
     /// Adds a lease whose id is not in use.
@@ -239,15 +235,19 @@ impl Leases {
         }
     }
 
-    /// Removes a lease that has no keys left.
+    /// Removes a lease. Its handle stays valid until [`Leases::release`].
     pub(super) fn remove(&mut self, id: i64) {
         let Some(handle) = self.by_id.remove(&(id as u64)) else { return };
-        let slot = std::mem::take(&mut self.slots[handle.position()]);
-        assert!(slot.keys.first().is_none(), "the keys of a lease go before it");
-        match slot.stored {
+        match self.slots[handle.position()].stored {
             true => self.changed.insert(id as u64),
             false => self.changed.remove(&(id as u64)),
         };
+    }
+
+    /// Frees the handle of a removed lease that has no keys left.
+    pub(super) fn release(&mut self, handle: LeaseHandle) {
+        let slot = std::mem::take(&mut self.slots[handle.position()]);
+        assert!(matches!(slot.keys, LeaseKeys::None), "the keys of a lease go before it");
         self.free.push(handle);
     }
 
@@ -358,6 +358,9 @@ impl Store {
 
     /// The keys of a lease, in order; `None` if there is no such lease.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Vec<u8>>> {
-        self.state().leases.keys(id)
+        let state = self.state();
+        let mut keys = state.leases.first_keys(state.leases.handle(id)?, usize::MAX);
+        keys.retain(|key| !state.is_deleting(KeySpan::Key(key), state.revision));
+        Some(keys)
     }
 }

@@ -59,6 +59,7 @@ impl Store {
         Ok(Arc::new(Self {
             checkpointing: Mutex::new(CheckpointState::new(applied, backlog, &auth, is_cut_off)),
             cursor: Mutex::new(ApplyPosition { applied, revision }),
+            deleting: Mutex::default(),
             compacting: Mutex::new(None),
             state: StateLock::new(state),
             auth: auth::AuthCell::new(auth.auth),

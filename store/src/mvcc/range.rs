@@ -19,6 +19,7 @@ use super::key_list::KeyParts;
 use super::leaf::Leaf;
 use super::rows;
 use super::slot::{Generation, Record, Slot};
+use super::span::KeySpan;
 use super::state::State;
 use super::store::{Step, Store};
 use super::{check, span_end};
@@ -119,6 +120,11 @@ struct Filter {
 }
 
 enum Stage {
+    /// A deferred deletion has to be finished before these keys are read.
+    AfterDeletion {
+        key: Vec<u8>,
+        range_end: Vec<u8>,
+    },
     Walk {
         from: Vec<u8>,
         end: Option<Vec<u8>>,
@@ -182,11 +188,21 @@ impl RangeWork {
         let plan = RangePlan { bytes_max, ..RangePlan::new(request, revision, current) };
         let mut work =
             Self { plan, stage: Stage::Done, candidates: Vec::new(), count: 0, bytes: 0 };
-        match &request.range_end[..] {
-            [] => work.gather_one(state, &request.key),
-            end => work.gather(state, &request.key, span_end(end)),
+        let RangeRequest { key, range_end, .. } = request;
+        match state.is_deleting(KeySpan::of(key, range_end), revision) {
+            true => {
+                work.stage = Stage::AfterDeletion { key: key.clone(), range_end: range_end.clone() }
+            }
+            false => work.begin_walk(state, key, range_end),
         }
         Ok(work)
+    }
+
+    fn begin_walk(&mut self, state: &State, key: &[u8], range_end: &[u8]) {
+        match range_end {
+            [] => self.gather_one(state, key),
+            end => self.gather(state, key, span_end(end)),
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -210,6 +226,13 @@ impl RangeWork {
         let mut blocked = false;
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Done => return Ok(Some(Step::Done(self.respond()))),
+            stage @ Stage::AfterDeletion { .. } if blocking == Blocking::Forbidden => {
+                (self.stage, blocked) = (stage, true);
+            }
+            Stage::AfterDeletion { key, range_end } => {
+                store.finish_deletion(self.plan.revision);
+                self.begin_walk(&store.state(), &key, &range_end);
+            }
             Stage::Walk { from, end } => self.gather(&store.state(), &from, end.as_deref()),
             Stage::FetchForSort(next) => {
                 match self.fetch(store, next..usize::MAX, false, blocking)? {

@@ -16,6 +16,8 @@ use crate::prefetch::{prefetch, prefetch_start};
 
 /// Approximate RAM of a row beyond its encoded bytes: the event, counters, rounding by the allocator.
 const EVENT_BYTES: usize = 208;
+/// The same for a revision.
+const REVISION_BYTES: usize = 64;
 /// Distance in revisions at which a pass over all rows loads their events, and at half of it the rows.
 const PREFETCH_REVISIONS: usize = 16;
 
@@ -56,7 +58,7 @@ pub(super) struct RecentRows {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// `None` when a compaction has dropped all its rows.
+    /// `None` when a compaction has dropped all its rows, and for an unfinished deletion.
     events: Option<Arc<RevisionEvents>>,
     /// Number of rows that no compaction has dropped.
     rows: usize,
@@ -84,11 +86,23 @@ impl RecentRows {
     }
 
     pub(super) fn push(&mut self, events: Arc<RevisionEvents>) {
-        assert_eq!(events.main, self.first + self.entries.len() as i64, "revisions have no gaps");
-        let bytes = bytes_of(&events);
-        self.bytes += bytes;
-        self.largest = self.largest.max(bytes);
-        self.entries.push(Entry { rows: events.events.len(), events: Some(events) });
+        self.reserve(events.main);
+        let bytes = events.events.iter().map(event_bytes).sum();
+        self.fill(events, bytes);
+    }
+
+    /// Adds a revision without its events. No row may be dropped until [`RecentRows::fill`].
+    pub(super) fn reserve(&mut self, main: i64) {
+        assert_eq!(main, self.first + self.entries.len() as i64, "revisions have no gaps");
+        self.entries.push(Entry::default());
+    }
+
+    /// Sets the events of a reserved revision. `bytes` is the sum of their [`event_bytes`].
+    pub(super) fn fill(&mut self, events: Arc<RevisionEvents>, bytes: usize) {
+        self.bytes += REVISION_BYTES + bytes;
+        self.largest = self.largest.max(REVISION_BYTES + bytes);
+        let entry = self.position(events.main).and_then(|position| self.entries.get_mut(position));
+        *entry.expect("it is reserved") = Entry { rows: events.events.len(), events: Some(events) };
     }
 
     fn position(&self, main: i64) -> Option<usize> {
@@ -159,7 +173,11 @@ impl Drop for RecentRows {
     }
 }
 
+/// Approximate RAM of an event.
+pub(super) fn event_bytes(event: &ChangeEvent) -> usize {
+    event.kv.as_bytes().len() + EVENT_BYTES
+}
+
 fn bytes_of(events: &RevisionEvents) -> usize {
-    let event = |event: &ChangeEvent| event.kv.as_bytes().len() + EVENT_BYTES;
-    events.events.iter().map(event).sum::<usize>() + 64
+    REVISION_BYTES + events.events.iter().map(event_bytes).sum::<usize>()
 }

@@ -32,7 +32,7 @@ pub struct SnapshotSource {
 
 impl Store {
     pub fn snapshot_source(self: &Arc<Self>) -> SnapshotSource {
-        let _between_commands = self.cursor.lock().expect("a panic ends the process");
+        let _between_commands = self.between_commands();
         let state = self.state();
         let pin = self.pin(state.compacted);
         // The rows are those that the last compaction keeps, even if its removal is not complete
@@ -122,6 +122,7 @@ impl Scan {
         if self.next.main > self.upto {
             return Ok(None);
         }
+        store.finish_deletion(self.upto);
         let state = store.state();
         let below_ram = state.revision_below_ram();
         let in_ram = (self.next.main > below_ram).then(|| self.read_ram(&state));

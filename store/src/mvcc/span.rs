@@ -6,6 +6,7 @@ use super::index::{Index, IndexVisitor, LeafAction};
 use super::key_list::KeyParts;
 use super::leaf::Leaf;
 use super::slot::{Record, Slot};
+use super::span_end;
 
 /// Maximum number of keys of a span that are examined for one change, and for many. The tests have
 /// few keys, and need spans with more than this as well.
@@ -23,7 +24,27 @@ pub enum KeySpan<'a> {
     },
 }
 
-impl KeySpan<'_> {
+impl<'a> KeySpan<'a> {
+    /// Returns the span of a request's key and range end.
+    pub(super) fn of(key: &'a [u8], range_end: &'a [u8]) -> Self {
+        match range_end {
+            [] => KeySpan::Key(key),
+            end => KeySpan::Range { start: key, end: span_end(end) },
+        }
+    }
+
+    pub(super) fn start(&self) -> &'a [u8] {
+        match *self {
+            KeySpan::Key(start) | KeySpan::Range { start, .. } => start,
+        }
+    }
+
+    /// True if a key of the span is in the range from `start` to before `end`.
+    pub(super) fn overlaps(&self, start: &[u8], end: Option<&[u8]>) -> bool {
+        let first = self.start().max(start);
+        self.contains(first) && end.is_none_or(|end| first < end)
+    }
+
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match *self {

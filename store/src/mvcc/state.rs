@@ -10,6 +10,7 @@ use super::alarms::Alarms;
 use super::checkpoint::FrozenRecent;
 use super::chunks::Chunks;
 use super::compact::PendingCompactions;
+use super::deletion::Deletion;
 use super::hash::{CompactionHash, HashKv};
 use super::index::Index;
 use super::leases::Leases;
@@ -31,6 +32,7 @@ pub(super) struct State {
     /// Changes of the command being applied, at `revision + 1`. Readers see them only once
     /// `revision` is raised.
     pub(super) pending: SmallVec<[ChangeEvent; 1]>,
+    pub(super) deletion: Option<Deletion>,
     pub(super) applied: LogId,
     pub(super) revision: i64,
     pub(super) compacted: i64,
@@ -63,6 +65,7 @@ impl State {
             frozen: None,
             engine_revision: meta.revision,
             pending: SmallVec::new(),
+            deletion: None,
             applied: meta.applied,
             revision: meta.revision,
             compacted: meta.compacted,

@@ -33,6 +33,9 @@ pub struct StoreOptions {
     pub rewrite_bytes: usize,
     /// Number of records that a compaction removes while it holds the lock once, at least 1.
     pub compaction_batch: usize,
+    /// Number of keys above which a deletion is deferred. The caller of [`Store::apply`] then has to
+    /// finish it. By default none is.
+    pub immediate_deletions_max: usize,
 }
 
 impl Default for StoreOptions {
@@ -43,6 +46,7 @@ impl Default for StoreOptions {
             cache_bytes: 0,
             rewrite_bytes: 8 << 20,
             compaction_batch: 1000,
+            immediate_deletions_max: usize::MAX,
         }
     }
 }
@@ -57,6 +61,8 @@ pub struct Store {
     /// Locked while a command is applied, so that a checkpoint never has a part of one.
     pub(super) cursor: Mutex<ApplyPosition>,
     pub(super) compacting: Mutex<Option<RunningCompaction>>,
+    /// Locked by the thread that finishes a deferred deletion, so that others sleep meanwhile.
+    pub(super) deleting: Mutex<()>,
     pub(super) state: StateLock,
     pub(super) auth: auth::AuthCell,
     pub(super) cache: Mutex<Cache>,
@@ -198,6 +204,15 @@ impl Store {
 
     pub(super) fn state_mut(&self) -> StateWriteGuard<'_> {
         self.state.write()
+    }
+
+    /// Excludes commands, once all that were applied are complete.
+    pub(super) fn between_commands(&self) -> MutexGuard<'_, ApplyPosition> {
+        // First without the lock, so that commands are applied meanwhile.
+        self.finish_deletion(i64::MAX);
+        let cursor = self.cursor.lock().expect("a panic ends the process");
+        self.finish_deletion(i64::MAX);
+        cursor
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {

@@ -10,7 +10,8 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::event::EventType;
 
-use super::index::IndexVisitor;
+use super::deletion::DeferredDeletion;
+use super::index::{Index, IndexVisitor};
 use super::key_list::KeyParts;
 use super::leases::LeaseHandle;
 use super::range::{RangeWork, STEP_KEYS};
@@ -32,6 +33,8 @@ pub(super) struct CommandWriter<'a> {
     /// The revision before this command.
     pub(super) revision_before: i64,
     pub(super) changes: i64,
+    /// Set if this command is a deletion that is deferred.
+    pub(super) deferred: Option<DeferredDeletion>,
 }
 
 pub(super) fn header(revision: i64) -> ResponseHeader {
@@ -40,7 +43,7 @@ pub(super) fn header(revision: i64) -> ResponseHeader {
 
 impl<'a> CommandWriter<'a> {
     pub(super) fn begin(store: &'a Store, revision: i64) -> Self {
-        Self { store, state: None, revision_before: revision, changes: 0 }
+        Self { store, state: None, revision_before: revision, changes: 0, deferred: None }
     }
 
     pub(super) fn state(&mut self) -> &mut State {
@@ -164,27 +167,23 @@ impl<'a> CommandWriter<'a> {
     fn delete(&mut self, key: &[u8]) -> bool {
         let at = Revision::new(self.revision_before + 1, self.changes);
         let state = self.state();
-        let Some((superseded, detached)) = state.index.delete(key, at) else { return false };
-        state.leases.move_key(key, detached, None);
-        state.count_version(key.len(), Record::tombstone(at), Some(superseded));
-        let kv = rows::encode_deleted(key, at.main);
-        let previous = previous(state, key, superseded, at.main);
-        state.pending.push(ChangeEvent { kind: EventType::Delete, kv, previous, create: false });
+        let Some(event) = state.delete(key, at) else { return false };
+        state.pending.push(event);
         self.changes += 1;
         true
     }
 
     /// Deletes the keys of a lease in key order.
     pub(super) fn delete_attached(&mut self, lease: LeaseHandle) {
-        let mut in_step = 0;
-        while let Some(key) = self.state().leases.first_key(lease) {
-            let key = key.to_vec();
-            assert!(self.delete(&key), "only live keys are attached");
-            in_step += 1;
-            if in_step == STEP_KEYS {
-                in_step = 0;
-                self.pause();
+        loop {
+            let keys = self.state().leases.first_keys(lease, STEP_KEYS);
+            for key in &keys {
+                assert!(self.delete(key), "only live keys are attached");
             }
+            if keys.len() < STEP_KEYS {
+                return;
+            }
+            self.pause();
         }
     }
 
@@ -192,9 +191,9 @@ impl<'a> CommandWriter<'a> {
         let mut deleted = 0;
         let mut from = Some(key.to_vec());
         while let Some(key) = from {
-            let mut live = LiveKeyCollector { keys: Vec::new(), budget: STEP_KEYS };
-            from = self.state().index.walk(&key, end, &mut live);
-            for key in live.keys.into_iter().skip(injected(Bug::DeletesOneTooFew).into()) {
+            let keys;
+            (keys, from) = live_keys(&self.state().index, &key, end, STEP_KEYS);
+            for key in keys.into_iter().skip(injected(Bug::DeletesOneTooFew).into()) {
                 deleted += i64::from(self.delete(&key));
             }
             if from.is_some() {
@@ -203,6 +202,30 @@ impl<'a> CommandWriter<'a> {
         }
         deleted
     }
+}
+
+impl State {
+    /// Adds the tombstone of a key, and returns its event. `None` if the key is not live.
+    pub(super) fn delete(&mut self, key: &[u8], at: Revision) -> Option<ChangeEvent> {
+        let (superseded, detached) = self.index.delete(key, at)?;
+        self.leases.move_key(key, detached, None);
+        self.count_version(key.len(), Record::tombstone(at), Some(superseded));
+        let kv = rows::encode_deleted(key, at.main);
+        let previous = previous(self, key, superseded, at.main);
+        Some(ChangeEvent { kind: EventType::Delete, kv, previous, create: false })
+    }
+}
+
+/// Returns the live keys among the first `budget` keys of a range, and the key to continue from.
+pub(super) fn live_keys(
+    index: &Index,
+    from: &[u8],
+    end: Option<&[u8]>,
+    budget: usize,
+) -> (Vec<Vec<u8>>, Option<Vec<u8>>) {
+    let mut live = LiveKeyCollector { keys: Vec::new(), budget };
+    let next = index.walk(from, end, &mut live);
+    (live.keys, next)
 }
 
 /// The version that was live before revision `main`, given the record that was the newest.

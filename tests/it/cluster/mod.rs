@@ -3,6 +3,7 @@
 
 mod admission;
 mod corruption;
+mod deletions;
 mod disks;
 mod elections;
 mod events;

@@ -269,8 +269,9 @@ impl Metrics {
             (Ok(Response::LeaseRevoke(_)), _) => {
                 self.leases.revoked.add(1);
                 // Each key that is deleted with the lease counts as a deletion, as in etcd.
-                let deleted = applied.events.iter().map(|revision| revision.events.len() as u64);
-                self.kv.deletes.add(deleted.sum());
+                let deleted = applied.events.iter().map(|revision| revision.events.len());
+                let deferred = applied.deferred.iter().map(|deletion| deletion.keys);
+                self.kv.deletes.add(deleted.chain(deferred).sum::<usize>() as u64);
             }
             _ => {}
         }

@@ -4,6 +4,7 @@ mod alarms;
 mod basics;
 mod blocking;
 mod crash;
+mod deletion;
 mod growth;
 mod lengths;
 mod members;
@@ -21,8 +22,8 @@ use proto::internal::{Command, command::Op};
 
 use self::model::{Answer, Model};
 use super::{
-    ApplyInput, ApplyResult, ChangeEvent, HistoryLimits, KeySpan, Lease, Response, RevisionEvents,
-    Step, Store, StoreOptions, StoredRow,
+    ApplyInput, ApplyResult, ChangeEvent, DeferredDeletion, HistoryLimits, KeySpan, Lease,
+    Response, RevisionEvents, Step, Store, StoreOptions, StoredRow,
 };
 use crate::engine::{Engine, MemoryEngine};
 use crate::{LogId, ReadError, Refusal};
@@ -35,13 +36,29 @@ pub(super) struct Harness {
     pub(super) log: Vec<Command>,
     /// Events by main revision, as they were published.
     pub(super) published: Vec<Arc<RevisionEvents>>,
+    deferred: Vec<DeferredDeletion>,
 }
 
 impl Harness {
     pub(super) fn new() -> Self {
+        Self::with(StoreOptions::default())
+    }
+
+    /// Creates a store that defers all deletions that it can.
+    pub(super) fn deferring() -> Self {
+        Self::with(StoreOptions { immediate_deletions_max: 0, ..StoreOptions::default() })
+    }
+
+    fn with(options: StoreOptions) -> Self {
         let engine = MemoryEngine::new();
-        let store = open(&engine);
-        Self { engine, store, model: Model::new(), log: Vec::new(), published: Vec::new() }
+        let store = Store::open(Arc::new(engine.clone()), options).unwrap();
+        let (log, published, deferred) = Default::default();
+        Self { engine, store, model: Model::new(), log, published, deferred }
+    }
+
+    fn finish_deletions(&mut self) {
+        self.published.extend(self.deferred.drain(..).map(|it| it.finish(&self.store)));
+        self.published.sort_by_key(|events| events.main);
     }
 
     pub(super) fn apply(&mut self, op: Op) -> Result<Response, Refusal> {
@@ -49,6 +66,7 @@ impl Harness {
         let applied = apply_next(&self.store, &command);
         self.log.push(command);
         self.published.extend(applied.events);
+        self.deferred.extend(applied.deferred);
         applied.outcome
     }
 
@@ -126,8 +144,10 @@ impl Harness {
 
     /// Continues with the engine as a crash has left it, and replays the log entries that it lacks.
     pub(super) fn reopen(&mut self, engine: MemoryEngine) {
+        self.finish_deletions();
         self.engine = engine;
-        self.store = open(&self.engine);
+        self.store =
+            Store::open(Arc::new(self.engine.clone()), self.store.options.clone()).unwrap();
         let applied = self.store.applied().index as usize;
         for command in &self.log[applied..] {
             apply_next(&self.store, command);
@@ -135,7 +155,8 @@ impl Harness {
     }
 
     /// Compares the whole state with the model.
-    pub(super) fn check_all(&self) {
+    pub(super) fn check_all(&mut self) {
+        self.finish_deletions();
         let (store, model) = (&self.store, &self.model);
         assert_eq!((store.revision(), store.compacted()), (model.revision, model.compacted));
         let source = store.snapshot_source();

@@ -27,6 +27,8 @@ enum Action {
     Stream(RangeRequest, usize),
     Compact(i64),
     CompactSteps(usize),
+    DeletionStep,
+    LeaseKeys(i64),
     Hash(i64),
     Checkpoint,
     /// A crash that keeps this many of the calls that the engine had not flushed.
@@ -183,13 +185,32 @@ fn action() -> impl Strategy<Value = Action> {
         1 => (range(), 1..4000_usize).prop_map(|(range, bytes)| Action::Stream(range, bytes)),
         2 => (-2..6_i64).prop_map(Action::Compact),
         2 => (1..6_usize).prop_map(Action::CompactSteps),
+        2 => Just(Action::DeletionStep),
+        1 => lease().prop_map(Action::LeaseKeys),
         1 => (-1..8_i64).prop_map(Action::Hash),
         2 => Just(Action::Checkpoint),
         1 => (0..8_usize).prop_map(Action::Crash),
     ]
 }
 
+fn deletion() -> impl Strategy<Value = Action> {
+    let range = |(key, range_end)| DeleteRangeRequest { key, range_end, prev_kv: false };
+    let ranges = (key(), prop_oneof![Just(vec![0]), key()]).prop_map(range);
+    prop_oneof![2 => ranges.prop_map(Action::Delete), 1 => lease().prop_map(Action::Revoke)]
+}
+
 impl Harness {
+    fn run_and_check(mut self, actions: &[Action]) {
+        actions.iter().for_each(|action| self.run_action(action));
+        self.check_all();
+        self.complete_compactions();
+        self.store.checkpoint().unwrap();
+        self.check_all();
+        let left = self.engine.after_crash(0);
+        self.reopen(left);
+        self.check_all();
+    }
+
     fn run_action(&mut self, action: &Action) {
         match action {
             Action::Put(put) => {
@@ -220,6 +241,13 @@ impl Harness {
                 for _ in 0..*steps {
                     self.store.compact_step().unwrap();
                 }
+            }
+            Action::DeletionStep => {
+                self.store.deletion_step(i64::MAX);
+            }
+            Action::LeaseKeys(id) => {
+                let expected = self.model.leases.contains_key(id).then(|| self.model.attached(*id));
+                assert_eq!(self.store.lease_keys(*id), expected);
             }
             Action::Hash(back) => self.check_hash(self.model.revision - back),
             Action::Checkpoint => self.store.checkpoint().unwrap(),
@@ -285,16 +313,18 @@ proptest! {
 
     #[test]
     fn responses_to_random_requests_match_the_model(actions in vec(action(), 1..60)) {
-        let mut harness = Harness::new();
-        for action in &actions {
-            harness.run_action(action);
+        Harness::new().run_and_check(&actions);
+    }
+
+    /// The deletions follow enough puts to have several keys, and few actions follow each.
+    #[test]
+    fn deferred_deletions_change_no_response(
+        rounds in vec((vec(put(), 4..12), deletion(), vec(action(), 1..8)), 1..5),
+    ) {
+        let mut actions: Vec<Action> = (1..4).map(Action::Grant).collect();
+        for (puts, deletion, after) in rounds {
+            actions.extend(puts.into_iter().map(Action::Put).chain([deletion]).chain(after));
         }
-        harness.check_all();
-        harness.complete_compactions();
-        harness.store.checkpoint().unwrap();
-        harness.check_all();
-        let left = harness.engine.after_crash(0);
-        harness.reopen(left);
-        harness.check_all();
+        Harness::deferring().run_and_check(&actions);
     }
 }

@@ -1,0 +1,249 @@
+//! Deferred deletions. A deletion of a million keys takes most of a second, and the commands after it
+//! would wait. So applying it only takes its revision and counts its keys. The tombstones are added
+//! afterwards, in steps, while later commands are applied.
+//!
+//! # Invariants
+//! - There is at most one deferred deletion.
+//! - The index is exact for all revisions before the deletion, and for all keys that the deletion
+//!   does not [overlap](Deletion::overlaps). A command or a read that needs more finishes the
+//!   deletion first. So its result does not depend on how far the deletion has come.
+//! - The history ends before the revision of the deletion, and no row is dropped or written to the
+//!   engine, until the deletion is finished.
+//! - The sizes of the store count a key as live until it has its tombstone.
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock};
+
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use proto::internal::command::Op;
+
+use super::index::{IndexVisitor, LeafAction};
+use super::key_list::KeyParts;
+use super::leaf::Leaf;
+use super::leases::{LeaseHandle, Leases};
+use super::range::STEP_KEYS;
+use super::recent::{self, ChangeEvent, RevisionEvents};
+use super::slot::Slot;
+use super::span::KeySpan;
+use super::span_end;
+use super::state::State;
+use super::store::Store;
+use super::write::{CommandWriter, live_keys};
+use crate::Revision;
+
+/// Keys that are deleted while the lock is held once. The tests have few keys, and need several steps.
+const STEP_DELETIONS: usize = if cfg!(test) { 1 } else { STEP_KEYS };
+
+/// The deferred deletion, as the state has it.
+#[derive(Debug)]
+pub(super) struct Deletion {
+    pub(super) main: i64,
+    remaining: Remaining,
+    events: Vec<ChangeEvent>,
+    /// RAM of `events`.
+    bytes: usize,
+    finished: Arc<OnceLock<Arc<RevisionEvents>>>,
+}
+
+/// The keys that have no tombstone yet.
+#[derive(Debug)]
+enum Remaining {
+    Range { from: Vec<u8>, end: Option<Vec<u8>> },
+    Lease(LeaseHandle),
+}
+
+/// A deletion that is applied, and whose events do not exist yet.
+#[derive(Debug)]
+#[must_use = "watchers need its events"]
+pub struct DeferredDeletion {
+    pub revision: i64,
+    /// Number of deleted keys.
+    pub keys: usize,
+    finished: Arc<OnceLock<Arc<RevisionEvents>>>,
+}
+
+impl DeferredDeletion {
+    /// Adds the remaining tombstones to the store that has applied the deletion. Returns all events.
+    pub fn finish(self, store: &Store) -> Arc<RevisionEvents> {
+        store.finish_deletion(self.revision);
+        self.finished.get().expect("the deletion is one of this store").clone()
+    }
+}
+
+impl Deletion {
+    /// True if a key of the span may still lack its tombstone.
+    pub(super) fn overlaps(&self, leases: &Leases, span: KeySpan<'_>) -> bool {
+        match &self.remaining {
+            Remaining::Range { from, end } => span.overlaps(from, end.as_deref()),
+            Remaining::Lease(lease) => leases.has_key_in(*lease, span),
+        }
+    }
+
+    /// True if the result of a command, or the state after it, depends on the remaining keys.
+    fn conflicts_with(&self, leases: &Leases, op: &Op) -> bool {
+        let overlaps = |key: &[u8], end: &[u8]| self.overlaps(leases, KeySpan::of(key, end));
+        match (op, &self.remaining) {
+            (Op::Put(put), _) => overlaps(&put.key, &[]),
+            (Op::DeleteRange(delete), _) => overlaps(&delete.key, &delete.range_end),
+            (Op::Txn(txn), _) => any_keys(txn, &overlaps),
+            (Op::LeaseRevoke(revoke), Remaining::Range { from, end }) => {
+                let span = KeySpan::Range { start: from, end: end.as_deref() };
+                leases.handle(revoke.id).is_some_and(|lease| leases.has_key_in(lease, span))
+            }
+            // The caller expects it to free the space of the deleted keys.
+            (Op::Compaction(compaction), _) => compaction.revision >= self.main,
+            _ => false,
+        }
+    }
+}
+
+/// True if `wanted` holds for the key and range end of a condition or an operation.
+fn any_keys(txn: &TxnRequest, wanted: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+    let is_wanted = |op: &RequestOp| match &op.request {
+        Some(Request::RequestRange(range)) => wanted(&range.key, &range.range_end),
+        Some(Request::RequestPut(put)) => wanted(&put.key, &[]),
+        Some(Request::RequestDeleteRange(delete)) => wanted(&delete.key, &delete.range_end),
+        Some(Request::RequestTxn(nested)) => any_keys(nested, wanted),
+        None => false,
+    };
+    txn.compare.iter().any(|compare| wanted(&compare.key, &compare.range_end))
+        || txn.success.iter().chain(&txn.failure).any(is_wanted)
+}
+
+impl State {
+    /// True if a read of the span at a revision has to finish the deferred deletion first.
+    pub(super) fn is_deleting(&self, span: KeySpan<'_>, revision: i64) -> bool {
+        let deletion = self.deletion.as_ref();
+        deletion.is_some_and(|it| it.main <= revision && it.overlaps(&self.leases, span))
+    }
+
+    /// True if a command has to finish the deferred deletion first.
+    pub(super) fn deletion_conflicts_with(&self, op: &Op) -> bool {
+        self.deletion.as_ref().is_some_and(|it| it.conflicts_with(&self.leases, op))
+    }
+
+    /// The newest revision up to which all events exist.
+    pub(super) fn history_end(&self) -> i64 {
+        self.deletion.as_ref().map_or(self.revision, |deletion| deletion.main - 1)
+    }
+
+    /// Adds some tombstones. Returns true if more are left.
+    fn continue_deletion(&mut self, deletion: &mut Deletion) -> bool {
+        let (keys, is_last) = match &mut deletion.remaining {
+            Remaining::Range { from, end } => {
+                let (keys, next) = live_keys(&self.index, from, end.as_deref(), STEP_DELETIONS);
+                let is_last = next.map(|next| *from = next).is_none();
+                (keys, is_last)
+            }
+            Remaining::Lease(lease) => {
+                let keys = self.leases.first_keys(*lease, STEP_DELETIONS);
+                let is_last = keys.len() < STEP_DELETIONS;
+                (keys, is_last)
+            }
+        };
+        for key in keys {
+            let at = Revision::new(deletion.main, deletion.events.len() as i64);
+            let event = self.delete(&key, at).expect("no command has changed the key");
+            deletion.bytes += recent::event_bytes(&event);
+            deletion.events.push(event);
+        }
+        !is_last
+    }
+
+    fn end_deletion(&mut self, deletion: Deletion) {
+        if let Remaining::Lease(lease) = deletion.remaining {
+            self.leases.release(lease);
+        }
+        let events = RevisionEvents { main: deletion.main, events: deletion.events.into() };
+        let events = deletion.finished.get_or_init(|| Arc::new(events));
+        self.recent.fill(events.clone(), deletion.bytes);
+    }
+}
+
+impl Store {
+    /// Does a bounded step of the deferred deletion, if its revision is at most `upto`. Returns true
+    /// if it needs another step.
+    pub(super) fn deletion_step(&self, upto: i64) -> bool {
+        if !self.state.has_deletion() {
+            return false;
+        }
+        let mut state = self.state_mut();
+        let Some(mut deletion) = state.deletion.take_if(|it| it.main <= upto) else { return false };
+        let is_unfinished = state.continue_deletion(&mut deletion);
+        match is_unfinished {
+            true => state.deletion = Some(deletion),
+            false => state.end_deletion(deletion),
+        }
+        is_unfinished
+    }
+
+    /// Finishes the deferred deletion, if its revision is at most `upto`.
+    pub(super) fn finish_deletion(&self, upto: i64) {
+        if !self.state.has_deletion() || self.state().history_end() >= upto {
+            return;
+        }
+        let _only_one = self.deleting.lock().expect("a panic ends the process");
+        while self.deletion_step(upto) {
+            self.state.yield_to_waiting();
+        }
+    }
+}
+
+impl CommandWriter<'_> {
+    /// Defers the deletion of a range if it has many keys, and returns their number.
+    pub(super) fn defer_range(&mut self, request: &DeleteRangeRequest) -> Option<usize> {
+        if request.prev_kv || request.range_end.is_empty() {
+            return None;
+        }
+        let (from, end) = (&request.key, span_end(&request.range_end));
+        let mut live = LiveKeyCounter(0);
+        self.state().index.walk(from, end, &mut live);
+        let remaining = || Remaining::Range { from: from.clone(), end: end.map(<[u8]>::to_vec) };
+        self.defer(live.0, remaining).then_some(live.0)
+    }
+
+    /// Defers the deletion of the keys of a lease if they are many. Returns true if so.
+    pub(super) fn defer_attached(&mut self, id: i64, lease: LeaseHandle) -> bool {
+        let keys = self.state().leases.key_count(id);
+        self.defer(keys, || Remaining::Lease(lease))
+    }
+
+    /// The lock must be held from here to the end of the command.
+    fn defer(&mut self, keys: usize, remaining: impl FnOnce() -> Remaining) -> bool {
+        if keys <= self.store.options.immediate_deletions_max {
+            return false;
+        }
+        self.finish_deletion();
+        let (main, finished) = (self.revision_before + 1, Arc::default());
+        self.changes = keys as i64;
+        self.deferred =
+            Some(DeferredDeletion { revision: main, keys, finished: Arc::clone(&finished) });
+        let state = self.state();
+        let (remaining, events) = (remaining(), Vec::with_capacity(keys));
+        state.deletion = Some(Deletion { main, remaining, events, bytes: 0, finished });
+        state.recent.reserve(main);
+        state.revision = main;
+        true
+    }
+
+    /// Finishes the deferred deletion of an earlier command.
+    pub(super) fn finish_deletion(&mut self) {
+        self.release();
+        self.store.finish_deletion(self.revision_before);
+    }
+}
+
+struct LiveKeyCounter(usize);
+
+impl IndexVisitor<'_> for LiveKeyCounter {
+    fn leaf(&mut self, leaf: &Leaf) -> LeafAction {
+        self.0 += leaf.live() as usize;
+        LeafAction::Skip
+    }
+
+    fn slot(&mut self, _: KeyParts<'_>, slot: &Slot) -> ControlFlow<()> {
+        self.0 += usize::from(slot.is_live());
+        ControlFlow::Continue(())
+    }
+}

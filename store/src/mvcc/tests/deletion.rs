@@ -1,0 +1,85 @@
+//! What waits for a deferred deletion, and what does not. `random` compares the results with the model.
+
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use proto::internal::{Command, command::Op};
+
+use super::Harness;
+use crate::mvcc::{HistoryLimits, KeySpan, Step};
+
+/// Returns a store whose keys `b0` to `b9` are deleted at revision 13, by range or with their lease.
+fn deleting(by_lease: bool) -> Harness {
+    let mut harness = Harness::deferring();
+    harness.put(b"a", b"1");
+    harness.grant(7, 100);
+    (0..10).for_each(|number| harness.put_leased(format!("b{number}").as_bytes(), 7));
+    let delete = DeleteRangeRequest { key: "b".into(), range_end: "c".into(), prev_kv: false };
+    if by_lease {
+        harness.revoke(7)
+    } else {
+        harness.check(Op::DeleteRange(delete))
+    }
+    assert_eq!(harness.store.revision(), 13);
+    assert!(is_deleting(&harness));
+    harness
+}
+
+fn is_deleting(harness: &Harness) -> bool {
+    harness.store.state.has_deletion()
+}
+
+fn put_would_block(harness: &Harness, key: &str) -> bool {
+    let put = PutRequest { key: key.into(), ..PutRequest::default() };
+    harness.store.apply_would_block(&Command::from(Op::Put(put)))
+}
+
+fn range_would_block(harness: &Harness, key: &str, revision: i64) -> bool {
+    let request = RangeRequest { key: key.into(), revision, ..RangeRequest::default() };
+    let step = harness.store.range(&request).unwrap().try_step().unwrap();
+    !matches!(step, Some(Step::Done(_)))
+}
+
+#[test]
+fn other_keys_and_older_revisions_do_not_wait() {
+    for by_lease in [false, true] {
+        let mut harness = deleting(by_lease);
+        assert!(!put_would_block(&harness, "a") && !put_would_block(&harness, "c"));
+        assert!(!range_would_block(&harness, "a", 0) && !range_would_block(&harness, "b5", 12));
+        assert_eq!((harness.put(b"a", b"2"), harness.put(b"c", b"3")), (14, 15));
+        harness.grant(8, 100);
+        harness.revoke(8);
+        harness.compact(12).unwrap();
+        harness.complete_compactions();
+        assert!(is_deleting(&harness));
+        harness.check_all();
+    }
+}
+
+#[test]
+fn a_key_without_its_tombstone_waits() {
+    for by_lease in [false, true] {
+        let mut harness = deleting(by_lease);
+        assert!(harness.store.deletion_step(13));
+        assert!(!put_would_block(&harness, "b0") && !range_would_block(&harness, "b0", 0));
+        assert!(put_would_block(&harness, "b1") && range_would_block(&harness, "b1", 0));
+        assert!(harness.store.lease_keys(7).unwrap_or_default().is_empty());
+        harness.put(b"b0", b"again");
+        assert!(is_deleting(&harness));
+        harness.put(b"b1", b"again");
+        assert!(!is_deleting(&harness));
+        harness.check_all();
+    }
+}
+
+#[test]
+fn the_history_ends_before_an_unfinished_deletion() {
+    let mut harness = deleting(false);
+    harness.store.deletion_step(13);
+    harness.put(b"a", b"2");
+    let limits = HistoryLimits { revisions: 100, bytes: 1 << 20 };
+    for span in [KeySpan::Key(b"b0"), KeySpan::Key(b"a"), KeySpan::of(b"a", b"z")] {
+        let history = harness.store.history(2, limits, span).unwrap();
+        assert_eq!((history.next, history.current), (13, 12), "{span:?}");
+        assert!(history.events.iter().all(|events| events.main < 13), "{span:?}");
+    }
+    assert_eq!(harness.store.next_change(13, KeySpan::Key(b"b9")).unwrap(), 13);
+}

@@ -1,0 +1,93 @@
+//! Deletions of many keys, whose tombstones are added while later commands are applied.
+
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use proto::mvccpb::event::EventType;
+use tokio_stream::StreamExt as _;
+use tonic::Streaming;
+
+use super::*;
+
+const KEYS: usize = 12_800;
+const LEASE: i64 = 7;
+/// Puts of other keys right after the deletion.
+const LATER: usize = 20;
+
+/// Kind, key and revision of an event.
+type Change = (EventType, String, i64);
+
+fn key(number: usize) -> String {
+    format!("many/{number:05}")
+}
+
+/// Puts all keys with the lease. Returns the last revision.
+async fn fill(client: &mut Client) -> i64 {
+    client.lease.lease_grant(LeaseGrantRequest { id: LEASE, ttl: 3600 }).await.unwrap();
+    let put = |number| {
+        let put = PutRequest { key: key(number).into(), lease: LEASE, ..PutRequest::default() };
+        RequestOp { request: Some(Operation::RequestPut(put)) }
+    };
+    let mut revision = 0;
+    for first in (0..KEYS).step_by(128) {
+        let success = (first..first + 128).map(put).collect();
+        let done = client.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+        revision = done.into_inner().header.unwrap().revision;
+    }
+    revision
+}
+
+async fn watch_all(client: &mut Client, start_revision: i64) -> Streaming<WatchResponse> {
+    let (key, range_end) = (vec![0], vec![0]);
+    let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    client.watch.watch(requests).await.unwrap().into_inner()
+}
+
+async fn assert_receives(mut watch: Streaming<WatchResponse>, expected: &[Change]) {
+    let mut seen = 0;
+    while seen < expected.len() {
+        let response = tokio::time::timeout(WAIT_TIMEOUT, watch.message()).await;
+        for event in response.unwrap().unwrap().unwrap().events {
+            let kv = event.kv.as_ref().unwrap().parse().unwrap();
+            let key = String::from_utf8(kv.key.to_vec()).unwrap();
+            assert_eq!((event.r#type(), key, kv.mod_revision), expected[seen]);
+            seen += 1;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_requests_and_watchers_see_a_large_deletion_whole() {
+    let cluster = start();
+    let leader = cluster.leader().await.unwrap();
+    let mut client = cluster.client(leader).await.unwrap();
+    for by_lease in [true, false] {
+        let deleted = fill(&mut client).await + 1;
+        let synced = watch_all(&mut client, deleted).await;
+        if by_lease {
+            client.lease.lease_revoke(LeaseRevokeRequest { id: LEASE }).await.unwrap();
+        } else {
+            let (key, range_end) = ("many/".into(), "many0".into());
+            let all = DeleteRangeRequest { key, range_end, prev_kv: false };
+            let response = client.kv.delete_range(all).await.unwrap().into_inner();
+            assert_eq!(response.deleted, KEYS as i64);
+        }
+        let mut expected: Vec<Change> =
+            (0..KEYS).map(|number| (EventType::Delete, key(number), deleted)).collect();
+        let resumed = watch_all(&mut client, deleted).await;
+        for (number, revision) in (0..LATER).zip(deleted + 1..) {
+            let key = format!("other/{number}");
+            assert_eq!(try_put(&mut client, &key, "v").await.unwrap(), revision);
+            expected.push((EventType::Put, key, revision));
+        }
+        assert_eq!(try_get(&mut client, &key(KEYS - 1)).await.unwrap(), None);
+        assert_receives(synced, &expected).await;
+        assert_receives(resumed, &expected).await;
+        cluster.wait_converged().await.unwrap();
+    }
+}
