@@ -11,6 +11,7 @@ fn main() {
         "election.proto",
         "health.proto",
         "usage.proto",
+        "join.proto",
         "internal.proto",
         "peer.proto",
     ];

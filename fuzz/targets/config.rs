@@ -25,6 +25,7 @@ fuzz_target!(|input: &[u8]| {
             assert!(config.disk_reserve_bytes(1 << 40) > 0);
         }
         Ok(config::Startup::Print(text)) => assert!(!text.is_empty()),
+        Ok(config::Startup::Setup(args)) => assert!(!args.is_empty()),
         Ok(config::Startup::ConfigCommand { .. }) => panic!("no command was given"),
         Err(error) => assert!(!error.to_string().is_empty()),
     }

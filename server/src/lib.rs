@@ -30,6 +30,8 @@ mod http;
 
 mod api;
 
+mod join;
+
 mod maintenance;
 
 mod replica;
@@ -58,6 +60,7 @@ mod versions;
 
 pub use process::command::{Report as ConfigReport, run as config_command};
 pub use process::run;
+pub use process::setup::run as setup_command;
 pub use stop::{end_by_signal, exit_code};
 pub use telemetry::logging;
 

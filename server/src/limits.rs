@@ -340,3 +340,24 @@ const _: () = assert!(CLIENT_BYTES_MAX <= 2048 << 20);
 pub fn part_of_client_memory(budget: usize, client_memory: usize) -> usize {
     (budget as u128 * client_memory as u128 / CLIENT_BUDGETS_BYTES as u128) as usize
 }
+
+/// Connections of `kvd join` that a member serves at the same time, and that may wait for that.
+pub const JOIN_CONNECTIONS_MAX: usize = 16;
+/// Size of a message between `kvd join` and a member, and the time for sending it.
+pub const JOIN_MESSAGE_BYTES_MAX: u64 = 64 << 10;
+pub const JOIN_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Length of the name and of the peer URL of a machine that joins.
+pub const JOIN_NAME_BYTES_MAX: usize = 300;
+/// Time for which `kvd join` waits for its token file, and for a member that does not respond.
+pub const JOIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Number of join tokens in a cluster, and of the uses of one, and its TTL.
+pub const JOIN_TOKENS_MAX: usize = 100;
+pub const JOIN_TOKEN_USES_MAX: u32 = 16;
+pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The token of `kvd init` is enough for a cluster of five.
+pub const FIRST_TOKEN_USES: u32 = 4;
+pub const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
+
+/// Interval at which a member checks if its certificates are due. Short, because the clock may jump.
+pub const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);

@@ -12,7 +12,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
-    disable_sync_program();
     // Measured: the p99 latency of a put halves, and freed memory is returned to the kernel. Old
     // kernels do not have this setting, and kvd runs without it.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -24,6 +23,13 @@ fn main() -> ExitCode {
                 Err(error) => fail_config(&error),
             }
         }
+        Ok(Startup::Setup(args)) => match server::setup_command(&args) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => match error.downcast_ref() {
+                Some(error) => fail_config(error),
+                None => fail(&format!("{error:#}"), 1),
+            },
+        },
         Ok(Startup::Run(config)) => match run(*config) {
             Ok(()) => {
                 if config::is_called_etcd() {
@@ -47,6 +53,7 @@ fn disable_sync_program() {
 }
 
 fn run(config: Config) -> anyhow::Result<()> {
+    disable_sync_program();
     logging::init(&config.log).map_err(anyhow::Error::msg)?;
     for note in &config.notes {
         tracing::info!("{note}");

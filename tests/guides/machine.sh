@@ -17,7 +17,8 @@ systemctl() {
   local verb=$1 name=${*: -1} FLAGS='' command
   local log=/var/log/$name.log pid=/run/$name.pid unit=/etc/systemd/system/$name.service
   case $verb in
-    daemon-reload) return ;;
+    daemon-reload | show) return 0 ;;
+    is-active) kill -0 "$(cat "$pid" 2>/dev/null)" 2>/dev/null && echo active; return ;;
     enable | disable) [ "$2" = --now ] || return 0 ;;
   esac
   [ -e "$unit" ] || { echo "Unit $name.service not found." >&2; return 5; }

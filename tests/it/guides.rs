@@ -2,7 +2,7 @@
 //!
 //! Each guide has its own machines (`tests/guides/machines.sh`) with real processes. Its commands
 //! run in order, and then a check verifies the result that the guide promises
-//! (`tests/guides/setup.sh`, `tests/guides/kubernetes.sh`, `tests/guides/installers.sh`).
+//! (`setup.sh`, `join.sh`, `kubernetes.sh` and `installers.sh` in `tests/guides`).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -29,7 +29,14 @@ macro_rules! guides {
 guides!(
     one_pi "one-pi",
     other_machines "one-pi#Programs on other machines",
-    three_pis_tls "three-pis#With TLS",
+    three_pis_join "three-pis#With TLS",
+    one_to_three "machines#From one Pi to three",
+    one_more_machine "machines#One more machine",
+    dead_card "machines#A machine or its card is dead",
+    new_address "machines#The address of a machine has changed",
+    dead_machines "machines#Most machines are dead",
+    back_to_backup "machines#Back to a backup",
+    three_pis_tls "three-pis#With certificates of your own",
     three_pis "three-pis#Without TLS",
     kubeadm "kubeadm#A new cluster",
     one_node "kubeadm#One control plane node that runs"
@@ -259,7 +266,7 @@ fn run(name: &str, guides: &[&str]) {
     let dir = given.path().display();
     let mut script =
         format!(". {dir}/machines.sh {dir}\n. {dir}/setup.sh\n. {dir}/kubernetes.sh\n");
-    writeln!(script, ". {dir}/installers.sh\n{name}_before").unwrap();
+    writeln!(script, ". {dir}/join.sh\n. {dir}/installers.sh\n{name}_before").unwrap();
     let all = read();
     let mut checks = ["after", "back"].into_iter();
     for guide in guides {
@@ -294,7 +301,9 @@ fn can_unshare() -> bool {
 
 /// Creates the files that all machines need: programs, and what kubeadm creates.
 fn prepare(dir: &Path) {
-    for file in ["machines.sh", "machine.sh", "setup.sh", "kubernetes.sh", "installers.sh"] {
+    for file in
+        ["machines.sh", "machine.sh", "setup.sh", "join.sh", "kubernetes.sh", "installers.sh"]
+    {
         fs::copy(root().join("tests/guides").join(file), dir.join(file)).unwrap();
     }
     fs::copy(root().join("server/kvd.service"), dir.join("kvd.service")).unwrap();

@@ -17,6 +17,7 @@ mod guides;
 mod headers;
 mod histories;
 mod http2;
+mod join;
 mod lease;
 mod long_keys;
 mod members;

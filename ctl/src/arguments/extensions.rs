@@ -44,6 +44,9 @@ const ETCDCTL_COMMANDS: [&str; 25] = [
     "watch",
 ];
 
+/// The subcommands of `member` that etcdctl lacks.
+const MEMBER_EXTENSIONS: [&str; 2] = ["replace", "token"];
+
 fn is_etcdctl_command(command: &str) -> bool {
     ETCDCTL_COMMANDS.contains(&command)
 }
@@ -63,7 +66,12 @@ pub(crate) fn without_extensions(all: &Command) -> Command {
     fn copy(command: &Command, commands: Vec<&Command>) -> Command {
         let args = command.get_arguments().filter(|arg| !is_extension(arg)).cloned();
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        let inner = |command: &&Command| copy(command, command.get_subcommands().collect());
+        let inner = |command: &&Command| {
+            let is_extension = |sub: &&Command| {
+                command.get_name() == "member" && MEMBER_EXTENSIONS.contains(&sub.get_name())
+            };
+            copy(command, command.get_subcommands().filter(|sub| !is_extension(sub)).collect())
+        };
         let copied = Command::new(command.get_name().to_owned())
             .about(about.replace("kvctl", "etcdctl"))
             .args(args)
@@ -175,6 +183,8 @@ mod tests {
         check_name("u list", "user list");
         check_name("--new-user-password x u add n", "user add --new-user-password x n");
         check_name("mem list", "member list");
+        check_name("member re pi2", "member remove pi2");
+        check_name("member rep pi2", "member replace pi2");
         check_name("r", "role");
         check_name("-w json --hex t", "-w json --hex txn");
         check_name("--endpoints u u", "--endpoints u user");

@@ -17,6 +17,7 @@ use proto::etcdserverpb::{
 };
 
 use super::endpoint::cluster_endpoints;
+use super::member_name::MemberName;
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Downgraded, LeaderMoved};
 use crate::operations::delete_confirmation::DryRun;
@@ -267,7 +268,7 @@ impl MoveLeader {
                 "move-leader command needs 1 argument; pass the ID of the new leader",
             ));
         };
-        let to = go::parse_uint(id).map_err(|why| {
+        let member = MemberName::parse(id, |why| {
             Failure::bad_arguments(format!(
                 "bad member ID ({why}); pass it as 'kvctl member list' prints it, without 0x"
             ))
@@ -277,6 +278,7 @@ impl MoveLeader {
         let style = options.style;
         style.check(AnswerKind::Change)?;
         let (from, mut session) = leader(&options).await?;
+        let to = member.find(&mut session).await?;
         let request = MoveLeaderRequest { target_id: to };
         let call = session
             .call(CallKind::Write, |to| async move { to.maintenance().move_leader(request).await });

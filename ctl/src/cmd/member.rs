@@ -4,24 +4,29 @@ use clap::{Args, Subcommand};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::MemberListResponse;
 
+use super::member_name::MemberName;
+use super::member_token::{MemberReplace, MemberToken};
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, MemberAdded, MemberChanged, Style};
 use crate::operations::delete_confirmation::DryRun;
 use crate::operations::dry_run;
 use crate::options::GlobalArgs;
+use crate::print;
 use crate::session::{CallKind, Session};
-use crate::{go, print};
 
 #[derive(Args, Debug)]
 #[command(
     infer_subcommands = true,
-    after_help = "A dead member is replaced in this order: remove it, add the new one, start the
-new one with the variables that 'add' prints and an empty data directory.
+    after_help = "A member is given by its name or its ID. In a cluster that 'kvd init' has made,
+'token create' adds a machine, and 'replace' replaces one. In other clusters a
+dead member is replaced in this order: remove it, add the new one, start the new
+one with the variables that 'add' prints and an empty data directory.
 
 Examples:
   kvctl member list -w table
+  kvctl member replace pi3
   kvctl member add pi4 --peer-urls http://pi4:2380 --learner
-  kvctl member promote 8211f1d0f64f3269
+  kvctl member promote pi4
   kvctl member remove 8211f1d0f64f3269"
 )]
 pub(crate) struct Member {
@@ -46,7 +51,8 @@ enum MemberCommand {
         learner: bool,
     },
     /// Removes a member permanently
-    #[command(override_usage = "kvctl member remove [OPTIONS] <ID>")]
+    // As in etcdctl, which has no `replace`.
+    #[command(override_usage = "kvctl member remove [OPTIONS] <ID>", aliases = ["r", "re"])]
     Remove {
         #[arg(value_name = "ID", hide = true)]
         args: Vec<String>,
@@ -79,6 +85,10 @@ enum MemberCommand {
         #[arg(value_name = "ID", hide = true)]
         args: Vec<String>,
     },
+    /// Prints the command with which a new machine takes the place of a member
+    Replace(MemberReplace),
+    /// Manages the tokens with which machines join the cluster
+    Token(MemberToken),
 }
 
 impl Member {
@@ -99,6 +109,8 @@ impl Member {
                 list(globals, &consistency).await
             }
             Some(MemberCommand::Promote { args }) => promote(globals, &args).await,
+            Some(MemberCommand::Replace(replace)) => replace.run(globals).await,
+            Some(MemberCommand::Token(token)) => token.run(globals).await,
         }
     }
 }
@@ -138,8 +150,9 @@ async fn add(
 }
 
 async fn remove(globals: &GlobalArgs, args: &[String], rehearsal: DryRun) -> Result<(), Failure> {
-    let id = id_of(args)?;
+    let member = member_of(args)?;
     let (style, mut session) = open(globals, AnswerKind::Change, None).await?;
+    let id = member.find(&mut session).await?;
     if rehearsal.dry_run {
         return dry_run::member_remove(&mut session, id).await;
     }
@@ -155,9 +168,10 @@ async fn update(
     args: &[String],
     peer_urls: Option<String>,
 ) -> Result<(), Failure> {
-    let id = id_of(args)?;
+    let member = member_of(args)?;
     let peer_urls = required(peer_urls)?;
     let (style, mut session) = open(globals, AnswerKind::Change, Some(&peer_urls)).await?;
+    let id = member.find(&mut session).await?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: split(&peer_urls) };
     let call = session.call(CallKind::Write, |to| {
         let request = request.clone();
@@ -168,8 +182,9 @@ async fn update(
 }
 
 async fn promote(globals: &GlobalArgs, args: &[String]) -> Result<(), Failure> {
-    let id = id_of(args)?;
+    let member = member_of(args)?;
     let (style, mut session) = open(globals, AnswerKind::Change, None).await?;
+    let id = member.find(&mut session).await?;
     let request = pb::MemberPromoteRequest { id };
     let call = session
         .call(CallKind::Write, |to| async move { to.cluster().member_promote(request).await });
@@ -219,13 +234,13 @@ fn print_change(
     print::answer(style, &Answer::MemberChanged(&MemberChanged { id, what, members }))
 }
 
-fn id_of(args: &[String]) -> Result<u64, Failure> {
+fn member_of(args: &[String]) -> Result<MemberName<'_>, Failure> {
     let [id] = args else {
         return Err(Failure::bad_arguments(
             "member ID is not provided; pass one ID as 'kvctl member list' prints it",
         ));
     };
-    go::parse_uint(id).map_err(|why| {
+    MemberName::parse(id, |why| {
         Failure::bad_arguments(format!(
             "bad member ID arg ({why}), expecting ID in Hex; \
              pass it as 'kvctl member list' prints it, without 0x"

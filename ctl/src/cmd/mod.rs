@@ -20,6 +20,8 @@ pub(crate) mod ls;
 pub(crate) mod maintenance;
 pub(crate) mod make_mirror;
 pub(crate) mod member;
+mod member_name;
+mod member_token;
 pub(crate) mod put;
 pub(crate) mod role;
 pub(crate) mod snapshot;

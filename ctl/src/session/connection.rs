@@ -10,6 +10,7 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::kvdpb::join_tokens_client::JoinTokensClient;
 use proto::kvdpb::usage_client::UsageClient;
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
@@ -95,6 +96,7 @@ impl Connection {
     service!(lock, LockClient);
     service!(election, ElectionClient);
     service!(usage, UsageClient);
+    service!(join_tokens, JoinTokensClient);
 
     /// Rejects a request that is too large, with the error of Go's client. The library would abort
     /// the connection in the middle of the request.

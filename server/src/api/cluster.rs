@@ -108,7 +108,7 @@ impl cluster_server::Cluster for Cluster {
         urls.sort();
         let (id, peer_urls) = (self.new_id(&urls), texts(&urls));
         let node = Node { peer_urls: peer_urls.clone(), ..Node::default() };
-        self.change(Change::Add { id, node, learner: is_learner }).await?;
+        self.change(Change::Add { id, node, learner: is_learner, replaces: false }).await?;
         let member = Member { id, peer_ur_ls: peer_urls, is_learner, ..Member::default() };
         let members = self.linearizable_members().await?;
         let header = self.header();

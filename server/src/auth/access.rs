@@ -72,6 +72,9 @@ const TABLE: &[(&str, Access)] = &[
     ("/v3electionpb.Election/Resign", Fields),
     // Needs the same permissions as a range of these keys.
     ("/kvdpb.Usage/Prefixes", Fields),
+    ("/kvdpb.JoinTokens/Create", Root),
+    ("/kvdpb.JoinTokens/List", Root),
+    ("/kvdpb.JoinTokens/Revoke", Root),
     ("/grpc.health.v1.Health/Check", Open),
     ("/grpc.health.v1.Health/List", Open),
     ("/grpc.health.v1.Health/Watch", Open),

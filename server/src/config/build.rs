@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::settings::{Origin, Settings};
 use super::{
-    AutoCompaction, ClusterState, Config, Discovery, Error, HttpConfig, InitialMember,
+    AutoCompaction, ClusterState, Config, Discovery, Error, HttpConfig, InitialMember, JoinConfig,
     PeerTimeouts, Retention, TracingConfig, Url, auth_token, discovery, gates, log, security,
     value,
 };
@@ -68,6 +68,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         discovery,
         strict_reconfig_check: flag("strict-reconfig-check")?,
         max_learners: integer(s, "max-learners")? as usize,
+        join: JoinConfig::parse(s)?,
         heartbeat_interval: s.parse("heartbeat-interval", value::milliseconds)?,
         election_timeout: s.parse("election-timeout", value::milliseconds)?,
         pre_vote: flag("pre-vote")?,

@@ -34,6 +34,11 @@ impl Flag {
     }
 }
 
+/// True if the next argument is the value of the flag with this name.
+pub fn takes_value(name: &str) -> bool {
+    options::by_name(name).is_some_and(|option| option.kind != Kind::Bool)
+}
+
 /// Parses the arguments after the program's name.
 pub fn parse(args: &[String]) -> CommandLine {
     let mut flags: Vec<Flag> = Vec::new();

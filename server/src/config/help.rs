@@ -9,6 +9,8 @@ kvd: a key-value store that speaks etcd's v3 API
 
 Usage: kvd [options]
 
+kvd init starts the first member of a cluster with TLS, and kvd join each further one.
+
 Options start with - or --. Their value follows after = or a space; for booleans only after =.
 Each option can also be set by an environment variable, KVD_<OPTION> or ETCD_<OPTION>, and by a
 key in the --config-file. Flags override variables, and variables override the file.
@@ -33,6 +35,8 @@ pub const EXIT_CODES: [(&str, &str); 4] = [
 
 const COMMANDS: &str = "\
 Commands:
+  init, join
+      Set up and start a member of a cluster; see kvd init --help and kvd join --help.
   config check, config show
       Check or print the configuration; see kvd config --help.
   completion bash|fish|zsh
@@ -49,6 +53,8 @@ pub const EXAMPLES: &str = "\
 Examples:
   kvd
       One member on 127.0.0.1, clients at port 2379, data in ./default.kvd.
+  sudo kvd init
+      The first member of a cluster, as a service. Prints the command for further machines.
   kvd --name n1 --data-dir /var/lib/kvd \\
       --listen-client-urls http://10.0.0.1:2379 --advertise-client-urls http://10.0.0.1:2379
       One member that serves clients on other machines.

@@ -32,6 +32,7 @@ mod file;
 pub(crate) mod flags;
 mod gates;
 mod help;
+mod join;
 mod log;
 mod man;
 pub mod memory;
@@ -55,6 +56,7 @@ pub use auth_token::TokenKind;
 pub use discovery::Discovery;
 pub use error::Error;
 use flags::{CommandLine, Flag};
+pub use join::JoinConfig;
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use retention::{LogGrowth, Retention};
 use settings::{Origin, Settings};
@@ -102,6 +104,7 @@ pub struct Config {
 
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
+    pub join: JoinConfig,
     pub pre_vote: bool,
     pub peer_timeouts: PeerTimeouts,
 
@@ -255,6 +258,8 @@ pub enum Startup {
     Run(Box<Config>),
     /// Text for stdout, then success: `--help`, `--version`, `kvd man` and `kvd completion`.
     Print(String),
+    /// `kvd init` or `kvd join`, with its name as the first argument.
+    Setup(Vec<String>),
     /// `kvd config` with its arguments, and the variables.
     ConfigCommand {
         args: Vec<String>,
@@ -294,6 +299,8 @@ pub fn load_with(
     }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
+        ["init" | "join", ..] => return Ok(Startup::Setup(args.to_vec())),
+        ["help", "init" | "join"] => return Ok(Startup::Setup(vec![args[1].clone(), "-h".into()])),
         ["man"] => return Ok(Startup::Print(man::page())),
         ["completion", ..] => return completion::script(&words[1..]).map(Startup::Print),
         ["help"] => return Ok(Startup::Print(help::text())),

@@ -11,6 +11,7 @@ use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::internal::MemberAttributes;
+use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
 use proto::v3lockpb::lock_server::LockServer;
@@ -21,16 +22,18 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::watch::{Headers, LeaderLost, PermissionCheck, WatchService};
 use crate::api::{
-    Auth, Cluster, Election, Health, Kv, Lease, LocalClient, Lock, Maintenance, Usage,
+    Auth, Cluster, Election, Health, JoinTokens, Kv, Lease, LocalClient, Lock, Maintenance, Usage,
 };
 use crate::config::{Config, Url};
 use crate::http::pages::metrics::MemberMetrics;
 use crate::http::pages::{Pages, RequestFilter};
 use crate::http::services::Services;
+use crate::join;
 use crate::limits;
 use crate::maintenance::{compaction, events, slow_disk, startup};
 use crate::net::budget;
 use crate::net::connection::{self, AcceptedConnection, ConnectionOptions};
+use crate::net::tls::Stream;
 use crate::raft::Identity;
 use crate::raft::requests::CompletionReceiver;
 use crate::replica::quota;
@@ -52,9 +55,17 @@ pub struct ClientRuntime {
     pub defragmenter: Defragmenter,
     pub config: Config,
     pub connections: mpsc::UnboundedReceiver<AcceptedConnection>,
-    /// Set for one runtime only, which publishes the member's attributes. Notified when that is done.
-    pub publish: Option<oneshot::Sender<()>>,
+    /// Set for one runtime only.
+    pub tasks: Option<MemberTasks>,
     pub stop: watch::Receiver<bool>,
+}
+
+/// Channels of the tasks that run once per member.
+pub struct MemberTasks {
+    /// Notified when the member's attributes are published.
+    pub done: oneshot::Sender<()>,
+    /// Connections of `kvd join`, if this member admits machines.
+    pub joining: Option<mpsc::Receiver<Stream>>,
 }
 
 impl ClientRuntime {
@@ -76,8 +87,8 @@ impl ClientRuntime {
         let Self { identity, config, .. } = self;
         tokio::spawn(crate::allocator::keep_releasing_free_memory());
         let replica = Replica::new(self.shared, completions, self.waker, self.compacted);
-        if let Some(done) = self.publish {
-            spawn_member_tasks(&replica, &config, identity, &self.wal, done);
+        if let Some(tasks) = self.tasks {
+            spawn_member_tasks(&replica, &config, identity, &self.wal, tasks);
             if let Some(bytes) = config.defragment_threshold {
                 tokio::spawn(self.defragmenter.clone().run_if_unused(bytes));
             }
@@ -107,6 +118,7 @@ impl ClientRuntime {
             config.max_request_bytes,
         );
         let caller = LocalClient::new(kv.clone(), lease.clone(), watch.clone(), header);
+        let tokens = JoinTokens::new(replica.clone(), identity, config.join.pki_dir.clone());
         let services = Services {
             calls: kv.clone(),
             kv: KvServer::from_arc(kv)
@@ -128,6 +140,7 @@ impl ClientRuntime {
                 .max_decoding_message_size(message_bytes_max),
             health: HealthServer::new(Health::new(is_busy, self.stop.clone())),
             usage: UsageServer::new(Usage::new(replica.clone(), identity)),
+            join_tokens: JoinTokensServer::new(tokens),
             replica,
             pages: Arc::new(pages(&config, sources)),
             message_bytes_max,
@@ -192,13 +205,14 @@ fn permission_check(replica: &Replica) -> PermissionCheck {
 }
 
 /// Starts the tasks that run once per member. They publish the member's attributes and then notify
-/// `done`, log cluster events, watch the quota, and compact or warn that nothing compacts.
+/// `done`, admit machines, renew certificates, log cluster events,
+/// watch the quota, and compact or warn that nothing compacts.
 fn spawn_member_tasks(
     replica: &Replica,
     config: &Config,
     identity: Identity,
     wal: &Wal,
-    done: oneshot::Sender<()>,
+    MemberTasks { done, joining }: MemberTasks,
 ) {
     let Identity { member_id, .. } = identity;
     let attributes = MemberAttributes {
@@ -209,11 +223,14 @@ fn spawn_member_tasks(
     };
     tokio::spawn(events::watch_leader(replica.clone()));
     tokio::spawn(slow_disk::watch_disk(wal.clone()));
-    let (publisher, data_dir) = (replica.clone(), config.data_dir.clone());
+    tokio::spawn(join::keep_renewing(config.clone()));
+    let (publisher, settings) = (replica.clone(), config.clone());
     tokio::spawn(async move {
         startup::publish(publisher.clone(), attributes).await;
         // Before `done`: after a restart for a new password, it must be valid once the member is ready.
-        startup::reset_root_password(&publisher, &data_dir).await;
+        startup::reset_root_password(&publisher, &settings.data_dir).await;
+        join::update_peer_urls(&publisher, &settings, member_id).await;
+        join::start(&publisher, &settings, identity, joining).await;
         // The receiver is dropped only when the member stops.
         let _ = done.send(());
         events::watch_tables(publisher).await;

@@ -14,6 +14,7 @@ use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
+use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
 use proto::v3lockpb::lock_server::LockServer;
@@ -23,7 +24,7 @@ use tonic::{Code, Status};
 
 use crate::api::watch::WatchService;
 use crate::api::{
-    self, Auth, Cluster, Election, Health, Kv, Lease, Lock, Maintenance, Usage, status,
+    self, Auth, Cluster, Election, Health, JoinTokens, Kv, Lease, Lock, Maintenance, Usage, status,
 };
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
@@ -57,6 +58,7 @@ pub struct Services {
     pub election: ElectionServer<Election>,
     pub health: HealthServer<Health>,
     pub usage: UsageServer<Usage>,
+    pub join_tokens: JoinTokensServer<JoinTokens>,
     pub replica: Replica,
     pub pages: Arc<Pages>,
     /// Largest message of a request in bytes.
@@ -181,6 +183,7 @@ impl Services {
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
             "grpc.health.v1.Health" => self.health.clone().call(request),
+            "kvdpb.JoinTokens" => self.join_tokens.clone().call(request),
             "kvdpb.Usage" => self.usage.clone().call(request),
             _ => return answer(status::unknown_method(request.uri().path())),
         };

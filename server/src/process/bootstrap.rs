@@ -22,8 +22,8 @@ use anyhow::{anyhow, bail, ensure};
 use store::cluster::{InitialMembers, join_urls};
 
 pub use self::copied_data::{check_not_copied, reaches_this_process};
-pub use self::query::PeerTransport;
 use self::query::{PeerAnswers, query_members};
+pub use self::query::{PeerTransport, members};
 use crate::config::{ClusterState, Config, InitialMember, Url, ids};
 use crate::limits;
 use crate::process::discovery;

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::config::{Config, Url};
 use crate::consensus::RaftStatus;
-use crate::http::client_runtime::{ClientRuntime, connection_options, runtime};
+use crate::http::client_runtime::{ClientRuntime, MemberTasks, connection_options, runtime};
 use crate::lease::Lessor;
 use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
@@ -70,7 +70,7 @@ impl Member {
         self,
         config: &Config,
         listeners: BoundListeners,
-        tls: tls::TlsContexts,
+        mut tls: tls::TlsContexts,
         started: Instant,
     ) -> anyhow::Result<()> {
         let (stop_clients, clients_stopping) = watch::channel(false);
@@ -85,9 +85,10 @@ impl Member {
             permits: Arc::new(Semaphore::new(limits::PEER_CONNECTIONS_MAX)),
             stop: raft_stopping,
         };
-        let (published_sender, published) = oneshot::channel();
+        let (done, published) = oneshot::channel();
+        let tasks = MemberTasks { done, joining: tls.joining.take() };
         let (mut client_runtimes, clients) =
-            self.client_runtimes(config, &mut parts, published_sender, &clients_stopping);
+            self.client_runtimes(config, &mut parts, tasks, &clients_stopping);
         // One of them runs on this thread.
         let (own_runtime, completions) =
             client_runtimes.pop().expect("there is at least one gRPC runtime");
@@ -143,15 +144,15 @@ impl Member {
     }
 
     /// Creates the client runtimes, and the dispatcher of their connections. One of the runtimes
-    /// publishes the member's attributes and then notifies `published`.
+    /// runs the member's tasks.
     fn client_runtimes(
         &self,
         config: &Config,
         parts: &mut MemberParts,
-        published: oneshot::Sender<()>,
+        tasks: MemberTasks,
         stop: &watch::Receiver<bool>,
     ) -> (Vec<(ClientRuntime, CompletionReceiver)>, ConnectionDispatcher) {
-        let mut published = Some(published);
+        let mut tasks = Some(tasks);
         let permits = Arc::new(Semaphore::new(max_client_connections()));
         let mut dispatcher =
             ConnectionDispatcher { runtimes: Vec::new(), permits, stop: stop.clone() };
@@ -172,7 +173,7 @@ impl Member {
                 defragmenter: defragmenter.clone(),
                 config: config.clone(),
                 connections,
-                publish: published.take(),
+                tasks: tasks.take(),
                 stop: stop.clone(),
             };
             (runtime, completions)

@@ -34,6 +34,8 @@ pub enum Change {
         id: u64,
         node: Node,
         learner: bool,
+        /// True for a learner that replaces a member. It may be added while that member is dead.
+        replaces: bool,
     },
     Remove {
         id: u64,
@@ -101,9 +103,9 @@ fn from_code(code: u32) -> Result<(), AdminError> {
 pub fn from_message(message: ChangeMembersRequest) -> Result<Change, wire::Malformed> {
     use change_members_request::Change as Message;
     Ok(match message.change.ok_or("it has no change")? {
-        Message::Add(NewMember { node, learner }) => {
+        Message::Add(NewMember { node, learner, replaces }) => {
             let MemberNode { id, peer_urls, name, .. } = node.ok_or("it has no member")?;
-            Change::Add { id, node: Node { name, peer_urls, to_vote: false }, learner }
+            Change::Add { id, node: Node { name, peer_urls, to_vote: false }, learner, replaces }
         }
         Message::Remove(id) => Change::Remove { id },
         Message::Promote(id) => Change::Promote { id },
@@ -113,10 +115,10 @@ pub fn from_message(message: ChangeMembersRequest) -> Result<Change, wire::Malfo
 fn message(change: &Change) -> change_members_request::Change {
     use change_members_request::Change as Message;
     match change {
-        Change::Add { id, node, learner } => {
+        Change::Add { id, node, learner, replaces } => {
             let Node { name, peer_urls, to_vote } = node.clone();
             let node = Some(MemberNode { id: *id, peer_urls, name, to_vote });
-            Message::Add(NewMember { node, learner: *learner })
+            Message::Add(NewMember { node, learner: *learner, replaces: *replaces })
         }
         Change::Remove { id } => Message::Remove(*id),
         Change::Promote { id } => Message::Promote(*id),
@@ -344,7 +346,7 @@ fn next_membership(
     let mut nodes: std::collections::BTreeMap<u64, Node> =
         stored.nodes().map(|(id, node)| (*id, node.clone())).collect();
     match change {
-        Change::Add { id, node, learner } => {
+        Change::Add { id, node, learner, .. } => {
             let to_vote = !learner && voters.len() == 1;
             nodes.insert(*id, Node { to_vote, ..node.clone() });
             if !learner && !to_vote {

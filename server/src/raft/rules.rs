@@ -25,13 +25,20 @@ pub struct ReconfigContext<'a> {
 impl ReconfigContext<'_> {
     pub fn permit(&self, change: &Change) -> Result<(), ChangeError> {
         match change {
-            Change::Add { id, node, learner } => self.permit_add(*id, &node.peer_urls, *learner),
+            Change::Add { id, node, learner, replaces } => {
+                // A learner does not count towards the quorum. etcd refuses it anyway if too few
+                // voters answer for a cluster with one more.
+                if !(*learner && *replaces) {
+                    self.check_quorum_with_one_more(*learner)?;
+                }
+                self.permit_add(*id, &node.peer_urls, *learner)
+            }
             Change::Promote { id } => self.permit_promote(*id),
             Change::Remove { id } => self.permit_remove(*id),
         }
     }
 
-    fn permit_add(&self, id: u64, urls: &[String], learner: bool) -> Result<(), ChangeError> {
+    fn check_quorum_with_one_more(&self, learner: bool) -> Result<(), ChangeError> {
         let voters = self.voters().count();
         if self.strict {
             let started = self.started_without(None);
@@ -44,6 +51,10 @@ impl ReconfigContext<'_> {
                 return Err(ChangeError::Unhealthy);
             }
         }
+        Ok(())
+    }
+
+    fn permit_add(&self, id: u64, urls: &[String], learner: bool) -> Result<(), ChangeError> {
         if (self.is_removed)(id) {
             return Err(ChangeError::NotFound);
         }
@@ -54,7 +65,7 @@ impl ReconfigContext<'_> {
         if urls.iter().any(taken) {
             return Err(ChangeError::PeerUrlExists);
         }
-        let learners = self.members.len() - voters;
+        let learners = self.members.len() - self.voters().count();
         if learner && learners >= self.max_learners {
             return Err(ChangeError::TooManyLearners);
         }
@@ -154,7 +165,7 @@ mod tests {
 
     fn add(id: u64, learner: bool) -> Change {
         let node = Node { peer_urls: vec![url(id)], ..Node::default() };
-        Change::Add { id, node, learner }
+        Change::Add { id, node, learner, replaces: false }
     }
 
     #[test]
@@ -196,7 +207,7 @@ mod tests {
     #[test]
     fn duplicate_ids_and_peer_urls_are_refused() {
         let node = Node { peer_urls: vec!["http://x:1".into(), url(2)], ..Node::default() };
-        let taken = Change::Add { id: 50, node, learner: false };
+        let taken = Change::Add { id: 50, node, learner: false, replaces: false };
         assert_eq!(decide("vv", true, &taken), Err(ChangeError::PeerUrlExists));
         assert_eq!(decide("vv", true, &add(2, true)), Err(ChangeError::IdExists));
         assert_eq!(decide("vv", true, &add(99, false)), Err(ChangeError::NotFound));

@@ -19,6 +19,7 @@ use super::leases::Lease;
 use super::members;
 use super::range::STEP_KEYS;
 use super::recent::RevisionEvents;
+use super::records;
 use super::store::Store;
 use super::write::{CommandWriter, header};
 use crate::{Fatal, LogId, Refusal};
@@ -57,6 +58,8 @@ pub enum Response {
     Auth(ResponseHeader),
     Token(AuthenticateResponse),
     Alarm(AlarmResponse),
+    /// True if the record had the expected value.
+    Swapped(bool),
 }
 
 impl Response {
@@ -208,6 +211,9 @@ fn run(
         Some(Op::DowngradeInfo(info)) => {
             members::apply_downgrade(write.state(), info);
             Ok(Response::None)
+        }
+        Some(Op::SwapRecord(swap)) => {
+            Ok(Response::Swapped(records::apply_swap(write.state(), swap)))
         }
         Some(op) => change_auth(write, id, op),
         None => Ok(Response::None),

@@ -39,6 +39,7 @@ mod auth;
 mod leases;
 mod members;
 mod meta;
+mod records;
 mod state;
 mod state_lock;
 
@@ -84,6 +85,7 @@ pub(crate) use open::put_stored_row;
 pub use range::RangeRead;
 pub use read_txn::TxnRead;
 pub use recent::{ChangeEvent, RevisionEvents};
+pub(crate) use records::RECORDS;
 pub(crate) use rows::{KEY_REST_ROWS, KEY_ROWS, VALUE_ROWS, VersionBatch};
 pub use scan::{SnapshotSource, SnapshotSourceRows, StoredRow};
 pub use slot::row_bytes;

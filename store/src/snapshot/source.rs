@@ -9,7 +9,7 @@ use proto::internal::Membership;
 
 use super::buckets;
 use crate::cluster::{InitialMember, InitialMembers, Url};
-use crate::mvcc::{CompactionHash, Lease, Member, Tables};
+use crate::mvcc::{CompactionHash, Lease, Member, RECORDS, Tables};
 use crate::{Fatal, LogId, Revision};
 
 /// Everything but the history of the keys.
@@ -51,8 +51,9 @@ pub trait Source {
 /// First log entry of a cluster that is created from other data.
 pub const INITIAL_LOG_ID: LogId = LogId { term: 1, index: 1 };
 
-/// Tables that describe the source's cluster: its members, removed members and versions of etcd.
-const CLUSTER_TABLES: [&str; 3] = [buckets::MEMBERS, "members_removed", "cluster"];
+/// Tables that describe the source's cluster: its members, removed members, versions of etcd and
+/// join tokens.
+const CLUSTER_TABLES: [&str; 4] = [buckets::MEMBERS, "members_removed", "cluster", RECORDS];
 
 /// The data of `source`, with the members of a new cluster and their first log entry.
 pub struct WithNewMembership<'a> {

@@ -150,3 +150,27 @@ pub static DISCOVERY: &[OptionSpec] = &[
     option("discovery-proxy", Text, "", "Proxy to the old discovery service.")
         .accepted("it applies only with --discovery, which is not supported"),
 ];
+
+pub static JOIN: &[OptionSpec] = &[
+    option(
+        "pki-dir",
+        Text,
+        "",
+        "Directory with the CA that kvd init has made. The member renews the certificates in it, and \
+         admits machines that run kvd join.",
+    ),
+    option(
+        "certificate-lifetime",
+        Duration,
+        "8760h",
+        "Lifetime of the member's certificate in --pki-dir. It is renewed when a third is left.",
+    ),
+    option("auto-promote", Bool, "false", "As a learner, become a voter after catching up."),
+    option("replace-member", Text, "", "ID of a member that this one removes after catching up."),
+    option(
+        "auto-update-peer-urls",
+        Bool,
+        "false",
+        "Write --initial-advertise-peer-urls into the member list if that has others.",
+    ),
+];

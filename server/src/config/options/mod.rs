@@ -84,6 +84,7 @@ pub static GROUPS: &[Group] = &[
     Group { title: "Logging", options: operations::LOGGING },
     Group { title: "Operation", options: operations::OPTIONS },
     Group { title: "Security", options: security::OPTIONS },
+    Group { title: "Set by kvd init and kvd join", options: clustering::JOIN },
     Group { title: "Discovery", options: clustering::DISCOVERY },
     Group { title: "Options of older etcd versions", options: legacy::OPTIONS },
 ];

@@ -11,11 +11,12 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 use x509::{CertificateNames, is_version_1, names};
 use x509_parser::parse_x509_crl;
 
 use super::files::{self, Reloadable};
+use super::joining::JoinAcceptor;
 use super::verify::{AllowedNames, ClientVerifier};
 use super::{ClientCertificate, Stream, UNBUFFERED, reason};
 use crate::config::tls::Settings;
@@ -50,6 +51,8 @@ pub struct Acceptor {
     check_address: bool,
     /// Size of each connection's buffer below TLS. Clients have none, because there are thousands.
     read_buffer_bytes: usize,
+    /// Takes the connections of `kvd join`.
+    joins: Option<JoinAcceptor>,
     last_refusal: Mutex<Option<(String, Instant)>>,
 }
 
@@ -76,13 +79,19 @@ impl Acceptor {
             config,
             check_address,
             read_buffer_bytes,
+            joins: None,
             last_refusal: Mutex::default(),
         })
     }
 
+    #[must_use]
+    pub fn with_joins(self, joins: Option<JoinAcceptor>) -> Acceptor {
+        Acceptor { joins, ..self }
+    }
+
     /// Performs the TLS handshake. A connection without TLS is accepted only if `may_be_plain`.
-    /// Returns None if the connection was refused, which is logged, or closed before its first
-    /// byte.
+    /// Returns None if the connection was refused, which is logged, if it was closed before its
+    /// first byte, or if it is one of `kvd join`.
     pub async fn accept(
         &self,
         stream: TcpStream,
@@ -130,15 +139,29 @@ impl Acceptor {
             linger_close(stream).await;
             return Err(PLAIN_TEXT_ERROR.to_owned());
         }
-        let acceptor = TlsAcceptor::from(self.config.current());
         let stream = BufReader::with_capacity(self.read_buffer_bytes, stream);
-        let stream = match acceptor.accept(stream).into_fallible().await {
+        let (accept, joins) = match &self.joins {
+            None => (TlsAcceptor::from(self.config.current()).accept(stream), None),
+            Some(joins) => {
+                let begun =
+                    LazyConfigAcceptor::new(Default::default(), stream).await.map_err(failed)?;
+                match joins.config_for(&begun.client_hello()) {
+                    Some(config) => (begun.into_stream(config), Some(joins)),
+                    None => (begun.into_stream(self.config.current()), None),
+                }
+            }
+        };
+        let stream = match accept.into_fallible().await {
             Ok(stream) => stream,
             Err((error, stream)) => {
                 linger_close(stream.into_inner()).await;
                 return Err(failed(error));
             }
         };
+        if let Some(joins) = joins {
+            joins.pass_on(Stream::Tls(Box::new(stream.into())));
+            return Ok(None);
+        }
         let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let names = shown.map(names).transpose()?;
         if let (true, Some(names), Some(from)) = (self.check_address, &names, from) {

@@ -101,7 +101,7 @@ pub fn revocations(path: &Path) -> anyhow::Result<Vec<CertificateRevocationListD
     Ok(lists)
 }
 
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(super) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// How many years a program may be in use: a certificate is valid for as many more if it is
 /// generated while the clock is wrong.
@@ -153,7 +153,7 @@ fn validity(clock: SystemTime, program: SystemTime, years: u32) -> (SystemTime, 
 }
 
 /// Returns when the file of this program was written, or 1970 if that is not known.
-fn program_time() -> SystemTime {
+pub(super) fn program_time() -> SystemTime {
     let file = std::env::current_exe().and_then(fs::metadata);
     file.and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }

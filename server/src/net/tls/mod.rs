@@ -6,6 +6,7 @@
 //!   their files again when these change, so that certificates can be renewed without a restart. If
 //!   the new files cannot be used, the previous version stays in use, with a warning.
 //! - [`Stream`]: a connection with or without TLS.
+//! - [`pki`] and [`joining`]: the certificates of `kvd init`, and the handshake of `kvd join`.
 //! - [`reason`]: error messages that name the cause and the remedy.
 //!
 //! If there is an authority to verify certificates, clients must present one, as in etcd, even
@@ -14,6 +15,8 @@
 mod accept;
 mod connect;
 mod files;
+pub mod joining;
+pub mod pki;
 mod reason;
 mod verify;
 
@@ -29,6 +32,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
 
 use crate::config::tls::Settings;
@@ -51,6 +55,8 @@ pub struct TlsContexts {
     pub clients: Option<Arc<Acceptor>>,
     pub members: Option<Arc<Acceptor>>,
     pub to_members: Arc<Connector>,
+    /// Connections of `kvd join`. None without `--pki-dir`.
+    pub joining: Option<mpsc::Receiver<Stream>>,
 }
 
 impl TlsContexts {
@@ -59,6 +65,10 @@ impl TlsContexts {
     /// # Errors
     /// If a file cannot be used. The error names it.
     pub fn open(config: &Config) -> anyhow::Result<TlsContexts> {
+        if let Err(error) = pki::renew_certificates(config) {
+            // The certificates may still be valid, and the member tries again.
+            tracing::warn!("{error:#}");
+        }
         let made = |kind: &str, settings: &Settings, urls: &[Url]| {
             let mut settings = settings.clone();
             if let Some(years) = settings.self_signed_years {
@@ -69,15 +79,17 @@ impl TlsContexts {
             }
             anyhow::Ok(settings)
         };
-        let accept = |role, settings: &Settings| match settings.server_key_pair {
-            None => Ok(None),
-            Some(_) => Acceptor::new(role, settings).map(|acceptor| Some(Arc::new(acceptor))),
+        let accept = |role, settings: &Settings| {
+            settings.server_key_pair.as_ref().map(|_| Acceptor::new(role, settings)).transpose()
         };
+        let joins = config.join.pki_dir.as_deref().map(joining::JoinAcceptor::new).transpose()?;
+        let (joins, joining) = joins.unzip();
         let clients = made("client", &config.client_tls, &config.listen_client_urls)?;
         let members = made("peer", &config.peer_tls, &config.listen_peer_urls)?;
         Ok(TlsContexts {
-            clients: accept(Role::Client, &clients)?,
-            members: accept(Role::Member, &members)?,
+            clients: accept(Role::Client, &clients)?.map(|it| Arc::new(it.with_joins(joins))),
+            members: accept(Role::Member, &members)?.map(Arc::new),
+            joining,
             to_members: Arc::new(Connector::new(&members)?.with_local_ip(config.peer_local_ip)),
         })
     }

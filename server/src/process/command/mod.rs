@@ -7,8 +7,8 @@
 
 mod check;
 mod preflight;
-mod service;
-mod show;
+pub mod service;
+pub mod show;
 #[cfg(test)]
 mod tests;
 

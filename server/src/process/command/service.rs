@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 /// Variables of the service. `FLAGS` contains its command line.
-const VARIABLES_FILE: &str = "etc/default/kvd";
+pub const VARIABLES_FILE: &str = "etc/default/kvd";
 
 /// Config file that the unit names if the variables name no other one.
-const CONFIG_FILE: &str = "etc/kvd/kvd.yaml";
+pub const CONFIG_FILE: &str = "etc/kvd/kvd.yaml";
 
 const UNIT_FILES: [&str; 3] = [
     "etc/systemd/system/kvd.service",
@@ -16,18 +16,18 @@ const UNIT_FILES: [&str; 3] = [
 ];
 
 /// Command line and environment of the service.
-pub(super) struct Service {
-    pub(super) args: Vec<String>,
-    pub(super) variables: Vec<(String, String)>,
+pub struct Service {
+    pub args: Vec<String>,
+    pub variables: Vec<(String, String)>,
     /// Files that have the settings.
-    pub(super) files: Vec<String>,
+    pub files: Vec<String>,
     /// Directory in which the unit starts kvd, and to which relative paths belong.
-    pub(super) directory: Option<String>,
+    pub directory: Option<String>,
 }
 
 /// Returns the settings of the service whose files are below `root`, which is `/` except in tests.
 /// None if there is no unit.
-pub(super) fn read(root: &Path) -> Option<Service> {
+pub fn read(root: &Path) -> Option<Service> {
     let read = |file: &str| text::read(&root.join(file)).ok();
     let unit = UNIT_FILES.iter().find_map(|file| read(file))?;
     let directory = unit.lines().find_map(|line| line.strip_prefix("WorkingDirectory="));

@@ -39,9 +39,18 @@ pub(super) fn report(settings: &Settings, output: Output, given_only: bool) -> R
     let stdout = match output {
         Output::Text => table(&rows),
         Output::Json => as_json(&rows),
-        Output::Yaml => as_yaml(&rows),
+        Output::Yaml => as_yaml(&rows, true),
     };
     Report { stdout, stderr, code: u8::from(!findings.problems.is_empty()) }
+}
+
+/// Returns a config file with the given settings, secrets included.
+pub fn config_file(settings: &Settings) -> String {
+    let rows = options::all().filter_map(|option| {
+        let given = settings.given(option.name)?;
+        Some(OptionRow { option, value: given.text.trim().to_owned(), origin: Some(&given.origin) })
+    });
+    as_yaml(&rows.collect::<Vec<_>>(), false)
 }
 
 /// Returns the row of an option; None for an option without effect that was not given.
@@ -138,8 +147,8 @@ fn as_json(rows: &[OptionRow<'_>]) -> String {
     format!("{:#}\n", json!({ "options": rows }))
 }
 
-/// Prints a config file with the same settings, and their origins as comments.
-fn as_yaml(rows: &[OptionRow<'_>]) -> String {
+/// Prints a config file with the same settings, for a reader with their origins as comments.
+fn as_yaml(rows: &[OptionRow<'_>], is_for_reader: bool) -> String {
     let mut out = String::new();
     // The keys of one section must be next to each other in the file, even where the table has them
     // in different places.
@@ -153,7 +162,7 @@ fn as_yaml(rows: &[OptionRow<'_>]) -> String {
             let _ = writeln!(out, "# {}", group.title);
         }
         for row in plain {
-            write_key(row, row.option.key, 0, &mut out);
+            write_key(row, row.option.key, 0, is_for_reader, &mut out);
         }
     }
     for row in rows.iter().filter(|row| is_written(row)) {
@@ -173,7 +182,7 @@ fn as_yaml(rows: &[OptionRow<'_>]) -> String {
         }
         for row in rows {
             if let Some((_, key)) = row.option.key.rsplit_once('.').filter(|(s, _)| *s == section) {
-                write_key(row, key, path.len(), &mut out);
+                write_key(row, key, path.len(), is_for_reader, &mut out);
             }
         }
         open = path;
@@ -187,7 +196,7 @@ fn is_written(row: &OptionRow<'_>) -> bool {
     row.option.name != "config-file" && !row.value.is_empty()
 }
 
-fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, out: &mut String) {
+fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, is_for_reader: bool, out: &mut String) {
     if !is_written(row) {
         return;
     }
@@ -205,7 +214,10 @@ fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, out: &mut String) {
         }
         _ => quoted(&row.value),
     };
-    let _ = writeln!(out, "{indent}{hidden}{key}: {value}  # {}{remark}", row.origin());
+    let _ = match is_for_reader {
+        true => writeln!(out, "{indent}{hidden}{key}: {value}  # {}{remark}", row.origin()),
+        false => writeln!(out, "{indent}{key}: {value}"),
+    };
 }
 
 /// Quotes a text as JSON, which is also valid YAML.

@@ -360,7 +360,7 @@ fn index_of(op: &Op) -> usize {
         Op::RoleDelete(_) => 19,
         Op::RoleGrantPermission(_) => 20,
         Op::RoleRevokePermission(_) => 21,
-        Op::MemberUpdate(_) => APPLIED.len() - 1,
+        Op::MemberUpdate(_) | Op::SwapRecord(_) => APPLIED.len() - 1,
     }
 }
 

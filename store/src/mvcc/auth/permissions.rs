@@ -82,6 +82,7 @@ impl<'r> Need<'r> {
             | Op::Alarm(_)
             | Op::DowngradeInfo(_)
             | Op::MemberAttributes(_)
+            | Op::SwapRecord(_)
             | Op::MemberUpdate(_) => {}
         }
         needs

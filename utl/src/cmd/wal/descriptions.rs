@@ -69,6 +69,7 @@ pub(super) fn describe_command(command: &Command, values: bool) -> (&'static str
             true => ("downgrade", format!("to {}", info.target_version)),
             false => ("downgrade", "cancelled".to_owned()),
         },
+        Op::SwapRecord(swap) => ("record", swap.key.clone()),
         op => auth(op),
     }
 }

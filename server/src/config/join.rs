@@ -1,0 +1,51 @@
+//! Settings that `kvd init` and `kvd join` write: the directory of the CA, and the changes of the
+//! member list that a member makes for itself.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::settings::Settings;
+use super::{Error, value};
+
+/// A certificate is renewed in the last third of its lifetime, and its times are whole seconds.
+const LIFETIME_MIN: Duration = Duration::from_secs(6);
+/// Less than the lifetime of the CA.
+const LIFETIME_MAX: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinConfig {
+    /// None: this member renews no certificates, and admits no machines.
+    pub pki_dir: Option<PathBuf>,
+    pub certificate_lifetime: Duration,
+    /// True if this member, as a learner, becomes a voter when it has caught up.
+    pub auto_promote: bool,
+    /// The member that this one removes when it has caught up.
+    pub replaces: Option<u64>,
+    /// True if this member writes its peer URLs into the member list when they have changed.
+    pub updates_peer_urls: bool,
+}
+
+impl JoinConfig {
+    pub(super) fn parse(s: &Settings) -> Result<JoinConfig, Error> {
+        Ok(JoinConfig {
+            pki_dir: Some(s.text("pki-dir")).filter(|dir| !dir.is_empty()).map(PathBuf::from),
+            certificate_lifetime: s.parse("certificate-lifetime", lifetime)?,
+            auto_promote: s.parse("auto-promote", value::boolean)?,
+            replaces: s.parse_changed("replace-member", member_id)?,
+            updates_peer_urls: s.parse("auto-update-peer-urls", value::boolean)?,
+        })
+    }
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = value::duration(text)?;
+    match (LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
+        true => Ok(lifetime),
+        false => Err(format!("must be from {LIFETIME_MIN:?} to 20 years, not {text}")),
+    }
+}
+
+fn member_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16)
+        .map_err(|_| format!("must be an ID as kvctl member list prints it, not \"{text}\""))
+}

@@ -1,0 +1,210 @@
+//! Answers `kvd join`: checks the token, and adds the machine as a learner.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use proto::kvdpb::join_token::State;
+use store::mvcc::Member;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
+use super::token::Token;
+use super::tokens::{self, StoredToken, TokenUse};
+use crate::config::Url;
+use crate::consensus::Unavailable;
+use crate::limits;
+use crate::net::tls::Stream;
+use crate::net::tls::pki::Authority;
+use crate::raft::requests::{Admin, AdminError};
+use crate::raft::types::Node;
+use crate::raft::{Change, ChangeError, Identity};
+use crate::replica::Replica;
+
+const NEW_TOKEN: &str =
+    "run kvctl member token create on a member, and use the line that it prints";
+
+/// Answers connections until the member stops.
+pub(super) async fn serve(
+    replica: Replica,
+    identity: Identity,
+    pki_dir: PathBuf,
+    mut connections: mpsc::Receiver<Stream>,
+) {
+    let places = Arc::new(Semaphore::new(limits::JOIN_CONNECTIONS_MAX));
+    while let (Ok(place), Some(mut stream)) =
+        (places.clone().acquire_owned().await, connections.recv().await)
+    {
+        let (replica, pki_dir) = (replica.clone(), pki_dir.clone());
+        tokio::spawn(async move {
+            let _place = place;
+            let request = timeout(limits::JOIN_MESSAGE_TIMEOUT, messages::receive(&mut stream));
+            let Ok(Ok(request)) = request.await else { return };
+            let admitted = admit(&replica, identity, &pki_dir, &request).await;
+            let response = admitted.map_or_else(|other| *other, JoinResponse::Admitted);
+            // A machine that gets no response asks again.
+            let _ =
+                timeout(limits::JOIN_MESSAGE_TIMEOUT, messages::send(&mut stream, &response)).await;
+        });
+    }
+}
+
+/// Any response but an admission.
+type NotAdmitted = Box<JoinResponse>;
+
+fn refused(why: String) -> NotAdmitted {
+    Box::new(JoinResponse::Refused(why))
+}
+
+fn wait(why: &str) -> NotAdmitted {
+    Box::new(JoinResponse::Wait(why.to_owned()))
+}
+
+impl From<Unavailable> for NotAdmitted {
+    fn from(_: Unavailable) -> Self {
+        wait("the cluster has no leader, or is busy; most of its members must run")
+    }
+}
+
+async fn admit(
+    replica: &Replica,
+    identity: Identity,
+    pki_dir: &Path,
+    request: &JoinRequest,
+) -> Result<Admission, NotAdmitted> {
+    let hash = Token::parse(&request.token).map(|token| token.hash()).unwrap_or_default();
+    let token = tokens::list(replica).await?.into_iter().find(|token| token.hash == hash);
+    let unknown = || refused(format!("the cluster does not know this token; {NEW_TOKEN}"));
+    let mut token = token.ok_or_else(unknown)?;
+    let members = replica.store().members();
+    check_request(request)?;
+    check_data(replica, identity, request.data)?;
+    let earlier = earlier_use(replica, &token, &request.peer_url);
+    check_token(&token, earlier.is_some())?;
+    let replaced = members.iter().find(|member| Some(member.id) == token.record.replaces);
+    let may_conflict =
+        |member: &&Member| ![earlier, token.record.replaces].contains(&Some(member.id));
+    members.iter().filter(may_conflict).try_for_each(|member| check_distinct(member, request))?;
+    let authority = Authority::read(pki_dir).map_err(|error| refused(format!("{error:#}")))?;
+
+    let id = match earlier {
+        Some(id) => id,
+        None => use_token(replica, &mut token, request).await?,
+    };
+    if let Some(old) = replaced.filter(|old| old.peer_urls.contains(&request.peer_url)) {
+        // Two members cannot have one address. The old one does not run: its port is free.
+        change(replica, Change::Remove { id: old.id }).await?;
+    }
+    let node = Node { peer_urls: vec![request.peer_url.clone()], ..Node::default() };
+    change(replica, Change::Add { id, node, learner: true, replaces: replaced.is_some() }).await?;
+    replica.read_barrier().await?;
+    tracing::info!("admitted {} at {} as member {id:x}", request.name, request.peer_url);
+    let members = replica.store().members();
+    let replaces = token.record.replaces.filter(|old| members.iter().any(|it| it.id == *old));
+    let stays = |member: &&Member| !member.is_learner && Some(member.id) != replaces;
+    Ok(Admission {
+        authority,
+        initial_cluster: initial_cluster(&members, id, &request.name),
+        replaces,
+        voters: members.iter().filter(stays).count() + 1,
+    })
+}
+
+fn check_request(request: &JoinRequest) -> Result<(), NotAdmitted> {
+    let JoinRequest { name, peer_url, .. } = request;
+    let is_short = name.len().max(peer_url.len()) <= limits::JOIN_NAME_BYTES_MAX;
+    match is_short && !name.is_empty() && Url::parse(peer_url).is_ok() {
+        true => Ok(()),
+        false => Err(refused(format!(
+            "the name or the address is not valid; each may have {} bytes",
+            limits::JOIN_NAME_BYTES_MAX
+        ))),
+    }
+}
+
+/// A machine with data may join only if that is the data of a removed member.
+fn check_data(replica: &Replica, own: Identity, data: Option<DataIds>) -> Result<(), NotAdmitted> {
+    match data {
+        Some(data) if data.cluster_id != own.cluster_id => Err(JoinResponse::OtherData.into()),
+        Some(data) if !replica.store().is_removed(data.member_id) => {
+            Err(JoinResponse::AlreadyMember.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the ID of an earlier attempt from this address, if that member has not started.
+fn earlier_use(replica: &Replica, token: &StoredToken, peer_url: &str) -> Option<u64> {
+    let store = replica.store();
+    let has_started = |id| store.members().iter().any(|it| it.id == id && !it.name.is_empty());
+    let from_there = token.record.used_by.iter().filter(|it| it.peer_url == peer_url);
+    from_there.map(|it| it.member_id).find(|id| !store.is_removed(*id) && !has_started(*id))
+}
+
+fn check_token(token: &StoredToken, is_repeated: bool) -> Result<(), NotAdmitted> {
+    let overdue = tokens::now() - token.record.expires;
+    let why = match token.state() {
+        State::Revoked => "was revoked".to_owned(),
+        State::Used if !is_repeated => {
+            format!("was used by {}", token.describe().used_by.join(", "))
+        }
+        _ if overdue >= 0 => format!("expired {} ago", text::humanize_duration(overdue as u64)),
+        _ => return Ok(()),
+    };
+    Err(refused(format!("the token {why}; {NEW_TOKEN}")))
+}
+
+/// Refuses a machine with the name or the address of a member.
+fn check_distinct(member: &Member, request: &JoinRequest) -> Result<(), NotAdmitted> {
+    let old = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+    let (same, option) = match member {
+        member if member.peer_urls.contains(&request.peer_url) => ("address", "--address"),
+        member if member.name == request.name => ("name", "--name"),
+        _ => return Ok(()),
+    };
+    Err(refused(format!(
+        "the member {old} has the same {same}. If it has lost its data, run kvctl member replace \
+         {old} on another member, and use the line that it prints. To add a further member, give \
+         another {option}"
+    )))
+}
+
+/// Records the use of the token. Returns the ID of the new member.
+async fn use_token(
+    replica: &Replica,
+    token: &mut StoredToken,
+    request: &JoinRequest,
+) -> Result<u64, NotAdmitted> {
+    let (name, peer_url) = (request.name.clone(), request.peer_url.clone());
+    let member_id = rand::random_range(1..=u64::MAX);
+    token.record.used_by.push(TokenUse { member_id, name, peer_url });
+    match token.save(replica).await? {
+        true => Ok(member_id),
+        false => Err(wait("another machine joins first")),
+    }
+}
+
+async fn change(replica: &Replica, change: Change) -> Result<(), NotAdmitted> {
+    let Err(error) = replica.administer(Admin::Change(change)).await else { return Ok(()) };
+    Err(match error {
+        AdminError::Refused(ChangeError::TooManyLearners) => wait(
+            "another machine joins first; if that has failed, kvctl member list shows it as a \
+             learner, and kvctl member remove ends its turn",
+        ),
+        AdminError::Refused(ChangeError::Unhealthy | ChangeError::NotEnoughStarted) => wait(
+            "too few members answer; start them, or run kvctl member replace for one that is dead",
+        ),
+        AdminError::Refused(_) => wait("the members have changed meanwhile"),
+        _ => Unavailable::NoLeader.into(),
+    })
+}
+
+/// Lists the members with their peer URLs. The others are named by their IDs: the one that is replaced
+/// may have the name of the new one.
+fn initial_cluster(members: &[Member], new_id: u64, new_name: &str) -> String {
+    let entries = members.iter().flat_map(|member| {
+        let name = if member.id == new_id { new_name.into() } else { format!("{:x}", member.id) };
+        member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    entries.collect::<Vec<_>>().join(",")
+}

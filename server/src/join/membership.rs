@@ -1,0 +1,84 @@
+//! Changes of the member list that a member makes for itself, once it has caught up with the leader.
+
+use std::net::{IpAddr, UdpSocket};
+
+use proto::internal::{MemberUpdate, command::Op};
+use store::mvcc::Member;
+use tokio::net::TcpStream;
+
+use super::RETRY_PAUSE;
+use crate::config::{Config, JoinConfig, Url};
+use crate::consensus::Unavailable;
+use crate::limits;
+use crate::raft::Change;
+use crate::raft::requests::{Admin, AdminError};
+use crate::replica::Replica;
+
+fn find(replica: &Replica, id: u64) -> Option<Member> {
+    replica.store().members().into_iter().find(|member| member.id == id)
+}
+
+/// Writes this member's peer URLs into the member list, if they have changed and it may do so.
+pub async fn update_peer_urls(replica: &Replica, config: &Config, id: u64) {
+    if !config.join.updates_peer_urls {
+        return;
+    }
+    let urls = &config.initial_advertise_peer_urls;
+    let mut addresses = urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
+    if let Some(lost) = addresses.find(|address| UdpSocket::bind((*address, 0)).is_err()) {
+        tracing::warn!(
+            "this machine does not have the advertised address {lost}; if its address has changed, \
+             run kvd init, which keeps the data"
+        );
+    }
+    let peer_urls: Vec<String> = urls.iter().map(Url::to_string).collect();
+    while find(replica, id).is_some_and(|own| own.peer_urls != peer_urls) {
+        let update = MemberUpdate { id, peer_urls: peer_urls.clone() };
+        match replica.propose(Op::MemberUpdate(update)).await {
+            Ok(Ok(_)) => tracing::info!("updated the peer URLs to {}", peer_urls.join(",")),
+            Ok(Err(refusal)) => return tracing::warn!(%refusal, "cannot update the peer URLs"),
+            Err(Unavailable::Stopped) => return,
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// Gets this member its vote, and removes the member that it replaces.
+///
+/// A dead member is removed first: with both as voters, the quorum would be larger and no more voters
+/// would run. A member that runs is removed last, so that the cluster can lose another one meanwhile.
+pub(super) async fn finish_join(replica: Replica, config: JoinConfig, id: u64) {
+    let mut reported = None;
+    loop {
+        let old = config.replaces.filter(|old| *old != id).and_then(|old| find(&replica, old));
+        let needs_vote = config.auto_promote && find(&replica, id).is_some_and(|it| it.is_learner);
+        let change = match old {
+            Some(old) if !needs_vote || !is_running(&old).await => Change::Remove { id: old.id },
+            _ if needs_vote => Change::Promote { id },
+            _ => return,
+        };
+        match (replica.administer(Admin::Change(change.clone())).await, change) {
+            (Ok(()), Change::Remove { id }) => tracing::info!("removed the replaced member {id:x}"),
+            (Ok(()), _) => tracing::info!("this member has caught up and is a voter"),
+            (Err(AdminError::Unavailable(Unavailable::Stopped)), _) => return,
+            (Err(error), change) if reported.replace(error) != Some(error) => {
+                tracing::info!(?change, ?error, "the leader does not change the members yet");
+            }
+            (Err(_), _) => {}
+        }
+        // This member applies the change later than the leader.
+        tokio::time::sleep(RETRY_PAUSE).await;
+        while replica.read_barrier().await.is_err_and(|why| why != Unavailable::Stopped) {}
+    }
+}
+
+/// True if the member accepts connections at one of its peer URLs.
+async fn is_running(member: &Member) -> bool {
+    for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
+        let connect = TcpStream::connect((url.host(), url.port()));
+        if let Ok(Ok(_)) = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, connect).await {
+            return true;
+        }
+    }
+    false
+}

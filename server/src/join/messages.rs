@@ -1,0 +1,66 @@
+//! The messages between `kvd join` and a member: one request and one response, each a line of JSON.
+
+use std::io;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+
+use crate::limits;
+use crate::net::tls::Stream;
+use crate::net::tls::pki::Authority;
+
+#[derive(Deserialize, Serialize)]
+pub struct JoinRequest {
+    pub token: String,
+    pub name: String,
+    pub peer_url: String,
+    /// The IDs in the machine's data directory, if it has data.
+    pub data: Option<DataIds>,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub struct DataIds {
+    pub cluster_id: u64,
+    pub member_id: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+pub enum JoinResponse {
+    /// The machine is a learner. Data that it has belongs to a member that was removed.
+    Admitted(Admission),
+    /// The request is to be repeated, for this reason.
+    Wait(String),
+    /// The reason and the remedy.
+    Refused(String),
+    /// The data of the machine belongs to a member of this cluster.
+    AlreadyMember,
+    /// The data of the machine belongs to another cluster.
+    OtherData,
+}
+
+#[derive(Deserialize, Serialize)]
+pub struct Admission {
+    pub authority: Authority,
+    /// The value of `--initial-cluster`.
+    pub initial_cluster: String,
+    /// The member that is to be removed when the new one has caught up.
+    pub replaces: Option<u64>,
+    /// Number of voters once the new member is one.
+    pub voters: usize,
+}
+
+pub async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    stream.write_all(&line).await?;
+    stream.flush().await
+}
+
+pub async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+    let mut line = Vec::new();
+    BufReader::new(stream.take(limits::JOIN_MESSAGE_BYTES_MAX))
+        .read_until(b'\n', &mut line)
+        .await?;
+    Ok(serde_json::from_slice(&line)?)
+}

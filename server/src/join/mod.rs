@@ -1,0 +1,62 @@
+//! The members' side of `kvd init` and `kvd join`: tokens, the admission of machines, and the renewal of
+//! certificates. The commands themselves are in `process/setup`.
+//!
+//! ```text
+//!  kvd join                          a member                         the new member
+//!  checks the CA by the token  ──►   checks the token, uses it once
+//!                                    adds a learner
+//!  writes its files and starts ◄──   sends the CA and the members
+//!                                                                     catches up, removes the member
+//!                                                                     that it replaces, gets its vote
+//! ```
+//! # Invariants
+//! - The key of the CA is sent only for a valid token, and the token only to a member of its CA.
+//! - The cluster stores the hash of a token, not the token.
+//! - Each step can be repeated. A token records the ID of the member before that is added, so a machine
+//!   that tries again gets the same ID and uses the token once.
+
+mod admission;
+mod membership;
+pub mod messages;
+pub mod token;
+pub mod tokens;
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+pub use self::membership::update_peer_urls;
+use crate::config::Config;
+use crate::limits;
+use crate::net::tls::{Stream, pki};
+use crate::raft::Identity;
+use crate::replica::Replica;
+
+/// Pause between two attempts of a step that needs a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Starts the tasks of a member that has caught up. `joining` has the connections of `kvd join`.
+pub async fn start(
+    replica: &Replica,
+    config: &Config,
+    identity: Identity,
+    joining: Option<mpsc::Receiver<Stream>>,
+) {
+    tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), identity.member_id));
+    let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
+    tokens::import_first(replica, dir).await;
+    tokio::spawn(admission::serve(replica.clone(), identity, dir.clone(), joining));
+}
+
+/// Renews the certificates in `--pki-dir` for as long as the member runs.
+pub async fn keep_renewing(config: Config) {
+    let interval = (config.join.certificate_lifetime / 12).min(limits::RENEWAL_CHECK_INTERVAL_MAX);
+    while config.join.pki_dir.is_some() {
+        tokio::time::sleep(interval).await;
+        let config = config.clone();
+        let renewed = tokio::task::spawn_blocking(move || pki::renew_certificates(&config)).await;
+        if let Ok(Err(error)) = renewed {
+            tracing::warn!("{error:#}");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The tokens of the cluster: one replicated record for each, by the hash of the token.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use proto::internal::{SwapRecord, command::Op};
+use proto::kvdpb::JoinToken;
+use proto::kvdpb::join_token::State;
+use serde::{Deserialize, Serialize};
+use store::mvcc::Response;
+
+use super::{RETRY_PAUSE, token};
+use crate::consensus::Unavailable;
+use crate::replica::Replica;
+
+const RECORD_PREFIX: &str = "token/";
+
+/// Seconds for which an expired token is kept, so that `kvd join` can say that it has expired.
+const KEPT_SECONDS: i64 = 7 * 24 * 3600;
+
+/// File in `--pki-dir` with the token of `kvd init`, which runs before the member does.
+pub const FIRST_TOKEN_FILE: &str = "first-token.json";
+
+/// A token that is not in the cluster yet.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct NewToken {
+    pub hash: String,
+    /// Counts from the time at which the token is added: the clock may be wrong until then.
+    pub ttl: Duration,
+    pub uses: u32,
+    pub replaces: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct TokenRecord {
+    /// Unix time in seconds.
+    pub expires: i64,
+    pub uses: u32,
+    pub replaces: Option<u64>,
+    pub is_revoked: bool,
+    pub used_by: Vec<TokenUse>,
+}
+
+/// A machine that was admitted.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct TokenUse {
+    pub member_id: u64,
+    pub name: String,
+    pub peer_url: String,
+}
+
+/// A token as the store has it.
+pub struct StoredToken {
+    pub hash: String,
+    pub record: TokenRecord,
+    encoded: Bytes,
+}
+
+pub fn now() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs() as i64)
+}
+
+impl StoredToken {
+    pub fn state(&self) -> State {
+        match &self.record {
+            record if record.is_revoked => State::Revoked,
+            record if record.used_by.len() >= record.uses as usize => State::Used,
+            record if record.expires <= now() => State::Expired,
+            _ => State::Valid,
+        }
+    }
+
+    pub fn describe(&self) -> JoinToken {
+        let TokenRecord { expires, uses, replaces, used_by, .. } = &self.record;
+        JoinToken {
+            id: token::id(&self.hash).to_owned(),
+            state: self.state().into(),
+            expires: *expires,
+            uses_left: uses.saturating_sub(used_by.len() as u32),
+            replaces: replaces.unwrap_or(0),
+            used_by: used_by.iter().map(|it| it.name.clone()).collect(),
+        }
+    }
+
+    /// Stores `record`. Returns false if another request has changed the token since it was read.
+    pub async fn save(&self, replica: &Replica) -> Result<bool, Unavailable> {
+        let value = serde_json::to_vec(&self.record).expect("texts and numbers always encode");
+        self.swap(replica, value).await
+    }
+
+    async fn swap(&self, replica: &Replica, value: Vec<u8>) -> Result<bool, Unavailable> {
+        let (key, expected) = (format!("{RECORD_PREFIX}{}", self.hash), self.encoded.to_vec());
+        let outcome = replica.propose(Op::SwapRecord(SwapRecord { key, expected, value })).await?;
+        Ok(outcome == Ok(Response::Swapped(true)))
+    }
+}
+
+/// Returns all tokens, linearizably.
+pub async fn list(replica: &Replica) -> Result<Vec<StoredToken>, Unavailable> {
+    replica.read_barrier().await?;
+    let records = replica.store().records(RECORD_PREFIX).into_iter();
+    let decoded = records.filter_map(|(hash, encoded)| {
+        Some(StoredToken { hash, record: serde_json::from_slice(&encoded).ok()?, encoded })
+    });
+    Ok(decoded.collect())
+}
+
+/// Adds a token, unless the cluster has it already.
+pub async fn add(replica: &Replica, new: &NewToken) -> Result<StoredToken, Unavailable> {
+    let NewToken { hash, ttl, uses, replaces } = new;
+    let expires = now().saturating_add_unsigned(ttl.as_secs());
+    let record = TokenRecord { expires, uses: *uses, replaces: *replaces, ..Default::default() };
+    let stored = StoredToken { hash: hash.clone(), record, encoded: Bytes::new() };
+    stored.save(replica).await?;
+    Ok(stored)
+}
+
+/// Removes tokens that are of no use: those that expired long ago, and others that are not valid if
+/// there are more than `count_max`. Returns the number of tokens that are left.
+pub async fn remove_old(replica: &Replica, count_max: usize) -> Result<usize, Unavailable> {
+    let mut all = list(replica).await?;
+    all.sort_by_key(|token| token.record.expires);
+    let mut left = all.len();
+    for token in all.iter().filter(|token| token.state() != State::Valid) {
+        if left > count_max || token.record.expires < now() - KEPT_SECONDS {
+            left -= usize::from(token.swap(replica, Vec::new()).await?);
+        }
+    }
+    Ok(left)
+}
+
+/// Adds the token that `kvd init` has left in the directory, if there is one.
+pub(super) async fn import_first(replica: &Replica, pki_dir: &Path) {
+    let path = pki_dir.join(FIRST_TOKEN_FILE);
+    let Ok(content) = std::fs::read(&path) else { return };
+    let file = path.display();
+    match serde_json::from_slice(&content) {
+        Ok(token) => {
+            while let Err(why) = add(replica, &token).await {
+                if why == Unavailable::Stopped {
+                    return;
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+        Err(error) => tracing::warn!(%error, "{file} is damaged; run kvctl member token create"),
+    }
+    if let Err(error) = std::fs::remove_file(&path) {
+        tracing::warn!(%error, "cannot remove {file}");
+    }
+}

@@ -1,0 +1,283 @@
+//! The directory of `--pki-dir`: the cluster's CA, and the certificates that a member signs with it
+//! for itself and for clients.
+//!
+//! Every member has the key of the CA. So it renews its certificates without a quorum, and any member
+//! can admit a new one.
+//!
+//! All certificates are valid from 1970 on, because a Raspberry Pi has no clock with a battery. One
+//! that was signed while the clock was behind expires early, and is renewed when the clock is set.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, ensure};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::files::{YEAR, program_time};
+use crate::config::Config;
+
+pub const CA_CERTIFICATE: &str = "ca.crt";
+pub const CA_KEY: &str = "ca.key";
+pub const MEMBER_CERTIFICATE: &str = "member.crt";
+pub const MEMBER_KEY: &str = "member.key";
+pub const CLIENT_CERTIFICATE: &str = "client.crt";
+pub const CLIENT_KEY: &str = "client.key";
+
+/// Common name of all members. The peer port accepts no other, so a client cannot act as a member.
+pub const MEMBER_NAME: &str = "kvd-member";
+/// Common name of clients, which is their user while authentication is enabled.
+const CLIENT_NAME: &str = "root";
+
+const CA_YEARS: u32 = 50;
+/// Long, because copies of this certificate on other machines are not renewed.
+const CLIENT_YEARS: u32 = 10;
+
+/// The beginning of the SHA-256 of the CA's certificate.
+pub type Fingerprint = [u8; 16];
+
+pub fn fingerprint(certificate: &CertificateDer<'_>) -> Fingerprint {
+    let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
+    *digest.as_ref().first_chunk().expect("a SHA-256 has 32 bytes")
+}
+
+/// The CA of a cluster, in PEM.
+#[derive(Clone, serde::Deserialize, serde::Serialize)]
+pub struct Authority {
+    certificate: String,
+    key: String,
+}
+
+/// A certificate that a member keeps valid.
+struct Leaf {
+    certificate: PathBuf,
+    key: PathBuf,
+    common_name: &'static str,
+    /// Empty for a client.
+    hosts: BTreeSet<String>,
+    lifetime: Duration,
+}
+
+impl Authority {
+    pub fn generate() -> anyhow::Result<Self> {
+        let key = KeyPair::generate()?;
+        let mut params = ca_params(&key);
+        params.not_after = (SystemTime::now().max(program_time()) + YEAR * CA_YEARS).into();
+        Ok(Self { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    }
+
+    pub fn read(dir: &Path) -> anyhow::Result<Self> {
+        let read = |name| {
+            let path = dir.join(name);
+            text::read(&path).with_context(|| {
+                let path = path.display();
+                format!("cannot read {path} (every other member has a copy of it)")
+            })
+        };
+        Ok(Self { certificate: read(CA_CERTIFICATE)?, key: read(CA_KEY)? })
+    }
+
+    /// Writes the CA into a directory. The certificates of another CA in it are removed.
+    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        made.with_context(|| format!("cannot create {}", dir.display()))?;
+        for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE] {
+            // Usually there is none.
+            let _ = fs::remove_file(dir.join(name));
+        }
+        replace_file(&dir.join(CA_KEY), &self.key, 0o600)?;
+        replace_file(&dir.join(CA_CERTIFICATE), &self.certificate, 0o644)
+    }
+
+    pub fn fingerprint(&self) -> anyhow::Result<Fingerprint> {
+        let der = CertificateDer::from_pem_slice(self.certificate.as_bytes());
+        Ok(fingerprint(&der.context("the certificate of the CA is not PEM")?))
+    }
+
+    /// Writes a new certificate. The key stays, so that the two files always belong together.
+    fn sign(&self, leaf: &Leaf) -> anyhow::Result<()> {
+        let known = text::read(&leaf.key).ok().and_then(|pem| KeyPair::from_pem(&pem).ok());
+        let key = match known {
+            Some(key) => key,
+            None => {
+                let key = KeyPair::generate()?;
+                replace_file(&leaf.key, &key.serialize_pem(), 0o600)?;
+                key
+            }
+        };
+        let mut params = CertificateParams::new(Vec::from_iter(leaf.hosts.iter().cloned()))?;
+        params.distinguished_name = name(leaf.common_name);
+        params.serial_number = Some(rand::random::<u64>().into());
+        params.not_before = SystemTime::UNIX_EPOCH.into();
+        params.not_after = (SystemTime::now() + leaf.lifetime).into();
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if !leaf.hosts.is_empty() {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        let ca_key = KeyPair::from_pem(&self.key).context("the key of the CA cannot be read")?;
+        let is_its_key = x509::names(&CertificateDer::from_pem_slice(self.certificate.as_bytes())?)
+            .is_ok_and(|names| names.common_name == ca_name(&ca_key));
+        ensure!(is_its_key, "{CA_CERTIFICATE} and {CA_KEY} are not a pair that kvd init has made");
+        let certificate = params.signed_by(&key, &Issuer::new(ca_params(&ca_key), ca_key))?;
+        replace_file(&leaf.certificate, &certificate.pem(), 0o644)
+    }
+}
+
+fn name(common_name: &str) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, common_name);
+    name
+}
+
+/// Each CA has its own name, which follows from its key.
+fn ca_name(key: &KeyPair) -> String {
+    let end = key.public_key_raw().last_chunk().copied().unwrap_or_default();
+    format!("kvd CA {:08x}", u32::from_be_bytes(end))
+}
+
+fn ca_params(key: &KeyPair) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name(&ca_name(key));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.not_before = SystemTime::UNIX_EPOCH.into();
+    params
+}
+
+impl Leaf {
+    /// True if the certificate is missing, lacks a host, or is in the last third of its lifetime.
+    fn is_due(&self) -> bool {
+        let chain = x509::certificates(&self.certificate).unwrap_or_default();
+        let Some(der) = chain.first().filter(|_| self.key.exists()) else { return true };
+        let (Ok((_, parsed)), Ok(names)) =
+            (x509_parser::parse_x509_certificate(der), x509::names(der))
+        else {
+            return true;
+        };
+        let is_named = |host: &String| match host.parse() {
+            Ok(address) => names.addresses.contains(&address),
+            Err(_) => names.hosts.contains(host),
+        };
+        let expires = SystemTime::from(parsed.validity().not_after.to_datetime());
+        expires < SystemTime::now() + self.lifetime / 3 || !self.hosts.iter().all(is_named)
+    }
+}
+
+/// Returns the names by which clients and members may reach this member.
+fn hosts(config: &Config) -> BTreeSet<String> {
+    let urls = config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls);
+    let mut hosts: BTreeSet<String> = urls.map(|url| url.certified_host().to_owned()).collect();
+    hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+    let machine = host_name();
+    if machine.chars().all(|it| it.is_ascii_alphanumeric() || it == '-') {
+        hosts.extend([format!("{machine}.local"), machine]);
+    }
+    hosts.retain(|host| !host.is_empty() && !host.starts_with('.'));
+    hosts
+}
+
+/// Returns the name of this machine, without a domain.
+pub fn host_name() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();
+    name.split('.').next().unwrap_or_default().to_owned()
+}
+
+/// Signs the certificates in `--pki-dir` that are due. Does nothing without that option.
+pub fn renew_certificates(config: &Config) -> anyhow::Result<()> {
+    let Some(dir) = &config.join.pki_dir else { return Ok(()) };
+    let member = Leaf {
+        certificate: dir.join(MEMBER_CERTIFICATE),
+        key: dir.join(MEMBER_KEY),
+        common_name: MEMBER_NAME,
+        hosts: hosts(config),
+        lifetime: config.join.certificate_lifetime,
+    };
+    let client = Leaf {
+        certificate: dir.join(CLIENT_CERTIFICATE),
+        key: dir.join(CLIENT_KEY),
+        common_name: CLIENT_NAME,
+        hosts: BTreeSet::new(),
+        lifetime: YEAR * CLIENT_YEARS,
+    };
+    for leaf in [member, client].iter().filter(|leaf| leaf.is_due()) {
+        let file = leaf.certificate.display();
+        let signed = Authority::read(dir).and_then(|authority| authority.sign(leaf));
+        signed.with_context(|| format!("--pki-dir: cannot renew {file}"))?;
+        let valid_for = text::humanize_duration(leaf.lifetime.as_secs());
+        tracing::info!(%file, valid_for, "renewed a certificate");
+    }
+    Ok(())
+}
+
+/// Writes a file so that it has its old or its new content after a power cut.
+pub fn replace_file(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
+    let unfinished = path.with_added_extension("tmp");
+    let write = || {
+        // Its mode would stay.
+        let _ = fs::remove_file(&unfinished);
+        let mut file =
+            fs::File::options().write(true).create_new(true).mode(mode).open(&unfinished)?;
+        file.write_all(content.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&unfinished, path)?;
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        fs::File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Url;
+
+    fn config(dir: &Path) -> Config {
+        let mut config = Config::default();
+        config.join.pki_dir = Some(dir.to_owned());
+        Authority::generate().unwrap().write(dir).unwrap();
+        config
+    }
+
+    #[test]
+    fn a_certificate_is_renewed_when_it_expires_soon_or_lacks_a_host() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = config(dir.path());
+        let read = |name| fs::read(dir.path().join(name)).unwrap();
+        let is_renewed = |config: &Config| {
+            let before = fs::read(dir.path().join(MEMBER_CERTIFICATE)).ok();
+            renew_certificates(config).unwrap();
+            before != Some(read(MEMBER_CERTIFICATE))
+        };
+        assert!(is_renewed(&config) && !is_renewed(&config));
+        let (key, client) = (read(MEMBER_KEY), read(CLIENT_CERTIFICATE));
+        config.join.certificate_lifetime *= 2;
+        assert!(!is_renewed(&config), "half of the lifetime is left");
+        config.join.certificate_lifetime *= 2;
+        assert!(is_renewed(&config), "a quarter is left");
+        config.advertise_client_urls = vec![Url::parse("https://[fd00::7]:2379").unwrap()];
+        assert!(is_renewed(&config) && !is_renewed(&config));
+        assert_eq!((read(MEMBER_KEY), read(CLIENT_CERTIFICATE)), (key, client));
+    }
+
+    #[test]
+    fn the_key_of_another_authority_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = config(dir.path());
+        fs::write(dir.path().join(CA_KEY), Authority::generate().unwrap().key).unwrap();
+        let error = format!("{:#}", renew_certificates(&config).unwrap_err());
+        assert!(
+            error.ends_with("ca.crt and ca.key are not a pair that kvd init has made"),
+            "{error}"
+        );
+    }
+}

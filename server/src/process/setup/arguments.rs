@@ -1,0 +1,180 @@
+//! The command lines of `kvd init` and `kvd join`.
+
+use std::path::PathBuf;
+
+use super::address::Address;
+use crate::config::Error;
+use crate::config::flags::{self, CommandLine};
+use crate::config::settings::Settings;
+
+const INIT_HELP: &str = "\
+kvd init: start the first member of a cluster
+
+Usage: kvd init [--address HOST[:PORT]] [--foreground] [--token-file FILE] [options of kvd]
+
+Makes a CA, certificates and a config file, starts the member, and prints the command for each further
+machine. If this machine has a member already, its data, IDs and other settings stay. After a change
+of this machine's address, kvd init writes the new one into the settings and the member list.
+
+Options:
+  --address <host[:port]>
+      Address at which clients reach this member. Members use the next port. Default: the address of
+      this machine in its network, and port 2379.
+  --foreground
+      Run the member in this process, not as kvd.service. The default without systemd.
+  --token-file <file>
+      Write the token to this file instead of printing it.
+  --name <text>
+      Name of the member. Default: the name of this machine.
+  --data-dir <dir>
+      Default: /var/lib/kvd for root, else ./NAME.kvd.
+Any other option of kvd --help is written to the config file.
+
+Examples:
+  sudo kvd init
+      The first of three machines.
+  kvd init --foreground --name a --address 127.0.0.1:2379 --data-dir a --token-file token
+      The first of three members on one machine; see kvd join --help.
+";
+
+const JOIN_HELP: &str = "\
+kvd join: start a further member of a cluster
+
+Usage: kvd join HOST[:PORT] (--token TOKEN | --token-file FILE) [--address HOST[:PORT]]
+                [--foreground] [options of kvd]
+
+Asks the member at HOST to add this machine, writes certificates and a config file, and starts the
+member. It becomes a voter when it has caught up. kvd init, kvctl member token create and kvctl member
+replace print the whole command.
+
+Options:
+  --token <token>
+      Proves that this machine may join, and identifies the cluster.
+  --token-file <file>
+      Read the token from this file.
+  --address <host[:port]>
+      Address at which clients reach this member. Members use the next port. Default: the address from
+      which this machine reaches HOST, and port 2379.
+  --foreground
+      Run the member in this process, not as kvd.service. The default without systemd.
+  --name <text>
+      Name of the member. Default: the name of this machine.
+  --data-dir <dir>
+      Default: /var/lib/kvd for root, else ./NAME.kvd.
+Any other option of kvd --help is written to the config file.
+
+Examples:
+  sudo kvd join pi1.local --token K1...
+      The second or third of three machines.
+  kvd join 127.0.0.1 --foreground --name b --address 127.0.0.1:2479 --data-dir b --token-file token
+      A further member on the machine of the first.
+";
+
+pub(super) enum Parsed {
+    Help(&'static str),
+    Run(Box<Arguments>),
+}
+
+#[derive(Default)]
+pub(super) struct Arguments {
+    /// The member that `kvd join` asks. None for `kvd init`.
+    pub(super) member: Option<Address>,
+    pub(super) address: Option<Address>,
+    pub(super) foreground: bool,
+    pub(super) token: Option<String>,
+    pub(super) token_file: Option<PathBuf>,
+    /// Options of kvd.
+    pub(super) settings: Settings,
+}
+
+impl Arguments {
+    /// `args` begin with `init` or `join`.
+    pub(super) fn parse(args: &[String]) -> Result<Parsed, Error> {
+        let (command, is_join) = (&args[0], args[0] == "join");
+        let usage = |what: &str, why: &str| {
+            Error::new(what, why, format!("see kvd {command} --help")).usage()
+        };
+        let (mut parsed, mut options) = (Arguments::default(), Vec::new());
+        let mut words = args[1..].iter().peekable();
+        while let Some(word) = words.next() {
+            let (name, value) = word.split_once('=').map_or((&**word, None), |(a, b)| (a, Some(b)));
+            let mut value = || {
+                let value = value.map(str::to_owned).or_else(|| words.next().cloned());
+                value.filter(|value| !value.is_empty()).ok_or_else(|| usage(name, "needs a value"))
+            };
+            let address = |text: String| Address::parse(&text).map_err(|why| usage(name, &why));
+            match name.strip_prefix('-').map(|name| name.trim_start_matches('-')) {
+                Some("address") => parsed.address = Some(address(value()?)?),
+                Some("foreground") if name == word => parsed.foreground = true,
+                Some("token") if is_join => parsed.token = Some(value()?),
+                Some("token-file") => parsed.token_file = Some(value()?.into()),
+                Some(option) if name == word && flags::takes_value(option) => {
+                    options.push(word.clone());
+                    options.extend(words.next().cloned());
+                }
+                None if is_join && parsed.member.is_none() => {
+                    parsed.member = Some(address(word.clone())?);
+                }
+                _ => options.push(word.clone()),
+            }
+        }
+        match flags::parse(&options) {
+            CommandLine::Flags(_, mut problems) if !problems.is_empty() => {
+                return Err(problems.swap_remove(0));
+            }
+            CommandLine::Flags(flags, _) => {
+                flags.into_iter().for_each(|flag| flag.apply(&mut parsed.settings));
+            }
+            _ => return Ok(Parsed::Help(if is_join { JOIN_HELP } else { INIT_HELP })),
+        }
+        if is_join && parsed.member.is_none() {
+            return Err(usage("kvd join", "needs the address of a member"));
+        }
+        if is_join && parsed.token.is_some() == parsed.token_file.is_some() {
+            return Err(usage("kvd join", "needs either --token or --token-file"));
+        }
+        Ok(Parsed::Run(Box::new(parsed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Arguments, String> {
+        let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        match Arguments::parse(&args) {
+            Ok(Parsed::Run(arguments)) => Ok(*arguments),
+            Ok(Parsed::Help(text)) => Err(text.lines().next().unwrap().to_owned()),
+            Err(error) => Err(format!("{} {error}", error.exit_code())),
+        }
+    }
+
+    #[test]
+    fn the_member_may_stand_anywhere_among_the_options() {
+        for line in [
+            "join pi1 --name b --token=T --pre-vote --foreground",
+            "join --name b --pre-vote pi1 --foreground -token T",
+        ] {
+            let parsed = parse(line).unwrap();
+            assert_eq!(parsed.member.unwrap().to_string(), "pi1", "{line}");
+            assert_eq!((parsed.token.as_deref(), parsed.settings.text("name")), (Some("T"), "b"));
+            assert!(parsed.foreground && parsed.settings.given("pre-vote").is_some());
+        }
+    }
+
+    #[test]
+    fn a_wrong_command_line_names_the_remedy() {
+        for (line, error) in [
+            ("join --token T", "2 kvd join: needs the address of a member; see kvd join --help"),
+            ("join pi1", "2 kvd join: needs either --token or --token-file; see kvd join --help"),
+            ("init --address", "2 --address: needs a value; see kvd init --help"),
+            ("init --token T", "2 --token: there is no such option"),
+            ("init pi1", "2 \"pi1\": kvd takes options only"),
+            ("join -h", "kvd join: start a further member of a cluster"),
+        ] {
+            let found = parse(line).err().unwrap();
+            assert!(found.starts_with(error), "{line}: {found}");
+        }
+    }
+}

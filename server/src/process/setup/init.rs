@@ -1,0 +1,133 @@
+//! `kvd init`: the first member of a cluster, or new settings for the member of this machine.
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use store::boot::open_engine_read_only;
+use store::mvcc::StoreOptions;
+
+use super::address::{self, Address};
+use super::arguments::Arguments;
+use super::machine::Machine;
+use super::{TWO_MEMBERS, instructions, member_settings, quoted};
+use crate::config::Config;
+use crate::http::client_runtime::runtime;
+use crate::join::token::Token;
+use crate::join::tokens::{FIRST_TOKEN_FILE, NewToken};
+use crate::limits::{self, FIRST_TOKEN_TTL, FIRST_TOKEN_USES};
+use crate::net::tls::Connector;
+use crate::net::tls::pki::{self, Authority, replace_file};
+use crate::process::bootstrap;
+
+pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
+    let dir = machine.pki_dir();
+    let has_authority = dir.join(pki::CA_CERTIFICATE).exists();
+    let address = own_address(arguments, machine, has_authority)?;
+    let mut settings = member_settings::merge(arguments, machine, &address)?;
+    let has_joined = machine.previous.text("initial-cluster-state") == "existing";
+    ensure!(
+        machine.identity.is_some() || !has_joined,
+        "the member of this machine has joined a cluster and has no data; run kvctl member replace \
+         {} on another member. To found a new cluster instead, remove {}",
+        machine.name,
+        quoted(&machine.config_file)
+    );
+    if has_joined {
+        // Without its data, the member must not found a cluster.
+        member_settings::set(&mut settings, "initial-cluster-state", "existing");
+    }
+    let config = member_settings::check(&settings)?;
+    machine.check_can_start(&config)?;
+    if machine.identity.is_some() && machine.previous.given("pki-dir").is_none() {
+        check_is_alone(machine)?;
+    }
+
+    let authority = if has_authority { Authority::read(&dir)? } else { Authority::generate()? };
+    let token = Token::generate(authority.fingerprint()?);
+    if let Some(file) = &arguments.token_file {
+        replace_file(file, &format!("{token}\n"), 0o600)?;
+    }
+    if !has_authority {
+        authority.write(&dir)?;
+    }
+    pki::renew_certificates(&config)?;
+    let (ttl, uses) = (FIRST_TOKEN_TTL, FIRST_TOKEN_USES);
+    let first = NewToken { hash: token.hash(), ttl, uses, replaces: None };
+    replace_file(&dir.join(FIRST_TOKEN_FILE), &serde_json::to_string(&first)?, 0o600)?;
+    machine.write_settings(&settings)?;
+    machine.start(&report(arguments, machine, &config, &address, &token))
+}
+
+/// Returns the address that was given, or the one that the member has had if it is still valid, or else
+/// that of this machine.
+fn own_address(
+    arguments: &Arguments,
+    machine: &Machine,
+    is_set_up: bool,
+) -> anyhow::Result<Address> {
+    let previous = member_settings::previous_address(machine);
+    // A member that was not set up by this command may have served this machine only.
+    let is_valid = |old: &Address| match old.ip() {
+        Some(ip) => old.is_own_ip() && (is_set_up || !ip.is_loopback() && !ip.is_unspecified()),
+        None => true,
+    };
+    let detected = || Some(Address::of_ip(address::own_ip()?, previous.as_ref().map(|it| it.port)));
+    let address = arguments.address.clone().or(previous.clone().filter(is_valid)).or_else(detected);
+    address.context("this machine has no address in a network; connect it, or give --address")
+}
+
+/// Refuses a member of a larger cluster: the others would not accept its new certificates.
+fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
+    let members = if machine.is_service_active() {
+        let old = member_settings::check(&machine.previous)?;
+        let (url, connector) =
+            (old.initial_advertise_peer_urls[0].clone(), Connector::new(&old.peer_tls)?);
+        let question = bootstrap::members(url, Arc::new(connector), None);
+        let answer = runtime()?
+            .block_on(async { tokio::time::timeout(limits::JOIN_TIMEOUT, question).await });
+        answer?
+            .context("cannot ask the member for its cluster; stop kvd.service first")?
+            .members
+            .len()
+    } else {
+        let engine = machine.data_dir.join("member/db");
+        // A damaged engine is rebuilt at the start.
+        let store = open_engine_read_only(&engine, StoreOptions::default()).ok().flatten();
+        store.map_or(0, |store| store.members().len())
+    };
+    let members = members.max(member_settings::check(&machine.previous)?.initial_cluster.len());
+    ensure!(
+        members <= 1,
+        "the member of this machine is one of {members}, and the others would not accept its new \
+         certificates; remove them first (kvctl member remove) and --initial-cluster from its \
+         settings, or add members with kvctl member add"
+    );
+    Ok(())
+}
+
+fn report(
+    arguments: &Arguments,
+    machine: &Machine,
+    config: &Config,
+    address: &Address,
+    token: &Token,
+) -> String {
+    let data = match machine.identity {
+        Some(_) => "keeps its data",
+        None => "is the first of a new cluster",
+    };
+    let token = match &arguments.token_file {
+        Some(file) => format!("--token-file {}", quoted(file)),
+        None => format!("--token {token}"),
+    };
+    let sudo = if machine.is_system_wide { "sudo " } else { "" };
+    let ttl = text::humanize_duration(FIRST_TOKEN_TTL.as_secs());
+    format!(
+        "The member {} at {address} {data}. On each further machine, run:\n\n  \
+         {sudo}kvd join {address} {token}\n\n\
+         The token is valid for {ttl} and {FIRST_TOKEN_USES} machines; kvctl member token create makes another.\n\
+         {TWO_MEMBERS}. Three go on without one.\n\n{}",
+        machine.name,
+        instructions(machine, config)
+    )
+}

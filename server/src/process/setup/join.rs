@@ -1,0 +1,216 @@
+//! `kvd join`: asks a member to add this machine, and starts the new member.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail};
+use tokio::net::TcpStream;
+
+use super::address::{self, Address};
+use super::arguments::Arguments;
+use super::machine::Machine;
+use super::member_settings::{self, set};
+use super::{TWO_MEMBERS, instructions, quoted, say};
+use crate::config::Error;
+use crate::http::client_runtime::runtime;
+use crate::join::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
+use crate::join::token::Token;
+use crate::limits;
+use crate::net::tls::joining::{self, HandshakeError};
+use crate::net::tls::pki;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+pub(super) fn run(
+    arguments: &Arguments,
+    machine: &Machine,
+    member: &Address,
+) -> anyhow::Result<()> {
+    let token = read_token(arguments)?;
+    let runtime = runtime()?;
+    let address = match &arguments.address {
+        Some(given) => given.clone(),
+        None => runtime.block_on(own_address(member))?,
+    };
+    let mut settings = member_settings::merge(arguments, machine, &address)?;
+    let config = member_settings::check(&settings)?;
+    machine.check_can_start(&config)?;
+    let request = JoinRequest {
+        token: token.to_string(),
+        name: machine.name.clone(),
+        peer_url: config.initial_advertise_peer_urls[0].to_string(),
+        data: machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member }),
+    };
+    let admission = runtime.block_on(ask_until_admitted(machine, member, &token, &request))?;
+    drop(runtime);
+
+    machine.stop_service()?;
+    move_old_data(machine)?;
+    admission.authority.write(&machine.pki_dir())?;
+    pki::renew_certificates(&config)?;
+    set(&mut settings, "initial-cluster", admission.initial_cluster);
+    set(&mut settings, "initial-cluster-state", "existing");
+    set(&mut settings, "auto-promote", "true");
+    if let Some(old) = admission.replaces {
+        set(&mut settings, "replace-member", format!("{old:x}"));
+    }
+    machine.write_settings(&settings)?;
+    let (name, voters) = (&machine.name, admission.voters);
+    let old = admission.replaces.map(|old| format!(", and the member {old:x} is removed"));
+    machine.start(&format!(
+        "The member {name} at {address} has joined. When it has caught up, it becomes a voter{}.\n{}\n\n{}",
+        old.unwrap_or_default(),
+        tolerance(voters),
+        instructions(machine, &config)
+    ))
+}
+
+/// Says which failures a cluster of this size survives.
+fn tolerance(voters: usize) -> String {
+    let failing = match voters {
+        ..=1 => return "The cluster then has one member.".to_owned(),
+        2 => return format!("{TWO_MEMBERS}: add a third."),
+        3 | 4 => "one of them fails".to_owned(),
+        _ => format!("{} of them fail", (voters - 1) / 2),
+    };
+    format!("The cluster then has {voters} members, and goes on if {failing}.")
+}
+
+fn read_token(arguments: &Arguments) -> anyhow::Result<Token> {
+    let (origin, text) = match (&arguments.token, &arguments.token_file) {
+        (_, Some(file)) => {
+            // `kvd init` may have been started at the same time.
+            let mut waiting = Waiting::default();
+            while !file.exists() && waiting.goes_on(&format!("{} does not exist", file.display())) {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            let text = text::read(file).with_context(|| {
+                format!(
+                    "--token-file: copy the file from the first member; cannot read {}",
+                    file.display()
+                )
+            })?;
+            (file.display().to_string(), text)
+        }
+        (token, None) => ("--token".to_owned(), token.clone().unwrap_or_default()),
+    };
+    let malformed = |why| Error::new(origin, format!("is not a token: {why}"), "copy all of it");
+    Ok(Token::parse(&text).map_err(|why| malformed(why).usage())?)
+}
+
+async fn resolve(member: &Address) -> anyhow::Result<Vec<SocketAddr>> {
+    let found = tokio::net::lookup_host((member.host.as_str(), member.port)).await;
+    let found = found
+        .with_context(|| format!("give the IP address of a member; cannot find {}", member.host))?;
+    let mut found: Vec<SocketAddr> = found.collect();
+    // Members that detect their address listen on IPv4.
+    found.sort_by_key(SocketAddr::is_ipv6);
+    Ok(found)
+}
+
+/// Returns the address from which this machine reaches the member.
+async fn own_address(member: &Address) -> anyhow::Result<Address> {
+    let ip = resolve(member).await?.into_iter().find_map(address::source_ip);
+    let ip = ip.with_context(|| {
+        format!("this machine has no route to {member}; connect it to the network")
+    })?;
+    Ok(Address::of_ip(ip, None))
+}
+
+/// A wait for something that may not happen. Reports each reason once.
+#[derive(Default)]
+struct Waiting {
+    since: Option<Instant>,
+    reason: String,
+}
+
+impl Waiting {
+    fn report(&mut self, reason: &str) {
+        if self.reason != reason {
+            reason.clone_into(&mut self.reason);
+            // The command goes on if stderr is closed.
+            let _ = writeln!(io::stderr(), "kvd: waiting: {reason}");
+        }
+    }
+
+    /// Returns false once the wait has lasted too long.
+    fn goes_on(&mut self, reason: &str) -> bool {
+        self.report(reason);
+        self.since.get_or_insert_with(Instant::now).elapsed() < limits::JOIN_CONNECT_TIMEOUT
+    }
+}
+
+/// Asks for as long as the cluster says that this machine has to wait.
+async fn ask_until_admitted(
+    machine: &Machine,
+    member: &Address,
+    token: &Token,
+    request: &JoinRequest,
+) -> anyhow::Result<Admission> {
+    let (places, mut waiting) = (resolve(member).await?, Waiting::default());
+    let data = quoted(&machine.data_dir.join("member"));
+    loop {
+        let answer =
+            tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, ask(&places, token, request)).await;
+        match answer.unwrap_or_else(|timeout| Err(HandshakeError::Io(timeout.into()))) {
+            Ok(JoinResponse::Admitted(admission)) => return Ok(admission),
+            Ok(JoinResponse::Wait(reason)) => {
+                waiting.report(&reason);
+                waiting.since = None;
+            }
+            Ok(JoinResponse::Refused(why)) => bail!("{member} refuses this machine: {why}"),
+            Ok(JoinResponse::AlreadyMember) if machine.is_service => {
+                bail!(
+                    "this machine is a member of the cluster already; systemctl start kvd starts it"
+                )
+            }
+            Ok(JoinResponse::AlreadyMember) => bail!(
+                "this machine is a member of the cluster already; start it with: kvd --config-file {}",
+                quoted(&machine.config_file)
+            ),
+            Ok(JoinResponse::OtherData) => bail!(
+                "this machine has the data of another cluster. To give it up, stop its member, move \
+                 the data away, and repeat this command:\n  mv {data} {data}.old"
+            ),
+            Err(HandshakeError::OtherAuthority) => bail!(
+                "{member} is not a member of the cluster that this token is for; check the address, \
+                 or get a token from that member (kvctl member token create)"
+            ),
+            Err(HandshakeError::NotForJoining) => bail!(
+                "{member} is not the client port of a member that kvd init or kvd join has set up; \
+                 check the address, or run kvd init there"
+            ),
+            Err(HandshakeError::Io(error)) => {
+                let why = format!("no response from {member}: {}", text::without_errno(&error));
+                if !waiting.goes_on(&why) {
+                    return Err(anyhow!(
+                        "{why}; check that kvd init has run there, and the address"
+                    ));
+                }
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn ask(
+    places: &[SocketAddr],
+    token: &Token,
+    request: &JoinRequest,
+) -> Result<JoinResponse, HandshakeError> {
+    let stream = TcpStream::connect(places).await.map_err(HandshakeError::Io)?;
+    let mut stream = joining::connect(stream, token.authority).await?;
+    messages::send(&mut stream, request).await.map_err(HandshakeError::Io)?;
+    messages::receive(&mut stream).await.map_err(HandshakeError::Io)
+}
+
+/// Moves the data of a member that was removed out of the way.
+fn move_old_data(machine: &Machine) -> anyhow::Result<()> {
+    let Some(old) = machine.identity else { return Ok(()) };
+    let from = machine.data_dir.join("member");
+    let to = machine.data_dir.join(format!("removed-member-{:x}", old.member));
+    std::fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
+    say(&format!("The data of the removed member is in {}, and can be deleted.", quoted(&to)));
+    Ok(())
+}

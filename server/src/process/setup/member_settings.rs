@@ -1,0 +1,119 @@
+//! The settings that `kvd init` and `kvd join` write: those that the member has had, those on the
+//! command line, and the addresses and certificates.
+
+use anyhow::bail;
+
+use super::address::Address;
+use super::arguments::Arguments;
+use super::machine::Machine;
+use crate::config::settings::{Origin, Settings};
+use crate::config::{Config, Error, Url, build, options};
+use crate::net::tls::pki;
+use crate::process::command::show;
+
+/// First line of the config file.
+pub(super) const HEADER: &str = "# Written by kvd init or kvd join. kvd --help explains each key; edits take effect at a restart.\n";
+
+/// Options for certificates, each with its file in the directory of the CA.
+const CERTIFICATE_FILES: [(&str, &str); 8] = [
+    ("cert-file", pki::MEMBER_CERTIFICATE),
+    ("key-file", pki::MEMBER_KEY),
+    ("trusted-ca-file", pki::CA_CERTIFICATE),
+    ("client-cert-file", pki::CLIENT_CERTIFICATE),
+    ("client-key-file", pki::CLIENT_KEY),
+    ("peer-cert-file", pki::MEMBER_CERTIFICATE),
+    ("peer-key-file", pki::MEMBER_KEY),
+    ("peer-trusted-ca-file", pki::CA_CERTIFICATE),
+];
+
+/// Options that describe how the member was first started.
+const OF_THE_FIRST_START: [&str; 4] =
+    ["initial-cluster", "initial-cluster-state", "replace-member", "force-new-cluster"];
+
+pub(super) fn set(settings: &mut Settings, name: &str, text: impl Into<String>) {
+    let option = options::by_name(name).expect("the table of options has this name");
+    settings.remove_given(name);
+    settings.set(option, text.into(), Origin::Flag(format!("--{name}")));
+}
+
+/// Returns the address in the settings that the member has had.
+pub(super) fn previous_address(machine: &Machine) -> Option<Address> {
+    let urls = &machine.previous.given("advertise-client-urls")?.text;
+    let url = Url::parse(urls.split(',').next()?).ok().filter(|url| url.socket_path().is_none())?;
+    Some(Address::of(&url))
+}
+
+/// Returns the options that the commands decide, with their values.
+fn decided(
+    arguments: &Arguments,
+    machine: &Machine,
+    address: &Address,
+) -> Vec<(&'static str, String)> {
+    // An address that was detected may change.
+    let was_given = machine.previous.text("listen-client-urls") == address.client_url();
+    let listen = address.to_listen(arguments.address.is_none() && !was_given);
+    let file = |name: &str| machine.pki_dir().join(name).display().to_string();
+    let mut decided = vec![
+        ("listen-client-urls", listen.client_url()),
+        ("advertise-client-urls", address.client_url()),
+        ("listen-peer-urls", listen.peer_url()),
+        ("initial-advertise-peer-urls", address.peer_url()),
+        ("pki-dir", machine.pki_dir().display().to_string()),
+        ("peer-cert-allowed-cn", pki::MEMBER_NAME.to_owned()),
+    ];
+    decided.extend(CERTIFICATE_FILES.map(|(option, name)| (option, file(name))));
+    // The common name identifies members, from whichever address they connect.
+    let switches =
+        ["client-cert-auth", "peer-client-cert-auth", "peer-skip-client-san-verification"];
+    let switches = switches.into_iter().chain(["auto-update-peer-urls"]);
+    decided.extend(switches.map(|option| (option, "true".to_owned())));
+    decided
+}
+
+/// Returns the settings of a member at this address. They found a cluster, if it has no data.
+pub(super) fn merge(
+    arguments: &Arguments,
+    machine: &Machine,
+    address: &Address,
+) -> anyhow::Result<Settings> {
+    let mut settings = machine.previous.clone();
+    let own = ["cert-file", "peer-cert-file"].into_iter().find_map(|name| settings.given(name));
+    if let Some(own) = own.filter(|_| settings.given("pki-dir").is_none()) {
+        bail!(
+            "{}: the member of this machine has certificates of its own, which its clients rely on; \
+             remove those settings, or keep them and add members with kvctl member add",
+            own.origin
+        );
+    }
+    let decided = decided(arguments, machine, address);
+    let reserved = decided.iter().map(|(name, _)| *name);
+    let mut reserved = reserved.chain(OF_THE_FIRST_START).chain(["config-file"]);
+    if let Some(given) = reserved.find_map(|name| arguments.settings.given(name)) {
+        let remedy = "leave it out, and give --address or edit the config file afterwards";
+        return Err(Error::of_value(&given.origin, "is set by this command", remedy).into());
+    }
+    OF_THE_FIRST_START.iter().for_each(|name| settings.remove_given(name));
+    if machine.identity.is_none() && settings.given("auto-compaction-retention").is_none() {
+        set(&mut settings, "auto-compaction-retention", "1h");
+    }
+    for (name, given) in arguments.settings.all_given() {
+        set(&mut settings, name, given.text.clone());
+    }
+    set(&mut settings, "name", machine.name.clone());
+    set(&mut settings, "data-dir", machine.data_dir.display().to_string());
+    decided.into_iter().for_each(|(name, value)| set(&mut settings, name, value));
+    Ok(settings)
+}
+
+/// Checks the settings as a start does.
+pub(super) fn check(settings: &Settings) -> Result<Config, Error> {
+    build::build(settings.clone())
+}
+
+pub(super) fn has_secret(settings: &Settings) -> bool {
+    options::all().any(|option| option.secret && settings.given(option.name).is_some())
+}
+
+pub(super) fn config_file(settings: &Settings) -> String {
+    format!("{HEADER}{}", show::config_file(settings))
+}

@@ -1,0 +1,110 @@
+# What there is before each guide with `kvd init`, and what has to be true when its commands were run.
+
+# Machines on which kvd finds systemd, and on which `K1…` is the token that was printed last.
+with_systemd() { # HOW-MANY
+  local n root
+  fresh "$1"
+  for ((n = 1; n <= $1; n++)); do
+    root=$lan/pi$n/root
+    mkdir -p "$root/run/systemd/system"
+    rm -f "$root/usr/bin/systemctl"
+    printf '#!/bin/bash\nsource /machine.sh\nsystemctl "$@"\n' >"$root/usr/bin/systemctl"
+    chmod +x "$root/usr/bin/systemctl"
+    cat >>"$root/machine.sh" <<'END'
+copy_token() {
+  local printed
+  printed=$(cat)
+  echo "$printed"
+  ! [[ $printed =~ K1[0-9a-f]{64} ]] || echo "${BASH_REMATCH[0]}" >/lan/token
+}
+kvd() { command kvd "${@/K1…/$(cat /lan/token 2>/dev/null)}" | copy_token; }
+kvctl() { command kvctl "$@" | copy_token; }
+END
+  done
+}
+
+# Waits until the cluster has this many members and all vote.
+until_voters() { # HOW-MANY
+  until_true pi1 "[ \"\$(kvctl member list | cut -d, -f2,6 | uniq -c | xargs)\" = '$1 started, false' ]"
+}
+
+joined() { # HOW-MANY
+  local n
+  with_systemd 3
+  on pi1 "kvd init && kvctl put greeting hello"
+  for ((n = 2; n <= $1; n++)); do on pi$n "kvd join pi1 --token K1…"; done
+  until_voters "$1"
+}
+
+new_card() { # MACHINE
+  on "$1" "kill -9 \$(cat /run/kvd.pid); rm -rf /run/kvd.pid /var/lib/kvd /etc/kvd"
+}
+
+all_three_work() {
+  local n
+  until_voters 3
+  for n in 1 2 3; do
+    until_true pi$n "kvctl get greeting | grep hello"
+    on pi$n "kvd config check"
+  done
+  until_true pi2 "kvctl endpoint health --cluster"
+}
+
+three_pis_join_before() { with_systemd 3; }
+
+three_pis_join_after() {
+  all_three_work
+  on pi2 "! curl -s --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/version"
+}
+
+one_to_three_before() {
+  with_systemd 3
+  on pi1 "echo 'FLAGS=\"--name=first --data-dir=/var/lib/kvd --max-txn-ops=7\"' >/etc/default/kvd
+    systemctl start kvd; kvctl put greeting hello -w fields | grep 'ID\|Revision' >before"
+}
+
+one_to_three_after() {
+  all_three_work
+  on pi1 "kvctl get none -w fields | grep 'ID\|Revision' | diff - before"
+  on pi1 "kvctl member list | grep 'first, https://10.0.0.1:2380'"
+  on pi1 "kvd config show | grep 'max-txn-ops  *7' && grep max-txn-ops /etc/default/kvd.before-init"
+}
+
+one_more_machine_before() { joined 2; }
+
+one_more_machine_after() { all_three_work; }
+
+dead_card_before() {
+  joined 3
+  new_card pi3
+}
+
+dead_card_after() { all_three_work; }
+
+new_address_before() {
+  joined 3
+  on pi3 "ip addr del 10.0.0.3/24 dev eth0; ip addr add 10.0.0.9/24 dev eth0"
+}
+
+new_address_after() {
+  all_three_work
+  on pi1 "kvctl member list | grep 'pi3, https://10.0.0.9:2380, https://10.0.0.9:2379'"
+}
+
+dead_machines_before() {
+  joined 3
+  new_card pi2
+  new_card pi3
+}
+
+dead_machines_after() {
+  all_three_work
+  on pi1 "cmp /var/lib/kvd{,.old}/pki/ca.crt"
+}
+
+back_to_backup_before() {
+  joined 3
+  on pi1 "kvctl snapshot save ~/backup.db && kvctl put greeting later"
+}
+
+back_to_backup_after() { all_three_work; }

@@ -1,0 +1,347 @@
+//! `kvd init` and `kvd join` in the foreground, with several members on this machine. `guides` runs them
+//! as services on machines of their own.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Output};
+use std::time::{Duration, Instant};
+
+use harness::{Target, WAIT_TIMEOUT, free_port, workspace_binary};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// A directory in which members run.
+struct Site(TempDir);
+
+/// The process of a member, which is killed when this is dropped.
+struct Member {
+    name: &'static str,
+    address: String,
+    data_dir: PathBuf,
+    log: PathBuf,
+    process: Child,
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.kill();
+        if std::thread::panicking() {
+            let _ = writeln!(
+                std::io::stderr(),
+                "== {} at {}\n{}",
+                self.name,
+                self.address,
+                self.output()
+            );
+        }
+    }
+}
+
+/// Returns an address whose port and the next one are free.
+fn free_address() -> String {
+    let mut port = free_port();
+    loop {
+        match free_port() {
+            next if next == port + 1 => return format!("127.0.0.1:{port}"),
+            next => port = next,
+        }
+    }
+}
+
+fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        if let Some(found) = poll() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "timeout: {what}");
+        std::thread::park_timeout(Duration::from_millis(50));
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+impl Site {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// Runs kvd with these arguments, as the member with the data in `dir`.
+    fn spawn(&self, name: &'static str, dir: &str, address: &str, args: &str) -> Member {
+        let log = self.0.path().join(format!("{dir}.log"));
+        let output = File::create(&log).unwrap();
+        let mut command = Command::new(Target::Kvd.binary().unwrap());
+        command.args(args.split(' ')).current_dir(self.0.path());
+        let process = command.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
+        Member { name, address: address.into(), data_dir: self.0.path().join(dir), log, process }
+    }
+
+    fn set_up(&self, name: &'static str, dir: &str, address: &str, command: &str) -> Member {
+        let own = format!("--foreground --name {name} --data-dir {dir} --address {address}");
+        self.spawn(name, dir, address, &format!("{command} {own}"))
+    }
+
+    fn init(&self, name: &'static str, options: &str) -> Member {
+        self.set_up(
+            name,
+            name,
+            &free_address(),
+            &format!("init --token-file {name}.token{options}"),
+        )
+    }
+
+    /// Joins with the token that `init` has written.
+    fn join(&self, name: &'static str, first: &Member) -> Member {
+        let command = format!("join {} --token-file {}.token", first.address, first.name);
+        self.set_up(name, name, &free_address(), &command)
+    }
+
+    /// Starts three members at once, and waits until all vote.
+    fn three(&self) -> [Member; 3] {
+        let a = self.init("a", "");
+        let (b, c) = (self.join("b", &a), self.join("c", &a));
+        a.wait_for_voters(&[&a, &b, &c]);
+        [a, b, c]
+    }
+
+    /// Runs a command that must fail. Returns its output.
+    fn refused(&self, name: &'static str, dir: &str, command: &str) -> String {
+        let mut member = self.set_up(name, dir, &free_address(), command);
+        let status = wait("the command ends", || member.process.try_wait().unwrap());
+        assert!(!status.success());
+        member.output()
+    }
+}
+
+impl Member {
+    fn output(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    fn kill(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+
+    fn try_kvctl(&self, line: &str) -> Output {
+        let mut command = Command::new(workspace_binary("kvctl").unwrap());
+        command.arg(format!("--endpoints=https://{}", self.address));
+        for (flag, file) in [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")] {
+            command.arg(format!("--{flag}={}/pki/{file}", self.data_dir.display()));
+        }
+        command.args(line.split(' ')).output().unwrap()
+    }
+
+    /// Repeats a command until it succeeds, and returns its output.
+    fn kvctl(&self, line: &str) -> String {
+        let output = wait(line, || Some(self.try_kvctl(line)).filter(|it| it.status.success()));
+        text(&output.stdout).trim().to_owned()
+    }
+
+    /// Returns the arguments of kvd in the line that a command of kvctl prints.
+    fn join_command(&self, line: &str) -> String {
+        self.kvctl(line).strip_prefix("sudo kvd ").unwrap().to_owned()
+    }
+
+    /// Waits until exactly these are the members, and all vote.
+    fn wait_for_voters(&self, voters: &[&Member]) {
+        let line = |it: &&Member| format!("{} https://{} false", it.name, it.address);
+        let mut expected: Vec<String> = voters.iter().map(line).collect();
+        expected.sort();
+        wait(&format!("the members are {expected:?}"), || {
+            let listed = self.kvctl("member list");
+            let fields = listed.lines().map(|line| line.split(", ").collect::<Vec<_>>());
+            let mut found: Vec<_> =
+                fields.map(|it| format!("{} {} {}", it[2], it[4], it[5])).collect();
+            found.sort();
+            (found == expected).then_some(())
+        });
+    }
+
+    fn header(&self) -> Value {
+        let mut response: Value = serde_json::from_str(&self.kvctl("get key -w json")).unwrap();
+        response["header"].take()
+    }
+}
+
+#[test]
+fn three_commands_make_a_cluster_that_survives_its_first_member() {
+    let site = Site::new();
+    let [mut a, b, c] = site.three();
+    a.kvctl("put key value");
+    let said = format!("{}{}", b.output(), c.output());
+    assert!(said.contains("Two members survive the loss of a disk"), "{said}");
+    assert!(said.contains("has 3 members, and goes on if one of them fails"), "{said}");
+    let client = format!("KVCTL_ENDPOINTS=https://{} KVCTL_CACERT=", a.address);
+    assert!(a.output().contains(&client) && !a.output().contains("K1"));
+
+    a.kill();
+    assert_eq!(b.kvctl("get key --print-value-only"), "value");
+    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    assert_eq!(a.kvctl("get key --print-value-only"), "value");
+    a.kvctl("member re c");
+    b.wait_for_voters(&[&a, &b]);
+}
+
+#[test]
+fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
+    let site = Site::new();
+    let (a, other) = (site.init("a", ""), site.init("other", ""));
+    let [once, brief, revoked] =
+        ["", " --ttl 1s", ""].map(|ttl| a.join_command(&format!("member token create{ttl}")));
+    let b = site.set_up("b", "b", &free_address(), &once);
+    a.wait_for_voters(&[&a, &b]);
+    b.kvctl(&format!("member token revoke {}", revoked.rsplit(' ').next().unwrap()));
+    wait("the token expires", || a.kvctl("member token list").contains("expired").then_some(()));
+    other.kvctl("member list");
+
+    let (own, last) = (format!("join {} --token-file a.token", a.address), once.len() - 4);
+    for (name, command, why) in [
+        ("c", once.clone(), "the token was used by b; run kvctl member token create"),
+        ("c", brief, "the token expired"),
+        ("c", revoked, "the token was revoked"),
+        ("c", format!("{}0000", &once[..last]), "the cluster does not know this token"),
+        ("c", once[..last].to_owned(), "it has 62 characters instead of 66"),
+        (
+            "c",
+            own.replace("a.token", "other.token"),
+            "is not a member of the cluster that this token",
+        ),
+        (
+            "b",
+            own,
+            "the member b has the same name. If it has lost its data, run kvctl member replace b",
+        ),
+    ] {
+        let output = site.refused(name, "c", &command);
+        assert!(output.contains(why), "{command}: {output}");
+        assert!(!site.0.path().join("c/pki").exists(), "{command}");
+    }
+    a.wait_for_voters(&[&a, &b]);
+    let listed: Value = serde_json::from_str(&b.kvctl("member token list -w json")).unwrap();
+    let mut states: Vec<&str> =
+        listed.as_array().unwrap().iter().map(|token| token["state"].as_str().unwrap()).collect();
+    states.sort_unstable();
+    assert_eq!(states, ["expired", "revoked", "used", "valid"]);
+}
+
+#[test]
+fn a_member_is_replaced_whether_it_runs_or_not() {
+    let site = Site::new();
+    let [mut a, mut b, mut c] = site.three();
+    a.kvctl("put key value");
+
+    // A new machine with the name of a dead one.
+    c.kill();
+    let c = site.set_up("c", "new-c", &free_address(), &a.join_command("member replace c"));
+    a.wait_for_voters(&[&a, &b, &c]);
+    // A new disk in the same machine.
+    b.kill();
+    let b = site.set_up("b", "new-b", &b.address, &a.join_command("member replace b"));
+    wait("the old member is removed", || b.output().contains("has joined").then_some(()));
+    a.wait_for_voters(&[&a, &b, &c]);
+    // The first member, while it runs.
+    let d = site.set_up("d", "d", &free_address(), &a.join_command("member replace a"));
+    b.wait_for_voters(&[&b, &c, &d]);
+    let status = wait("the replaced member stops", || a.process.try_wait().unwrap());
+    assert_eq!(status.code(), Some(harness::EXIT_PERMANENT));
+
+    let position = |member: &Member, line: &str| wait(line, || member.output().find(line));
+    let is_removed_first =
+        |member| position(member, "removed the replaced") < position(member, "is a voter");
+    assert!(is_removed_first(&c) && !is_removed_first(&d));
+    for member in [&b, &c, &d] {
+        assert_eq!(member.kvctl("get key --print-value-only"), "value");
+    }
+}
+
+#[test]
+fn init_keeps_the_data_of_a_member_and_follows_its_address() {
+    let site = Site::new();
+    let (address, peers) = (free_address(), free_address());
+    let urls = format!(
+        "--listen-client-urls=http://{address} --advertise-client-urls=http://{address} \
+         --listen-peer-urls=http://{peers} --initial-advertise-peer-urls=http://{peers}"
+    );
+    let mut plain = site.spawn("a", "a", &address, &format!("--data-dir=a {urls}"));
+    let before = wait("a put without TLS", || {
+        let mut put = Command::new(workspace_binary("kvctl").unwrap());
+        let output =
+            put.args(["--endpoints", &address, "put", "key", "value", "-w", "json"]).output();
+        serde_json::from_slice::<Value>(&output.unwrap().stdout).ok()
+    });
+    assert!(site.refused("a", "a", "init").contains("in use"));
+    plain.kill();
+
+    let a = site.init("a", " --max-txn-ops=7");
+    let mut b = site.join("b", &a);
+    a.wait_for_voters(&[&a, &b]);
+    for field in ["cluster_id", "member_id", "revision"] {
+        assert_eq!(a.header()[field], before["header"][field], "{field}");
+    }
+    assert!(fs::read_to_string(a.data_dir.join("kvd.yaml")).unwrap().contains("max-txn-ops: 7\n"));
+
+    b.kill();
+    let moved = site.set_up("b", "b", &free_address().replace("127.0.0.1", "127.0.0.2"), "init");
+    a.wait_for_voters(&[&a, &moved]);
+    wait("the peer URL is updated", || {
+        (moved.kvctl("member list").matches("https://127.0.0.2:").count() == 2).then_some(())
+    });
+    assert_eq!(moved.kvctl("get key --print-value-only"), "value");
+}
+
+#[test]
+fn members_join_again_after_the_quorum_was_lost() {
+    let site = Site::new();
+    let [mut a, mut b, mut c] = site.three();
+    a.kvctl("put key value");
+    c.kill();
+    let again = format!("join {} --token-file a.token", a.address);
+    assert!(site.refused("c", "c", &again).contains("is a member of the cluster already"));
+    b.kill();
+    a.kill();
+
+    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml --force-new-cluster");
+    let command = a.join_command("member token create --uses 2");
+    let [b, c] = [b, c].map(|old| site.set_up(old.name, old.name, &old.address, &command));
+    a.wait_for_voters(&[&a, &b, &c]);
+    assert_eq!(c.kvctl("get key --print-value-only"), "value");
+    assert!(c.output().contains("The data of the removed member is in"));
+}
+
+#[test]
+fn certificates_are_renewed_while_a_member_runs_and_at_its_start() {
+    const LIFETIME: Duration = Duration::from_secs(6);
+    let site = Site::new();
+    let mut a = site.init("a", &format!(" --certificate-lifetime={LIFETIME:?}"));
+    a.kvctl("put key value");
+    // The first certificate has expired when the third is signed.
+    let renewals = |member: &Member| member.output().matches("renewed a certificate").count();
+    wait("two renewals", || (renewals(&a) >= 2).then_some(()));
+    let b = site.join("b", &a);
+    b.wait_for_voters(&[&a, &b]);
+
+    a.kill();
+    fs::remove_file(a.data_dir.join("pki/member.crt")).unwrap();
+    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    assert_eq!(a.kvctl("get key --print-value-only"), "value");
+}
+
+#[test]
+fn the_peer_port_refuses_the_certificate_of_clients() {
+    let site = Site::new();
+    let a = site.init("a", "");
+    let members = a.kvctl("member list");
+    let peer_url = members.split(", ").nth(3).unwrap();
+    let is_served = |name: &str| {
+        let pki = a.data_dir.join("pki");
+        let files = format!("--cacert ca.crt --cert {name}.crt --key {name}.key");
+        let mut curl = Command::new("curl");
+        curl.current_dir(pki).args(["-sf", "--noproxy", "*"]).args(files.split(' '));
+        curl.arg(format!("{peer_url}/members")).output().unwrap().status.success()
+    };
+    assert!(is_served("member") && !is_served("client"));
+}
