@@ -12,6 +12,7 @@
 //! 1 and 2 are etcd's. `server/kvd.service` restarts the process after 1 only.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use store::Fatal;
 use store::boot::{self, StatePaths};
@@ -87,7 +88,22 @@ pub fn exit_permanently(why: &str) -> ! {
     exit(why, EXIT_PERMANENT)
 }
 
+/// True if `kvd init` or `kvd join` has set this member up.
+pub static HAS_PKI_DIR: AtomicBool = AtomicBool::new(false);
+
+/// Logs the remedy for such a member, if the error names one that would give it no certificates.
+pub fn log_join_remedy(error: &str) {
+    if HAS_PKI_DIR.load(Ordering::Relaxed) && error.contains("member add") {
+        tracing::error!(
+            "kvd init has made this cluster, so in place of the commands below: run kvctl member \
+             replace NAME on another member, or kvctl member token create if this one was removed, \
+             and run the line that it prints on this machine"
+        );
+    }
+}
+
 fn exit(why: &str, code: u8) -> ! {
+    log_join_remedy(why);
     tracing::error!("{why}; stopping");
     std::process::exit(code.into())
 }

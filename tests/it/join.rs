@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
-use harness::{Target, WAIT_TIMEOUT, free_port, workspace_binary};
+use harness::{Cluster, Target, WAIT_TIMEOUT, free_port, workspace_binary};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -109,7 +109,11 @@ impl Site {
 
     /// Runs a command that must fail. Returns its output.
     fn refused(&self, name: &'static str, dir: &str, command: &str) -> String {
-        let mut member = self.set_up(name, dir, &free_address(), command);
+        self.refused_at(name, dir, &free_address(), command)
+    }
+
+    fn refused_at(&self, name: &'static str, dir: &str, address: &str, command: &str) -> String {
+        let mut member = self.set_up(name, dir, address, command);
         let status = wait("the command ends", || member.process.try_wait().unwrap());
         assert!(!status.success());
         member.output()
@@ -173,7 +177,7 @@ fn three_commands_make_a_cluster_that_survives_its_first_member() {
     let [mut a, b, c] = site.three();
     a.kvctl("put key value");
     let said = format!("{}{}", b.output(), c.output());
-    assert!(said.contains("Two members survive the loss of a disk"), "{said}");
+    assert!(said.contains("Two members keep the data twice"), "{said}");
     assert!(said.contains("has 3 members, and goes on if one of them fails"), "{said}");
     let client = format!("KVCTL_ENDPOINTS=https://{} KVCTL_CACERT=", a.address);
     assert!(a.output().contains(&client) && !a.output().contains("K1"));
@@ -309,7 +313,7 @@ fn members_join_again_after_the_quorum_was_lost() {
     let [b, c] = [b, c].map(|old| site.set_up(old.name, old.name, &old.address, &command));
     a.wait_for_voters(&[&a, &b, &c]);
     assert_eq!(c.kvctl("get key --print-value-only"), "value");
-    assert!(c.output().contains("The data of the removed member is in"));
+    assert!(c.output().contains("The data of the old member is in"));
 }
 
 #[test]
@@ -344,4 +348,62 @@ fn the_peer_port_refuses_the_certificate_of_clients() {
         curl.arg(format!("{peer_url}/members")).output().unwrap().status.success()
     };
     assert!(is_served("member") && !is_served("client"));
+}
+
+#[test]
+fn the_first_member_founds_no_second_cluster_without_its_data() {
+    let site = Site::new();
+    let [mut a, b, c] = site.three();
+    a.kvctl("put key value");
+    a.kill();
+    fs::remove_dir_all(a.data_dir.join("member")).unwrap();
+    let mut started = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    let status = wait("the member stops", || started.process.try_wait().unwrap());
+    assert_eq!(status.code(), Some(harness::EXIT_PERMANENT));
+    for output in [started.output(), site.refused("a", "a", "init")] {
+        assert!(output.contains("its data is missing; run kvctl member replace a"), "{output}");
+    }
+    let a = site.set_up("a", "a", &a.address, &b.join_command("member replace a"));
+    assert_eq!(a.kvctl("get key --print-value-only"), "value");
+    b.wait_for_voters(&[&a, &b, &c]);
+}
+
+#[test]
+fn init_refuses_a_killed_member_of_a_larger_cluster() {
+    let mut cluster = Cluster::start(Target::Kvd, 2).unwrap();
+    cluster.kill(0).unwrap();
+    let (site, data_dir) = (Site::new(), cluster.node(0).data_dir());
+    let output = site.refused("a", data_dir.to_str().unwrap(), "init");
+    assert!(output.contains("the member of this machine is one of 2"), "{output}");
+    assert!(!data_dir.join("pki").exists());
+}
+
+#[test]
+fn a_join_that_only_waited_leaves_its_token_to_the_next() {
+    let site = Site::new();
+    let a = site.init("a", "");
+    let command = a.join_command("member token create");
+    a.kvctl(&format!("member add never --learner --peer-urls https://{}", free_address()));
+    let mut waiting = site.set_up("b", "b", &free_address(), &command);
+    wait("it waits", || waiting.output().contains("another machine joins first").then_some(()));
+    waiting.kill();
+
+    let members = a.kvctl("member list");
+    let learner = members.lines().find(|line| line.contains("unstarted")).unwrap();
+    let replace = format!("member replace {}", learner.split(',').next().unwrap());
+    let [first, second] = [(); 2].map(|()| a.join_command(&replace));
+    let c = site.set_up("c", "c", &free_address(), &format!("{first} --wal-dir log"));
+    a.wait_for_voters(&[&a, &c]);
+    assert!(site.refused("d", "d", &second).contains("replaces a member that was removed"));
+    let d = site.set_up("d", "d", &free_address(), &command);
+    a.wait_for_voters(&[&a, &c, &d]);
+
+    // The old member has its data and a log of its own, and runs at first.
+    let (mut old, replace) = (c, a.join_command("member replace c"));
+    let same = site.refused_at("c", "other", &old.address, &replace);
+    assert!(same.contains("or give another --address"), "{same}");
+    old.kill();
+    let c = site.set_up("c", "c", &old.address, &replace);
+    wait("it is a voter", || c.output().contains("is a voter").then_some(()));
+    a.wait_for_voters(&[&a, &c, &d]);
 }

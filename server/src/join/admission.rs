@@ -8,6 +8,7 @@ use store::mvcc::Member;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
+use super::membership;
 use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
@@ -78,21 +79,24 @@ async fn admit(
     let mut token = token.ok_or_else(unknown)?;
     let members = replica.store().members();
     check_request(request)?;
-    check_data(replica, identity, request.data)?;
-    let earlier = earlier_use(replica, &token, &request.peer_url);
-    check_token(&token, earlier.is_some())?;
+    check_data(replica, identity, request.data, token.record.replaces)?;
+    let earlier = earlier_use(replica, &token, request);
     let replaced = members.iter().find(|member| Some(member.id) == token.record.replaces);
-    let may_conflict =
-        |member: &&Member| ![earlier, token.record.replaces].contains(&Some(member.id));
+    check_token(&token, earlier.is_some(), replaced.is_some())?;
+    let may_conflict = |it: &&Member| ![earlier, token.record.replaces].contains(&Some(it.id));
     members.iter().filter(may_conflict).try_for_each(|member| check_distinct(member, request))?;
     let authority = Authority::read(pki_dir).map_err(|error| refused(format!("{error:#}")))?;
+    let has_address = |old: &&Member| old.peer_urls.contains(&request.peer_url);
+    if let Some(old) = replaced.filter(has_address)
+        && membership::is_running(old).await
+    {
+        let why = "the old member still runs at this address; stop it, or give another --address";
+        return Err(refused(why.to_owned()));
+    }
 
-    let id = match earlier {
-        Some(id) => id,
-        None => use_token(replica, &mut token, request).await?,
-    };
-    if let Some(old) = replaced.filter(|old| old.peer_urls.contains(&request.peer_url)) {
-        // Two members cannot have one address. The old one does not run: its port is free.
+    let id = use_token(replica, &mut token, request, earlier).await?;
+    // Two members cannot have one address, and a cluster has one learner at a time.
+    if let Some(old) = replaced.filter(|old| has_address(old) || old.is_learner) {
         change(replica, Change::Remove { id: old.id }).await?;
     }
     let node = Node { peer_urls: vec![request.peer_url.clone()], ..Node::default() };
@@ -122,10 +126,16 @@ fn check_request(request: &JoinRequest) -> Result<(), NotAdmitted> {
     }
 }
 
-/// A machine with data may join only if that is the data of a removed member.
-fn check_data(replica: &Replica, own: Identity, data: Option<DataIds>) -> Result<(), NotAdmitted> {
+/// A machine with data may join only if that is the data of a removed member, or of the replaced one.
+fn check_data(
+    replica: &Replica,
+    own: Identity,
+    data: Option<DataIds>,
+    replaces: Option<u64>,
+) -> Result<(), NotAdmitted> {
     match data {
         Some(data) if data.cluster_id != own.cluster_id => Err(JoinResponse::OtherData.into()),
+        Some(data) if Some(data.member_id) == replaces => Ok(()),
         Some(data) if !replica.store().is_removed(data.member_id) => {
             Err(JoinResponse::AlreadyMember.into())
         }
@@ -133,15 +143,23 @@ fn check_data(replica: &Replica, own: Identity, data: Option<DataIds>) -> Result
     }
 }
 
-/// Returns the ID of an earlier attempt from this address, if that member has not started.
-fn earlier_use(replica: &Replica, token: &StoredToken, peer_url: &str) -> Option<u64> {
-    let store = replica.store();
-    let has_started = |id| store.members().iter().any(|it| it.id == id && !it.name.is_empty());
-    let from_there = token.record.used_by.iter().filter(|it| it.peer_url == peer_url);
-    from_there.map(|it| it.member_id).find(|id| !store.is_removed(*id) && !has_started(*id))
+/// Returns the ID of an earlier use of the token that this request continues: that of a member at this
+/// address which has not started, or one that was never added. An ID is added once, so the token admits
+/// no more machines than it has uses.
+fn earlier_use(replica: &Replica, token: &StoredToken, request: &JoinRequest) -> Option<u64> {
+    let (store, uses) = (replica.store(), &token.record.used_by);
+    let members = store.members();
+    let is_waiting = |it: &&Member| it.name.is_empty() && it.peer_urls.contains(&request.peer_url);
+    let added = members.iter().filter(is_waiting).map(|member| member.id);
+    let is_unused = |id| !store.is_removed(id) && members.iter().all(|member| member.id != id);
+    let unused = || uses.iter().filter(|it| is_unused(it.member_id));
+    let own = unused().find(|it| it.name == request.name || it.peer_url == request.peer_url);
+    let of_other = unused().next().filter(|_| token.state() == State::Used);
+    let mut ids = added.chain(own.or(of_other).map(|it| it.member_id));
+    ids.find(|id| uses.iter().any(|it| it.member_id == *id))
 }
 
-fn check_token(token: &StoredToken, is_repeated: bool) -> Result<(), NotAdmitted> {
+fn check_token(token: &StoredToken, is_repeated: bool, has_old: bool) -> Result<(), NotAdmitted> {
     let overdue = tokens::now() - token.record.expires;
     let why = match token.state() {
         State::Revoked => "was revoked".to_owned(),
@@ -149,6 +167,9 @@ fn check_token(token: &StoredToken, is_repeated: bool) -> Result<(), NotAdmitted
             format!("was used by {}", token.describe().used_by.join(", "))
         }
         _ if overdue >= 0 => format!("expired {} ago", text::humanize_duration(overdue as u64)),
+        _ if token.record.replaces.is_some() && !has_old && !is_repeated => {
+            "replaces a member that was removed meanwhile".to_owned()
+        }
         _ => return Ok(()),
     };
     Err(refused(format!("the token {why}; {NEW_TOKEN}")))
@@ -169,15 +190,21 @@ fn check_distinct(member: &Member, request: &JoinRequest) -> Result<(), NotAdmit
     )))
 }
 
-/// Records the use of the token. Returns the ID of the new member.
+/// Records the use of the token, in place of the earlier one. Returns the ID of the new member.
 async fn use_token(
     replica: &Replica,
     token: &mut StoredToken,
     request: &JoinRequest,
+    earlier: Option<u64>,
 ) -> Result<u64, NotAdmitted> {
     let (name, peer_url) = (request.name.clone(), request.peer_url.clone());
-    let member_id = rand::random_range(1..=u64::MAX);
-    token.record.used_by.push(TokenUse { member_id, name, peer_url });
+    let member_id = earlier.unwrap_or_else(|| rand::random_range(1..=u64::MAX));
+    let used = TokenUse { member_id, name, peer_url };
+    if token.record.used_by.contains(&used) {
+        return Ok(member_id);
+    }
+    token.record.used_by.retain(|it| it.member_id != member_id);
+    token.record.used_by.push(used);
     match token.save(replica).await? {
         true => Ok(member_id),
         false => Err(wait("another machine joins first")),

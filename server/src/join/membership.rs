@@ -73,7 +73,7 @@ pub(super) async fn finish_join(replica: Replica, config: JoinConfig, id: u64) {
 }
 
 /// True if the member accepts connections at one of its peer URLs.
-async fn is_running(member: &Member) -> bool {
+pub(super) async fn is_running(member: &Member) -> bool {
     for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
         let connect = TcpStream::connect((url.host(), url.port()));
         if let Ok(Ok(_)) = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, connect).await {

@@ -27,7 +27,7 @@ pub struct DataIds {
 
 #[derive(Deserialize, Serialize)]
 pub enum JoinResponse {
-    /// The machine is a learner. Data that it has belongs to a member that was removed.
+    /// The machine is a learner. Data that it has belongs to a member that is removed or replaced.
     Admitted(Admission),
     /// The request is to be repeated, for this reason.
     Wait(String),

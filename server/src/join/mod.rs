@@ -21,6 +21,7 @@ pub mod messages;
 pub mod token;
 pub mod tokens;
 
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -31,6 +32,7 @@ use crate::limits;
 use crate::net::tls::{Stream, pki};
 use crate::raft::Identity;
 use crate::replica::Replica;
+use crate::stop::PermanentFailure;
 
 /// Pause between two attempts of a step that needs a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -44,8 +46,28 @@ pub async fn start(
 ) {
     tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), identity.member_id));
     let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
+    let mark = dir.join(pki::STARTED_MARK);
+    if !mark.exists()
+        && let Err(error) = pki::replace_file(&mark, "", 0o644)
+    {
+        tracing::warn!("{error:#}");
+    }
     tokens::import_first(replica, dir).await;
     tokio::spawn(admission::serve(replica.clone(), identity, dir.clone(), joining));
+}
+
+/// Refuses a member without data that has run before. It would found a second cluster, which clients
+/// could not distinguish from the first: both have the same CA and the same IDs.
+pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFailure> {
+    if !pki_dir.join(pki::STARTED_MARK).exists() {
+        return Ok(());
+    }
+    Err(PermanentFailure(format!(
+        "this member has run before, and its data is missing; run kvctl member replace {name} on \
+         another member, and the line that it prints on this machine. If there is no other member, \
+         restore a backup, or remove {} and run kvd init for a new, empty cluster",
+        pki_dir.display()
+    )))
 }
 
 /// Renews the certificates in `--pki-dir` for as long as the member runs.

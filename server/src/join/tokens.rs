@@ -44,7 +44,7 @@ pub struct TokenRecord {
 }
 
 /// A machine that was admitted.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct TokenUse {
     pub member_id: u64,
     pub name: String,

@@ -1,6 +1,7 @@
 //! Starts all parts of a member, and stops them in reverse order.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -52,7 +53,9 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;
     let transport = PeerTransport { listeners: &listeners.peers, connector: &tls.to_members };
-    let member = Member::open(&config, transport)?;
+    stop::HAS_PKI_DIR.store(config.join.pki_dir.is_some(), Ordering::Relaxed);
+    let member = Member::open(&config, transport);
+    let member = member.inspect_err(|error| stop::log_join_remedy(&format!("{error:#}")))?;
     member.serve(&config, listeners, tls, started)
 }
 

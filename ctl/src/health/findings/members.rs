@@ -119,7 +119,7 @@ fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) ->
     let what = format!("{title} has stopped: its disk has lost acknowledged writes");
     let fix = format!(
         "replace it, with a new SD card: kvctl member remove {id:x}, then kvctl member add {title} --peer-urls \
-         {urls}, and start it with an empty data directory"
+         {urls}, and start it with an empty data directory; after kvd init: kvctl member replace {title}"
     );
     Some(Finding::new(severity, what, why, fix))
 }
@@ -223,7 +223,7 @@ pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
             false => (Severity::Warning, "it counts as a failed voting member"),
         };
         let fix = format!(
-            "start it with the variables that 'kvctl member add' printed, or: kvctl member remove {id:x}"
+            "start it with the variables that 'kvctl member add' printed, or repeat its kvd join, or: kvctl member remove {id:x}"
         );
         Finding::new(severity, what, why, fix)
     };
@@ -276,8 +276,7 @@ pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
             count - 1
         ),
     };
-    let fix =
-        "add one: kvctl member add NAME --peer-urls URL; or remove one: kvctl member remove ID";
+    let fix = "add one: kvctl member add NAME --peer-urls URL, or after kvd init: kvctl member token create; or remove one: kvctl member remove ID";
     vec![Finding::new(Severity::Advice, what, why, fix)]
 }
 

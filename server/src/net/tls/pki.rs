@@ -31,6 +31,8 @@ pub const MEMBER_CERTIFICATE: &str = "member.crt";
 pub const MEMBER_KEY: &str = "member.key";
 pub const CLIENT_CERTIFICATE: &str = "client.crt";
 pub const CLIENT_KEY: &str = "client.key";
+/// Empty file that exists once the member has served with these certificates.
+pub const STARTED_MARK: &str = "STARTED";
 
 /// Common name of all members. The peer port accepts no other, so a client cannot act as a member.
 pub const MEMBER_NAME: &str = "kvd-member";
@@ -85,11 +87,11 @@ impl Authority {
         Ok(Self { certificate: read(CA_CERTIFICATE)?, key: read(CA_KEY)? })
     }
 
-    /// Writes the CA into a directory. The certificates of another CA in it are removed.
+    /// Writes the CA into a directory. What an earlier member has left there is removed.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         made.with_context(|| format!("cannot create {}", dir.display()))?;
-        for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE] {
+        for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE, STARTED_MARK] {
             // Usually there is none.
             let _ = fs::remove_file(dir.join(name));
         }

@@ -1,17 +1,21 @@
 //! `kvd init`: the first member of a cluster, or new settings for the member of this machine.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use store::boot::open_engine_read_only;
+use store::disk::RealDisk;
+use store::entry::Entry;
 use store::mvcc::StoreOptions;
+use store::wal::{ReadableRecord, read_damaged};
 
 use super::address::{self, Address};
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::{TWO_MEMBERS, instructions, member_settings, quoted};
-use crate::config::Config;
 use crate::http::client_runtime::runtime;
+use crate::join::check_never_started;
 use crate::join::token::Token;
 use crate::join::tokens::{FIRST_TOKEN_FILE, NewToken};
 use crate::limits::{self, FIRST_TOKEN_TTL, FIRST_TOKEN_USES};
@@ -24,17 +28,21 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let has_authority = dir.join(pki::CA_CERTIFICATE).exists();
     let address = own_address(arguments, machine, has_authority)?;
     let mut settings = member_settings::merge(arguments, machine, &address)?;
-    let has_joined = machine.previous.text("initial-cluster-state") == "existing";
-    ensure!(
-        machine.identity.is_some() || !has_joined,
-        "the member of this machine has joined a cluster and has no data; run kvctl member replace \
-         {} on another member. To found a new cluster instead, remove {}",
-        machine.name,
-        quoted(&machine.config_file)
-    );
-    if has_joined {
-        // Without its data, the member must not found a cluster.
-        member_settings::set(&mut settings, "initial-cluster-state", "existing");
+    if machine.identity.is_none() {
+        check_never_started(&dir, &machine.name)?;
+        ensure!(
+            !has_authority || machine.previous.text("initial-cluster-state") != "existing",
+            "kvd join has begun to set up this machine; repeat that command. To found a new cluster \
+             instead, remove {}",
+            quoted(&dir)
+        );
+    } else {
+        // The member may be in the middle of a replacement.
+        for name in ["initial-cluster-state", "replace-member"] {
+            if let Some(given) = machine.previous.given(name) {
+                member_settings::set(&mut settings, name, given.text.clone());
+            }
+        }
     }
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
@@ -43,6 +51,10 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     }
 
     let authority = if has_authority { Authority::read(&dir)? } else { Authority::generate()? };
+    let has_moved = has_authority
+        && machine.identity.is_some()
+        && member_settings::previous_address(machine).is_some_and(|old| old != address);
+    let needs_token = !has_moved || arguments.token_file.is_some();
     let token = Token::generate(authority.fingerprint()?);
     if let Some(file) = &arguments.token_file {
         replace_file(file, &format!("{token}\n"), 0o600)?;
@@ -51,11 +63,16 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         authority.write(&dir)?;
     }
     pki::renew_certificates(&config)?;
-    let (ttl, uses) = (FIRST_TOKEN_TTL, FIRST_TOKEN_USES);
-    let first = NewToken { hash: token.hash(), ttl, uses, replaces: None };
-    replace_file(&dir.join(FIRST_TOKEN_FILE), &serde_json::to_string(&first)?, 0o600)?;
+    let summary = if needs_token {
+        let (ttl, uses) = (FIRST_TOKEN_TTL, FIRST_TOKEN_USES);
+        let first = NewToken { hash: token.hash(), ttl, uses, replaces: None };
+        replace_file(&dir.join(FIRST_TOKEN_FILE), &serde_json::to_string(&first)?, 0o600)?;
+        invitation(arguments, machine, &address, &token)
+    } else {
+        format!("The member {} keeps its data, and has the new address {address}.", machine.name)
+    };
     machine.write_settings(&settings)?;
-    machine.start(&report(arguments, machine, &config, &address, &token))
+    machine.start(&format!("{summary}\n\n{}", instructions(machine, &config)))
 }
 
 /// Returns the address that was given, or the one that the member has had if it is still valid, or else
@@ -90,10 +107,7 @@ fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
             .members
             .len()
     } else {
-        let engine = machine.data_dir.join("member/db");
-        // A damaged engine is rebuilt at the start.
-        let store = open_engine_read_only(&engine, StoreOptions::default()).ok().flatten();
-        store.map_or(0, |store| store.members().len())
+        stored_members(&machine.data_dir)?
     };
     let members = members.max(member_settings::check(&machine.previous)?.initial_cluster.len());
     ensure!(
@@ -105,10 +119,31 @@ fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn report(
+/// Returns the number of members in the data of a stopped member: in its log, or else in its engine.
+fn stored_members(data_dir: &Path) -> anyhow::Result<usize> {
+    let engine = open_engine_read_only(&data_dir.join("member/db"), StoreOptions::default());
+    let engine = engine.ok().flatten();
+    let applied = engine.as_ref().map(|store| store.applied()).unwrap_or_default();
+    let mut members = engine.map_or(0, |store| store.members().len());
+    let log = read_damaged(&RealDisk, &data_dir.join("member/wal"), applied, &mut |record| {
+        if let ReadableRecord::Entry(_, payload) = record
+            && let Ok(Entry::Membership(membership)) = Entry::decode(payload)
+        {
+            members = membership.nodes.len();
+        }
+    })?;
+    ensure!(
+        members > 0 && log.damage.is_none(),
+        "cannot read the members from {}; start and stop the member once, and repeat this command",
+        quoted(data_dir)
+    );
+    Ok(members)
+}
+
+/// Returns the text with the command for further machines.
+fn invitation(
     arguments: &Arguments,
     machine: &Machine,
-    config: &Config,
     address: &Address,
     token: &Token,
 ) -> String {
@@ -126,8 +161,7 @@ fn report(
         "The member {} at {address} {data}. On each further machine, run:\n\n  \
          {sudo}kvd join {address} {token}\n\n\
          The token is valid for {ttl} and {FIRST_TOKEN_USES} machines; kvctl member token create makes another.\n\
-         {TWO_MEMBERS}. Three go on without one.\n\n{}",
-        machine.name,
-        instructions(machine, config)
+         {TWO_MEMBERS}. Three go on without one.",
+        machine.name
     )
 }

@@ -1,7 +1,9 @@
 //! `kvd join`: asks a member to add this machine, and starts the new member.
 
+use std::fs;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
@@ -205,12 +207,31 @@ async fn ask(
     messages::receive(&mut stream).await.map_err(HandshakeError::Io)
 }
 
-/// Moves the data of a member that was removed out of the way.
+/// Moves the data of a member that is removed or replaced out of the way.
 fn move_old_data(machine: &Machine) -> anyhow::Result<()> {
     let Some(old) = machine.identity else { return Ok(()) };
-    let from = machine.data_dir.join("member");
-    let to = machine.data_dir.join(format!("removed-member-{:x}", old.member));
-    std::fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
-    say(&format!("The data of the removed member is in {}, and can be deleted.", quoted(&to)));
+    let (from, name) =
+        (machine.data_dir.join("member"), format!("removed-member-{:x}", old.member));
+    // With `--wal-dir`. The log moves first: the next attempt finds it through this link only.
+    if from.join("wal").is_symlink() {
+        let log = from.join("wal").canonicalize()?;
+        let moved = move_files(&log, &log.join(&name));
+        moved.with_context(|| format!("cannot move the log in {}", log.display()))?;
+        say(&format!("The log of the old member is in {}.", quoted(&log.join(&name))));
+    }
+    let to = machine.data_dir.join(name);
+    fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
+    say(&format!("The data of the old member is in {}. kvd does not use it.", quoted(&to)));
+    Ok(())
+}
+
+fn move_files(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            fs::rename(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
     Ok(())
 }

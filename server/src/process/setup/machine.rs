@@ -125,7 +125,13 @@ impl Machine {
         if self.identity.is_some() && !self.is_service {
             drop(DataDir::open_existing(&self.data_dir)?);
         }
-        drop(BoundListeners::bind(config)?);
+        // The remedy in the error names options that these commands do not take.
+        let cause =
+            |error: anyhow::Error| format!("{error:#}").split("; ").next().map(str::to_owned);
+        if let Err(error) = BoundListeners::bind(config) {
+            let cause = cause(error).unwrap_or_default();
+            bail!("{cause}; stop the program that has the port, or give another --address");
+        }
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.data_dir);
         made.with_context(|| format!("cannot create {}; give --data-dir", self.data_dir.display()))
     }

@@ -17,7 +17,7 @@ use self::machine::Machine;
 use crate::config::Config;
 use crate::net::tls::pki;
 
-const TWO_MEMBERS: &str = "Two members survive the loss of a disk, but stop when either fails";
+const TWO_MEMBERS: &str = "Two members keep the data twice, but stop when either fails";
 
 /// Runs the command. `args` begin with `init` or `join`. In the foreground, the member replaces this
 /// process. A [`config::Error`](crate::config::Error) in the result has the exit code.
