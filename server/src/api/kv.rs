@@ -129,6 +129,10 @@ impl Kv {
         }
     }
 
+    async fn wait_for_deletion(&self, range: &RangeRequest) {
+        self.replica.wait_for_deletion(|store| store.deletion_overlaps(range)).await;
+    }
+
     /// Returns the response without the IDs in its header.
     async fn read_range(&self, client: &Client, range: &RangeRequest) -> KvResult<RangeResponse> {
         self.barrier(range.serializable).await?;
@@ -153,6 +157,7 @@ impl Kv {
             let step = match read.try_step().map_err(status::read_failed)? {
                 Some(step) => step,
                 None => {
+                    Box::pin(self.wait_for_deletion(range)).await;
                     let (rest, step) = Box::pin(disk::step(read, RangeRead::step)).await?;
                     read = rest;
                     step
@@ -183,6 +188,10 @@ impl Kv {
             let step = match read.try_step().map_err(status::read_failed)? {
                 Some(step) => step,
                 None => {
+                    let op = Op::Txn(txn.clone());
+                    self.replica
+                        .wait_for_deletion(|store| store.deletion_conflicts_with(&op))
+                        .await;
                     let (rest, step) = disk::step(read, TxnRead::step).await?;
                     read = rest;
                     step
@@ -331,6 +340,7 @@ impl kv_server::Kv for Kv {
             return Ok(response_buffer::with_reservation(stream, claim));
         }
         self.barrier(range.serializable).await?;
+        self.wait_for_deletion(&range).await;
         let pass = self.replica.authorizer().authorize(&client, &[Need::of_range(&range)]).await?;
         let read = self.replica.store().range_stream(&range).map_err(status::refused)?;
         let (replica, identity) = (self.replica.clone(), self.identity);

@@ -23,7 +23,10 @@ const GATES: &[(&str, Effect)] = &[
     ("InitialCorruptCheck", Effect::Used),
     ("LeaseCheckpoint", Effect::None(LEASE_CHECKPOINTS)),
     ("LeaseCheckpointPersist", Effect::None(LEASE_CHECKPOINTS)),
-    ("PriorityRequest", Effect::None("kvd always admits lease revocations before other requests")),
+    (
+        "PriorityRequest",
+        Effect::None("lease revocations always have twice the limit of other requests"),
+    ),
     ("SetMemberLocalAddr", Effect::Used),
     ("StopGRPCServiceOnDefrag", Effect::Used),
     ("TxnModeWriteWithSharedBuffer", Effect::None(NO_READ_BUFFER)),

@@ -145,7 +145,7 @@ pub struct Config {
     pub retention: Retention,
     /// Number of revisions that a compaction removes at a time; None: the store's default.
     pub compaction_batch: Option<usize>,
-    /// Pause between two batches of a compaction; None: no pause.
+    /// Pause between two steps of a compaction; None: no pause.
     pub compaction_pause: Option<Duration>,
     /// Unused bytes in the engine's files from which they are defragmented at the start.
     pub defragment_threshold: Option<u64>,

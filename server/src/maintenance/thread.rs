@@ -32,7 +32,7 @@ pub struct MaintenanceThread {
     /// Returns the free bytes that only the log may use, for a disk of the given size.
     pub disk_reserve: Box<dyn Fn(u64) -> u64 + Send>,
     pub retention: Retention,
-    /// Pause between two batches of a compaction.
+    /// Pause between two steps of a compaction.
     pub compaction_pause: Option<Duration>,
     /// Requests a snapshot from the raft thread.
     pub request_snapshot: watch::Sender<u64>,
@@ -62,11 +62,11 @@ impl MaintenanceThread {
         self.check_disk_space();
         while signals.wait(pause) {
             self.check_disk_space();
-            if self.shared.admission.disk.is_full() {
-                self.snapshots.remove_extra_files()?;
+            if self.is_short_of_space() {
+                self.snapshots.remove_extra_files(self.store().applied())?;
             }
             pause = self.compact(&mut next_batch)?.min(limits::MAINTENANCE_INTERVAL);
-            if !self.store().checkpoint_due() {
+            if !self.is_checkpoint_due() {
                 self.free_unused_space()?;
             } else if self.checkpoint()? {
                 last_checkpoint = Instant::now();
@@ -86,6 +86,16 @@ impl MaintenanceThread {
     fn store(&self) -> Arc<store::mvcc::Store> {
         let current: &StoreHandle = &self.shared.current;
         current.load()
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.shared.admission.disk.level() != DiskLevel::Sufficient
+    }
+
+    /// Also true before the log is purged beyond the engine, which a start would have to rebuild then.
+    fn is_checkpoint_due(&self) -> bool {
+        let store = self.store();
+        store.checkpoint_due() || store.checkpointed().index < self.last_unneeded_entry()
     }
 
     /// Returns the log bytes that earlier runs have written since the newest snapshot file.
@@ -136,7 +146,7 @@ impl MaintenanceThread {
         }
     }
 
-    /// Removes compacted rows: one batch if there are pauses between batches, or else until none are
+    /// Removes compacted rows: one step if there are pauses between steps, or else until none are
     /// left or a checkpoint is overdue. Returns the time until there is more to do.
     fn compact(&self, next_batch: &mut Instant) -> Result<Duration, Fatal> {
         if let Some(early) = next_batch.checked_duration_since(Instant::now()) {
@@ -244,6 +254,9 @@ impl MaintenanceThread {
         let Retention { log_bytes, log_entries, log_files, .. } = self.retention;
         let closed_bytes = log_files.saturating_sub(1).saturating_mul(self.wal.segment_bytes());
         let by_bytes = self.wal.entry_before(older.index, log_bytes);
+        if self.is_short_of_space() {
+            return by_bytes;
+        }
         let by_entries = self.newest_snapshot_index().saturating_sub(log_entries);
         let by_files = self.wal.entry_before(self.store().applied().index, closed_bytes);
         by_bytes.min(by_entries).min(by_files)

@@ -85,7 +85,7 @@ impl AdmissionControl {
         if self.disk.is_full() && may_grow(op) {
             return Err(Unavailable::NoSpace);
         }
-        // A revocation that is refused keeps keys and locks that their owner has given up.
+        // A refused revocation would leave the keys of the lease in place.
         let priority = if matches!(op, Op::LeaseRevoke(_)) { 2 } else { 1 };
         let (all, max) =
             (self.waiting_bytes() as usize + bytes, priority * self.proposal_bytes_max);

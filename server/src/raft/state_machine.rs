@@ -136,10 +136,11 @@ impl StateMachine {
 
     /// Finishes a deletion of many keys on another thread, while later entries are applied.
     fn finish_beside(&self, store: Arc<Store>, deletion: DeferredDeletion) {
-        let (hub, waker) = (self.hub.clone(), self.waker.clone());
+        let (hub, waker, current) = (self.hub.clone(), self.waker.clone(), self.current.clone());
         hub.reserve(deletion.revision);
         tokio::task::spawn_blocking(move || {
             hub.publish_reserved(deletion.finish(&store));
+            current.on_deletion_finished();
             // A checkpoint may be due, and a compaction may have waited.
             waker.wake();
         });

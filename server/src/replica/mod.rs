@@ -143,6 +143,11 @@ impl Replica {
         }
     }
 
+    /// Returns when a request does not need a deferred deletion to be finished.
+    pub async fn wait_for_deletion(&self, needs_it: impl Fn(&Store) -> bool) {
+        self.shared.current.wait_for_deletion(needs_it).await;
+    }
+
     /// Authentication and authorization of clients.
     pub fn authorizer(&self) -> &Authorizer {
         &self.shared.authorizer
@@ -175,7 +180,11 @@ impl Replica {
     ) -> Result<Completion, Unavailable> {
         let ReplicaContext { admission, quota, completion_queues, .. } = &*self.shared;
         let op = command.op.as_ref().expect("a proposed command has an operation");
-        let store = self.store();
+        let mut store = self.store();
+        if store.deletion_conflicts_with(op) {
+            Box::pin(self.wait_for_deletion(|store| store.deletion_conflicts_with(op))).await;
+            store = self.store();
+        }
         let mut verdict = quota.check(&store, admission.waiting_bytes(), op);
         let is_delayed = admission.is_delaying(&store);
         drop(store);

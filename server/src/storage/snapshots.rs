@@ -142,7 +142,7 @@ impl Snapshots {
         // Twice the size of the file must be free, so that it does not fill the disk.
         let has_room = || self.space.has_room(2 * (sizes.live_bytes + sizes.history_bytes));
         if !has_room() {
-            self.remove_extra_files()?;
+            self.remove_extra_files(store.applied())?;
             if !has_room() {
                 return Ok(None);
             }
@@ -153,13 +153,15 @@ impl Snapshots {
         }
     }
 
-    /// Removes the files that are kept on request only.
-    pub fn remove_extra_files(&self) -> Result<(), Fatal> {
+    /// Removes all files but the newest two, and the newest one that has no entries after `applied`.
+    pub fn remove_extra_files(&self, applied: LogId) -> Result<(), Fatal> {
         // The writer of a file removes old ones itself.
         let Ok(_one) = self.write_lock.try_lock() else { return Ok(()) };
         if self.kept_files > 2 {
-            let in_use = self.lock().files.last().map(|file| file.path.clone());
-            snapshot::prune(&self.places.snap, 2, &in_use.unwrap_or_default())?;
+            let in_use = self.newest(applied).map(|newest| newest.path).unwrap_or_default();
+            snapshot::prune(&self.places.snap, 2, &in_use)?;
+            // Older files are never used: `applied` only grows.
+            self.lock().files.retain(|it| it.path == in_use || it.applied.index > applied.index);
         }
         Ok(())
     }
@@ -432,9 +434,13 @@ mod tests {
         }
         assert_eq!(member.snapshots.purgeable().unwrap().index, 4);
         let space = Space::new(member.data_dir.path().to_owned(), member.wal.clone());
-        member.snapshots.space = space.with_margin(u64::MAX);
+        let Snapshots { places, options, .. } = &member.snapshots;
+        let restarted =
+            Snapshots::open(places.clone(), options.clone(), space.with_margin(u64::MAX));
+        member.snapshots = restarted.unwrap().keeping(4);
         assert!(!member.snapshots.prepare(&member.store).unwrap());
         assert_eq!(member.files(), 2);
+        assert!(member.snapshots.newest(member.store.applied()).unwrap().path.exists());
     }
 
     #[test]

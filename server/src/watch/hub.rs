@@ -138,7 +138,10 @@ impl Hub {
     /// Publishes a reserved revision, unless a snapshot was installed meanwhile. Called by any thread.
     pub fn publish_reserved(&self, events: Arc<RevisionEvents>) {
         let (revision, run) = (events.main, vec![events]);
-        let run = (run_bytes(&run), Arc::new(run));
+        // The exact size of a run that does not fit into the ring takes long and does not matter.
+        let least = run[0].events.len() * size_of::<ChangeEvent>();
+        let bytes = if least > self.limits.ring_bytes { least } else { run_bytes(&run) };
+        let run = (bytes, Arc::new(run));
         self.release(|held| held.fill(revision, run));
     }
 

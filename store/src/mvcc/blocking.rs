@@ -40,9 +40,7 @@ impl Store {
     /// if it deletes so many keys that this takes as long, or has to finish a deferred deletion.
     pub fn apply_would_block(&self, command: &Command) -> bool {
         let keys = match &command.op {
-            Some(op) if self.state.has_deletion() && self.state().deletion_conflicts_with(op) => {
-                return true;
-            }
+            Some(op) if self.deletion_conflicts_with(op) => return true,
             Some(Op::Put(request)) => keys_of_put(request),
             Some(Op::DeleteRange(request)) => match keys_of_delete(&self.state(), request) {
                 Some(keys) => keys,

@@ -120,6 +120,11 @@ impl Store {
         state.frozen.is_none() && bytes >= self.options.recent_bytes_max
     }
 
+    /// The last log entry whose effects are in the engine. Waits for a checkpoint in progress.
+    pub fn checkpointed(&self) -> LogId {
+        self.checkpointing.lock().expect("a panic ends the process").applied
+    }
+
     /// Frees some of the disk space that removed rows take. Returns false if there is none.
     pub fn free_unused_space(&self) -> Result<bool, Fatal> {
         let work = self.checkpointing.lock().expect("a panic ends the process");

@@ -140,8 +140,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Takes the hashes of the pending compactions, unless a removal must wait for a reader or a
-    /// checkpoint. A snapshot file does not have the rows that are needed to take them later.
+    /// Takes the hashes of the pending compactions, unless a removal must wait as in
+    /// [`Store::compact_step`]. A snapshot file does not have the rows that are needed to take them later.
     pub fn take_compaction_hashes(&self) -> Result<(), Fatal> {
         let is_untaken = || {
             let state = self.state();

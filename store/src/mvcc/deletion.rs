@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::internal::command::Op;
 
 use super::index::{IndexVisitor, LeafAction};
@@ -162,6 +162,18 @@ impl State {
 }
 
 impl Store {
+    /// True if this command would have to finish the deferred deletion first.
+    pub fn deletion_conflicts_with(&self, op: &Op) -> bool {
+        self.state.has_deletion() && self.state().deletion_conflicts_with(op)
+    }
+
+    /// True if this range would have to finish the deferred deletion first.
+    pub fn deletion_overlaps(&self, range: &RangeRequest) -> bool {
+        let revision = if range.revision > 0 { range.revision } else { i64::MAX };
+        self.state.has_deletion()
+            && self.state().is_deleting(KeySpan::of(&range.key, &range.range_end), revision)
+    }
+
     /// Does a bounded step of the deferred deletion, if its revision is at most `upto`. Returns true
     /// if it needs another step.
     pub(super) fn deletion_step(&self, upto: i64) -> bool {

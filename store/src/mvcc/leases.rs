@@ -66,7 +66,7 @@ impl Lease {
     }
 }
 
-/// Position of a lease in [`Leases`]. Valid as long as the lease exists.
+/// Position of a lease in [`Leases`]. Valid until [`Leases::release`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseHandle(NonZeroU32);
 

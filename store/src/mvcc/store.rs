@@ -208,11 +208,14 @@ impl Store {
 
     /// Excludes commands, once all that were applied are complete.
     pub(super) fn between_commands(&self) -> MutexGuard<'_, ApplyPosition> {
-        // First without the lock, so that commands are applied meanwhile.
-        self.finish_deletion(i64::MAX);
-        let cursor = self.cursor.lock().expect("a panic ends the process");
-        self.finish_deletion(i64::MAX);
-        cursor
+        loop {
+            // Without the lock, so that commands are applied meanwhile.
+            self.finish_deletion(i64::MAX);
+            let cursor = self.cursor.lock().expect("a panic ends the process");
+            if !self.state.has_deletion() {
+                return cursor;
+            }
+        }
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {

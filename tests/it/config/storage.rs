@@ -67,7 +67,7 @@ async fn snapshots_follow_the_count_of_entries_and_of_files() {
 async fn the_log_keeps_the_entries_for_members_that_lag() {
     const KEPT: u64 = 70;
     let kept = format!("--snapshot-catchup-entries={KEPT}");
-    let (cluster, mut client) = start(&["--snapshot-count=20", &kept]).await;
+    let (mut cluster, mut client) = start(&["--snapshot-count=20", &kept]).await;
     for _ in 0..6 {
         write_until_snapshot(&cluster, &mut client, 10, 64 << 10).await;
         let (purged, newest) = (cluster.purged(0), snapshots(&cluster).pop().unwrap());
@@ -75,6 +75,9 @@ async fn the_log_keeps_the_entries_for_members_that_lag() {
     }
     let purged = async || (cluster.purged(0) > 0).then_some(());
     cluster.wait("the log is purged", purged).await.unwrap();
+    cluster.kill(0).unwrap();
+    cluster.start_again(0).unwrap();
+    assert!(!cluster.node(0).log().contains("before the log begins"), "the engine was rebuilt");
 }
 
 #[tokio::test]

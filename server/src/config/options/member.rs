@@ -140,8 +140,8 @@ pub static LIMITS: &[OptionSpec] = &[
         "raft-read-timeout",
         Duration,
         "5s",
-        "Time after which a silent connection between members is closed, at least 5s. With the \
-         default, it is derived from --election-timeout.",
+        "Time for the response to a ping between members, at least 5s. With the default, it is the \
+         election timeout for connections of this member, and 20s for those of others.",
     ),
     option(
         "raft-write-timeout",

@@ -60,8 +60,13 @@ pub static OPTIONS: &[OptionSpec] = &[
         "Number of revisions that a compaction removes at a time; 0 means the default.",
     )
     .experimental(),
-    option("compaction-sleep-interval", Duration, "0s", "Pause between compaction batches.")
-        .experimental(),
+    option(
+        "compaction-sleep-interval",
+        Duration,
+        "0s",
+        "Pause after each batch that a compaction hashes or removes.",
+    )
+    .experimental(),
     option(
         "feature-gates",
         Gates,

@@ -29,12 +29,15 @@ fn is_deleting(harness: &Harness) -> bool {
 
 fn put_would_block(harness: &Harness, key: &str) -> bool {
     let put = PutRequest { key: key.into(), ..PutRequest::default() };
-    harness.store.apply_would_block(&Command::from(Op::Put(put)))
+    let conflicts = harness.store.deletion_conflicts_with(&Op::Put(put.clone()));
+    assert_eq!(harness.store.apply_would_block(&Command::from(Op::Put(put))), conflicts);
+    conflicts
 }
 
 fn range_would_block(harness: &Harness, key: &str, revision: i64) -> bool {
     let request = RangeRequest { key: key.into(), revision, ..RangeRequest::default() };
     let step = harness.store.range(&request).unwrap().try_step().unwrap();
+    assert_eq!(harness.store.deletion_overlaps(&request), step.is_none());
     !matches!(step, Some(Step::Done(_)))
 }
 
