@@ -88,12 +88,30 @@ pub(crate) fn revoke(endpoint: &str, id: i64) -> Result<()> {
     })
 }
 
-/// Deletes all keys with this prefix in one call.
-pub(crate) fn delete(endpoint: &str, prefix: &str) -> Result<()> {
+/// Returns key and range end for all keys with this prefix.
+fn prefix_range(prefix: &str) -> Result<(Vec<u8>, Vec<u8>)> {
     let key = prefix.as_bytes().to_vec();
     let mut range_end = key.clone();
     // The prefix ends with a slash, so this is the next key after all that begin with it.
     *range_end.last_mut().context("an empty prefix")? += 1;
+    Ok((key, range_end))
+}
+
+/// Fails if there is a key with this prefix. The read waits for a deletion that the server has deferred.
+pub(crate) fn check_deleted(endpoint: &str, prefix: &str) -> Result<()> {
+    let (key, range_end) = prefix_range(prefix)?;
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    block_on(async {
+        match Client::connect(endpoint).await?.kv.range(request).await?.into_inner().count {
+            0 => Ok(()),
+            left => bail!("{left} keys are not deleted"),
+        }
+    })
+}
+
+/// Deletes all keys with this prefix in one call.
+pub(crate) fn delete(endpoint: &str, prefix: &str) -> Result<()> {
+    let (key, range_end) = prefix_range(prefix)?;
     block_on(async {
         let mut client = Client::connect(endpoint).await?;
         client.kv.delete_range(DeleteRangeRequest { key, range_end, ..Default::default() }).await?;

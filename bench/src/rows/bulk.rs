@@ -133,6 +133,9 @@ pub(super) fn compaction(servers: &Servers<'_>, size: &RunSize) -> Result<Figure
 pub(super) fn lease_end(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
     let lease = admin::grant(&servers.url())?;
     many_puts(size.keys).fill_in_batches(&servers.leader()?, 0, lease)?;
-    let revoke = || admin::revoke(&servers.url(), lease);
+    let revoke = || {
+        admin::revoke(&servers.url(), lease)?;
+        admin::check_deleted(&servers.url(), &many_puts(size.keys).prefix)
+    };
     Ok(beside_small_calls(servers, "revoked lease", size.settle_time, revoke)?.figures())
 }
