@@ -407,3 +407,38 @@ fn a_join_that_only_waited_leaves_its_token_to_the_next() {
     wait("it is a voter", || c.output().contains("is a voter").then_some(()));
     a.wait_for_voters(&[&a, &c, &d]);
 }
+
+#[test]
+fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
+    const DELAY: Duration = Duration::from_secs(2);
+    let site = Site::new();
+    let mut a = site.init("a", &format!(" --auto-replace={DELAY:?}"));
+    let (mut b, mut c) = (site.join("b", &a), site.join("c", &a));
+    a.wait_for_voters(&[&a, &b, &c]);
+    a.kvctl("put key value");
+    let join = format!("join {} --token-file a.token", b.address);
+    assert!(site.refused("c", "other", &join).contains("the member c has the same name"));
+
+    // A new disk with a token. The member b has taken over the option.
+    c.kill();
+    let began = Instant::now();
+    let c = site.set_up("c", "new-c", &c.address, &join);
+    wait("c is a voter", || c.output().contains("is a voter").then_some(()));
+    assert!(began.elapsed() >= DELAY && c.output().contains("replaces it after 2 seconds"));
+
+    // The settings and certificates are left. Nothing happens while the others have no quorum.
+    let mark = a.data_dir.join("pki/STARTED");
+    wait("a knows the others", || {
+        (fs::read_to_string(&mark).ok()?.lines().count() == 2).then_some(())
+    });
+    let old_id = a.header()["member_id"].clone();
+    a.kill();
+    b.kill();
+    fs::remove_dir_all(a.data_dir.join("member")).unwrap();
+    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    wait("a waits for a quorum", || a.output().contains("the cluster has no leader").then_some(()));
+    let b = site.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
+    assert_eq!(a.kvctl("get key --print-value-only"), "value");
+    b.wait_for_voters(&[&a, &b, &c]);
+    assert_ne!(a.header()["member_id"], old_id);
+}

@@ -21,6 +21,8 @@ pub struct JoinConfig {
     pub auto_promote: bool,
     /// The member that this one removes when it has caught up.
     pub replaces: Option<u64>,
+    /// Time after which a member that has come back without its data is replaced. None: never.
+    pub auto_replace: Option<Duration>,
     /// True if this member writes its peer URLs into the member list when they have changed.
     pub updates_peer_urls: bool,
 }
@@ -32,6 +34,8 @@ impl JoinConfig {
             certificate_lifetime: s.parse("certificate-lifetime", lifetime)?,
             auto_promote: s.parse("auto-promote", value::boolean)?,
             replaces: s.parse_changed("replace-member", member_id)?,
+            auto_replace: Some(s.parse("auto-replace", value::duration)?)
+                .filter(|it| !it.is_zero()),
             updates_peer_urls: s.parse("auto-update-peer-urls", value::boolean)?,
         })
     }

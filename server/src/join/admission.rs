@@ -1,13 +1,15 @@
 //! Answers `kvd join`: checks the token, and adds the machine as a learner.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::kvdpb::join_token::State;
 use store::mvcc::Member;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
+use super::auto_replace::{AutoReplace, Decision};
 use super::membership;
 use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
@@ -16,7 +18,7 @@ use crate::config::Url;
 use crate::consensus::Unavailable;
 use crate::limits;
 use crate::net::tls::Stream;
-use crate::net::tls::pki::Authority;
+use crate::net::tls::pki::{Authority, Fingerprint};
 use crate::raft::requests::{Admin, AdminError};
 use crate::raft::types::Node;
 use crate::raft::{Change, ChangeError, Identity};
@@ -25,29 +27,11 @@ use crate::replica::Replica;
 const NEW_TOKEN: &str =
     "run kvctl member token create on a member, and use the line that it prints";
 
-/// Answers connections until the member stops.
-pub(super) async fn serve(
+pub(super) struct Admitter {
     replica: Replica,
     identity: Identity,
     pki_dir: PathBuf,
-    mut connections: mpsc::Receiver<Stream>,
-) {
-    let places = Arc::new(Semaphore::new(limits::JOIN_CONNECTIONS_MAX));
-    while let (Ok(place), Some(mut stream)) =
-        (places.clone().acquire_owned().await, connections.recv().await)
-    {
-        let (replica, pki_dir) = (replica.clone(), pki_dir.clone());
-        tokio::spawn(async move {
-            let _place = place;
-            let request = timeout(limits::JOIN_MESSAGE_TIMEOUT, messages::receive(&mut stream));
-            let Ok(Ok(request)) = request.await else { return };
-            let admitted = admit(&replica, identity, &pki_dir, &request).await;
-            let response = admitted.map_or_else(|other| *other, JoinResponse::Admitted);
-            // A machine that gets no response asks again.
-            let _ =
-                timeout(limits::JOIN_MESSAGE_TIMEOUT, messages::send(&mut stream, &response)).await;
-        });
-    }
+    auto_replace: Option<AutoReplace>,
 }
 
 /// Any response but an admission.
@@ -67,51 +51,136 @@ impl From<Unavailable> for NotAdmitted {
     }
 }
 
-async fn admit(
-    replica: &Replica,
-    identity: Identity,
-    pki_dir: &Path,
-    request: &JoinRequest,
-) -> Result<Admission, NotAdmitted> {
-    let hash = Token::parse(&request.token).map(|token| token.hash()).unwrap_or_default();
-    let token = tokens::list(replica).await?.into_iter().find(|token| token.hash == hash);
-    let unknown = || refused(format!("the cluster does not know this token; {NEW_TOKEN}"));
-    let mut token = token.ok_or_else(unknown)?;
-    let members = replica.store().members();
-    check_request(request)?;
-    check_data(replica, identity, request.data, token.record.replaces)?;
-    let earlier = earlier_use(replica, &token, request);
-    let replaced = members.iter().find(|member| Some(member.id) == token.record.replaces);
-    check_token(&token, earlier.is_some(), replaced.is_some())?;
-    let may_conflict = |it: &&Member| ![earlier, token.record.replaces].contains(&Some(it.id));
-    members.iter().filter(may_conflict).try_for_each(|member| check_distinct(member, request))?;
-    let authority = Authority::read(pki_dir).map_err(|error| refused(format!("{error:#}")))?;
-    let has_address = |old: &&Member| old.peer_urls.contains(&request.peer_url);
-    if let Some(old) = replaced.filter(has_address)
-        && membership::is_running(old).await
-    {
-        let why = "the old member still runs at this address; stop it, or give another --address";
-        return Err(refused(why.to_owned()));
+impl Admitter {
+    pub(super) fn new(
+        replica: Replica,
+        identity: Identity,
+        pki_dir: PathBuf,
+        auto_replace: Option<Duration>,
+    ) -> Arc<Self> {
+        let auto_replace = auto_replace.map(AutoReplace::new);
+        Arc::new(Self { replica, identity, pki_dir, auto_replace })
     }
 
-    let id = use_token(replica, &mut token, request, earlier).await?;
-    // Two members cannot have one address, and a cluster has one learner at a time.
-    if let Some(old) = replaced.filter(|old| has_address(old) || old.is_learner) {
-        change(replica, Change::Remove { id: old.id }).await?;
+    /// Answers connections until the member stops.
+    pub(super) async fn serve(self: Arc<Self>, mut connections: mpsc::Receiver<Stream>) {
+        let places = Arc::new(Semaphore::new(limits::JOIN_CONNECTIONS_MAX));
+        while let (Ok(place), Some(stream)) =
+            (places.clone().acquire_owned().await, connections.recv().await)
+        {
+            let this = self.clone();
+            tokio::spawn(async move {
+                this.answer(stream).await;
+                drop(place);
+            });
+        }
     }
-    let node = Node { peer_urls: vec![request.peer_url.clone()], ..Node::default() };
-    change(replica, Change::Add { id, node, learner: true, replaces: replaced.is_some() }).await?;
-    replica.read_barrier().await?;
-    tracing::info!("admitted {} at {} as member {id:x}", request.name, request.peer_url);
-    let members = replica.store().members();
-    let replaces = token.record.replaces.filter(|old| members.iter().any(|it| it.id == *old));
-    let stays = |member: &&Member| !member.is_learner && Some(member.id) != replaces;
-    Ok(Admission {
-        authority,
-        initial_cluster: initial_cluster(&members, id, &request.name),
-        replaces,
-        voters: members.iter().filter(stays).count() + 1,
-    })
+
+    async fn answer(&self, mut stream: Stream) {
+        let request = timeout(limits::JOIN_MESSAGE_TIMEOUT, messages::receive(&mut stream));
+        let Ok(Ok(request)) = request.await else { return };
+        let response =
+            self.decide(&request).await.map_or_else(|other| *other, JoinResponse::Admitted);
+        // A machine that gets no response asks again.
+        let _ = timeout(limits::JOIN_MESSAGE_TIMEOUT, messages::send(&mut stream, &response)).await;
+    }
+
+    async fn decide(&self, request: &JoinRequest) -> Result<Admission, NotAdmitted> {
+        check_request(request)?;
+        let unusable = |error| refused(format!("{error:#}"));
+        let authority = Authority::read(&self.pki_dir).map_err(unusable)?;
+        let of_members = Token::of_authority(&authority).map_err(unusable)?;
+        let hash = Token::parse(&request.token).map(|token| token.hash()).unwrap_or_default();
+        let token = tokens::list(&self.replica).await?.into_iter().find(|token| token.hash == hash);
+        let has_key = hash == of_members.hash();
+        let is_plain =
+            |it: &StoredToken| it.state() == State::Valid && it.record.replaces.is_none();
+        if request.data.is_none() && (has_key || token.as_ref().is_some_and(is_plain)) {
+            self.check_is_lost(request, has_key, of_members.authority).await?;
+        }
+        match token {
+            Some(token) => self.admit(request, token, authority).await,
+            None if has_key => Err(refused(format!(
+                "it has no --auto-replace, or no stopped member of this name; run kvctl member \
+                 replace {} on a member, or kvctl member token create if it was removed",
+                request.name
+            ))),
+            None => Err(refused(format!("the cluster does not know this token; {NEW_TOKEN}"))),
+        }
+    }
+
+    /// With `--auto-replace`, responds to a machine that has come back without its data.
+    async fn check_is_lost(
+        &self,
+        request: &JoinRequest,
+        has_key: bool,
+        authority: Fingerprint,
+    ) -> Result<(), NotAdmitted> {
+        // The second is a replacement that was interrupted.
+        let is_its_member = |it: &Member| match it.name.is_empty() {
+            false => it.name == request.name,
+            true => has_key && it.peer_urls.contains(&request.peer_url),
+        };
+        let old = self.replica.store().members().into_iter().find(is_its_member);
+        let (Some(auto), Some(old)) = (&self.auto_replace, old) else { return Ok(()) };
+        match auto.decide(&self.replica, &old, authority).await? {
+            Decision::Running => Ok(()),
+            Decision::Replace(token) => Err(JoinResponse::UseToken(token.to_string()).into()),
+            Decision::NotYet => Err(wait(&format!(
+                "the member {} does not respond, and this machine replaces it after {}",
+                request.name,
+                text::humanize_duration(auto.delay.as_secs())
+            ))),
+        }
+    }
+
+    async fn admit(
+        &self,
+        request: &JoinRequest,
+        mut token: StoredToken,
+        authority: Authority,
+    ) -> Result<Admission, NotAdmitted> {
+        let replica = &self.replica;
+        let members = replica.store().members();
+        check_data(replica, self.identity, request.data, token.record.replaces)?;
+        let earlier = earlier_use(replica, &token, request);
+        let replaced = members.iter().find(|member| Some(member.id) == token.record.replaces);
+        check_token(&token, earlier.is_some(), replaced.is_some())?;
+        let may_conflict = |it: &&Member| ![earlier, token.record.replaces].contains(&Some(it.id));
+        members
+            .iter()
+            .filter(may_conflict)
+            .try_for_each(|member| check_distinct(member, request))?;
+        let has_address = |old: &&Member| old.peer_urls.contains(&request.peer_url);
+        if let Some(old) = replaced.filter(has_address)
+            && membership::is_running(old).await
+        {
+            let why =
+                "the old member still runs at this address; stop it, or give another --address";
+            return Err(refused(why.to_owned()));
+        }
+
+        let id = use_token(replica, &mut token, request, earlier).await?;
+        // Two members cannot have one address, and a cluster has one learner at a time.
+        if let Some(old) = replaced.filter(|old| has_address(old) || old.is_learner) {
+            change(replica, Change::Remove { id: old.id }).await?;
+        }
+        let node = Node { peer_urls: vec![request.peer_url.clone()], ..Node::default() };
+        change(replica, Change::Add { id, node, learner: true, replaces: replaced.is_some() })
+            .await?;
+        replica.read_barrier().await?;
+        tracing::info!("admitted {} at {} as member {id:x}", request.name, request.peer_url);
+        let members = replica.store().members();
+        let replaces = token.record.replaces.filter(|old| members.iter().any(|it| it.id == *old));
+        let stays = |member: &&Member| !member.is_learner && Some(member.id) != replaces;
+        Ok(Admission {
+            authority,
+            initial_cluster: initial_cluster(&members, id, &request.name),
+            replaces,
+            auto_replace: self.auto_replace.as_ref().map(|it| it.delay),
+            voters: members.iter().filter(stays).count() + 1,
+        })
+    }
 }
 
 fn check_request(request: &JoinRequest) -> Result<(), NotAdmitted> {

@@ -1,6 +1,7 @@
 //! The messages between `kvd join` and a member: one request and one response, each a line of JSON.
 
 use std::io;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,8 @@ pub enum JoinResponse {
     Admitted(Admission),
     /// The request is to be repeated, for this reason.
     Wait(String),
+    /// The request is to be repeated with this token, which replaces the member of its name.
+    UseToken(String),
     /// The reason and the remedy.
     Refused(String),
     /// The data of the machine belongs to a member of this cluster.
@@ -48,6 +51,8 @@ pub struct Admission {
     pub replaces: Option<u64>,
     /// Number of voters once the new member is one.
     pub voters: usize,
+    /// `--auto-replace` of the member that responds.
+    pub auto_replace: Option<Duration>,
 }
 
 pub async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {

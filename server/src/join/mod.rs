@@ -16,6 +16,7 @@
 //!   that tries again gets the same ID and uses the token once.
 
 mod admission;
+mod auto_replace;
 mod membership;
 pub mod messages;
 pub mod token;
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use self::admission::Admitter;
+pub use self::auto_replace::addresses;
 pub use self::membership::update_peer_urls;
 use crate::config::Config;
 use crate::limits;
@@ -53,7 +56,15 @@ pub async fn start(
         tracing::warn!("{error:#}");
     }
     tokens::import_first(replica, dir).await;
-    tokio::spawn(admission::serve(replica.clone(), identity, dir.clone(), joining));
+    let delay = config.join.auto_replace;
+    tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), delay).serve(joining));
+    if delay.is_some() {
+        tokio::spawn(auto_replace::keep_addresses(
+            replica.clone(),
+            dir.clone(),
+            identity.member_id,
+        ));
+    }
 }
 
 /// Refuses a member without data that has run before. It would found a second cluster, which clients

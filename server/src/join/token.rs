@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::net::tls::pki::Fingerprint;
+use crate::net::tls::pki::{Authority, Fingerprint};
 
 const PREFIX: &str = "K1";
 /// Digits of the fingerprint, and of the secret.
@@ -19,6 +19,11 @@ pub struct Token {
 impl Token {
     pub fn generate(authority: Fingerprint) -> Self {
         Self { authority, secret: rand::random() }
+    }
+
+    /// Returns the token of a machine that has the key of the CA. It is valid for `--auto-replace` only.
+    pub fn of_authority(authority: &Authority) -> anyhow::Result<Self> {
+        Ok(Self { authority: authority.fingerprint()?, secret: authority.secret() })
     }
 
     /// Parses a token in either case, with or without white space in it.

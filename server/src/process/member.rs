@@ -12,7 +12,6 @@ use store::mvcc::{Store, StoreOptions};
 use store::wal::{Recovered, Wal, WalOptions};
 
 use crate::config::{Config, Url};
-use crate::join;
 use crate::limits;
 use crate::process::bootstrap::{self, Origin, PeerTransport};
 use crate::process::{new_cluster, takeover};
@@ -136,9 +135,6 @@ impl Member {
     pub fn open(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<Self> {
         takeover::take_over(config)?;
         if DataDir::read_identity(&config.data_dir)?.is_none() {
-            if let Some(dir) = &config.join.pki_dir {
-                join::check_never_started(dir, &config.name)?;
-            }
             bootstrap::check_list(config)?;
         }
         let data_dir = DataDir::open_with_log(&config.data_dir, config.wal_dir.as_deref())?;

@@ -23,6 +23,7 @@ use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_con
 use crate::net::tls::{self, Connector};
 use crate::process::bootstrap::{self, PeerTransport};
 use crate::process::member::Member;
+use crate::process::setup::replace_if_data_is_lost;
 use crate::process::systemd::ServiceManager;
 use crate::raft;
 use crate::raft::Identity;
@@ -49,6 +50,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         lock_memory()?;
     }
     let _spans = config.tracing.as_ref().map(Exporter::start).transpose()?;
+    // Before the ports are bound: the others replace only a member that does not respond.
+    let config = replace_if_data_is_lost(config)?;
     // Sockets first, so that the data directory is not touched if a port is in use.
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;

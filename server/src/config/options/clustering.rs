@@ -165,6 +165,13 @@ pub static JOIN: &[OptionSpec] = &[
         "8760h",
         "Lifetime of the member's certificate in --pki-dir. It is renewed when a third is left.",
     ),
+    option(
+        "auto-replace",
+        Duration,
+        "0s",
+        "Time after which a member that has come back without its data is replaced, if the others \
+         have a quorum; 0 means only by kvctl member replace. Machines that join take it over.",
+    ),
     option("auto-promote", Bool, "false", "As a learner, become a voter after catching up."),
     option("replace-member", Text, "", "ID of a member that this one removes after catching up."),
     option(

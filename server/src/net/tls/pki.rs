@@ -31,7 +31,7 @@ pub const MEMBER_CERTIFICATE: &str = "member.crt";
 pub const MEMBER_KEY: &str = "member.key";
 pub const CLIENT_CERTIFICATE: &str = "client.crt";
 pub const CLIENT_KEY: &str = "client.key";
-/// Empty file that exists once the member has served with these certificates.
+/// File that exists once the member has served with these certificates.
 pub const STARTED_MARK: &str = "STARTED";
 
 /// Common name of all members. The peer port accepts no other, so a client cannot act as a member.
@@ -102,6 +102,13 @@ impl Authority {
     pub fn fingerprint(&self) -> anyhow::Result<Fingerprint> {
         let der = CertificateDer::from_pem_slice(self.certificate.as_bytes());
         Ok(fingerprint(&der.context("the certificate of the CA is not PEM")?))
+    }
+
+    /// Returns a number that only the holders of the key know.
+    pub fn secret(&self) -> u128 {
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.key.trim().as_bytes());
+        let tag = ring::hmac::sign(&key, b"join token of a member");
+        u128::from_be_bytes(*tag.as_ref().first_chunk().expect("a SHA-256 has 32 bytes"))
     }
 
     /// Writes a new certificate. The key stays, so that the two files always belong together.

@@ -44,7 +44,7 @@ pub(super) fn run(
         peer_url: config.initial_advertise_peer_urls[0].to_string(),
         data: machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member }),
     };
-    let admission = runtime.block_on(ask_until_admitted(machine, member, &token, &request))?;
+    let admission = runtime.block_on(ask_until_admitted(machine, member, &token, request))?;
     drop(runtime);
 
     machine.stop_service()?;
@@ -53,7 +53,10 @@ pub(super) fn run(
     pki::renew_certificates(&config)?;
     set(&mut settings, "initial-cluster", admission.initial_cluster);
     set(&mut settings, "initial-cluster-state", "existing");
-    set(&mut settings, "auto-promote", "true");
+    if let Some(delay) = admission.auto_replace.filter(|_| settings.given("auto-replace").is_none())
+    {
+        set(&mut settings, "auto-replace", format!("{delay:?}"));
+    }
     if let Some(old) = admission.replaces {
         set(&mut settings, "replace-member", format!("{old:x}"));
     }
@@ -101,7 +104,7 @@ fn read_token(arguments: &Arguments) -> anyhow::Result<Token> {
     Ok(Token::parse(&text).map_err(|why| malformed(why).usage())?)
 }
 
-async fn resolve(member: &Address) -> anyhow::Result<Vec<SocketAddr>> {
+pub(super) async fn resolve(member: &Address) -> anyhow::Result<Vec<SocketAddr>> {
     let found = tokio::net::lookup_host((member.host.as_str(), member.port)).await;
     let found = found
         .with_context(|| format!("give the IP address of a member; cannot find {}", member.host))?;
@@ -148,15 +151,16 @@ async fn ask_until_admitted(
     machine: &Machine,
     member: &Address,
     token: &Token,
-    request: &JoinRequest,
+    mut request: JoinRequest,
 ) -> anyhow::Result<Admission> {
     let (places, mut waiting) = (resolve(member).await?, Waiting::default());
     let data = quoted(&machine.data_dir.join("member"));
     loop {
         let answer =
-            tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, ask(&places, token, request)).await;
+            tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, ask(&places, token, &request)).await;
         match answer.unwrap_or_else(|timeout| Err(HandshakeError::Io(timeout.into()))) {
             Ok(JoinResponse::Admitted(admission)) => return Ok(admission),
+            Ok(JoinResponse::UseToken(token)) => request.token = token,
             Ok(JoinResponse::Wait(reason)) => {
                 waiting.report(&reason);
                 waiting.since = None;
@@ -196,7 +200,7 @@ async fn ask_until_admitted(
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     places: &[SocketAddr],
     token: &Token,
     request: &JoinRequest,

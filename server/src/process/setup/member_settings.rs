@@ -65,7 +65,7 @@ fn decided(
     // The common name identifies members, from whichever address they connect.
     let switches =
         ["client-cert-auth", "peer-client-cert-auth", "peer-skip-client-san-verification"];
-    let switches = switches.into_iter().chain(["auto-update-peer-urls"]);
+    let switches = switches.into_iter().chain(["auto-promote", "auto-update-peer-urls"]);
     decided.extend(switches.map(|option| (option, "true".to_owned())));
     decided
 }

@@ -9,11 +9,13 @@ mod init;
 mod join;
 mod machine;
 mod member_settings;
+mod rejoin;
 
 use std::path::Path;
 
 use self::arguments::{Arguments, Parsed};
 use self::machine::Machine;
+pub use self::rejoin::replace_if_data_is_lost;
 use crate::config::Config;
 use crate::net::tls::pki;
 
