@@ -12,6 +12,7 @@ fn main() {
         "health.proto",
         "usage.proto",
         "join.proto",
+        "backup.proto",
         "internal.proto",
         "peer.proto",
     ];

@@ -32,6 +32,8 @@ mod api;
 
 mod join;
 
+mod backup;
+
 mod maintenance;
 
 mod replica;

@@ -102,9 +102,36 @@ dead_machines_after() {
   on pi1 "cmp /var/lib/kvd{,.old}/pki/ca.crt"
 }
 
-back_to_backup_before() {
-  joined 3
-  on pi1 "kvctl snapshot save ~/backup.db && kvctl put greeting later"
+scheduled_backups_before() {
+  joined 2
+  on pi2 "mkdir -p /mnt/usb && mount -t tmpfs -o size=1m usb /mnt/usb && echo 'backup-every: 1s' >>/etc/kvd/kvd.yaml"
 }
 
-back_to_backup_after() { all_three_work; }
+scheduled_backups_after() {
+  until_true pi1 "kvctl backups | grep 'pi2  */mnt/usb/kvd/kvd-'"
+  # The stick is full. A backup that is removed meanwhile frees space, which the loop takes again.
+  until_true pi2 "cat /dev/zero >>/mnt/usb/other || true; { kvctl status || true; } | grep 'its disk is full'" 2>/dev/null
+  on pi2 "kvutl snapshot status /mnt/usb/kvd/*.db && ! ls /mnt/usb/kvd/*.unfinished"
+  # The stick is pulled, and the directory exists below its mount point, too.
+  on pi2 "systemctl stop kvd && umount /mnt/usb && mkdir /mnt/usb/kvd && systemctl start kvd"
+  until_true pi1 "{ kvctl status || true; } | grep 'no disk is mounted at /mnt/usb'"
+  on pi2 "rmdir /mnt/usb/kvd"
+}
+
+back_to_backup_before() {
+  joined 3
+  on pi2 "mkdir -p /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
+  until_true pi1 "kvctl backups | grep /mnt/usb"
+  on pi1 "kvctl put greeting later"
+  # A newer backup that is damaged changes nothing, and --time leads past it.
+  on pi2 "cp -r /mnt/usb/kvd damaged && echo damaged >damaged/kvd-1-29990101T000000Z-r9.db
+    { kvd restore damaged 2>&1 || true; } | grep 'nothing was changed'
+    { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'the oldest backup is'
+    kvctl get greeting | grep later; cp /var/lib/kvd/pki/ca.crt ."
+}
+
+back_to_backup_after() {
+  all_three_work
+  on pi2 "cmp ca.crt /var/lib/kvd/pki/ca.crt && ls -d /var/lib/kvd/before-restore-*/wal"
+  on pi1 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
+}

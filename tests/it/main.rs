@@ -3,6 +3,7 @@
 
 mod auth;
 mod authority;
+mod backups;
 mod bootstrap;
 mod cluster;
 mod compactor;

@@ -185,6 +185,8 @@ mod tests {
         check_name("mem list", "member list");
         check_name("member re pi2", "member remove pi2");
         check_name("member rep pi2", "member replace pi2");
+        check_name("back", "backup");
+        check_name("backups", "backups");
         check_name("r", "role");
         check_name("-w json --hex t", "-w json --hex txn");
         check_name("--endpoints u u", "--endpoints u user");

@@ -5,6 +5,7 @@
 //! global ones. The connection is opened afterwards.
 
 pub(crate) mod auth;
+pub(crate) mod backups;
 pub(crate) mod check;
 pub(crate) mod completion;
 pub(crate) mod config;
@@ -86,9 +87,11 @@ pub(crate) enum Command {
     Status(status::Status),
     /// Finds problems of the cluster, and explains their consequences and remedies
     Doctor(status::Doctor),
+    /// Lists the backups that the members have made
+    Backups(backups::Backups),
     /// Endpoint related commands: health, status, hashkv
     Endpoint(endpoint::Endpoint),
-    /// Membership related commands: list, add, remove, update, promote
+    /// Membership related commands: list, add, remove, update, promote, replace, token
     Member(member::Member),
     /// Alarm related commands: list, disarm
     Alarm(maintenance::Alarm),
@@ -151,6 +154,8 @@ pub(crate) enum Command {
     /// Shows the health of each member
     ClusterHealth(v2::cluster::ClusterHealth),
     /// Saves a snapshot in a new file
+    // `backups` begins the same way.
+    #[command(aliases = ["b", "ba", "bac", "back", "backu"])]
     Backup(v2::cluster::Backup),
     /// Prints a manual page, or writes one for each command
     #[command(after_help = "Examples:
@@ -172,6 +177,7 @@ impl Command {
             Self::Lease(command) => command.run(globals).await,
             Self::Status(command) => command.run(globals).await,
             Self::Doctor(command) => command.run(globals).await,
+            Self::Backups(command) => command.run(globals).await,
             Self::Endpoint(command) => command.run(globals).await,
             Self::Member(command) => command.run(globals).await,
             Self::Alarm(command) => command.run(globals).await,

@@ -26,6 +26,18 @@ pub(crate) struct MemberMetrics {
     pub(crate) history_bytes: Option<i64>,
     /// The disk of the data directory. None for an etcd.
     pub(crate) disk: Option<Disk>,
+    pub(crate) backups: Backups,
+}
+
+/// State of scheduled backups. Empty if the member makes none.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Backups {
+    /// Seconds between two backups.
+    pub(crate) interval: Option<f64>,
+    /// Seconds since the newest backup of any member.
+    pub(crate) age: Option<f64>,
+    /// Reason why the last backup of this member failed.
+    pub(crate) error: Option<String>,
 }
 
 /// Bytes of a disk.
@@ -57,7 +69,14 @@ impl MemberMetrics {
             if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
                 numbers.kvd_version = Some(version.to_owned());
             }
+            if let Some(reason) = between(name, "kvd_backup_failed{reason=\"", "\"}") {
+                numbers.backups.error = Some(reason.replace("\\\"", "\"").replace("\\\\", "\\"));
+            }
             match name {
+                "kvd_backup_interval_seconds" => numbers.backups.interval = Some(value),
+                "kvd_backup_last_success_timestamp_seconds" if value > 0.0 => {
+                    numbers.backups.age = Some(now as f64 - value);
+                }
                 "etcd_server_leader_changes_seen_total" => numbers.elections = value,
                 "process_start_time_seconds" => numbers.uptime = now as f64 - value,
                 "kvd_history_bytes" => numbers.history_bytes = Some(value as i64),

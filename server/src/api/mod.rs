@@ -4,6 +4,7 @@
 //! Only [`status`] converts errors to etcd's codes and texts.
 
 mod auth;
+mod backups;
 mod cluster;
 mod concurrency;
 mod disk;
@@ -18,6 +19,7 @@ mod usage;
 pub mod watch;
 
 pub use auth::Auth;
+pub use backups::Backups;
 pub use cluster::Cluster;
 pub use concurrency::{Election, LocalClient, Lock};
 pub use health::Health;

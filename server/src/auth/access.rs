@@ -72,6 +72,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/v3electionpb.Election/Resign", Fields),
     // Needs the same permissions as a range of these keys.
     ("/kvdpb.Usage/Prefixes", Fields),
+    ("/kvdpb.Backups/List", Root),
     ("/kvdpb.JoinTokens/Create", Root),
     ("/kvdpb.JoinTokens/List", Root),
     ("/kvdpb.JoinTokens/Revoke", Root),

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::settings::{Origin, Settings};
 use super::{
-    AutoCompaction, ClusterState, Config, Discovery, Error, HttpConfig, InitialMember, JoinConfig,
-    PeerTimeouts, Retention, TracingConfig, Url, auth_token, discovery, gates, log, security,
-    value,
+    AutoCompaction, BackupConfig, ClusterState, Config, Discovery, Error, HttpConfig,
+    InitialMember, JoinConfig, PeerTimeouts, Retention, TracingConfig, Url, auth_token, discovery,
+    gates, log, security, value,
 };
 use crate::config::memory;
 use crate::limits;
@@ -43,14 +43,13 @@ fn parse(s: &Settings) -> Result<Config, Error> {
     let duration = |name| s.parse(name, value::duration);
     let flag = |name| s.parse(name, value::boolean);
     let name = name(s)?;
-    let data_dir = data_dir(s, &name)?;
     let initial_advertise_peer_urls = urls(s, "initial-advertise-peer-urls")?;
     let discovery = discovery::config(s)?;
     Ok(Config {
+        data_dir: data_dir(s, &name)?,
         initial_cluster: initial_cluster(s, &name, &initial_advertise_peer_urls, &discovery)?,
         initial_cluster_origin: initial_cluster_origin(s, &discovery),
         name,
-        data_dir,
         wal_dir: Some(s.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from),
         listen_client_urls: urls(s, "listen-client-urls")?,
         advertise_client_urls: advertise_client_urls(s)?,
@@ -93,6 +92,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         warning_unary_request_duration: duration("warning-unary-request-duration")?,
         fsync: !flag("unsafe-no-fsync")?,
         retention: Retention::parse(s)?,
+        backup: BackupConfig::parse(s)?,
         compaction_batch: positive_integer(s, "compaction-batch-limit")?.map(|n| n as usize),
         compaction_pause: positive(duration("compaction-sleep-interval")?),
         defragment_threshold: defragment_threshold(s)?,

@@ -37,6 +37,8 @@ const COMMANDS: &str = "\
 Commands:
   init, join
       Set up and start a member of a cluster; see kvd init --help and kvd join --help.
+  restore
+      Start a new cluster from a backup; see kvd restore --help.
   config check, config show
       Check or print the configuration; see kvd config --help.
   completion bash|fish|zsh

@@ -23,6 +23,7 @@
 //! a start fail.
 
 mod auth_token;
+mod backup;
 pub(crate) mod build;
 mod completion;
 pub mod discovery;
@@ -53,6 +54,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use auth_token::TokenKind;
+pub use backup::{BackupConfig, BackupsKept};
 pub use discovery::Discovery;
 pub use error::Error;
 use flags::{CommandLine, Flag};
@@ -143,6 +145,8 @@ pub struct Config {
     /// False: acknowledged writes may be lost when the power fails.
     pub fsync: bool,
     pub retention: Retention,
+    /// None: this member makes no backups.
+    pub backup: Option<BackupConfig>,
     /// Number of revisions that a compaction removes at a time; None: the store's default.
     pub compaction_batch: Option<usize>,
     /// Pause between two steps of a compaction; None: no pause.
@@ -258,7 +262,7 @@ pub enum Startup {
     Run(Box<Config>),
     /// Text for stdout, then success: `--help`, `--version`, `kvd man` and `kvd completion`.
     Print(String),
-    /// `kvd init` or `kvd join`, with its name as the first argument.
+    /// `kvd init`, `kvd join` or `kvd restore`, with its name as the first argument.
     Setup(Vec<String>),
     /// `kvd config` with its arguments, and the variables.
     ConfigCommand {
@@ -299,8 +303,10 @@ pub fn load_with(
     }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
-        ["init" | "join", ..] => return Ok(Startup::Setup(args.to_vec())),
-        ["help", "init" | "join"] => return Ok(Startup::Setup(vec![args[1].clone(), "-h".into()])),
+        ["init" | "join" | "restore", ..] => return Ok(Startup::Setup(args.to_vec())),
+        ["help", "init" | "join" | "restore"] => {
+            return Ok(Startup::Setup(vec![args[1].clone(), "-h".into()]));
+        }
         ["man"] => return Ok(Startup::Print(man::page())),
         ["completion", ..] => return completion::script(&words[1..]).map(Startup::Print),
         ["help"] => return Ok(Startup::Print(help::text())),

@@ -11,6 +11,7 @@ use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::internal::MemberAttributes;
+use proto::kvdpb::backups_server::BackupsServer;
 use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -22,8 +23,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::watch::{Headers, LeaderLost, PermissionCheck, WatchService};
 use crate::api::{
-    Auth, Cluster, Election, Health, JoinTokens, Kv, Lease, LocalClient, Lock, Maintenance, Usage,
+    Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, Lease, LocalClient, Lock,
+    Maintenance, Usage,
 };
+use crate::backup::BackupTask;
 use crate::config::{Config, Url};
 use crate::http::pages::metrics::MemberMetrics;
 use crate::http::pages::{Pages, RequestFilter};
@@ -89,9 +92,7 @@ impl ClientRuntime {
         let replica = Replica::new(self.shared, completions, self.waker, self.compacted);
         if let Some(tasks) = self.tasks {
             spawn_member_tasks(&replica, &config, identity, &self.wal, tasks);
-            if let Some(bytes) = config.defragment_threshold {
-                tokio::spawn(self.defragmenter.clone().run_if_unused(bytes));
-            }
+            spawn_storage_tasks(&replica, &config, identity, &self.snapshots, &self.defragmenter);
         }
         let message_bytes_max = config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
         let kv = Kv::new(replica.clone(), identity, config.max_txn_ops, config.max_request_bytes);
@@ -140,6 +141,7 @@ impl ClientRuntime {
                 .max_decoding_message_size(message_bytes_max),
             health: HealthServer::new(Health::new(is_busy, self.stop.clone())),
             usage: UsageServer::new(Usage::new(replica.clone(), identity)),
+            backups: BackupsServer::new(Backups::new(replica.clone(), identity)),
             join_tokens: JoinTokensServer::new(tokens),
             replica,
             pages: Arc::new(pages(&config, sources)),
@@ -184,6 +186,7 @@ fn member_metrics(
         compact_hash_check: config.compact_hash_check.is_some(),
         initial_corrupt_check: config.initial_corrupt_check,
         unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
+        backup_interval: config.backup.as_ref().map(|backup| backup.interval),
         sets_local_ip: config.wants_local_ip,
     }
 }
@@ -240,6 +243,23 @@ fn spawn_member_tasks(
         Some(mode) => tokio::spawn(compaction::run(replica.clone(), mode, member_id)),
         None => tokio::spawn(compaction::watch_growth(replica.clone(), config.quota_backend_bytes)),
     };
+}
+
+/// Starts the tasks that make backups, and that defragment at the start, if they are configured.
+fn spawn_storage_tasks(
+    replica: &Replica,
+    config: &Config,
+    identity: Identity,
+    snapshots: &Arc<Snapshots>,
+    defragmenter: &Defragmenter,
+) {
+    if let Some(bytes) = config.defragment_threshold {
+        tokio::spawn(defragmenter.clone().run_if_unused(bytes));
+    }
+    if let Some(config) = config.backup.clone() {
+        let (replica, snapshots) = (replica.clone(), snapshots.clone());
+        tokio::spawn(BackupTask { replica, identity, snapshots, config }.run());
+    }
 }
 
 fn pages(config: &Config, sources: MemberMetrics) -> Pages {

@@ -14,6 +14,7 @@ use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
+use proto::kvdpb::backups_server::BackupsServer;
 use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -24,7 +25,8 @@ use tonic::{Code, Status};
 
 use crate::api::watch::WatchService;
 use crate::api::{
-    self, Auth, Cluster, Election, Health, JoinTokens, Kv, Lease, Lock, Maintenance, Usage, status,
+    self, Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, Lease, Lock, Maintenance,
+    Usage, status,
 };
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
@@ -58,6 +60,7 @@ pub struct Services {
     pub election: ElectionServer<Election>,
     pub health: HealthServer<Health>,
     pub usage: UsageServer<Usage>,
+    pub backups: BackupsServer<Backups>,
     pub join_tokens: JoinTokensServer<JoinTokens>,
     pub replica: Replica,
     pub pages: Arc<Pages>,
@@ -183,6 +186,7 @@ impl Services {
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
             "grpc.health.v1.Health" => self.health.clone().call(request),
+            "kvdpb.Backups" => self.backups.clone().call(request),
             "kvdpb.JoinTokens" => self.join_tokens.clone().call(request),
             "kvdpb.Usage" => self.usage.clone().call(request),
             _ => return answer(status::unknown_method(request.uri().path())),

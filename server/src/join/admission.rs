@@ -23,6 +23,7 @@ use crate::raft::requests::{Admin, AdminError};
 use crate::raft::types::Node;
 use crate::raft::{Change, ChangeError, Identity};
 use crate::replica::Replica;
+use crate::replica::records::now;
 
 const NEW_TOKEN: &str =
     "run kvctl member token create on a member, and use the line that it prints";
@@ -229,7 +230,7 @@ fn earlier_use(replica: &Replica, token: &StoredToken, request: &JoinRequest) ->
 }
 
 fn check_token(token: &StoredToken, is_repeated: bool, has_old: bool) -> Result<(), NotAdmitted> {
-    let overdue = tokens::now() - token.record.expires;
+    let overdue = now() - token.record.expires;
     let why = match token.state() {
         State::Revoked => "was revoked".to_owned(),
         State::Used if !is_repeated => {

@@ -1,18 +1,16 @@
 //! The tokens of the cluster: one replicated record for each, by the hash of the token.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use bytes::Bytes;
-use proto::internal::{SwapRecord, command::Op};
 use proto::kvdpb::JoinToken;
 use proto::kvdpb::join_token::State;
 use serde::{Deserialize, Serialize};
-use store::mvcc::Response;
 
 use super::{RETRY_PAUSE, token};
 use crate::consensus::Unavailable;
 use crate::replica::Replica;
+use crate::replica::records::{Record, now};
 
 const RECORD_PREFIX: &str = "token/";
 
@@ -55,11 +53,7 @@ pub struct TokenUse {
 pub struct StoredToken {
     pub hash: String,
     pub record: TokenRecord,
-    encoded: Bytes,
-}
-
-pub fn now() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs() as i64)
+    stored: Record<TokenRecord>,
 }
 
 impl StoredToken {
@@ -86,23 +80,21 @@ impl StoredToken {
 
     /// Stores `record`. Returns false if another request has changed the token since it was read.
     pub async fn save(&self, replica: &Replica) -> Result<bool, Unavailable> {
-        let value = serde_json::to_vec(&self.record).expect("texts and numbers always encode");
-        self.swap(replica, value).await
+        self.stored.swap(replica, Some(&self.record)).await
     }
+}
 
-    async fn swap(&self, replica: &Replica, value: Vec<u8>) -> Result<bool, Unavailable> {
-        let (key, expected) = (format!("{RECORD_PREFIX}{}", self.hash), self.encoded.to_vec());
-        let outcome = replica.propose(Op::SwapRecord(SwapRecord { key, expected, value })).await?;
-        Ok(outcome == Ok(Response::Swapped(true)))
-    }
+fn read(replica: &Replica, hash: &str) -> Record<TokenRecord> {
+    Record::read(&replica.store(), format!("{RECORD_PREFIX}{hash}"))
 }
 
 /// Returns all tokens, linearizably.
 pub async fn list(replica: &Replica) -> Result<Vec<StoredToken>, Unavailable> {
     replica.read_barrier().await?;
     let records = replica.store().records(RECORD_PREFIX).into_iter();
-    let decoded = records.filter_map(|(hash, encoded)| {
-        Some(StoredToken { hash, record: serde_json::from_slice(&encoded).ok()?, encoded })
+    let decoded = records.filter_map(|(hash, _)| {
+        let stored = read(replica, &hash);
+        Some(StoredToken { hash, record: stored.value.clone()?, stored })
     });
     Ok(decoded.collect())
 }
@@ -112,9 +104,11 @@ pub async fn add(replica: &Replica, new: &NewToken) -> Result<StoredToken, Unava
     let NewToken { hash, ttl, uses, replaces } = new;
     let expires = now().saturating_add_unsigned(ttl.as_secs());
     let record = TokenRecord { expires, uses: *uses, replaces: *replaces, ..Default::default() };
-    let stored = StoredToken { hash: hash.clone(), record, encoded: Bytes::new() };
-    stored.save(replica).await?;
-    Ok(stored)
+    let token = StoredToken { hash: hash.clone(), record, stored: read(replica, hash) };
+    if token.stored.value.is_none() {
+        token.save(replica).await?;
+    }
+    Ok(token)
 }
 
 /// Removes tokens that are of no use: those that expired long ago, and others that are not valid if
@@ -125,7 +119,7 @@ pub async fn remove_old(replica: &Replica, count_max: usize) -> Result<usize, Un
     let mut left = all.len();
     for token in all.iter().filter(|token| token.state() != State::Valid) {
         if left > count_max || token.record.expires < now() - KEPT_SECONDS {
-            left -= usize::from(token.swap(replica, Vec::new()).await?);
+            left -= usize::from(token.stored.swap(replica, None).await?);
         }
     }
     Ok(left)

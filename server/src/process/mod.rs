@@ -9,7 +9,7 @@
 //! | `new_cluster.rs` | removes the other members of a lost cluster |
 //! | `discovery` | finds the members of a new cluster by DNS, or in a list of another cluster |
 //! | `systemd.rs` | reports to the service manager, and to its watchdog |
-//! | `setup` | `kvd init` and `kvd join` |
+//! | `setup` | `kvd init`, `kvd join` and `kvd restore` |
 //! | `command` | `kvd config check` and `kvd config show` |
 
 pub mod bootstrap;

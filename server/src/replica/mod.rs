@@ -7,6 +7,7 @@
 
 mod batcher;
 pub mod quota;
+pub mod records;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

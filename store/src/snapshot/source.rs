@@ -51,8 +51,12 @@ pub trait Source {
 /// First log entry of a cluster that is created from other data.
 pub const INITIAL_LOG_ID: LogId = LogId { term: 1, index: 1 };
 
+/// More revisions than are written between a snapshot and its restoration: enough for 1,000
+/// revisions a second for eleven days.
+pub const RESTORE_REVISION_BUMP: u64 = 1_000_000_000;
+
 /// Tables that describe the source's cluster: its members, removed members, versions of etcd and
-/// join tokens.
+/// the records of kvd.
 const CLUSTER_TABLES: [&str; 4] = [buckets::MEMBERS, "members_removed", "cluster", RECORDS];
 
 /// The data of `source`, with the members of a new cluster and their first log entry.

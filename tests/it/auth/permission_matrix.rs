@@ -24,8 +24,9 @@ const RANGE_STREAM_AND_RANGE: (&str, &str) =
 /// A method of kvd only. It needs the same permissions as a range of the same keys.
 const KVD_METHOD: &str = "/kvdpb.Usage/Prefixes";
 
-/// A service of kvd only, for root alone, and a method of etcd with the same rule.
-const TOKENS_AND_HASH: (&str, &str) = ("/kvdpb.JoinTokens/", "/etcdserverpb.Maintenance/Hash");
+/// Services of kvd only, for root alone, and a method of etcd with the same rule.
+const ROOT_SERVICES: [&str; 2] = ["/kvdpb.JoinTokens/", "/kvdpb.Backups/"];
+const ROOT_METHOD: &str = "/etcdserverpb.Maintenance/Hash";
 
 /// etcd does not refuse this method without permission for the election, but lets the client wait.
 const WAITING_METHOD: &str = "/v3electionpb.Election/Observe";
@@ -121,8 +122,9 @@ impl AuthServer {
 
 /// Describes a difference. Ignores the methods that only one of the servers has.
 fn compare(what: &str, ours: &Verdict, theirs: &Verdict) -> Option<String> {
-    let may_differ = [RANGE_STREAM_AND_RANGE.0, KVD_METHOD, TOKENS_AND_HASH.0, WAITING_METHOD]
+    let may_differ = [RANGE_STREAM_AND_RANGE.0, KVD_METHOD, WAITING_METHOD]
         .iter()
+        .chain(&ROOT_SERVICES)
         .any(|path| what.contains(path));
     (!may_differ && ours != theirs).then(|| format!("{what}: kvd {ours:?}, etcd {theirs:?}"))
 }
@@ -149,9 +151,11 @@ async fn every_rpc_and_field_is_guarded_as_in_etcd() {
             asked.map(|(_, verdict)| verdict.clone()).collect::<Vec<_>>()
         };
         assert_eq!(of(RANGE_STREAM_AND_RANGE.0), of(RANGE_STREAM_AND_RANGE.1), "{caller}");
-        for (what, verdict) in kvd.iter().filter(|(what, _)| what.contains(TOKENS_AND_HASH.0)) {
+        for (what, verdict) in
+            kvd.iter().filter(|(what, _)| ROOT_SERVICES.iter().any(|it| what.contains(it)))
+        {
             let is_refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(_));
-            assert_eq!(is_refused(verdict), is_refused(&of(TOKENS_AND_HASH.1)[0]), "{what}");
+            assert_eq!(is_refused(verdict), is_refused(&of(ROOT_METHOD)[0]), "{what}");
         }
         for (what, verdict) in kvd.iter().filter(|(what, _)| what.contains(KVD_METHOD)) {
             let range = what.replace(KVD_METHOD, RANGE_STREAM_AND_RANGE.1);

@@ -113,9 +113,7 @@ fn fill(
     Ok((store.sizes().keys, store.revision()))
 }
 
-/// More revisions than are written between a snapshot and its restoration: enough for 1,000
-/// revisions a second for eleven days.
-pub(crate) const DEFAULT_BUMP: u64 = 1_000_000_000;
+pub(crate) const DEFAULT_BUMP: u64 = store::snapshot::RESTORE_REVISION_BUMP;
 
 /// Flags that raise revisions, the same as in etcdutl.
 #[derive(Args, Debug)]

@@ -76,6 +76,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::full_disks,
     data::quota,
     data::uncompacted,
+    data::backups,
     security::certificates,
     security::clocks,
     data::slow_disks,

@@ -26,6 +26,7 @@ fn cluster() -> Survey {
 
 fn answer(member_id: u64) -> MemberAnswer {
     let numbers = MemberMetrics {
+        backups: Default::default(),
         is_kvd: true,
         kvd_version: None,
         fsync_p99: Some(0.004),

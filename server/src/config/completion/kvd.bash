@@ -7,12 +7,13 @@ _kvd() {
         option=${word%%=*} word=${word#*=}
     fi
     case $option in
-    "$1") words='completion config help init join man version' ;;
+    "$1") words='completion config help init join man restore version' ;;
     completion) words='bash fish zsh' ;;
     config) words='check show' ;;
     esac
     case ${COMP_WORDS[1]}$word in
     init-*) words='--address --foreground --token-file' ;;
+    restore-*) words='--address --foreground --time --token-file' ;;
     join-*) words='--address --foreground --token --token-file' ;;
     esac
     for entry in @OPTIONS@; do

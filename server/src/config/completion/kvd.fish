@@ -1,11 +1,12 @@
 # Completion of kvd for fish.
-complete -c kvd -f -n __fish_use_subcommand -a 'completion config help init join man version'
+complete -c kvd -f -n __fish_use_subcommand -a 'completion config help init join man restore version'
 complete -c kvd -f -n '__fish_seen_subcommand_from completion' -a 'bash fish zsh'
 complete -c kvd -f -n '__fish_seen_subcommand_from config' -a 'check show'
-complete -c kvd -n '__fish_seen_subcommand_from init join' -l address -x
-complete -c kvd -n '__fish_seen_subcommand_from init join' -l foreground
-complete -c kvd -n '__fish_seen_subcommand_from init join' -l token-file -r -F
+complete -c kvd -n '__fish_seen_subcommand_from init join restore' -l address -x
+complete -c kvd -n '__fish_seen_subcommand_from init join restore' -l foreground
+complete -c kvd -n '__fish_seen_subcommand_from init join restore' -l token-file -r -F
 complete -c kvd -n '__fish_seen_subcommand_from join' -l token -x
+complete -c kvd -n '__fish_seen_subcommand_from restore' -l time -x
 for entry in @OPTIONS@
     set -l parts (string split = $entry)
     switch $entry

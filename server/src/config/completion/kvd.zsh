@@ -2,11 +2,12 @@
 # Completion of kvd for zsh, as a file in fpath or sourced.
 _kvd() {
     local entry
-    local -a specs=('1:command:(completion config help init join man version)')
+    local -a specs=('1:command:(completion config help init join man restore version)')
     case $words[2] in
     completion) specs+=('2:shell:(bash fish zsh)') ;;
     config) specs+=('2:command:(check show)') ;;
     init) specs+=(--address=:address: --foreground --token-file=:file:_files) ;;
+    restore) specs+=(2:backup:_files --address=:address: --foreground --time=:time: --token-file=:file:_files) ;;
     join) specs+=(2:member:_hosts --address=:address: --foreground --token=:token: --token-file=:file:_files) ;;
     esac
     for entry in @OPTIONS@; do

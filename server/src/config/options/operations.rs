@@ -118,3 +118,26 @@ pub static OPTIONS: &[OptionSpec] = &[
     )
     .experimental(),
 ];
+
+pub static BACKUPS: &[OptionSpec] = &[
+    option(
+        "backup-to",
+        Text,
+        "",
+        "Directory for scheduled backups, such as one on a USB stick or an NFS mount. It must exist.",
+    ),
+    option("backup-every", Duration, "6h", "Time between two backups of the cluster."),
+    option(
+        "backup-keep-hourly",
+        Integer(0, 200),
+        "4",
+        "Number of hours whose last backup is kept.",
+    ),
+    option("backup-keep-daily", Integer(0, 200), "7", "Number of days whose last backup is kept."),
+    option(
+        "backup-keep-weekly",
+        Integer(0, 200),
+        "4",
+        "Number of weeks whose last backup is kept.",
+    ),
+];

@@ -1,8 +1,9 @@
-//! The command lines of `kvd init` and `kvd join`.
+//! The command lines of `kvd init`, `kvd join` and `kvd restore`.
 
 use std::path::PathBuf;
 
 use super::address::Address;
+use super::restore::parse_time;
 use crate::config::Error;
 use crate::config::flags::{self, CommandLine};
 use crate::config::settings::Settings;
@@ -70,6 +71,26 @@ Examples:
       A further member on the machine of the first.
 ";
 
+const RESTORE_HELP: &str = "\
+kvd restore: start a new cluster from a backup
+
+Usage: kvd restore DIRECTORY|FILE [--time TIME] [options of kvd init]
+
+Checks the newest backup in the directory of --backup-to, or any snapshot file, and makes it the data
+of this machine's member. Its old data is moved aside; its settings and its CA stay. The other machines
+then join again with the command that is printed. Revisions continue 1,000,000,000 later, so that
+clients with a cache, such as Kubernetes, notice the change.
+
+Options:
+  --time <time>
+      Take the newest backup that is not later, such as 2027-03-01 or \"2027-03-01 14:30\". The time is
+      in UTC, as kvctl backups shows it.
+
+Examples:
+  sudo kvd restore /mnt/usb/kvd
+  sudo kvd restore /mnt/usb/kvd --time 2027-03-01
+";
+
 pub(super) enum Parsed {
     Help(&'static str),
     Run(Box<Arguments>),
@@ -77,8 +98,11 @@ pub(super) enum Parsed {
 
 #[derive(Default)]
 pub(super) struct Arguments {
-    /// The member that `kvd join` asks. None for `kvd init`.
+    /// The member that `kvd join` asks. None for the other commands.
     pub(super) member: Option<Address>,
+    /// The directory or file of `kvd restore`, and its `--time` in Unix seconds.
+    pub(super) backup: Option<PathBuf>,
+    pub(super) time: Option<i64>,
     pub(super) address: Option<Address>,
     pub(super) foreground: bool,
     pub(super) token: Option<String>,
@@ -88,9 +112,9 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
-    /// `args` begin with `init` or `join`.
+    /// `args` begin with the name of the command.
     pub(super) fn parse(args: &[String]) -> Result<Parsed, Error> {
-        let (command, is_join) = (&args[0], args[0] == "join");
+        let (command, is_join, is_restore) = (&args[0], args[0] == "join", args[0] == "restore");
         let usage = |what: &str, why: &str| {
             Error::new(what, why, format!("see kvd {command} --help")).usage()
         };
@@ -107,6 +131,10 @@ impl Arguments {
                 Some("address") => parsed.address = Some(address(value()?)?),
                 Some("foreground") if name == word => parsed.foreground = true,
                 Some("token") if is_join => parsed.token = Some(value()?),
+                Some("time") if is_restore => {
+                    parsed.time = Some(parse_time(&value()?).map_err(|why| usage(name, &why))?);
+                }
+                None if is_restore && parsed.backup.is_none() => parsed.backup = Some(word.into()),
                 Some("token-file") => parsed.token_file = Some(value()?.into()),
                 Some(option) if name == word && flags::takes_value(option) => {
                     options.push(word.clone());
@@ -125,7 +153,11 @@ impl Arguments {
             CommandLine::Flags(flags, _) => {
                 flags.into_iter().for_each(|flag| flag.apply(&mut parsed.settings));
             }
+            _ if is_restore => return Ok(Parsed::Help(RESTORE_HELP)),
             _ => return Ok(Parsed::Help(if is_join { JOIN_HELP } else { INIT_HELP })),
+        }
+        if is_restore && parsed.backup.is_none() {
+            return Err(usage("kvd restore", "needs a directory with backups, or a file"));
         }
         if is_join && parsed.member.is_none() {
             return Err(usage("kvd join", "needs the address of a member"));

@@ -14,6 +14,7 @@ use super::address::{self, Address};
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::{TWO_MEMBERS, instructions, member_settings, quoted};
+use crate::config::Url;
 use crate::http::client_runtime::runtime;
 use crate::join::check_never_started;
 use crate::join::token::Token;
@@ -26,7 +27,7 @@ use crate::process::bootstrap;
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     let dir = machine.pki_dir();
     let has_authority = dir.join(pki::CA_CERTIFICATE).exists();
-    let address = own_address(arguments, machine, has_authority)?;
+    let address = own_address(arguments, machine)?;
     let mut settings = member_settings::merge(arguments, machine, &address)?;
     if machine.identity.is_none() {
         check_never_started(&dir, &machine.name)?;
@@ -54,7 +55,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let has_moved = has_authority
         && machine.identity.is_some()
         && member_settings::previous_address(machine).is_some_and(|old| old != address);
-    let needs_token = !has_moved || arguments.token_file.is_some();
+    let needs_token = !has_moved || arguments.token_file.is_some() || arguments.backup.is_some();
     let token = Token::generate(authority.fingerprint()?);
     if let Some(file) = &arguments.token_file {
         replace_file(file, &format!("{token}\n"), 0o600)?;
@@ -77,11 +78,8 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
 
 /// Returns the address that was given, or the one that the member has had if it is still valid, or else
 /// that of this machine.
-fn own_address(
-    arguments: &Arguments,
-    machine: &Machine,
-    is_set_up: bool,
-) -> anyhow::Result<Address> {
+pub(super) fn own_address(arguments: &Arguments, machine: &Machine) -> anyhow::Result<Address> {
+    let is_set_up = machine.previous.given("pki-dir").is_some();
     let previous = member_settings::previous_address(machine);
     // A member that was not set up by this command may have served this machine only.
     let is_valid = |old: &Address| match old.ip() {
@@ -97,8 +95,11 @@ fn own_address(
 fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
     let members = if machine.is_service_active() {
         let old = member_settings::check(&machine.previous)?;
-        let (url, connector) =
-            (old.initial_advertise_peer_urls[0].clone(), Connector::new(&old.peer_tls)?);
+        let (listened, connector) = (&old.listen_peer_urls[0], Connector::new(&old.peer_tls)?);
+        // By its address, because a small system may not resolve `localhost`.
+        let scheme = if listened.is_tls() { "https" } else { "http" };
+        let local = listened.listen_address().map(|it| Url::parse(&format!("{scheme}://{it}")));
+        let url = local.and_then(Result::ok).unwrap_or(listened.clone());
         let question = bootstrap::members(url, Arc::new(connector), None);
         let answer = runtime()?
             .block_on(async { tokio::time::timeout(limits::JOIN_TIMEOUT, question).await });
@@ -148,8 +149,8 @@ fn invitation(
     token: &Token,
 ) -> String {
     let data = match machine.identity {
-        Some(_) => "keeps its data",
-        None => "is the first of a new cluster",
+        Some(_) if arguments.backup.is_none() => "keeps its data",
+        _ => "is the first of a new cluster",
     };
     let token = match &arguments.token_file {
         Some(file) => format!("--token-file {}", quoted(file)),

@@ -159,7 +159,10 @@ impl Machine {
         if !["", "root"].contains(&user.trim()) {
             let owner = format!("{}:", user.trim());
             run(Command::new("chown").arg(&owner).arg(self.data_dir.join(".")))?;
-            run(Command::new("chown").args(["-R", &owner]).arg(self.pki_dir()))?;
+            let own = [self.pki_dir(), self.data_dir.join("member")];
+            run(Command::new("chown")
+                .args(["-R", &owner])
+                .args(own.iter().filter(|it| it.exists())))?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `kvd init` and `kvd join`: write the certificates and the config file of a member, and start it. The
+//! `kvd init`, `kvd join` and `kvd restore`: write the certificates and the config file of a member, and start it. The
 //! members' side is in [`crate::join`].
 //!
 //! Each command checks all that it can before it changes anything, and can be repeated after a failure.
@@ -10,6 +10,7 @@ mod join;
 mod machine;
 mod member_settings;
 mod rejoin;
+mod restore;
 
 use std::path::Path;
 
@@ -21,7 +22,7 @@ use crate::net::tls::pki;
 
 const TWO_MEMBERS: &str = "Two members keep the data twice, but stop when either fails";
 
-/// Runs the command. `args` begin with `init` or `join`. In the foreground, the member replaces this
+/// Runs the command. `args` begin with its name. In the foreground, the member replaces this
 /// process. A [`config::Error`](crate::config::Error) in the result has the exit code.
 pub fn run(args: &[String]) -> anyhow::Result<()> {
     let arguments = match Arguments::parse(args)? {
@@ -32,9 +33,10 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
         Parsed::Run(arguments) => *arguments,
     };
     let machine = Machine::examine(&arguments)?;
-    match &arguments.member {
-        None => init::run(&arguments, &machine),
-        Some(member) => join::run(&arguments, &machine, member),
+    match (&arguments.member, &arguments.backup) {
+        (Some(member), _) => join::run(&arguments, &machine, member),
+        (_, Some(backup)) => restore::run(&arguments, &machine, backup),
+        _ => init::run(&arguments, &machine),
     }
 }
 

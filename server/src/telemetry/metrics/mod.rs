@@ -167,6 +167,7 @@ pub struct Disk {
     pub checkpoints: Histogram,
     pub snapshots: Histogram,
     pub defragmentations: Histogram,
+    pub failed_backups: Counter,
     pub defragmenting: Counter,
 }
 
@@ -241,6 +242,7 @@ impl Metrics {
                 checkpoints: Histogram::new(Buckets::DISK),
                 snapshots: Histogram::new(Buckets::SNAPSHOT),
                 defragmentations: Histogram::new(Buckets::DEFRAGMENTATION),
+                failed_backups: Counter::new(),
                 defragmenting: Counter::new(),
             },
             health: Health {

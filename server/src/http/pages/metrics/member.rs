@@ -6,6 +6,7 @@ use std::time::Duration;
 use proto::etcdserverpb::AlarmType;
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
+use crate::backup::records;
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::telemetry::metrics::METRICS;
@@ -26,6 +27,8 @@ pub struct MemberMetrics {
     pub initial_corrupt_check: bool,
     /// True if this member connects to the others from an address that it advertises.
     pub sets_local_ip: bool,
+    /// None: this member makes no backups.
+    pub backup_interval: Option<Duration>,
     pub unhealthy_while_defragmenting: bool,
 }
 
@@ -101,6 +104,27 @@ impl MemberMetrics {
         let name = "kvd_election_timeout_seconds";
         let help = "Time without a heartbeat after which this member starts an election.";
         text.gauge(name, help, self.election_timeout.as_secs_f64());
+    }
+
+    /// Writes the state of backups, if this member makes them.
+    pub fn backups(&self, text: &mut MetricsPage) {
+        let Some(interval) = self.backup_interval else { return };
+        let store = self.replica.store();
+        text.gauge("kvd_backup_interval_seconds", "Time between two backups.", interval.as_secs());
+        let newest = records::newest_backup(&store).unwrap_or(0).unsigned_abs();
+        let help = "Time of the newest checked backup of any member; 0 if there is none.";
+        text.gauge("kvd_backup_last_success_timestamp_seconds", help, newest);
+        let failed = &METRICS.disk.failed_backups;
+        text.counter("kvd_backup_failures_total", "Backups of this member that failed.", failed);
+        let report = records::report(&store, self.identity.member_id).value;
+        if let Some(reason) = report.and_then(|report| report.error) {
+            text.family(
+                "kvd_backup_failed",
+                "gauge",
+                "1 if the last backup of this member failed.",
+            );
+            text.series("kvd_backup_failed", &[("reason", reason.as_str())], 1u64);
+        }
     }
 
     /// Writes sizes, revisions and the known members.

@@ -13,6 +13,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     let mut text = MetricsPage::default();
     sources.server(&mut text);
     sources.elections(&mut text);
+    sources.backups(&mut text);
     consensus(&mut text);
     sources.data(&mut text);
     sources.alarms(&mut text);

@@ -1,0 +1,156 @@
+//! Scheduled backups: one of the members with `--backup-to` copies a snapshot into its directory, and
+//! checks the copy.
+//!
+//! The members agree through [replicated records](records). A member that finds a backup due claims it,
+//! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
+//! failed pauses, so that another one tries.
+//!
+//! # Invariants
+//! - A file has the name of a backup only after it was read back from its disk and checked.
+//! - Older backups are removed only after a new one has that name, and only those of this cluster.
+//! - The store does not wait for the directory, which may hang: the copy is made from a snapshot file.
+
+mod copy;
+pub mod files;
+mod mounts;
+pub mod records;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use self::records::{Claim, Report};
+use crate::config::BackupConfig;
+use crate::consensus::Unavailable;
+use crate::limits::{BACKUP_CHECK_INTERVAL_MAX, BACKUP_RETRY_PAUSE_MAX, BACKUP_TIMEOUT};
+use crate::raft::Identity;
+use crate::replica::Replica;
+use crate::replica::records::now;
+use crate::storage::snapshots::Snapshots;
+use crate::telemetry::metrics::METRICS;
+
+/// Checks by which the leader claims a backup later than the others.
+const LEADER_DELAY_CHECKS: u32 = 3;
+
+pub struct BackupTask {
+    pub replica: Replica,
+    pub identity: Identity,
+    pub snapshots: Arc<Snapshots>,
+    pub config: BackupConfig,
+}
+
+impl BackupTask {
+    /// Makes backups for as long as the member runs.
+    pub async fn run(self) {
+        let check_interval = (self.config.interval / 10).min(BACKUP_CHECK_INTERVAL_MAX);
+        let mut checks_while_due = 0;
+        loop {
+            let is_due = self.is_due().await == Ok(true);
+            checks_while_due = if is_due { checks_while_due + 1 } else { 0 };
+            let may_claim = !self.has_better_member() || checks_while_due > LEADER_DELAY_CHECKS;
+            if is_due && may_claim && self.claim().await == Ok(true) && !self.back_up().await {
+                sleep(self.config.interval.min(BACKUP_RETRY_PAUSE_MAX)).await;
+            }
+            sleep(check_interval).await;
+        }
+    }
+
+    fn has_better_member(&self) -> bool {
+        self.replica.status().leader == self.identity.member_id
+            && self.replica.store().members().len() > 1
+    }
+
+    /// A backup from the future was made with another clock, and does not delay the next one for long.
+    async fn is_due(&self) -> Result<bool, Unavailable> {
+        let is_due = || {
+            let newest = records::newest_backup(&self.replica.store());
+            newest.is_none_or(|time| now().abs_diff(time) >= self.config.interval.as_secs())
+        };
+        if !is_due() {
+            return Ok(false);
+        }
+        self.replica.read_barrier().await?;
+        Ok(is_due())
+    }
+
+    /// Returns true if no other member makes the backup.
+    async fn claim(&self) -> Result<bool, Unavailable> {
+        let (own, claim) = (self.identity.member_id, records::claim(&self.replica.store()));
+        let is_taken = claim.value.is_some_and(|Claim { member_id, time }| {
+            member_id != own && now().abs_diff(time) < self.claim_lifetime().as_secs()
+        });
+        // A member reports its backup before it releases its claim.
+        if is_taken || !self.is_due().await? {
+            return Ok(false);
+        }
+        claim.swap(&self.replica, Some(&Claim { member_id: own, time: now() })).await
+    }
+
+    /// Time after which the claim of a member that has stopped is ignored.
+    fn claim_lifetime(&self) -> Duration {
+        (2 * self.config.interval).min(BACKUP_TIMEOUT)
+    }
+
+    /// Makes a backup and reports it. Returns false if it has failed.
+    async fn back_up(&self) -> bool {
+        let directory = self.config.directory.display().to_string();
+        let before = records::report(&self.replica.store(), self.identity.member_id).value;
+        let before = before.filter(|it| it.directory == directory);
+        let before = before.unwrap_or(Report { directory, ..Report::default() });
+        let job = copy::Job {
+            store: self.replica.store(),
+            snapshots: self.snapshots.clone(),
+            config: self.config.clone(),
+            identity: self.identity,
+            mount_point: before.mount_point.clone(),
+        };
+        let mut running = tokio::task::spawn_blocking(move || job.run());
+        let done = match timeout(BACKUP_TIMEOUT, &mut running).await {
+            Ok(done) => done,
+            Err(_) => {
+                let time = text::humanize_duration(BACKUP_TIMEOUT.as_secs());
+                let why = format!("it has not ended within {time}; check the disk or its server");
+                self.report(self.failed(before.clone(), why)).await;
+                // The thread cannot be ended, and a second one would hang, too.
+                running.await
+            }
+        };
+        let report = match done.map_err(anyhow::Error::from).flatten() {
+            Ok(copy::Done { mount_point, files }) => {
+                Report { mount_point: Some(mount_point), files, error: None, ..before }
+            }
+            Err(error) => self.failed(before, format!("{error:#}")),
+        };
+        let has_succeeded = report.error.is_none();
+        self.report(report).await;
+        has_succeeded
+    }
+
+    fn failed(&self, before: Report, why: String) -> Report {
+        METRICS.disk.failed_backups.add(1);
+        tracing::warn!(directory = before.directory, "the backup has failed: {why}");
+        Report { error: Some(why), ..before }
+    }
+
+    /// Stores the report, and releases the claim.
+    async fn report(&self, report: Report) {
+        let own = self.identity.member_id;
+        let store = async || {
+            self.replica.read_barrier().await?;
+            let old = records::report(&self.replica.store(), own);
+            let is_stored = old.value.as_ref() == Some(&report);
+            if !is_stored && !old.swap(&self.replica, Some(&report)).await? {
+                return Err(Unavailable::Timeout);
+            }
+            let claim = records::claim(&self.replica.store());
+            if claim.value.is_some_and(|claim| claim.member_id == own) {
+                claim.swap(&self.replica, None).await?;
+            }
+            records::remove_of_former_members(&self.replica).await
+        };
+        while store().await.is_err_and(|why| why != Unavailable::Stopped) {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! `kvd restore`: makes the member of this machine the first one of a new cluster with the data of a
+//! backup, and then does what `kvd init` does.
+
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, ensure};
+use chrono::{DateTime, NaiveDate, NaiveDateTime};
+use etcd_data::{check_free_space, needed_bytes};
+use store::cluster::InitialMembers;
+use store::datadir::{DataDirBuilder, Identity};
+use store::disk::remove_all;
+use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
+
+use super::arguments::Arguments;
+use super::machine::Machine;
+use super::{init, member_settings, quoted, say};
+use crate::backup::files;
+use crate::config::Config;
+use crate::replica::records::now;
+
+/// Directory in the data directory in which the new data is built.
+const BUILDING: &str = "restoring";
+
+pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyhow::Result<()> {
+    let file = choose(from, arguments.time)?;
+    let address = init::own_address(arguments, machine)?;
+    let config = member_settings::check(&member_settings::merge(arguments, machine, &address)?)?;
+    let was_set_up = machine.identity.is_none() || machine.previous.given("pki-dir").is_some();
+    ensure!(
+        was_set_up && config.wal_dir.is_none(),
+        "the member of this machine was not set up by kvd init, or has --wal-dir; use kvutl snapshot \
+         restore {}",
+        quoted(&file)
+    );
+    machine.check_can_start(&config)?;
+    say(&format!("Restoring {}.", quoted(&file)));
+    let building = machine.data_dir.join(BUILDING);
+    remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
+    let keys = build(&file, &building, &config).map_err(|error| {
+        anyhow!("nothing was changed: {error:#}. If the backup is damaged, choose an older one with --time")
+    })?;
+
+    machine.stop_service()?;
+    let member = machine.data_dir.join("member");
+    if member.exists() {
+        let aside = machine.data_dir.join(format!("before-restore-{}", now()));
+        fs::rename(&member, &aside).with_context(|| format!("cannot move {}", member.display()))?;
+        say(&format!("The data of the old member is in {}. kvd does not use it.", quoted(&aside)));
+    }
+    fs::rename(building.join("member"), &member).context("cannot move the restored data")?;
+    remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
+    say(&format!(
+        "A new cluster has the {keys} keys of the backup. Stop the other members of the old one, and \
+         join them again."
+    ));
+    init::run(arguments, &Machine::examine(arguments)?)
+}
+
+/// Returns the file, or the newest backup in the directory that is not after `time`.
+fn choose(from: &Path, time: Option<i64>) -> anyhow::Result<PathBuf> {
+    let shown = from.display();
+    if !from.metadata().with_context(|| format!("cannot open {shown}"))?.is_dir() {
+        ensure!(
+            time.is_none(),
+            "--time chooses among the backups in a directory; {shown} is a file"
+        );
+        return Ok(from.to_owned());
+    }
+    let all = files::list(from).with_context(|| format!("cannot read {shown}"))?;
+    let oldest = all
+        .last()
+        .with_context(|| format!("{shown} has no backups of kvd; name a snapshot file"))?;
+    let chosen = all.iter().find(|file| time.is_none_or(|time| file.time <= time));
+    let chosen =
+        chosen.with_context(|| format!("--time: the oldest backup is {}", oldest.name()))?;
+    Ok(from.join(chosen.name()))
+}
+
+/// Builds a data directory from a snapshot file. Returns the number of keys.
+fn build(file: &Path, data_dir: &Path, config: &Config) -> anyhow::Result<u64> {
+    let snapshot = Snapshot::open(file, Checksum::Verify)?;
+    // The new cluster has another ID, so it ignores members of the old one that still run.
+    let token = format!("restored-{:x}", rand::random::<u64>());
+    let cluster = InitialMembers::new(&config.initial_cluster, &token);
+    let builder = DataDirBuilder::begin(data_dir)?;
+    check_free_space(data_dir, needed_bytes(snapshot.packed_bytes()?))?;
+    let revision = snapshot.revision()?.saturating_add_unsigned(RESTORE_REVISION_BUMP);
+    let source = WithBumpedRevision::new(&snapshot, revision);
+    let store = etcd_data::fill(&builder, &source, &cluster, &mut |_| ControlFlow::Continue(()))?;
+    let keys = store.expect("the progress does not end the work").sizes().keys;
+    let member = *cluster.members.keys().next().expect("the cluster has this member");
+    builder.complete(Identity { cluster: cluster.cluster_id, member })?;
+    builder.finish()?;
+    Ok(keys)
+}
+
+/// Parses the value of `--time`, which is in UTC unless it has an offset. A day or a minute stands for
+/// its last second.
+pub(super) fn parse_time(text: &str) -> Result<i64, String> {
+    let text = text.trim().replacen(' ', "T", 1);
+    let bare = text.trim_end_matches("UTC").trim_end().trim_end_matches('Z');
+    let utc = |time: NaiveDateTime| time.and_utc().timestamp();
+    let in_format = |format| NaiveDateTime::parse_from_str(bare, format).ok().map(utc);
+    let day = || NaiveDate::parse_from_str(bare, "%F").ok()?.and_hms_opt(23, 59, 59).map(utc);
+    let with_offset = DateTime::parse_from_rfc3339(&text).ok().map(|time| time.timestamp());
+    let second = with_offset.or(in_format("%FT%T")).or(in_format("%Y%m%dT%H%M%S"));
+    let found = second.or(in_format("%FT%R").map(|minute| minute + 59)).or_else(day);
+    found.ok_or_else(|| "must be like 2027-03-01 or \"2027-03-01 14:30\"".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_people_and_kvctl_write_them() {
+        for (text, seconds) in [
+            ("1970-01-01", 86_399),
+            ("1970-01-01 01:00", 3659),
+            ("1970-01-01 01:00:01", 3601),
+            ("1970-01-01 01:00:01 UTC", 3601),
+            ("1970-01-01T03:00:00+02:00", 3600),
+            ("19700101T010000Z", 3600),
+        ] {
+            assert_eq!(parse_time(text), Ok(seconds), "{text}");
+        }
+        assert!(parse_time("yesterday").is_err() && parse_time("1970-13-01").is_err());
+    }
+}

@@ -1,0 +1,137 @@
+//! Scheduled backups: which member makes them, which are kept, and what a failure leaves. `guides` has
+//! their restoration.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use harness::{Cluster, ClusterOptions, Target, workspace_binary};
+use serde_json::Value;
+
+fn start(members: usize, directory: &Path, more: &[&str]) -> Cluster {
+    let options = ClusterOptions::new(Target::Kvd, members)
+        .arg(format!("--backup-to={}", directory.display()))
+        .arg("--backup-every=1s");
+    Cluster::start_with(more.iter().fold(options, |all, arg| all.arg(*arg))).unwrap()
+}
+
+/// Returns stdout and stderr of a program.
+fn run(program: &str, args: &[&str]) -> String {
+    let output = Command::new(workspace_binary(program).unwrap()).args(args).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn kvctl(cluster: &Cluster, line: &str) -> String {
+    let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
+    run("kvctl", &[&*endpoints].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
+}
+
+/// Puts a key, and waits for a backup that has it. Returns the path of that backup.
+async fn next_backup(cluster: &Cluster) -> String {
+    let put = async || serde_json::from_str::<Value>(&kvctl(cluster, "put key value -w json")).ok();
+    let revision = cluster.wait("a put", put).await.unwrap()["header"]["revision"].as_i64();
+    let listed = async || {
+        let listed = kvctl(cluster, "backups -w json");
+        let newest = serde_json::from_str::<Value>(listed.lines().next()?).ok()?.get(0)?.clone();
+        (newest["revision"].as_i64() >= revision)
+            .then(|| newest["file"].as_str().unwrap().to_owned())
+    };
+    cluster.wait("a backup has the put", listed).await.unwrap()
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let mut names: Vec<_> =
+        entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+#[tokio::test]
+async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start(3, directory.path(), &[]);
+    for _ in 0..3 {
+        next_backup(&cluster).await;
+    }
+    let made = |cluster: &Cluster, place| -> Vec<String> {
+        let log = cluster.node(place).log();
+        let lines = log.lines().filter(|line| line.contains("made and checked a backup"));
+        lines
+            .map(|line| {
+                line.split('-')
+                    .find(|part| part.ends_with('Z') && part.len() == 16)
+                    .unwrap()
+                    .to_owned()
+            })
+            .collect()
+    };
+    let busiest = cluster.places().max_by_key(|place| made(&cluster, *place).len()).unwrap();
+    cluster.kill(busiest).unwrap();
+    next_backup(&cluster).await;
+    let mut times: Vec<String> = cluster.places().flat_map(|place| made(&cluster, place)).collect();
+    times.sort();
+    assert!(times.len() >= 4 && times.windows(2).all(|pair| pair[0] != pair[1]), "{times:?}");
+}
+
+#[tokio::test]
+async fn only_old_backups_of_this_cluster_are_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let keep = ["--backup-keep-hourly=0", "--backup-keep-daily=0", "--backup-keep-weekly=3"];
+    let mut cluster = start(1, directory.path(), &keep);
+    let file = next_backup(&cluster).await;
+    cluster.stop(0).unwrap();
+    let cluster_id = file.rsplit('/').next().unwrap().split('-').nth(1).unwrap();
+    let own = |day: &str| format!("kvd-{cluster_id}-{day}T000000Z-r1.db");
+    let removed = [own("20010101"), own("20030101")];
+    let kept = [
+        own("20030102"),
+        own("20040101"),
+        own("29990101"),
+        "kvd-1-20010101T000000Z-r1.db".into(),
+        "notes".into(),
+    ];
+    removed
+        .iter()
+        .chain(&kept)
+        .for_each(|name| fs::write(directory.path().join(name), "").unwrap());
+    // With a backup of last week, at the change of the week, the oldest of these would be removed, too.
+    let of_now = names(directory.path())
+        .into_iter()
+        .filter(|it| !removed.contains(it) && !kept.contains(it));
+    of_now.for_each(|name| fs::remove_file(directory.path().join(name)).unwrap());
+    cluster.node_mut(0).options_mut().args.push("--backup-every=3s".into());
+    cluster.start_again(0).unwrap();
+    let is_pruned = async || {
+        Some(names(directory.path())).filter(|it| removed.iter().all(|old| !it.contains(old)))
+    };
+    let left = cluster.wait("old backups are removed", is_pruned).await.unwrap();
+    assert!(kept.iter().all(|name| left.contains(name)), "{left:?}");
+}
+
+#[tokio::test]
+async fn a_failure_is_reported_and_leaves_the_older_backups() {
+    let parent = tempfile::tempdir().unwrap();
+    let (directory, away) = (parent.path().join("backups"), parent.path().join("away"));
+    fs::create_dir(&directory).unwrap();
+    let mut cluster = start(1, &directory, &[]);
+    next_backup(&cluster).await;
+    cluster.stop(0).unwrap();
+    fs::rename(&directory, &away).unwrap();
+    cluster.start_again(0).unwrap();
+
+    let reason = "mount its disk, or create the directory";
+    for command in ["backups", "status", "doctor"] {
+        let names_it = async || kvctl(&cluster, command).contains(reason).then_some(());
+        cluster.wait(command, names_it).await.unwrap();
+    }
+    assert!(cluster.node(0).log().contains(reason) && !directory.exists());
+    let older = names(&away).into_iter().find(|name| name.ends_with(".db")).unwrap();
+    let status =
+        run("kvutl", &["snapshot", "status", "-w", "json", away.join(older).to_str().unwrap()]);
+    assert!(status.contains(r#""totalKey":1"#), "{status}");
+
+    fs::rename(&away, &directory).unwrap();
+    next_backup(&cluster).await;
+    assert!(!kvctl(&cluster, "doctor").contains("backup"));
+}
