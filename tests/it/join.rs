@@ -425,6 +425,9 @@ fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
     let c = site.set_up("c", "new-c", &c.address, &join);
     wait("c is a voter", || c.output().contains("is a voter").then_some(()));
     assert!(began.elapsed() >= DELAY && c.output().contains("replaces it after 2 seconds"));
+    let tokens: Value = serde_json::from_str(&a.kvctl("member token list -w json")).unwrap();
+    let has_three_uses = |it: &Value| it["used_by"].as_str().unwrap_or("").split(',').count() == 3;
+    assert!(tokens.as_array().unwrap().iter().any(has_three_uses), "{tokens}");
 
     // The settings and certificates are left. Nothing happens while the others have no quorum.
     let mark = a.data_dir.join("pki/STARTED");
@@ -441,4 +444,56 @@ fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
     assert_eq!(a.kvctl("get key --print-value-only"), "value");
     b.wait_for_voters(&[&a, &b, &c]);
     assert_ne!(a.header()["member_id"], old_id);
+}
+
+#[test]
+fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
+    let site = Site::new();
+    let (address, backups) = (free_address(), site.0.path().join("backups"));
+    fs::create_dir(&backups).unwrap();
+    let backup_of = |revision: i64| {
+        let names = fs::read_dir(&backups).unwrap().map(|it| it.unwrap().file_name());
+        let mut names = names.map(|name| format!("backups/{}", name.display()));
+        names.find(|name| name.ends_with(&format!("-r{revision}.db")))
+    };
+    let init = "init --backup-to backups --backup-every 1s";
+    let old = site.set_up("a", "a", &address, init);
+    old.kvctl("put key value");
+    let old_header = old.header();
+    let revision = old_header["revision"].as_i64().unwrap();
+    wait("a backup has the put", || backup_of(revision));
+    drop(old);
+
+    let empty = site.set_up("a", "empty", &address, init);
+    assert_ne!(empty.header()["cluster_id"], old_header["cluster_id"]);
+    wait("a backup of the empty cluster is the newest", || {
+        let names = fs::read_dir(&backups).unwrap().map(|it| it.unwrap().file_name());
+        let ends = names.filter_map(|it| Some(it.to_str()?.splitn(3, '-').nth(2)?.to_owned()));
+        ends.max().filter(|newest| newest.ends_with("-r1.db"))
+    });
+    drop(empty);
+    assert!(site.refused("a", "new", "restore backups").contains("has a lower revision than"));
+
+    let restore = format!("restore {}", backup_of(revision).unwrap());
+    site.refused("a", "new", &format!("{restore} --token-file missing/token"));
+    let revisions = [(); 2].map(|()| {
+        let restored = site.set_up("a", "new", &address, &restore);
+        assert_eq!(restored.kvctl("get key --print-value-only"), "value");
+        restored.header()["revision"].as_i64().unwrap()
+    });
+    assert!(revisions[1] > revisions[0] + 1_000_000, "{revisions:?}");
+    let settings = fs::read_to_string(site.0.path().join("new/kvd.yaml")).unwrap();
+    assert!(settings.contains("auto-compaction-retention"), "{settings}");
+}
+
+#[test]
+fn a_replacement_takes_over_the_directory_for_backups() {
+    let site = Site::new();
+    fs::create_dir(site.0.path().join("backups")).unwrap();
+    let a = site.init("a", " --backup-to backups --backup-every 1s");
+    wait("a backup", || a.kvctl("backups").contains(".db").then_some(()));
+    let b = site.set_up("b", "b", &free_address(), &a.join_command("member replace a"));
+    b.wait_for_voters(&[&b]);
+    let settings = fs::read_to_string(b.data_dir.join("kvd.yaml")).unwrap();
+    assert!(settings.contains(site.0.path().join("backups").to_str().unwrap()), "{settings}");
 }

@@ -111,10 +111,12 @@ fn check(path: &Path) -> anyhow::Result<i64> {
 }
 
 /// Removes the backups of the cluster that are not kept, and returns the others. Those with a later time
-/// than the new one stay and do not count: one of the clocks was wrong.
+/// or a higher revision than the new one stay and do not count: one of the clocks was wrong, or they are
+/// of an earlier cluster with the same ID.
 fn remove_old(config: &BackupConfig, new: BackupFile) -> io::Result<Vec<BackupFile>> {
     let mut files = files::list(&config.directory)?;
     files.retain(|file| file.cluster_id == new.cluster_id && file.time <= new.time);
+    files.retain(|file| file.revision <= new.revision);
     let (kept, mut left) = (files::to_keep(&files, config.keep), Vec::new());
     for (position, file) in files.into_iter().enumerate() {
         match kept.contains(&position) || file.name() == new.name() {

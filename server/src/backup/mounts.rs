@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{anyhow, bail};
 
 /// Returns the mount point of the file system that has the directory.
 ///
@@ -32,7 +32,10 @@ pub(super) fn check(
             );
         }
     }
-    let real = real.context("mount its disk, or create the directory; it cannot be opened")?;
+    let real = real.map_err(|error| {
+        let shown = directory.display();
+        anyhow!("cannot open {shown}: {error}; mount its disk, or create the directory")
+    })?;
     let mount_point = real.ancestors().find(|path| is_mount_point(path));
     Ok(mount_point.unwrap_or(Path::new("/")).to_owned())
 }

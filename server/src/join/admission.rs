@@ -14,6 +14,7 @@ use super::membership;
 use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
+use crate::backup;
 use crate::config::Url;
 use crate::consensus::Unavailable;
 use crate::limits;
@@ -92,12 +93,13 @@ impl Admitter {
         let authority = Authority::read(&self.pki_dir).map_err(unusable)?;
         let of_members = Token::of_authority(&authority).map_err(unusable)?;
         let hash = Token::parse(&request.token).map(|token| token.hash()).unwrap_or_default();
-        let token = tokens::list(&self.replica).await?.into_iter().find(|token| token.hash == hash);
+        let mut token =
+            tokens::list(&self.replica).await?.into_iter().find(|token| token.hash == hash);
         let has_key = hash == of_members.hash();
         let is_plain =
             |it: &StoredToken| it.state() == State::Valid && it.record.replaces.is_none();
         if request.data.is_none() && (has_key || token.as_ref().is_some_and(is_plain)) {
-            self.check_is_lost(request, has_key, of_members.authority).await?;
+            self.check_is_lost(request, token.as_mut(), of_members.authority).await?;
         }
         match token {
             Some(token) => self.admit(request, token, authority).await,
@@ -110,23 +112,33 @@ impl Admitter {
         }
     }
 
-    /// With `--auto-replace`, responds to a machine that has come back without its data.
+    /// With `--auto-replace`, responds to a machine that has come back without its data. It has
+    /// shown the token, or else the key of the CA.
     async fn check_is_lost(
         &self,
         request: &JoinRequest,
-        has_key: bool,
+        shown: Option<&mut StoredToken>,
         authority: Fingerprint,
     ) -> Result<(), NotAdmitted> {
         // The second is a replacement that was interrupted.
         let is_its_member = |it: &Member| match it.name.is_empty() {
             false => it.name == request.name,
-            true => has_key && it.peer_urls.contains(&request.peer_url),
+            true => shown.is_none() && it.peer_urls.contains(&request.peer_url),
         };
         let old = self.replica.store().members().into_iter().find(is_its_member);
         let (Some(auto), Some(old)) = (&self.auto_replace, old) else { return Ok(()) };
         match auto.decide(&self.replica, &old, authority).await? {
             Decision::Running => Ok(()),
-            Decision::Replace(token) => Err(JoinResponse::UseToken(token.to_string()).into()),
+            Decision::Replace(token) => {
+                if let Some(shown) = shown {
+                    let (name, peer_url) = (request.name.clone(), request.peer_url.clone());
+                    shown.record.used_by.push(TokenUse { member_id: old.id, name, peer_url });
+                    if !shown.save(&self.replica).await? {
+                        return Err(wait("another machine joins first"));
+                    }
+                }
+                Err(JoinResponse::UseToken(token.to_string()).into())
+            }
             Decision::NotYet => Err(wait(&format!(
                 "the member {} does not respond, and this machine replaces it after {}",
                 request.name,
@@ -174,7 +186,12 @@ impl Admitter {
         let members = replica.store().members();
         let replaces = token.record.replaces.filter(|old| members.iter().any(|it| it.id == *old));
         let stays = |member: &&Member| !member.is_learner && Some(member.id) != replaces;
+        let report = token
+            .record
+            .replaces
+            .and_then(|old| backup::records::report(&replica.store(), old).value);
         Ok(Admission {
+            backup_to: report.map(|report| report.directory),
             authority,
             initial_cluster: initial_cluster(&members, id, &request.name),
             replaces,

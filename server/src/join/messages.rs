@@ -53,6 +53,8 @@ pub struct Admission {
     pub voters: usize,
     /// `--auto-replace` of the member that responds.
     pub auto_replace: Option<Duration>,
+    /// `--backup-to` of the member that is replaced.
+    pub backup_to: Option<String>,
 }
 
 pub async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {

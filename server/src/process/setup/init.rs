@@ -37,6 +37,11 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
              instead, remove {}",
             quoted(&dir)
         );
+        // Otherwise the cluster would have the ID of an earlier one at this address.
+        if arguments.settings.given("initial-cluster-token").is_none() {
+            let token = format!("kvd-{:x}", rand::random::<u64>());
+            member_settings::set(&mut settings, "initial-cluster-token", token);
+        }
     } else {
         // The member may be in the middle of a replacement.
         for name in ["initial-cluster-state", "replace-member"] {

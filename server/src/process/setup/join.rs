@@ -57,6 +57,10 @@ pub(super) fn run(
     {
         set(&mut settings, "auto-replace", format!("{delay:?}"));
     }
+    if let Some(directory) = admission.backup_to.filter(|_| settings.given("backup-to").is_none()) {
+        say(&format!("Like the old member, this one makes backups in {directory}."));
+        set(&mut settings, "backup-to", directory);
+    }
     if let Some(old) = admission.replaces {
         set(&mut settings, "replace-member", format!("{old:x}"));
     }

@@ -98,6 +98,10 @@ pub(super) fn merge(
     }
     for (name, given) in arguments.settings.all_given() {
         set(&mut settings, name, given.text.clone());
+        // The member may be started from another directory.
+        if ["backup-to", "wal-dir"].contains(&name) && !given.text.is_empty() {
+            set(&mut settings, name, std::path::absolute(&given.text)?.display().to_string());
+        }
     }
     set(&mut settings, "name", machine.name.clone());
     set(&mut settings, "data-dir", machine.data_dir.display().to_string());

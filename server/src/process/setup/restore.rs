@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, ensure};
 use chrono::{DateTime, NaiveDate, NaiveDateTime};
 use etcd_data::{check_free_space, needed_bytes};
+use store::boot::open_engine_read_only;
 use store::cluster::InitialMembers;
 use store::datadir::{DataDirBuilder, Identity};
 use store::disk::remove_all;
+use store::mvcc::StoreOptions;
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
 use super::arguments::Arguments;
@@ -18,7 +20,6 @@ use super::machine::Machine;
 use super::{init, member_settings, quoted, say};
 use crate::backup::files;
 use crate::config::Config;
-use crate::replica::records::now;
 
 /// Directory in the data directory in which the new data is built.
 const BUILDING: &str = "restoring";
@@ -26,7 +27,8 @@ const BUILDING: &str = "restoring";
 pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyhow::Result<()> {
     let file = choose(from, arguments.time)?;
     let address = init::own_address(arguments, machine)?;
-    let config = member_settings::check(&member_settings::merge(arguments, machine, &address)?)?;
+    let settings = member_settings::merge(arguments, machine, &address)?;
+    let config = member_settings::check(&settings)?;
     let was_set_up = machine.identity.is_none() || machine.previous.given("pki-dir").is_some();
     ensure!(
         was_set_up && config.wal_dir.is_none(),
@@ -36,16 +38,21 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyh
     );
     machine.check_can_start(&config)?;
     say(&format!("Restoring {}.", quoted(&file)));
-    let building = machine.data_dir.join(BUILDING);
-    remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
-    let keys = build(&file, &building, &config).map_err(|error| {
-        anyhow!("nothing was changed: {error:#}. If the backup is damaged, choose an older one with --time")
-    })?;
+    let snapshot = Snapshot::open(&file, Checksum::Verify)?;
+    check_free_space(&machine.data_dir, needed_bytes(snapshot.packed_bytes()?))?;
 
     machine.stop_service()?;
+    let building = machine.data_dir.join(BUILDING);
+    remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
+    let revision = snapshot.revision()?.max(old_revision(machine));
+    let keys = build(&snapshot, revision, &building, &config)
+        .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
+    // Before the data, so that the command can be repeated after any failure.
+    machine.write_settings(&settings)?;
     let member = machine.data_dir.join("member");
     if member.exists() {
-        let aside = machine.data_dir.join(format!("before-restore-{}", now()));
+        let mut names = (1u32..).map(|n| machine.data_dir.join(format!("before-restore-{n}")));
+        let aside = names.find(|path| !path.exists()).expect("a number is free");
         fs::rename(&member, &aside).with_context(|| format!("cannot move {}", member.display()))?;
         say(&format!("The data of the old member is in {}. kvd does not use it.", quoted(&aside)));
     }
@@ -73,21 +80,40 @@ fn choose(from: &Path, time: Option<i64>) -> anyhow::Result<PathBuf> {
         .last()
         .with_context(|| format!("{shown} has no backups of kvd; name a snapshot file"))?;
     let chosen = all.iter().find(|file| time.is_none_or(|time| file.time <= time));
-    let chosen =
-        chosen.with_context(|| format!("--time: the oldest backup is {}", oldest.name()))?;
+    let chosen = chosen.with_context(|| {
+        format!("--time: no backup is that old; the oldest is {}", oldest.name())
+    })?;
+    let highest = all.iter().max_by_key(|file| file.revision).unwrap_or(chosen);
+    ensure!(
+        time.is_some() || highest.revision == chosen.revision,
+        "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
+         clock was wrong; name the file to restore",
+        chosen.name(),
+        highest.name()
+    );
     Ok(from.join(chosen.name()))
 }
 
-/// Builds a data directory from a snapshot file. Returns the number of keys.
-fn build(file: &Path, data_dir: &Path, config: &Config) -> anyhow::Result<u64> {
-    let snapshot = Snapshot::open(file, Checksum::Verify)?;
+/// Returns the revision of the stopped member's last checkpoint, or 0 if that cannot be read.
+fn old_revision(machine: &Machine) -> i64 {
+    let store = open_engine_read_only(&machine.data_dir.join("member/db"), StoreOptions::default());
+    store.ok().flatten().map_or(0, |store| store.revision())
+}
+
+/// Builds a data directory from a snapshot, with a revision far above `revision`. Returns the number of
+/// keys.
+fn build(
+    snapshot: &Snapshot,
+    revision: i64,
+    data_dir: &Path,
+    config: &Config,
+) -> anyhow::Result<u64> {
     // The new cluster has another ID, so it ignores members of the old one that still run.
     let token = format!("restored-{:x}", rand::random::<u64>());
     let cluster = InitialMembers::new(&config.initial_cluster, &token);
     let builder = DataDirBuilder::begin(data_dir)?;
-    check_free_space(data_dir, needed_bytes(snapshot.packed_bytes()?))?;
-    let revision = snapshot.revision()?.saturating_add_unsigned(RESTORE_REVISION_BUMP);
-    let source = WithBumpedRevision::new(&snapshot, revision);
+    let revision = revision.saturating_add_unsigned(RESTORE_REVISION_BUMP);
+    let source = WithBumpedRevision::new(snapshot, revision);
     let store = etcd_data::fill(&builder, &source, &cluster, &mut |_| ControlFlow::Continue(()))?;
     let keys = store.expect("the progress does not end the work").sizes().keys;
     let member = *cluster.members.keys().next().expect("the cluster has this member");
