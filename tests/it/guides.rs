@@ -229,7 +229,8 @@ fn pages_name_the_image_of_this_version() {
 /// A member without data would create a new cluster, which is empty.
 #[test]
 fn guides_create_the_data_before_they_start_a_member() {
-    let new = ["one-pi", "three-pis#With TLS", "three-pis#Without TLS", "rke2"];
+    let new =
+        ["one-pi", "three-pis#With certificates of your own", "three-pis#Without TLS", "rke2"];
     let mut starts = 0;
     for (guide, steps) in read() {
         // A new cluster has no data. The new member of an existing one gets all data from the others.
