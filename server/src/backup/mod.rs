@@ -33,6 +33,9 @@ use crate::telemetry::metrics::METRICS;
 /// Checks by which the leader claims a backup later than the others.
 const LEADER_DELAY_CHECKS: u32 = 3;
 
+/// Pause between two attempts to store a report, which needs a leader.
+const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 pub struct BackupTask {
     pub replica: Replica,
     pub identity: Identity,
@@ -150,7 +153,7 @@ impl BackupTask {
             records::remove_of_former_members(&self.replica).await
         };
         while store().await.is_err_and(|why| why != Unavailable::Stopped) {
-            sleep(Duration::from_secs(1)).await;
+            sleep(REPORT_RETRY_PAUSE).await;
         }
     }
 }

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 use serde::Serialize;
 use store::Fatal;
-use store::snapshot::{Checksum, Status};
+use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Status};
 
 use crate::create::cluster::ClusterArgs;
-use crate::create::{DEFAULT_BUMP, RevisionArgs, build};
+use crate::create::{RevisionArgs, build};
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, Format, humanize_bytes};
 use crate::print::{self, Progress, etcdutl_log};
@@ -163,7 +163,7 @@ impl Restore {
                 .with_etcdutl_message("snapshot restore requires exactly one argument"));
         };
         let usual = match ProgramName::current() {
-            ProgramName::Kvutl => DEFAULT_BUMP,
+            ProgramName::Kvutl => RESTORE_REVISION_BUMP,
             ProgramName::Etcdutl => 0,
         };
         let bump = if self.keep_revision { 0 } else { self.revisions.bump(usual)? };

@@ -113,8 +113,6 @@ fn fill(
     Ok((store.sizes().keys, store.revision()))
 }
 
-pub(crate) const DEFAULT_BUMP: u64 = store::snapshot::RESTORE_REVISION_BUMP;
-
 /// Flags that raise revisions, the same as in etcdutl.
 #[derive(Args, Debug)]
 pub(crate) struct RevisionArgs {

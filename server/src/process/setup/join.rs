@@ -227,10 +227,7 @@ fn move_old_data(machine: &Machine) -> anyhow::Result<()> {
         moved.with_context(|| format!("cannot move the log in {}", log.display()))?;
         say(&format!("The log of the old member is in {}.", quoted(&log.join(&name))));
     }
-    let to = machine.data_dir.join(name);
-    fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
-    say(&format!("The data of the old member is in {}. kvd does not use it.", quoted(&to)));
-    Ok(())
+    machine.move_data_aside(&name)
 }
 
 fn move_files(from: &Path, to: &Path) -> io::Result<()> {

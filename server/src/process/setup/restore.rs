@@ -51,10 +51,9 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyh
     machine.write_settings(&settings)?;
     let member = machine.data_dir.join("member");
     if member.exists() {
-        let mut names = (1u32..).map(|n| machine.data_dir.join(format!("before-restore-{n}")));
-        let aside = names.find(|path| !path.exists()).expect("a number is free");
-        fs::rename(&member, &aside).with_context(|| format!("cannot move {}", member.display()))?;
-        say(&format!("The data of the old member is in {}. kvd does not use it.", quoted(&aside)));
+        let mut names = (1u32..).map(|number| format!("before-restore-{number}"));
+        let free = names.find(|name| !machine.data_dir.join(name).exists());
+        machine.move_data_aside(&free.expect("a number is free"))?;
     }
     fs::rename(building.join("member"), &member).context("cannot move the restored data")?;
     remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;

@@ -13,12 +13,12 @@ use store::datadir::{DataDir, Identity};
 use store::disk::{Disk, RealDisk, remove_all};
 use store::entry::Entry;
 use store::mvcc::{Store, StoreOptions};
-use store::snapshot::{self, Checksum, WithBumpedRevision};
+use store::snapshot::{self, Checksum, RESTORE_REVISION_BUMP, WithBumpedRevision};
 use store::wal::{self, NewLog, ReadableRecord, SalvageReport};
 use store::{Fatal, LogId};
 
 use super::{report_step, save};
-use crate::create::{DEFAULT_BUMP, bumped_revision};
+use crate::create::bumped_revision;
 use crate::failure::{Exit, Failure, describe_fatal};
 use crate::member::overlay::Overlay;
 use crate::member::{self, Log};
@@ -195,13 +195,13 @@ fn bump_revision(dir: &DataDir, store: &Arc<Store>, new: &RewrittenLog) -> Resul
     if let Some(log) = Log::at(&new.path).map_err(failed)? {
         log.replay(store, u64::MAX)?;
     }
-    if let Some(revision) = bumped_revision(store.revision(), DEFAULT_BUMP)? {
+    if let Some(revision) = bumped_revision(store.revision(), RESTORE_REVISION_BUMP)? {
         // The engine does not have the raised revision.
         boot::mark_for_rebuild(&StatePaths::of(dir)).map_err(failed)?;
         let source = store.snapshot_source();
         save(dir, &WithBumpedRevision::new(&source, revision), store.applied()).map_err(failed)?;
         report_step(&format!(
-            "revisions are increased by {DEFAULT_BUMP}, so that clients notice the loss and read \
+            "revisions are increased by {RESTORE_REVISION_BUMP}, so that clients notice the loss and read \
              all data again"
         ));
     }
