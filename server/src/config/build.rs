@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::settings::{Origin, Settings};
 use super::{
-    AutoCompaction, BackupConfig, ClusterState, Config, Discovery, Error, HttpConfig,
-    InitialMember, JoinConfig, PeerTimeouts, Retention, TracingConfig, Url, auth_token, discovery,
-    gates, log, security, value,
+    AutoCompaction, BackupConfig, CampaignOptions, ClusterState, Config, Discovery, Error,
+    HttpConfig, InitialMember, JoinConfig, PeerTimeouts, Retention, TracingConfig, Url, auth_token,
+    discovery, gates, log, security, value,
 };
 use crate::config::memory;
 use crate::limits;
@@ -70,7 +70,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         join: JoinConfig::parse(s)?,
         heartbeat_interval: s.parse("heartbeat-interval", value::milliseconds)?,
         election_timeout: s.parse("election-timeout", value::milliseconds)?,
-        pre_vote: flag("pre-vote")?,
+        campaigns: campaigns(s)?,
         peer_timeouts: peer_timeouts(s)?,
         quota_backend_bytes: s.parse("quota-backend-bytes", quota)?,
         auto_compaction: auto_compaction(s)?,
@@ -109,6 +109,13 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         server_version: s.parse("server-version", server_version)?,
         warnings: Vec::new(),
         notes: Vec::new(),
+    })
+}
+
+fn campaigns(s: &Settings) -> Result<CampaignOptions, Error> {
+    Ok(CampaignOptions {
+        pre_vote: s.parse("pre-vote", value::boolean)?,
+        initial_tick_advance: s.parse("initial-election-tick-advance", value::boolean)?,
     })
 }
 

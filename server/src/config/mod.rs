@@ -106,8 +106,8 @@ pub struct Config {
 
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
+    pub campaigns: CampaignOptions,
     pub join: JoinConfig,
-    pub pre_vote: bool,
     pub peer_timeouts: PeerTimeouts,
 
     /// Quota on the size of the data, in bytes; None: no quota.
@@ -179,6 +179,14 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// Notes on accepted options that have no effect, to be logged likewise.
     pub notes: Vec<String>,
+}
+
+/// How a member begins an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CampaignOptions {
+    pub pre_vote: bool,
+    /// False: the first campaign after a start waits for a whole election timeout.
+    pub initial_tick_advance: bool,
 }
 
 /// Timeouts of connections between members. None: derived from the election timeout.

@@ -228,7 +228,7 @@ impl Member {
             heartbeat_interval: config.heartbeat_interval,
             election_timeout: config.election_timeout,
             request_timeout: request_timeout(config),
-            pre_vote: config.pre_vote,
+            campaigns: config.campaigns,
             peer_timeouts: config.peer_timeouts,
             strict_reconfig_check: config.strict_reconfig_check,
             max_learners: config.max_learners,

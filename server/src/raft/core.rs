@@ -31,7 +31,7 @@ use super::snapshot_transfer::SnapshotProvider;
 use super::state_machine::StateMachine;
 use super::types::{Node, Proposal, ProposalCallback, ProposalResponder, Types};
 use super::{change, peer_server, probe};
-use crate::config::PeerTimeouts;
+use crate::config::{CampaignOptions, PeerTimeouts};
 use crate::consensus::RaftStatus;
 use crate::lease::{self, Lessor, PendingLeaseRequest};
 use crate::limits;
@@ -60,7 +60,7 @@ pub struct Start {
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
     pub request_timeout: Duration,
-    pub pre_vote: bool,
+    pub campaigns: CampaignOptions,
     pub peer_timeouts: PeerTimeouts,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
@@ -111,6 +111,11 @@ pub struct RaftContext {
 impl RaftContext {
     fn new(start: &Start) -> Self {
         let member_id = start.me.member_id;
+        let mut elections =
+            Elections::new(member_id, start.election_timeout, start.campaigns.pre_vote);
+        if !start.campaigns.initial_tick_advance {
+            elections.delay_first_campaign(start.election_timeout);
+        }
         Self {
             member_id,
             current: start.store_handle.clone(),
@@ -118,7 +123,7 @@ impl RaftContext {
             reachable_peers: Arc::default(),
             admission: start.admission.clone(),
             liveness: Arc::new(LeaderLiveness::new(start.election_timeout)),
-            elections: Arc::new(Elections::new(member_id, start.election_timeout, start.pre_vote)),
+            elections: Arc::new(elections),
             standing: start.status.subscribe(),
             election_timeout: start.election_timeout,
             strict_reconfig_check: start.strict_reconfig_check,

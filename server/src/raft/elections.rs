@@ -46,6 +46,8 @@ pub struct Elections {
     pre_vote_timeout: Duration,
     /// Maximum time from a granted vote to the candidate's first message as the leader.
     leader_timeout: Duration,
+    /// Time before which this member does not campaign.
+    first_campaign: Instant,
     known: Mutex<ElectionState>,
     /// Set once openraft has started.
     raft: OnceLock<RaftNode>,
@@ -90,9 +92,16 @@ impl Elections {
             has_pre_vote,
             pre_vote_timeout: election_timeout / 5,
             leader_timeout: election_timeout * 4 / 10,
+            first_campaign: Instant::now(),
             known: Mutex::default(),
             raft: OnceLock::new(),
         }
+    }
+
+    /// Without this, openraft campaigns 0.4 to 0.7 election timeouts after a start: it has no lease
+    /// of a leader to wait for.
+    pub fn delay_first_campaign(&mut self, delay: Duration) {
+        self.first_campaign += delay;
     }
 
     /// Called once openraft has started.
@@ -112,7 +121,8 @@ impl Elections {
         let voted = known
             .granted_vote
             .is_some_and(|(of, at)| of + 1 == term && at.elapsed() < self.leader_timeout);
-        let may = !promised && !is_candidate && !voted && known.requests == 0;
+        let is_early = now < self.first_campaign;
+        let may = !is_early && !promised && !is_candidate && !voted && known.requests == 0;
         if may {
             known.own_pre_vote_round = Some(PreVoteRound { term, last, at: now });
         }

@@ -1,4 +1,5 @@
-//! Elections among members whose disks need longer for a sync than the election timeout.
+//! Elections after a start, and among members whose disks need longer for a sync than the election
+//! timeout.
 
 use harness::machine_faults::{DiskFault, FaultyDisk};
 
@@ -32,4 +33,19 @@ async fn two_members_elect_a_leader_however_slow_their_disks_are() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_members_elect_a_leader_however_slow_their_disks_are() {
     a_leader_is_elected(ClusterOptions::new(Target::from_env().unwrap(), 5)).await;
+}
+
+/// A slow machine only makes the wait longer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_tick_advance_a_restarted_cluster_waits_a_whole_election_timeout() {
+    let options = ClusterOptions::new(Target::from_env().unwrap(), 3)
+        .arg("--election-timeout=5000")
+        .arg("--initial-election-tick-advance=false");
+    let mut cluster = Cluster::start_with(options).unwrap();
+    cluster.leader().await.unwrap();
+    cluster.places().for_each(|place| cluster.kill(place).unwrap());
+    let start = Instant::now();
+    cluster.start_all().unwrap();
+    cluster.leader().await.unwrap();
+    assert!(start.elapsed() >= Duration::from_secs(5), "a leader after {:?}", start.elapsed());
 }

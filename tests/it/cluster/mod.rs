@@ -13,6 +13,7 @@ mod leases;
 mod locks;
 mod maintenance;
 mod network;
+mod peer_timeouts;
 mod peers;
 mod snapshots;
 

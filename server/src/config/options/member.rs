@@ -37,9 +37,9 @@ pub static OPTIONS: &[OptionSpec] = &[
         "initial-election-tick-advance",
         Bool,
         "true",
-        "Shorten the wait for the first election after a start.",
-    )
-    .accepted("a starting member always waits for the whole election timeout"),
+        "Shorten the wait for the first election after a start. If false, a member waits a whole \
+         election timeout for a leader before it campaigns.",
+    ),
     option("pre-vote", Bool, "true", "Hold a pre-vote before each election."),
     option(
         "config-file",

@@ -147,7 +147,7 @@ fn yaml_aliases_and_booleans_are_supported() {
         "",
     );
     assert_eq!((&*config.name, &*config.initial_cluster_token), ("one", "one"));
-    assert!(!config.pre_vote && !config.strict_reconfig_check);
+    assert!(!config.campaigns.pre_vote && !config.strict_reconfig_check);
     assert_eq!(config.advertise_client_urls, config.listen_client_urls);
     assert_eq!(config.quota_backend_bytes, Some(3 << 30));
     assert_eq!(config.corrupt_check, Some(Duration::from_secs(24 * 3600)));

@@ -76,7 +76,7 @@ fn defaults_equal_those_of_etcd() {
     assert_eq!(config.grpc_keepalive_interval, Some(Duration::from_secs(7200)));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
     assert_eq!(config.server_version, "3.7.4");
-    assert!(config.fsync && config.pre_vote && config.strict_reconfig_check);
+    assert!(config.fsync && config.campaigns.pre_vote && config.strict_reconfig_check);
     assert_eq!((config.warnings.len(), config.notes.len()), (0, 0));
     let gib = 1 << 30;
     assert_eq!(config.disk_reserve_bytes(100 * gib), 256 << 20);
@@ -111,7 +111,7 @@ fn flags_have_the_syntax_of_go() {
         ("--pre-vote=0", false),
         ("--pre-vote=F", false),
     ] {
-        assert_eq!(config(args, "").pre_vote, want, "{args}");
+        assert_eq!(config(args, "").campaigns.pre_vote, want, "{args}");
     }
     assert_eq!(config("--initial-cluster-token a=b", "").initial_cluster_token, "a=b");
 }
@@ -205,7 +205,7 @@ fn flags_override_variables_which_override_the_file() {
     assert_eq!(config.name, "flag");
     assert_eq!(config.initial_cluster_token, "t-etcd");
     assert_eq!(config.max_txn_ops, 1, "an empty variable is none");
-    assert!(!config.pre_vote);
+    assert!(!config.campaigns.pre_vote);
     assert_eq!(config.warnings, ["--name overrides the variable KVD_NAME"]);
     assert_eq!(file_config(file, "", "ETCD_NAME=etcd KVD_NAME=kvd").name, "kvd");
 }
