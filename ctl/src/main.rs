@@ -19,13 +19,13 @@ mod cmd;
 mod failure;
 mod format;
 mod go;
-mod health;
 mod keys;
 mod operations;
 mod options;
 mod print;
 mod program;
 mod session;
+mod survey;
 
 use std::process::ExitCode;
 

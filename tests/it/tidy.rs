@@ -111,11 +111,11 @@ fn the_consensus_library_is_behind_one_folder() {
 const LAYERS: &[(&str, &str)] = &[
     (
         "ctl/src/",
-        "main cmd health operations session options arguments print format keys go failure program",
+        "main cmd survey operations session options arguments print format keys go failure program",
     ),
     (
         "server/src/",
-        "main lib process http api join backup maintenance replica raft lease watch auth storage net telemetry config allocator consensus limits stop versions",
+        "main lib process http monitor api join backup maintenance replica raft lease watch auth storage net telemetry config allocator consensus limits stop versions",
     ),
     ("utl/src/", "main cmd create source member print format signals failure program"),
 ];

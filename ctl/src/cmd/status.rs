@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::Args;
+use health::{COLUMNS, Finding, Member, MemberAnswer, Severity, State, Survey};
 use serde::Serialize;
 use text::day;
 
 use crate::failure::{Exit, Failure};
 use crate::format::columns;
-use crate::go::humanize_bytes;
-use crate::health::{self, Finding, Member, MemberAnswer, Severity, State, Survey};
 use crate::options::GlobalArgs;
 use crate::print;
+use crate::survey::{check_auth_enabled, survey_cluster};
 
 #[derive(Args, Debug)]
 #[command(
@@ -21,7 +21,8 @@ use crate::print;
 has not applied yet. LIVE, FILE: size of the data, and of its files. FSYNC P99:
 99th percentile of the log's fsync time. CERT ENDS: expiry date of the server's
 certificate. DISK FREE: free space on the disk of the data directory. VERSION:
-the version of etcd that clients see. KVD: the version of kvd.
+the version of etcd that clients see. KVD: the version of kvd. Wear: what the
+member has written to its disk.
 
 Exit codes: 0 healthy, 1 warnings, 2 no member answers or there is no leader.
 'kvctl doctor' explains each warning, and gives advice.
@@ -36,7 +37,7 @@ impl Status {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let options = globals.resolve()?;
         let is_json = options.style.is_json()?;
-        let survey = health::survey_cluster(&options).await?;
+        let survey = survey_cluster(&options).await?;
         let findings: Vec<Finding> =
             survey.findings().into_iter().filter(|f| f.severity != Severity::Advice).collect();
         let state = survey.state(&findings);
@@ -94,6 +95,8 @@ struct Row {
     fsync_missing: Option<String>,
     certificate_ends: Option<String>,
     disk_free_bytes: Option<u64>,
+    written_bytes: Option<u64>,
+    written_bytes_per_day: Option<u64>,
 }
 
 impl<'a> Report<'a> {
@@ -116,15 +119,16 @@ impl Row {
         let answer = member.answer.as_ref().ok();
         let silent = member.answer.as_ref().err();
         let status = answer.map(|answer| &answer.status);
-        let fsync = answer.map(fsync_p99);
+        let fsync = answer.map(MemberAnswer::fsync_p99);
+        let wear = answer.and_then(MemberAnswer::wear);
         Self {
             id: format!("{:x}", member.id),
             name: member.name.clone(),
-            role: role(member),
+            role: survey.role(member),
             error: silent.map(|silent| silent.cause.reason.clone()),
             endpoint: answer.map(|answer| answer.endpoint.clone()),
             version: status.map(|status| status.version.clone()),
-            kvd_version: answer.and_then(kvd_version),
+            kvd_version: answer.and_then(MemberAnswer::kvd_version),
             lag: status.map(|status| survey.applied() - status.raft_applied_index),
             live_bytes: status.map(|status| status.db_size_in_use),
             file_bytes: status.map(|status| status.db_size),
@@ -135,55 +139,23 @@ impl Row {
             certificate_ends: answer
                 .and_then(|answer| Some(day(answer.certificate.as_ref()?.ends))),
             disk_free_bytes: answer.and_then(MemberAnswer::disk).map(|disk| disk.free as u64),
+            written_bytes: wear.map(|wear| wear.written as u64),
+            written_bytes_per_day: wear.and_then(|wear| Some(wear.per_day? as u64)),
         }
     }
 }
 
-/// 99th percentile of the log's fsync time in seconds, or the reason why it is not known.
-fn fsync_p99(answer: &MemberAnswer) -> Result<f64, String> {
-    let numbers = answer.metrics.as_ref().map_err(Clone::clone)?;
-    numbers.fsync_p99.ok_or_else(|| "too few writes since the start".to_owned())
-}
-
-fn kvd_version(answer: &MemberAnswer) -> Option<String> {
-    answer.metrics.as_ref().ok()?.kvd_version.clone()
-}
-
-fn role(member: &Member) -> &'static str {
-    match &member.answer {
-        _ if member.name.is_empty() => "new",
-        Err(_) => "silent",
-        Ok(answer) if answer.status.leader == member.id => "leader",
-        Ok(_) if member.is_learner => "learner",
-        Ok(answer) if answer.status.leader == 0 => "no leader",
-        Ok(_) => "follower",
-    }
-}
-
-const HEADER: [&str; 11] = [
-    "NAME",
-    "ROLE",
-    "VERSION",
-    "LAG",
-    "LIVE",
-    "FILE",
-    "QUOTA",
-    "FSYNC P99",
-    "CERT ENDS",
-    "DISK FREE",
-    "KVD",
-];
-
 fn screen(survey: &Survey, findings: &[Finding]) -> String {
-    let mut out = headline(survey);
+    let mut out = format!("{}\n", survey.headline());
     if !survey.members.is_empty() {
-        let rows = survey.members.iter().map(|member| cells(survey, member));
-        let rows: Vec<_> = [HEADER.map(str::to_owned).to_vec()].into_iter().chain(rows).collect();
+        let header = COLUMNS.iter().map(|column| column.short.to_owned()).collect();
+        let rows = survey.members.iter().map(|member| survey.cells(member));
+        let rows: Vec<_> = [header].into_iter().chain(rows).collect();
         let _ = write!(out, "\n{}\n", columns(&rows, |_| false).join("\n"));
     }
     let mut unknown: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for member in &survey.members {
-        if let Some(why) = member.answer.as_ref().ok().and_then(|it| fsync_p99(it).err()) {
+        if let Some(why) = member.answer.as_ref().ok().and_then(|it| it.fsync_p99().err()) {
             unknown.entry(why).or_default().push(member.title());
         }
     }
@@ -195,55 +167,25 @@ fn screen(survey: &Survey, findings: &[Finding]) -> String {
         let alarms = if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") };
         let _ = writeln!(out, "\nalarms: {alarms}");
     }
+    if let Some(backup) = survey.last_backup() {
+        let _ = writeln!(out, "last backup: {backup}");
+    }
+    for (member, answer) in survey.answering() {
+        if let Some(wear) = answer.wear() {
+            let _ = writeln!(out, "wear of {}: {wear}", member.title());
+        }
+    }
     for Finding { severity, what, fix, .. } in findings {
         let _ = write!(out, "\n{}: {what}\n  fix: {fix}\n", severity.name());
     }
     out
 }
 
-fn headline(survey: &Survey) -> String {
-    let Some(header) = survey.answers().map(|answer| answer.header).max_by_key(|of| of.revision)
-    else {
-        return "no member answers\n".to_owned();
-    };
-    let (answering, all) = (survey.answers().count(), survey.members.len());
-    let leader = match survey.leader() {
-        Some(leader) => format!("{} leads", leader.title()),
-        None => "there is no leader".to_owned(),
-    };
-    let (cluster, revision) = (header.cluster_id, header.revision);
-    format!(
-        "cluster {cluster:x}: {answering} of {all} members answer, {leader}, revision {revision}\n"
-    )
-}
-
-fn cells(survey: &Survey, member: &Member) -> Vec<String> {
-    let mut cells = vec![member.title(), role(member).to_owned()];
-    let Ok(answer) = &member.answer else { return cells };
-    let size = |bytes: i64| humanize_bytes(bytes.cast_unsigned());
-    let status = &answer.status;
-    let none = || "-".to_owned();
-    cells.extend([
-        status.version.clone(),
-        (survey.applied() - status.raft_applied_index).to_string(),
-        size(status.db_size_in_use),
-        size(status.db_size),
-        answer
-            .quota_percent()
-            .map_or_else(none, |percent| format!("{percent}% of {}", size(status.db_size_quota))),
-        fsync_p99(answer).map_or_else(|_| none(), |seconds| format!("{:.1} ms", seconds * 1000.0)),
-        answer.certificate.as_ref().map_or_else(none, |certificate| day(certificate.ends)),
-        answer.disk().map_or_else(none, |disk| humanize_bytes(disk.free as u64)),
-        kvd_version(answer).unwrap_or_else(none),
-    ]);
-    cells
-}
-
 #[derive(Args, Debug)]
 #[command(
     after_help = "Checks members (unreachable, lagging or never started), alarms, quota, disks,
-certificates, clocks, versions and access control. The most severe problem is
-listed first. Nothing is changed.
+wear, backups, certificates, clocks, versions and access control. The most
+severe problem is listed first. Nothing is changed.
 
 Exit codes: 0 no warnings, 1 warnings, 2 no member answers or there is no
 leader.
@@ -264,8 +206,8 @@ impl Doctor {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let options = globals.resolve()?;
         let is_json = options.style.is_json()?;
-        let mut survey = health::survey_cluster(&options).await?;
-        health::check_auth_enabled(&options, &mut survey).await;
+        let mut survey = survey_cluster(&options).await?;
+        check_auth_enabled(&options, &mut survey).await;
         let findings = survey.findings();
         let state = survey.state(&findings);
         if is_json {
@@ -279,7 +221,7 @@ impl Doctor {
 
 fn findings_text(survey: &Survey, findings: &[Finding]) -> String {
     let mut out = String::new();
-    for (index, Finding { severity, what, why, fix }) in findings.iter().enumerate() {
+    for (index, Finding { severity, what, why, fix, .. }) in findings.iter().enumerate() {
         let _ = write!(
             out,
             "{}. {}: {what}\n   why: {why}\n   fix: {fix}\n\n",

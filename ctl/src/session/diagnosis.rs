@@ -6,6 +6,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub(crate) use health::Diagnosis;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tokio::net::{TcpStream, lookup_host};
@@ -36,46 +37,31 @@ const SET_THE_CLOCK: &str =
 /// Advice for an endpoint that was unavailable for a moment.
 const IT_ANSWERS_NOW: &str = "it answers now: try again";
 
-/// Cause of an error, and what to do about it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Diagnosis {
-    pub(crate) reason: String,
-    pub(crate) advice: String,
-    /// Time of the server's clock, in seconds since 1970, if that is the cause.
-    pub(crate) server_time: Option<i64>,
+/// True if the server was found to respond, only too late.
+pub(crate) fn is_alive(cause: &Diagnosis) -> bool {
+    [IT_ANSWERS_NOW, WAIT_LONGER].contains(&cause.advice.as_str())
 }
 
-impl Diagnosis {
-    pub(crate) fn new(reason: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { reason: reason.into(), advice: advice.into(), server_time: None }
-    }
-
-    /// True if the server was found to respond, only too late.
-    pub(crate) fn is_alive(&self) -> bool {
-        [IT_ANSWERS_NOW, WAIT_LONGER].contains(&self.advice.as_str())
-    }
-
-    /// Returns the diagnosis for a change that was sent and not answered. It adds that the change
-    /// may have been made, unless client and server could not communicate at all.
-    pub(crate) fn for_unanswered_change(self) -> Self {
-        match self.advice.as_str() {
-            IS_KVD_THERE | IT_ANSWERS_NOW | WAIT_LONGER => {
-                let advice = format!("the change may have been made; {}", self.advice);
-                Self { advice, ..self }
-            }
-            _ => self,
+/// Returns the diagnosis for a change that was sent and not answered. It adds that the change may
+/// have been made, unless client and server could not communicate at all.
+pub(crate) fn of_unanswered_change(cause: Diagnosis) -> Diagnosis {
+    match cause.advice.as_str() {
+        IS_KVD_THERE | IT_ANSWERS_NOW | WAIT_LONGER => {
+            let advice = format!("the change may have been made; {}", cause.advice);
+            Diagnosis { advice, ..cause }
         }
+        _ => cause,
     }
+}
 
-    /// Returns the diagnosis for an error without further checks.
-    pub(crate) fn from_reason(reason: &str) -> Self {
-        Self::new(reason, connection_advice(reason).unwrap_or(IS_KVD_THERE))
-    }
+/// Returns the diagnosis for an error without further checks.
+pub(crate) fn of_reason(reason: &str) -> Diagnosis {
+    Diagnosis::new(reason, connection_advice(reason).unwrap_or(IS_KVD_THERE))
 }
 
 /// Finds out why a connection to an endpoint failed with the error `reason`.
 pub(crate) async fn of_connection(options: &Options, endpoint: &str, reason: &str) -> Diagnosis {
-    let known = Diagnosis::from_reason(reason);
+    let known = of_reason(reason);
     if program::is_etcdctl() {
         return known;
     }
@@ -148,7 +134,7 @@ async fn repeat_call(
                 let advice = "write https:// before the address and pass --cacert";
                 Diagnosis::new("it requires TLS, and the connection did not use it", advice)
             } else {
-                Diagnosis::from_reason(&reason)
+                of_reason(&reason)
             })
         }
     }
@@ -164,7 +150,7 @@ async fn connect(address: &Address, until: Instant) -> Result<(), Diagnosis> {
     let found = lookup_host((address.host.as_str(), address.port));
     let found = match timeout_at(until, found).await {
         Ok(Ok(found)) => found.collect::<Vec<_>>(),
-        Ok(Err(error)) => return Err(Diagnosis::from_reason(&root_cause(&error))),
+        Ok(Err(error)) => return Err(of_reason(&root_cause(&error))),
         Err(_) => {
             let advice = "check the name servers in /etc/resolv.conf, or use an IP address";
             return Err(Diagnosis::new(
@@ -175,7 +161,7 @@ async fn connect(address: &Address, until: Instant) -> Result<(), Diagnosis> {
     };
     match timeout_at(until, TcpStream::connect(found.as_slice())).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(Diagnosis::from_reason(&root_cause(&error))),
+        Ok(Err(error)) => Err(of_reason(&root_cause(&error))),
         Err(_) => Err(Diagnosis::new(
             "the connection attempt timed out",
             "check that the machine is running, and that no firewall blocks the port",

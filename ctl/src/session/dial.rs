@@ -202,12 +202,12 @@ impl DialAttempts {
             }
             Ok((connection, EndpointQuality::Limited(lacking))) => {
                 self.limited.push((place, at, connection));
-                Diagnosis::from_reason(lacking)
+                diagnosis::of_reason(lacking)
             }
             Err(DialError::User(failure)) => {
                 return ControlFlow::Break(Err(NoEndpoint::User(failure)));
             }
-            Err(DialError::Connection(reason)) => Diagnosis::from_reason(&reason),
+            Err(DialError::Connection(reason)) => diagnosis::of_reason(&reason),
             Err(DialError::Login(cause, failure)) => {
                 (is_certain, login) = (true, Some(failure));
                 cause
@@ -321,7 +321,7 @@ async fn log_in(
     let failure = Failure { exit: Exit::BadConnection, ..Failure::of_call(endpoint, &status) };
     let is_busy = status.message() == "etcdserver: too many requests";
     Err(match (status.code(), connection_error(&status)) {
-        (_, Some(reason)) => DialError::Login(Diagnosis::from_reason(&reason), failure),
+        (_, Some(reason)) => DialError::Login(diagnosis::of_reason(&reason), failure),
         // A learner, a member that is cut off from the others, or an overloaded one.
         (code, None) if is_busy || MEMBER_SPECIFIC_CODES.contains(&code) => {
             let why = status.message().trim_start_matches("etcdserver: ");

@@ -257,7 +257,7 @@ impl Session {
             let is_lost = call.is_made_once() && !never_sent(status);
             async move {
                 let cause = diagnosis::of_connection(&options, &endpoint, &reason).await;
-                (endpoint, if is_lost { cause.for_unanswered_change() } else { cause })
+                (endpoint, if is_lost { diagnosis::of_unanswered_change(cause) } else { cause })
             }
         };
         let silent = join_ordered(tried.iter().map(examine)).await;
@@ -316,7 +316,7 @@ impl Session {
             }
             None => {
                 let cause = diagnosis::of_timeout(&self.options, self.endpoint()).await;
-                if call.is_made_once() { cause.for_unanswered_change() } else { cause }
+                if call.is_made_once() { diagnosis::of_unanswered_change(cause) } else { cause }
             }
         };
         timed_out(self.endpoint(), waited, &cause)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage};
+use serde::{Deserialize, Serialize};
 use text::day;
 use tokio_rustls::TlsConnector;
 use x509::{FileError, ServerVerifier};
@@ -87,7 +88,7 @@ fn unusable(error: rustls::Error) -> UnusableEndpoint {
 }
 
 /// What a certificate says. It is not verified.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub struct Certificate {
     /// Subject and issuer, as `CN=name`.
     pub subject: String,

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::members::answering;
-use super::{Finding, Severity, join_names};
-use crate::go::humanize_bytes;
-use crate::health::{Disk, Member, MemberAnswer, Survey};
+use super::{Finding, Severity};
+use crate::{Disk, Member, MemberAnswer, Survey};
+use text::humanize_bytes;
 
 /// Used percentage of the quota from which on there is a warning.
 const QUOTA_PERCENT: i64 = 80;
@@ -17,6 +16,9 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// Limit for the 99th percentile of fsync times, in seconds. It is the heartbeat interval: a leader
 /// of etcd with a slower disk loses its leadership.
 const FSYNC_S_MAX: f64 = 0.1;
+/// Used share of a card's endurance, and days that the rest lasts, at which there is a warning.
+const WORN_SHARE: f64 = 0.8;
+const WORN_DAYS_LEFT: f64 = 90.0;
 /// Free space below which there is a warning, as a multiple of the reserve. The member's log warns
 /// at the same limit.
 const DISK_LOW_RESERVES: f64 = 2.0;
@@ -35,7 +37,7 @@ pub(super) fn alarms(survey: &Survey) -> Vec<Finding> {
 
 impl Survey {
     /// Returns the alarms, which each member reports in its status: `memberID:7 alarm:NOSPACE`.
-    pub(crate) fn alarms(&self) -> Vec<&str> {
+    pub fn alarms(&self) -> Vec<&str> {
         let told = self.answers().flat_map(|answer| &answer.status.errors);
         let alarms: BTreeSet<&str> =
             told.map(|error| error.trim()).filter(|error| error.contains("alarm:")).collect();
@@ -80,13 +82,14 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
             "see the member's log; then kvctl alarm disarm".to_owned(),
         ),
     };
-    Finding::new(Severity::Urgent, what, why, fix)
+    let topic = if kind == "NOSPACE" { "quota" } else { "alarm" };
+    Finding::new(Severity::Urgent, what, why, fix).notify(topic, None)
 }
 
 impl MemberAnswer {
     /// Bytes that count against the quota: etcd's file, or kvd's data. If the server is not known,
     /// the smaller of both.
-    pub(crate) fn counted_bytes(&self) -> i64 {
+    pub fn counted_bytes(&self) -> i64 {
         match &self.metrics {
             Ok(numbers) if !numbers.is_kvd => self.status.db_size,
             _ => self.status.db_size_in_use,
@@ -94,20 +97,20 @@ impl MemberAnswer {
     }
 
     /// Disk of the data directory. `None` if the metrics do not have it.
-    pub(crate) fn disk(&self) -> Option<Disk> {
+    pub fn disk(&self) -> Option<Disk> {
         self.metrics.as_ref().ok()?.disk
     }
 
     /// Used percentage of the quota. `None` without a quota, and for older servers, which do not
     /// report it.
-    pub(crate) fn quota_percent(&self) -> Option<i64> {
+    pub fn quota_percent(&self) -> Option<i64> {
         let quota = self.status.db_size_quota;
         (quota > 0).then(|| self.counted_bytes().saturating_mul(100) / quota)
     }
 }
 
 pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
-    let used = answering(survey).filter_map(|of| Some((of, of.1.quota_percent()?)));
+    let used = survey.answering().filter_map(|of| Some((of, of.1.quota_percent()?)));
     let Some(((member, answer), percent)) = used.max_by_key(|(_, percent)| *percent) else {
         return Vec::new();
     };
@@ -133,7 +136,7 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
         _ => format!("kvctl compaction {revision}, or delete keys; {larger}"),
     };
     let why = "when the quota is reached, the whole cluster rejects puts";
-    vec![Finding::new(Severity::Warning, what, why, fix)]
+    vec![Finding::new(Severity::Warning, what, why, fix).notify("quota", None)]
 }
 
 /// Finds data directories whose disk is full, or nearly full.
@@ -164,32 +167,49 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
             "free some space on its machine: 'df -h' shows the disks, 'journalctl \
              --vacuum-size=50M' shrinks the journal; or kvctl compaction {revision}, or delete keys"
         );
-        Some(Finding::new(severity, what, why, fix))
+        Some(Finding::new(severity, what, why, fix).notify("disk-space", Some(member)))
     };
-    answering(survey).filter_map(of).collect()
+    survey.answering().filter_map(of).collect()
 }
 
 pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
-    let slow = answering(survey).filter_map(|(member, answer)| {
-        let p99 = answer.metrics.as_ref().ok()?.fsync_p99?;
-        (p99 > FSYNC_S_MAX).then(|| format!("{} ({:.0} ms)", member.title(), p99 * 1000.0))
-    });
-    let slow: Vec<String> = slow.collect();
-    if slow.is_empty() {
-        return Vec::new();
-    }
-    let what =
-        format!("slow disk: high 99th percentile of the log's fsync time at {}", join_names(&slow));
-    let why = "every write waits for the disks of a majority, and etcd may lose its leader";
-    let fix = "find other processes that write to that disk (iotop); 'kvutl disk-test DIR' \
-               measures it; an SSD instead of an SD card helps most";
-    vec![Finding::new(Severity::Warning, what, why, fix)]
+    let of = |(member, answer): (&Member, &MemberAnswer)| {
+        let p99 = answer.fsync_p99().ok().filter(|p99| *p99 > FSYNC_S_MAX)?;
+        let what = format!(
+            "slow disk: high 99th percentile of the log's fsync time at {} ({:.0} ms)",
+            member.title(),
+            p99 * 1000.0
+        );
+        let why = "every write waits for the disks of a majority, and etcd may lose its leader";
+        let fix = "find other processes that write to that disk (iotop); 'kvutl disk-test DIR' \
+                   measures it; an SSD instead of an SD card helps most";
+        Some(Finding::new(Severity::Warning, what, why, fix).notify("slow-disk", Some(member)))
+    };
+    survey.answering().filter_map(of).collect()
+}
+
+/// Finds cards near the end of the endurance in their `--card-tbw`.
+pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
+    let of = |(member, answer): (&Member, &MemberAnswer)| {
+        let (wear, title) = (answer.wear()?, member.title());
+        let is_worn = wear.written >= WORN_SHARE * wear.endurance?
+            || wear.days_left().is_some_and(|days| days < WORN_DAYS_LEFT);
+        let what = format!("the card of {title} wears out: {wear}");
+        let why = "a worn card becomes slow or read-only, or loses data";
+        let fix = format!(
+            "'kvctl top' shows what is written; replace the card, after kvd init with: kvctl member \
+             replace {title}"
+        );
+        let finding = Finding::new(Severity::Warning, what, why, fix);
+        is_worn.then(|| finding.notify("wear", Some(member)))
+    };
+    survey.answering().filter_map(of).collect()
 }
 
 /// Finds members of etcd with much unused space in their file. Only etcd keeps such space until it
 /// is defragmented.
 pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
-    let wasteful = answering(survey).filter(|(_, answer)| {
+    let wasteful = survey.answering().filter(|(_, answer)| {
         let unused = answer.status.db_size - answer.status.db_size_in_use;
         let is_etcd = answer.metrics.as_ref().is_ok_and(|numbers| !numbers.is_kvd);
         is_etcd && unused >= UNUSED_BYTES && unused >= answer.status.db_size / 2
@@ -215,7 +235,7 @@ pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
 
 /// Old versions of keys count against the quota until a compaction removes them.
 pub(super) fn uncompacted(survey: &Survey) -> Vec<Finding> {
-    let shares = answering(survey).filter_map(|(member, answer)| {
+    let shares = survey.answering().filter_map(|(member, answer)| {
         let history_bytes = answer.metrics.as_ref().ok()?.history_bytes?;
         let quota = match answer.status.db_size_quota {
             ..=0 => DEFAULT_QUOTA_BYTES,
@@ -249,7 +269,8 @@ const BACKUP_DELAY_SECONDS: f64 = 3600.0;
 pub(super) fn backups(survey: &Survey) -> Vec<Finding> {
     let why = "after the loss of most members, what was written since the last backup may be gone";
     let states = || {
-        answering(survey)
+        survey
+            .answering()
             .filter_map(|(member, answer)| Some((member, &answer.metrics.as_ref().ok()?.backups)))
     };
     let failed = states().filter_map(|(member, backups)| {
@@ -259,14 +280,15 @@ pub(super) fn backups(survey: &Survey) -> Vec<Finding> {
             backups.error.as_ref()?
         );
         let fix =
-            "repair the directory of its --backup-to; the member tries again when a backup is due";
-        Some(Finding::new(Severity::Warning, what, why, fix))
+            "repair the target of its --backup-to; the member tries again when a backup is due";
+        Some(Finding::new(Severity::Warning, what, why, fix).notify("backup", Some(member)))
     });
     let overdue = states().find_map(|(_, backups)| {
         let limit = 2.0 * backups.interval? + BACKUP_DELAY_SECONDS;
         let age = text::humanize_duration(backups.age.filter(|age| *age > limit)? as u64);
         let fix = "'kvctl backups' shows the directories, and why backups have failed";
-        Some(Finding::new(Severity::Warning, format!("the newest backup is {age} old"), why, fix))
+        let what = format!("the newest backup is {age} old");
+        Some(Finding::new(Severity::Warning, what, why, fix).notify("backup-overdue", None))
     });
     failed.chain(overdue).collect()
 }

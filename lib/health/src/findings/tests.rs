@@ -3,10 +3,10 @@
 use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 
 use super::{Finding, Severity, State};
-use crate::health::{
-    ClockOffset, Disk, Member, MemberAnswer, MemberMetrics, Survey, UnreachableEndpoint,
+use crate::{
+    ClockOffset, Diagnosis, Disk, Member, MemberAnswer, MemberMetrics, Survey, UnreachableEndpoint,
+    Wear,
 };
-use crate::session::diagnosis::Diagnosis;
 use transport::Certificate;
 
 const DAY: i64 = 24 * 3600;
@@ -27,6 +27,8 @@ fn cluster() -> Survey {
 fn answer(member_id: u64) -> MemberAnswer {
     let numbers = MemberMetrics {
         backups: Default::default(),
+        wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
+        notify_error: None,
         is_kvd: true,
         kvd_version: None,
         fsync_p99: Some(0.004),
@@ -60,8 +62,10 @@ fn answer(member_id: u64) -> MemberAnswer {
 
 fn silent(survey: &mut Survey, place: usize, reason: &str) {
     let endpoint = format!("http://10.0.0.{}:2379", place + 1);
-    survey.members[place].answer =
-        Err(UnreachableEndpoint { endpoint, cause: Diagnosis::from_reason(reason) });
+    survey.members[place].answer = Err(UnreachableEndpoint {
+        endpoint,
+        cause: Diagnosis::new(reason, "start kvd there, or pass other --endpoints"),
+    });
 }
 
 fn each(survey: &mut Survey, change: impl Fn(usize, &mut MemberAnswer)) {
@@ -378,4 +382,38 @@ fn unprotected_endpoints_are_reported() {
         change(&mut survey);
         assert_eq!(survey.findings(), []);
     }
+}
+
+#[test]
+fn a_card_is_worn_by_its_total_or_by_its_rate() {
+    for (written, per_day, text) in [
+        (
+            8e12,
+            4e8,
+            "8.0 TB written, 400 MB a day; 80 % of 10 TB are used, the rest lasts 14 years",
+        ),
+        (
+            2e12,
+            1e11,
+            "2.0 TB written, 100 GB a day; 20 % of 10 TB are used, the rest lasts 80 days",
+        ),
+    ] {
+        let wear = Wear { written, per_day: Some(per_day), endurance: Some(1e13) };
+        let worn = |survey: &mut Survey| {
+            let answer = survey.members[1].answer.as_mut().unwrap();
+            answer.metrics.as_mut().unwrap().wear = Some(wear);
+        };
+        let what = format!("the card of n2 wears out: {text}");
+        expect_finding(worn, Severity::Warning, &what, "kvctl member replace n2");
+    }
+}
+
+#[test]
+fn a_member_without_a_report_is_not_away() {
+    let mut survey = cluster();
+    silent(&mut survey, 1, "it sends no report");
+    silent(&mut survey, 2, "it sends no report");
+    survey.without_report = vec![2, 3];
+    assert_eq!(survey.findings(), []);
+    assert!(survey.headline().contains("3 of 3 members answer"));
 }

@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
-use super::members::answering;
 use super::{Finding, Severity, join_names};
-use crate::health::{ClockOffset, Survey, without_scheme};
+use crate::{ClockOffset, Survey, without_scheme};
 use text::{day, humanize_duration};
 
 const DAY: i64 = 24 * 3600;
@@ -26,14 +25,14 @@ pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
         Err(_) => format!("expired on {}", day(ends)),
     };
     let mut findings = Vec::new();
-    for (member, answer) in answering(survey) {
+    for (member, answer) in survey.answering() {
         let Some(certificate) = &answer.certificate else { continue };
         let Some(severity) = severity(certificate.ends) else { continue };
         let what = format!("the certificate of {} {}", member.title(), when(certificate.ends));
         let why = "clients reject an expired certificate";
         let fix = "write a new one to its --cert-file and --key-file, which the member reloads by \
                    itself (kubeadm: kubeadm certs renew etcd-server)";
-        findings.push(Finding::new(severity, what, why, fix));
+        findings.push(Finding::new(severity, what, why, fix).notify("certificate", Some(member)));
     }
     if let Some(own) = &survey.client_certificate
         && let Some(severity) = severity(own.ends)
@@ -46,11 +45,12 @@ pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
     if let Some(last) = survey.authorities.iter().max_by_key(|authority| authority.ends)
         && let Some(severity) = severity(last.ends)
     {
-        let what = format!("the CA certificate in --cacert, {}, {}", last.subject, when(last.ends));
+        let option = if survey.is_by_member { "--trusted-ca-file" } else { "--cacert" };
+        let what = format!("the CA certificate in {option}, {}, {}", last.subject, when(last.ends));
         let why = "when it has expired, all certificates that it signed are rejected";
         let fix = "create a new CA, add its certificate to the files of --trusted-ca-file and \
                    --cacert beside the old one, and sign new certificates with it";
-        findings.push(Finding::new(severity, what, why, fix));
+        findings.push(Finding::new(severity, what, why, fix).notify("ca-certificate", None));
     }
     findings
 }
@@ -59,9 +59,9 @@ pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
 /// against it.
 pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     let told =
-        answering(survey).filter_map(|(member, answer)| Some((member.title(), answer.clock?)));
+        survey.answering().filter_map(|(member, answer)| Some((member.title(), answer.clock?)));
     let mut clocks: Vec<(String, ClockOffset)> = told.collect();
-    if answering(survey).any(|(_, answer)| answer.certificate.is_some()) {
+    if !survey.is_by_member && survey.answering().any(|(_, answer)| answer.certificate.is_some()) {
         clocks.push(("this machine".to_owned(), ClockOffset { min_offset: 0, max_offset: 0 }));
     }
     let latest = clocks.iter().max_by_key(|(_, clock)| clock.min_offset);
@@ -88,7 +88,7 @@ pub(super) fn unprotected_endpoints(survey: &Survey) -> Vec<Finding> {
     if survey.auth_enabled != Some(false) || survey.client_certificate.is_some() {
         return Vec::new();
     }
-    let open = answering(survey).filter(|(_, answer)| !is_local(&answer.endpoint));
+    let open = survey.answering().filter(|(_, answer)| !is_local(&answer.endpoint));
     let open: Vec<String> = open.map(|(_, answer)| answer.endpoint.clone()).collect();
     if open.is_empty() {
         return Vec::new();

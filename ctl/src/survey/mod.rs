@@ -9,90 +9,26 @@
 //! once one member has answered, the others are asked while the remaining endpoints are still
 //! tried, and only a member that is found to be alive gets more time.
 
-mod findings;
-mod metrics;
 mod probe;
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
-use std::time::Duration;
 
+use health::{
+    Diagnosis, LAG_ENTRIES, LAG_TIME, Member, MemberAnswer, Survey, UnreachableEndpoint,
+    without_scheme,
+};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 use tokio::task::JoinSet;
 
-pub(crate) use findings::{Finding, Severity, State};
-pub(crate) use metrics::{Disk, MemberMetrics};
 use probe::{
-    EndpointAnswers, ProbeResult, position, probe_endpoint, status, unmatched_endpoints,
-    without_scheme,
+    EndpointAnswers, ProbeResult, non_member, position, probe_endpoint, status, unmatched_endpoints,
 };
 
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::session::diagnosis::{Diagnosis, unix_seconds};
+use crate::session::diagnosis::unix_seconds;
 use crate::session::{CallKind, EndpointError, NoEndpoint, Session, join_ordered};
-use transport::Certificate;
-
-/// Number of unapplied entries above which a member is checked for lag.
-const LAG_ENTRIES: u64 = 100;
-/// Time in which a member must apply what the others had applied before, or it lags.
-const LAG_TIME: Duration = Duration::from_secs(1);
-
-/// Collected data about a cluster.
-#[derive(Debug, Default)]
-pub(crate) struct Survey {
-    /// Empty if no endpoint answers.
-    pub(crate) members: Vec<Member>,
-    /// Given endpoints that lead to no member.
-    pub(crate) unmatched_endpoints: Vec<UnreachableEndpoint>,
-    /// True if authentication is enabled, `None` if that is not known.
-    pub(crate) auth_enabled: Option<bool>,
-    /// Certificate of this client, and the authorities that it trusts.
-    pub(crate) client_certificate: Option<Certificate>,
-    pub(crate) authorities: Vec<Certificate>,
-    /// Time of the survey by this machine's clock, in seconds since 1970.
-    pub(crate) now: i64,
-}
-
-#[derive(Debug)]
-pub(crate) struct Member {
-    pub(crate) id: u64,
-    /// Empty until the member has started once.
-    pub(crate) name: String,
-    pub(crate) is_learner: bool,
-    pub(crate) peer_urls: Vec<String>,
-    pub(crate) answer: Result<MemberAnswer, UnreachableEndpoint>,
-}
-
-/// Data that a member returns about itself.
-#[derive(Clone, Debug)]
-pub(crate) struct MemberAnswer {
-    pub(crate) endpoint: String,
-    pub(crate) header: ResponseHeader,
-    pub(crate) status: StatusResponse,
-    /// True if the member did not catch up within `LAG_TIME`.
-    pub(crate) is_lagging: bool,
-    /// Certificate of the server. `None` without TLS.
-    pub(crate) certificate: Option<Certificate>,
-    pub(crate) clock: Option<ClockOffset>,
-    /// The metrics, or the reason why there are none.
-    pub(crate) metrics: Result<MemberMetrics, String>,
-}
-
-/// Seconds that a clock is ahead of this machine's: lower and upper bound.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ClockOffset {
-    pub(crate) min_offset: i64,
-    pub(crate) max_offset: i64,
-}
-
-/// An endpoint that does not answer.
-#[derive(Clone, Debug)]
-pub(crate) struct UnreachableEndpoint {
-    pub(crate) endpoint: String,
-    pub(crate) cause: Diagnosis,
-}
 
 /// Collects the data of all members.
 pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure> {
@@ -155,11 +91,9 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
     // members.
     let is_member = |id| survey.members.iter().any(|member| member.id == id);
     seen.answers.retain(|answer| !is_member(answer.header.member_id));
-    survey.unmatched_endpoints.extend(
-        seen.answers
-            .into_iter()
-            .map(|answer| UnreachableEndpoint::from_non_member(answer, cluster)),
-    );
+    survey
+        .unmatched_endpoints
+        .extend(seen.answers.into_iter().map(|answer| non_member(answer, cluster)));
     survey.unmatched_endpoints.sort_by_key(|stray| position(&options.endpoints, &stray.endpoint));
     recheck_lag(options, &mut survey.members).await;
     Ok(survey)
@@ -180,38 +114,6 @@ pub(crate) async fn check_auth_enabled(options: &Options, survey: &mut Survey) {
         Err(failure) if failure.text().contains("permission denied") => Some(true),
         Err(_) => None,
     };
-}
-
-impl Survey {
-    /// Returns the answers of the members that have answered.
-    pub(crate) fn answers(&self) -> impl Iterator<Item = &MemberAnswer> {
-        self.members.iter().filter_map(|member| member.answer.as_ref().ok())
-    }
-
-    pub(crate) fn leader(&self) -> Option<&Member> {
-        let id = self.answers().map(|answer| answer.status.leader).find(|id| *id != 0)?;
-        self.members.iter().find(|member| member.id == id)
-    }
-
-    /// Returns the earliest time that a clock shows, this machine's or a member's. A certificate
-    /// that has expired by this clock has expired, whichever clock is wrong.
-    pub(crate) fn earliest_time(&self) -> i64 {
-        let members = self.answers().filter_map(|answer| Some(self.now + answer.clock?.max_offset));
-        let strays = self.unmatched_endpoints.iter().filter_map(|stray| stray.cause.server_time);
-        members.chain(strays).min().map_or(self.now, |earliest| earliest.min(self.now))
-    }
-
-    /// Returns the highest applied index of all members.
-    pub(crate) fn applied(&self) -> u64 {
-        self.answers().map(|answer| answer.status.raft_applied_index).max().unwrap_or(0)
-    }
-}
-
-impl Member {
-    /// Returns the member's name, or its ID if it has no name yet.
-    pub(crate) fn title(&self) -> String {
-        if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
-    }
 }
 
 /// Logs in once. Every member accepts the token, even if it cannot issue one itself. If no login

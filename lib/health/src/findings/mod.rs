@@ -9,23 +9,39 @@ mod security;
 #[cfg(test)]
 mod tests;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::Survey;
+use crate::{Member, Survey};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
-    pub(crate) severity: Severity,
-    pub(crate) what: String,
-    pub(crate) why: String,
+pub struct Finding {
+    pub severity: Severity,
+    pub what: String,
+    pub why: String,
     /// Remedy, as a command if there is one.
-    pub(crate) fix: String,
+    pub fix: String,
+    /// Set if the finding causes a notification.
+    #[serde(skip)]
+    pub topic: Option<Topic>,
+}
+
+/// Identifies a problem for as long as it lasts, while the figures in its text change.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Topic {
+    pub name: String,
+    /// ID of the member whose data shows the problem. `None`: it is one of the whole cluster.
+    pub member: Option<u64>,
+}
+
+impl Topic {
+    /// Name for a member that does not take part in the cluster.
+    pub const AWAY: &str = "member";
 }
 
 /// Severity of a finding. The most severe is the first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
+pub enum Severity {
     /// Something does not work, or will not after one more failure.
     Urgent,
     Warning,
@@ -36,7 +52,7 @@ pub(crate) enum Severity {
 /// State of the cluster, for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum State {
+pub enum State {
     Good,
     Warnings,
     /// No member answers, or none reports a leader.
@@ -50,12 +66,18 @@ impl Finding {
         why: impl Into<String>,
         fix: impl Into<String>,
     ) -> Self {
-        Self { severity, what: what.into(), why: why.into(), fix: fix.into() }
+        Self { severity, what: what.into(), why: why.into(), fix: fix.into(), topic: None }
+    }
+
+    /// Marks a finding that needs a person.
+    fn notify(self, name: &str, member: Option<&Member>) -> Self {
+        let topic = Topic { name: name.to_owned(), member: member.map(|member| member.id) };
+        Self { topic: Some(topic), ..self }
     }
 }
 
 impl Severity {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Urgent => "urgent",
             Self::Warning => "warning",
@@ -80,26 +102,28 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     security::certificates,
     security::clocks,
     data::slow_disks,
+    data::worn_disks,
     members::election_timeouts,
     members::lagging,
     members::elections,
     members::never_started,
     members::learners,
     members::versions,
+    members::failed_notifications,
     security::unprotected_endpoints,
     members::even_number,
     data::fragmented,
 ];
 
 impl Survey {
-    pub(crate) fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<Finding> {
         let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(self)).collect();
         findings.sort_by_key(|finding| finding.severity);
         findings
     }
 
     /// Returns the state of the cluster. Advice does not affect it.
-    pub(crate) fn state(&self, findings: &[Finding]) -> State {
+    pub fn state(&self, findings: &[Finding]) -> State {
         if self.answers().all(|answer| answer.status.leader == 0) {
             State::Down
         } else if findings.iter().any(|finding| finding.severity != Severity::Advice) {
@@ -111,7 +135,7 @@ impl Survey {
 
     /// Name of the members' program, which is also that of its service.
     fn service_name(&self) -> &'static str {
-        let is_etcd = |answer: &super::MemberAnswer| {
+        let is_etcd = |answer: &crate::MemberAnswer| {
             answer.metrics.as_ref().is_ok_and(|numbers| !numbers.is_kvd)
         };
         if self.answers().any(is_etcd) { "etcd" } else { "kvd" }

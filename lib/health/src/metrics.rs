@@ -1,56 +1,87 @@
 //! Data of a member that only its metrics page has.
 
+use serde::{Deserialize, Serialize};
+
 /// Number of flushes that a meaningful percentile needs.
 const FLUSHES_MIN: f64 = 100.0;
 
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct MemberMetrics {
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub struct MemberMetrics {
     /// True if there are metrics of kvd's own, which an etcd does not have.
-    pub(crate) is_kvd: bool,
+    pub is_kvd: bool,
     /// `None` for an etcd, and for a kvd that does not report its version.
-    pub(crate) kvd_version: Option<String>,
+    pub kvd_version: Option<String>,
     /// 99th percentile of the log's fsync times since the start, in seconds. `None` if there were
     /// few.
-    pub(crate) fsync_p99: Option<f64>,
+    pub fsync_p99: Option<f64>,
     /// 99.9th percentile of the same.
-    pub(crate) fsync_p999: Option<f64>,
+    pub fsync_p999: Option<f64>,
     /// In seconds. None for an etcd.
-    pub(crate) election_timeout: Option<f64>,
+    pub election_timeout: Option<f64>,
     /// Number of new leaders since the member's start, and the seconds since then.
-    pub(crate) elections: f64,
-    pub(crate) uptime: f64,
+    pub elections: f64,
+    pub uptime: f64,
     /// ID of a member that has stopped because its disk lost acknowledged writes, as it reported to
     /// this member.
-    pub(crate) lost_data: Option<u64>,
+    pub lost_data: Option<u64>,
     /// Bytes of old versions of keys. `None` for an etcd.
-    pub(crate) history_bytes: Option<i64>,
+    pub history_bytes: Option<i64>,
     /// The disk of the data directory. None for an etcd.
-    pub(crate) disk: Option<Disk>,
-    pub(crate) backups: Backups,
+    pub disk: Option<Disk>,
+    pub backups: Backups,
+    /// `None` for an etcd, and on a kernel that does not count the writes of a process.
+    pub wear: Option<Wear>,
+    /// Reason why the last notification of this member was not delivered.
+    pub notify_error: Option<String>,
 }
 
-/// State of scheduled backups. Empty if the member makes none.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Backups {
+/// Bytes that a member has written to its disk.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub struct Wear {
+    /// Since its data began.
+    pub written: f64,
+    /// `None` in its first hour.
+    pub per_day: Option<f64>,
+    /// Bytes that the card is made for, from `--card-tbw`.
+    pub endurance: Option<f64>,
+}
+
+impl Wear {
+    /// Days until the endurance is reached at the present rate.
+    pub fn days_left(&self) -> Option<f64> {
+        Some((self.endurance? - self.written).max(0.0) / self.per_day?.max(1.0))
+    }
+}
+
+/// State of scheduled backups. Empty if no member makes them.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub struct Backups {
     /// Seconds between two backups.
-    pub(crate) interval: Option<f64>,
+    pub interval: Option<f64>,
     /// Seconds since the newest backup of any member.
-    pub(crate) age: Option<f64>,
+    pub age: Option<f64>,
     /// Reason why the last backup of this member failed.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// Bytes of a disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Disk {
-    pub(crate) free: f64,
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub struct Disk {
+    pub free: f64,
     /// Free bytes below which writes that grow the data are rejected.
-    pub(crate) reserve: f64,
+    pub reserve: f64,
 }
 
 impl MemberMetrics {
-    /// Parses Prometheus' text format. The error says what is missing.
-    pub(super) fn read(page: &str, now: i64) -> Result<Self, String> {
+    /// Parses Prometheus' text format.
+    ///
+    /// # Errors
+    /// Says what is missing.
+    pub fn read(page: &str, now: i64) -> Result<Self, String> {
         let mut numbers = Self::default();
         let mut flushes = Vec::new();
         let mut disk = Disk::default();
@@ -70,7 +101,10 @@ impl MemberMetrics {
                 numbers.kvd_version = Some(version.to_owned());
             }
             if let Some(reason) = between(name, "kvd_backup_failed{reason=\"", "\"}") {
-                numbers.backups.error = Some(reason.replace("\\\"", "\"").replace("\\\\", "\\"));
+                numbers.backups.error = Some(unescape(reason));
+            }
+            if let Some(reason) = between(name, "kvd_notify_failed{reason=\"", "\"}") {
+                numbers.notify_error = Some(unescape(reason));
             }
             match name {
                 "kvd_backup_interval_seconds" => numbers.backups.interval = Some(value),
@@ -83,6 +117,9 @@ impl MemberMetrics {
                 "kvd_election_timeout_seconds" => numbers.election_timeout = Some(value),
                 "kvd_disk_free_bytes" => disk.free = value,
                 "kvd_disk_reserve_bytes" => disk.reserve = value,
+                "kvd_disk_written_bytes_total" => numbers.wear_mut().written = value,
+                "kvd_disk_written_bytes_per_day" => numbers.wear_mut().per_day = Some(value),
+                "kvd_disk_endurance_bytes" => numbers.wear_mut().endurance = Some(value),
                 _ => {}
             }
             numbers.is_kvd |= name.starts_with("kvd_");
@@ -96,6 +133,15 @@ impl MemberMetrics {
         numbers.disk = Some(disk).filter(|disk| disk.reserve > 0.0);
         Ok(numbers)
     }
+
+    fn wear_mut(&mut self) -> &mut Wear {
+        self.wear.get_or_insert_default()
+    }
+}
+
+/// Returns the text in the value of a label.
+fn unescape(label: &str) -> String {
+    label.replace("\\\"", "\"").replace("\\\\", "\\")
 }
 
 fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {

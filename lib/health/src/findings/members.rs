@@ -1,7 +1,7 @@
 //! Rules about members, leaders and replication lag.
 
-use super::{Finding, Severity, join_names};
-use crate::health::{Member, MemberAnswer, Survey, UnreachableEndpoint};
+use super::{Finding, Severity, Topic, join_names};
+use crate::{Member, MemberAnswer, Survey, UnreachableEndpoint};
 use text::humanize_duration;
 
 /// Numbers of new leaders that cause no warning: per hour of uptime, or in all if that is more.
@@ -35,7 +35,7 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     let voters = voters(survey);
     let gone: Vec<String> = voters
         .iter()
-        .filter(|member| member.answer.is_err())
+        .filter(|member| !survey.is_running(member))
         .map(|member| member.title())
         .collect();
     let fix = if gone.len() * 2 >= voters.len() {
@@ -50,16 +50,20 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
          'kvctl member list' shows"
             .to_owned()
     };
-    vec![Finding::new(Severity::Urgent, "the cluster has no leader", WITHOUT_A_LEADER, fix)]
+    vec![
+        Finding::new(Severity::Urgent, "the cluster has no leader", WITHOUT_A_LEADER, fix)
+            .notify("leader", None),
+    ]
 }
 
 /// Finds members that have started once and do not answer.
 pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
     let voters = voters(survey);
-    let left = voters.iter().filter(|member| member.answer.is_ok()).count();
+    let left = voters.iter().filter(|member| survey.is_running(member)).count();
     let spare = left.checked_sub(voters.len() / 2 + 1);
     let mut findings = Vec::new();
-    for member in survey.members.iter().filter(|member| !member.name.is_empty()) {
+    let is_away = |member: &&Member| !member.name.is_empty() && !survey.is_running(member);
+    for member in survey.members.iter().filter(is_away) {
         let Err(silent) = &member.answer else { continue };
         let (severity, why) = match spare {
             _ if member.is_learner => (
@@ -101,10 +105,10 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             }
             _ => format!(
                 "{first}; if it is lost permanently: kvctl member remove {id:x}, then kvctl member \
-                 add {title} --peer-urls {urls}"
+                 add {title} --peer-urls {urls}; after kvd init: kvctl member replace {title}"
             ),
         };
-        findings.push(Finding::new(severity, what, why, fix));
+        findings.push(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)));
     }
     findings
 }
@@ -113,7 +117,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
 /// Another member's metrics report this.
 fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) -> Option<Finding> {
     let mut told =
-        answering(survey).filter_map(|(_, answer)| answer.metrics.as_ref().ok()?.lost_data);
+        survey.answering().filter_map(|(_, answer)| answer.metrics.as_ref().ok()?.lost_data);
     told.find(|id| *id == member.id)?;
     let (title, id, urls) = (member.title(), member.id, member.peer_urls.join(","));
     let what = format!("{title} has stopped: its disk has lost acknowledged writes");
@@ -121,7 +125,7 @@ fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) ->
         "replace it, with a new SD card: kvctl member remove {id:x}, then kvctl member add {title} --peer-urls \
          {urls}, and start it with an empty data directory; after kvd init: kvctl member replace {title}"
     );
-    Some(Finding::new(severity, what, why, fix))
+    Some(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)))
 }
 
 /// Finds members that answer and report no leader, while others report one.
@@ -136,9 +140,10 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
              member list' shows; the log of {title} has the errors",
             leader.title()
         );
-        (answer.status.leader == 0).then(|| Finding::new(Severity::Urgent, what, why, fix))
+        let finding = Finding::new(Severity::Urgent, what, why, fix);
+        (answer.status.leader == 0).then(|| finding.notify(Topic::AWAY, Some(member)))
     };
-    answering(survey).filter_map(alone).collect()
+    survey.answering().filter_map(alone).collect()
 }
 
 pub(super) fn unmatched_endpoints(survey: &Survey) -> Vec<Finding> {
@@ -165,12 +170,12 @@ pub(super) fn lagging(survey: &Survey) -> Vec<Finding> {
                    processor or network is too slow";
         Finding::new(Severity::Warning, what, why, fix)
     };
-    answering(survey).filter(|(_, answer)| answer.is_lagging).map(of).collect()
+    survey.answering().filter(|(_, answer)| answer.is_lagging).map(of).collect()
 }
 
 /// Finds frequent changes of the leader.
 pub(super) fn elections(survey: &Survey) -> Vec<Finding> {
-    let often = answering(survey).filter_map(|(member, answer)| {
+    let often = survey.answering().filter_map(|(member, answer)| {
         let numbers = answer.metrics.as_ref().ok()?;
         let allowed = (numbers.uptime / 3600.0 * ELECTIONS_PER_HOUR_MAX).max(ELECTIONS_MAX);
         (numbers.elections > allowed).then_some((member, numbers))
@@ -191,7 +196,7 @@ pub(super) fn elections(survey: &Survey) -> Vec<Finding> {
 /// Finds election timeouts that are too short for the disks: a vote is sent only after it is
 /// synced.
 pub(super) fn election_timeouts(survey: &Survey) -> Vec<Finding> {
-    let slow = answering(survey).filter_map(|(member, answer)| {
+    let slow = survey.answering().filter_map(|(member, answer)| {
         let numbers = answer.metrics.as_ref().ok()?;
         let (flush, timeout) = (numbers.fsync_p999?, numbers.election_timeout?);
         (flush > timeout * FLUSH_SHARE_MAX).then_some((member, flush, timeout))
@@ -233,7 +238,7 @@ pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
 /// Finds learners that have all data and are not promoted.
 pub(super) fn learners(survey: &Survey) -> Vec<Finding> {
     let ready =
-        answering(survey).filter(|(member, answer)| member.is_learner && !answer.is_lagging);
+        survey.answering().filter(|(member, answer)| member.is_learner && !answer.is_lagging);
     let of = |(member, _): (&Member, &MemberAnswer)| {
         let what =
             format!("{} has caught up with the leader and is still a learner", member.title());
@@ -248,9 +253,9 @@ pub(super) fn versions(survey: &Survey) -> Vec<Finding> {
     let numbers = |version: &str| -> Vec<u64> {
         version.split(['.', '-']).map_while(|number| number.parse().ok()).collect()
     };
-    let all = || answering(survey).map(|(_, answer)| answer.status.version.as_str());
+    let all = || survey.answering().map(|(_, answer)| answer.status.version.as_str());
     let Some(newest) = all().max_by_key(|version| numbers(version)) else { return Vec::new() };
-    let old = answering(survey).filter(|(_, answer)| answer.status.version != newest);
+    let old = survey.answering().filter(|(_, answer)| answer.status.version != newest);
     let old: Vec<String> = old
         .map(|(member, answer)| format!("{} ({})", member.title(), answer.status.version))
         .collect();
@@ -261,6 +266,17 @@ pub(super) fn versions(survey: &Survey) -> Vec<Finding> {
     let why = "different versions are supported only during an upgrade";
     let fix = format!("upgrade {}, one after the other", join_names(&old));
     vec![Finding::new(Severity::Warning, what, why, fix)]
+}
+
+pub(super) fn failed_notifications(survey: &Survey) -> Vec<Finding> {
+    let of = |(member, answer): (&Member, &MemberAnswer)| {
+        let reason = answer.metrics.as_ref().ok()?.notify_error.as_ref()?;
+        let what = format!("{} cannot send a notification: {reason}", member.title());
+        let why = "problems of the cluster may go unnoticed";
+        let fix = "check the URL in its --notify, and the server there; the member tries again";
+        Some(Finding::new(Severity::Warning, what, why, fix))
+    };
+    survey.answering().filter_map(of).collect()
 }
 
 pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
@@ -290,9 +306,4 @@ fn awaits_second_member(survey: &Survey) -> bool {
 
 fn voters(survey: &Survey) -> Vec<&Member> {
     survey.members.iter().filter(|member| !member.is_learner).collect()
-}
-
-/// Returns the members that answer, with their answers.
-pub(super) fn answering(survey: &Survey) -> impl Iterator<Item = (&Member, &MemberAnswer)> {
-    survey.members.iter().filter_map(|member| Some((member, member.answer.as_ref().ok()?)))
 }

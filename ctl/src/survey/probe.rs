@@ -4,6 +4,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use health::{
+    ClockOffset, Diagnosis, MemberAnswer, MemberMetrics, UnreachableEndpoint, without_scheme,
+};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::StatusResponse;
 use tokio::net::lookup_host;
@@ -11,10 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use transport::{Address, Certificate};
 
-use super::{ClockOffset, MemberAnswer, MemberMetrics, UnreachableEndpoint};
 use crate::failure::{Failure, connection_error};
 use crate::options::Options;
-use crate::session::diagnosis::{self, Diagnosis, unix_seconds};
+use crate::session::diagnosis::{self, unix_seconds};
 use crate::session::{EndpointError, NoEndpoint, Session, join_ordered};
 
 /// Time to wait for other endpoints after the first has answered.
@@ -111,26 +113,20 @@ async fn addresses(endpoint: String) -> Vec<SocketAddr> {
     found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
 }
 
-impl UnreachableEndpoint {
-    pub(super) fn from_non_member(answer: MemberAnswer, cluster: u64) -> Self {
-        let theirs = answer.header.cluster_id;
-        let cause = if answer.status.leader == 0 && answer.status.raft_applied_index == 0 {
-            let reason = "its cluster has not started: a majority of the members must run";
-            Diagnosis::new(reason, "start the other members of its --initial-cluster")
-        } else if theirs != cluster {
-            let reason = format!("it is a member of another cluster, {theirs:x}");
-            Diagnosis::new(reason, "pass the endpoints of one cluster in --endpoints")
-        } else {
-            let reason = "it was removed from the cluster";
-            Diagnosis::new(reason, "stop it, and drop it from --endpoints")
-        };
-        Self { endpoint: answer.endpoint, cause }
-    }
-}
-
-/// Returns an endpoint without its scheme.
-pub(super) fn without_scheme(endpoint: &str) -> &str {
-    endpoint.split_once("://").map_or(endpoint, |(_, place)| place).trim_end_matches('/')
+/// Explains an answer of a server that is no member of the cluster.
+pub(super) fn non_member(answer: MemberAnswer, cluster: u64) -> UnreachableEndpoint {
+    let theirs = answer.header.cluster_id;
+    let cause = if answer.status.leader == 0 && answer.status.raft_applied_index == 0 {
+        let reason = "its cluster has not started: a majority of the members must run";
+        Diagnosis::new(reason, "start the other members of its --initial-cluster")
+    } else if theirs != cluster {
+        let reason = format!("it is a member of another cluster, {theirs:x}");
+        Diagnosis::new(reason, "pass the endpoints of one cluster in --endpoints")
+    } else {
+        let reason = "it was removed from the cluster";
+        Diagnosis::new(reason, "stop it, and drop it from --endpoints")
+    };
+    UnreachableEndpoint { endpoint: answer.endpoint, cause }
 }
 
 /// Time limit for the connection, and for the response. After it, kvctl checks whether the member
@@ -190,8 +186,8 @@ async fn connect(options: &Options) -> Result<Result<Session, Diagnosis>, Failur
                 wrong.into_iter().next().map(|EndpointError { cause, .. }| cause)
             }
         };
-        let cause = cause.unwrap_or_else(|| Diagnosis::from_reason("no connection was attempted"));
-        if !cause.is_alive() || first.dial_timeout == options.dial_timeout {
+        let cause = cause.unwrap_or_else(|| diagnosis::of_reason("no connection was attempted"));
+        if !diagnosis::is_alive(&cause) || first.dial_timeout == options.dial_timeout {
             return Ok(Err(cause));
         }
         first.dial_timeout = options.dial_timeout;
@@ -240,7 +236,7 @@ pub(super) async fn status(
             }
             Err(_) => {
                 let cause = diagnosis::of_timeout(options, endpoint).await;
-                if !cause.is_alive() || limit == response_timeout(options) {
+                if !diagnosis::is_alive(&cause) || limit == response_timeout(options) {
                     return Ok(Err(cause));
                 }
                 limit = response_timeout(options);
@@ -262,15 +258,11 @@ async fn http_data(
     match visit.get("/metrics").await {
         Ok(page) => {
             let after = unix_seconds();
-            // Both clocks are read in whole seconds, so each may be up to a second later than it
-            // says.
-            let clock =
-                |date| ClockOffset { min_offset: date - after - 1, max_offset: date + 1 - before };
             let numbers = match page.status {
                 200 => MemberMetrics::read(&page.text, after),
                 status => Err(format!("/metrics returned the status {status}")),
             };
-            (certificate, page.date.map(clock), numbers)
+            (certificate, page.date.map(|date| ClockOffset::new(date, before, after)), numbers)
         }
         Err(why) => (certificate, None, Err(format!("the request for /metrics failed: {why}"))),
     }

@@ -1,0 +1,21 @@
+//! The health of a cluster, for `kvctl status`, `kvctl doctor`, the status page and notifications.
+//!
+//! ```text
+//!   kvctl, at the client URLs ─┐            ┌─▶ findings: problems with their remedies
+//!                              ├─▶ Survey ──┤
+//!   a member, at the peer URLs ┘            └─▶ summary: a table of the members
+//! ```
+//! This crate makes no requests. A new check is a function in `findings`, and a line in its list.
+
+mod findings;
+mod metrics;
+mod summary;
+mod survey;
+
+pub use findings::{Finding, Severity, State, Topic};
+pub use metrics::{Backups, Disk, MemberMetrics, Wear};
+pub use summary::{COLUMNS, Column};
+pub use survey::{
+    ClockOffset, Diagnosis, LAG_ENTRIES, LAG_TIME, Member, MemberAnswer, Survey,
+    UnreachableEndpoint, without_scheme,
+};
