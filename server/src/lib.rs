@@ -48,6 +48,7 @@ mod auth;
 
 mod storage;
 
+mod monitor;
 mod net;
 
 mod telemetry;

@@ -367,3 +367,20 @@ pub const BACKUP_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 pub const BACKUP_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Time after which a backup counts as failed, and another member may make one.
 pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Bytes of a part of an upload to S3, which are in memory. 10,000 parts limit a backup to 83 GB.
+pub const S3_PART_BYTES: usize = 8 << 20;
+/// Attempts of a request to S3, and the pause after the first.
+pub const S3_ATTEMPTS: u32 = 3;
+pub const S3_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Time for which a server outside of the cluster may be silent.
+pub const EXTERNAL_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time for the report of a member, and the time for which a survey of all members is used again.
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const SURVEY_AGE_MAX: Duration = Duration::from_secs(1);
+/// Interval of the surveys for notifications, and the time for delivering one.
+pub const NOTIFY_SURVEY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+pub const NOTIFY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval at which the counter of written bytes is saved.
+pub const WEAR_SAVE_INTERVAL: Duration = Duration::from_secs(3600);

@@ -135,3 +135,36 @@ back_to_backup_after() {
   on pi2 "cmp ca.crt /var/lib/kvd/pki/ca.crt && ls -d /var/lib/kvd/before-restore-*/wal"
   on pi1 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
 }
+
+encrypted_backups_before() {
+  joined 2
+  on pi2 "mkdir /mnt/kvd && printf 'backup-to: /mnt/kvd\nbackup-every: 2s\n' >>/etc/kvd/kvd.yaml"
+}
+
+encrypted_backups_after() {
+  until_true pi1 "kvctl backups | grep '/mnt/kvd/kvd-.*db.age'"
+  on pi2 "kvd restore /mnt/kvd --identity key.txt"
+  until_true pi2 "kvctl get greeting | grep hello"
+}
+
+status_page_before() {
+  joined 3
+  until_true pi1 "kvctl status"
+}
+
+status_page_after() { on pi1 "! curl -sf --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/status"; }
+
+# The name of the target leads to the member's own machine, where nothing listens.
+notifications_before() {
+  local n
+  joined 3
+  for n in 1 2 3; do on pi$n "echo '127.0.0.1 ntfy.example.org' >>/etc/hosts"; done
+}
+
+notifications_after() {
+  until_true pi1 "{ kvctl doctor || true; } | grep -c 'cannot send a notification: connection refused' | grep -x 3"
+}
+
+wear_before() { joined 1; }
+
+wear_after() { on pi1 "kvctl status | grep 'wear of pi1: .* of 10 TB are used'"; }

@@ -12,13 +12,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// A directory in which members run.
-struct Site(TempDir);
+pub(crate) struct Site(TempDir);
 
 /// The process of a member, which is killed when this is dropped.
-struct Member {
+pub(crate) struct Member {
     name: &'static str,
     address: String,
-    data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     log: PathBuf,
     process: Child,
 }
@@ -49,7 +49,7 @@ fn free_address() -> String {
     }
 }
 
-fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = poll() {
@@ -65,7 +65,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
@@ -82,6 +82,11 @@ impl Site {
     fn set_up(&self, name: &'static str, dir: &str, address: &str, command: &str) -> Member {
         let own = format!("--foreground --name {name} --data-dir {dir} --address {address}");
         self.spawn(name, dir, address, &format!("{command} {own}"))
+    }
+
+    /// Runs a command that sets up a member, at a new address.
+    pub(crate) fn start(&self, name: &'static str, command: &str) -> Member {
+        self.set_up(name, name, &free_address(), command)
     }
 
     fn init(&self, name: &'static str, options: &str) -> Member {
@@ -108,7 +113,7 @@ impl Site {
     }
 
     /// Runs a command that must fail. Returns its output.
-    fn refused(&self, name: &'static str, dir: &str, command: &str) -> String {
+    pub(crate) fn refused(&self, name: &'static str, dir: &str, command: &str) -> String {
         self.refused_at(name, dir, &free_address(), command)
     }
 
@@ -140,7 +145,7 @@ impl Member {
     }
 
     /// Repeats a command until it succeeds, and returns its output.
-    fn kvctl(&self, line: &str) -> String {
+    pub(crate) fn kvctl(&self, line: &str) -> String {
         let output = wait(line, || Some(self.try_kvctl(line)).filter(|it| it.status.success()));
         text(&output.stdout).trim().to_owned()
     }
@@ -487,13 +492,25 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
 }
 
 #[test]
-fn a_replacement_takes_over_the_directory_for_backups() {
+fn a_replacement_takes_over_the_options_for_backups_and_notifications() {
     let site = Site::new();
-    fs::create_dir(site.0.path().join("backups")).unwrap();
-    let a = site.init("a", " --backup-to backups --backup-every 1s");
-    wait("a backup", || a.kvctl("backups").contains(".db").then_some(()));
-    let b = site.set_up("b", "b", &free_address(), &a.join_command("member replace a"));
-    b.wait_for_voters(&[&b]);
-    let settings = fs::read_to_string(b.data_dir.join("kvd.yaml")).unwrap();
-    assert!(settings.contains(site.0.path().join("backups").to_str().unwrap()), "{settings}");
+    let directory = site.0.path().join("backups");
+    fs::create_dir(&directory).unwrap();
+    let key = "age1gxkna08fchruzk7hgq8v9l6a44qz3m308q76l06u8pttdvkjp4dsql7xnh";
+    let notify = format!("http://127.0.0.1:{}/topic", free_port());
+    let backups = format!("--backup-to=backups --backup-every=1s --backup-encrypt-to={key}");
+    let a = site.init("a", &format!(" --notify={notify} {backups}"));
+    let b = site.join("b", &a);
+    a.wait_for_voters(&[&a, &b]);
+    wait("a backup", || a.kvctl("backups").contains(".db.age").then_some(()));
+    let c = site.start("c", &b.join_command("member replace a"));
+    b.wait_for_voters(&[&b, &c]);
+    let settings = |member: &Member| fs::read_to_string(member.data_dir.join("kvd.yaml")).unwrap();
+    assert!(settings(&b).contains(&notify) && !settings(&b).contains("backup"), "{}", settings(&b));
+    assert!(
+        [&notify, key, directory.to_str().unwrap()].iter().all(|it| settings(&c).contains(it)),
+        "{}",
+        settings(&c)
+    );
+    wait("a backup of the new member", || c.output().contains(".db.age").then_some(()));
 }

@@ -25,6 +25,7 @@ mod members;
 mod metrics;
 mod migrate;
 mod misbehaving_clients;
+mod monitor;
 mod pings;
 mod process;
 mod quota;

@@ -27,6 +27,7 @@
 //! | `KVD_BIN` | the kvd to run, instead of the one next to the running test |
 //! | `KVD_ETCD` | the etcd to run, instead of `target/go/etcd` |
 //! | `KVD_REQUIRE_ETCD` | `1`: tests that need etcd fail without it instead of passing empty |
+//! | `KVD_REQUIRE_ALL` | `1`: the same for tests that need versitygw or Chromium |
 //! | `UPDATE_GOLDENFILES` | `1`: scripts are rewritten with what the target answers |
 
 pub mod certs;
@@ -50,4 +51,6 @@ pub use cluster::{Cluster, ClusterOptions, NetworkFault, WAIT_TIMEOUT, enter_nam
 pub use files::{ExpectedFiles, check_files, findings};
 pub use node::{EXIT_PERMANENT, Node, NodeOptions};
 pub use ports::free_port;
-pub use target::{Target, build_programs, etcd_is_required, go_binary, workspace_binary};
+pub use target::{
+    Target, build_programs, etcd_is_required, go_binary, nightly_program, workspace_binary,
+};

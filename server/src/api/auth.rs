@@ -80,29 +80,6 @@ impl Auth {
         read(&auth).map_err(status::refused)
     }
 
-    /// Checks a password. Returns the auth revision at which it was valid.
-    async fn check_password(&self, name: &str, password: &str) -> Result<u64, Status> {
-        let (revision, hash) = {
-            let auth = self.replica.store().auth();
-            if !auth.enabled() {
-                return Err(status::refused(Refusal::AuthNotEnabled));
-            }
-            let user = auth.user(name).ok_or_else(|| status::refused(Refusal::AuthFailed))?;
-            if user.options.as_ref().is_some_and(|options| options.no_password) {
-                return Err(status::no_password_user());
-            }
-            (auth.revision(), user.password.clone())
-        };
-        let passwords = &self.authorizer().passwords;
-        match passwords.matches(password.to_owned(), &hash).await.map_err(status::password)? {
-            true => Ok(revision),
-            false => {
-                tracing::info!(user = name, "authentication failed: wrong password");
-                Err(status::refused(Refusal::AuthFailed))
-            }
-        }
-    }
-
     async fn simple_token(&self, user: String) -> Result<pb::AuthenticateResponse, Status> {
         let op = Op::IssueToken(IssueToken { user, letters: Tokens::letters() });
         let outcome = self.replica.propose(op).await.map_err(status::unavailable)?;
@@ -121,7 +98,7 @@ impl Auth {
         self.barrier().await?;
         let pb::AuthenticateRequest { name, password } = request;
         loop {
-            let revision = self.check_password(&name, &password).await?;
+            let revision = check_password(&self.replica, &name, &password).await?;
             let response = match &self.authorizer().tokens {
                 Tokens::Simple(_) => self.simple_token(name.clone()).await?,
                 Tokens::Jwt(jwt) => {
@@ -140,6 +117,29 @@ impl Auth {
     async fn hash(&self, client: &Client, password: String) -> Result<Vec<u8>, Status> {
         self.authorizer().check_user(client).await?;
         self.authorizer().passwords.hash(password).await.map_err(status::password)
+    }
+}
+
+/// Checks a password. Returns the auth revision at which it was valid.
+pub async fn check_password(replica: &Replica, name: &str, password: &str) -> Result<u64, Status> {
+    let (revision, hash) = {
+        let auth = replica.store().auth();
+        if !auth.enabled() {
+            return Err(status::refused(Refusal::AuthNotEnabled));
+        }
+        let user = auth.user(name).ok_or_else(|| status::refused(Refusal::AuthFailed))?;
+        if user.options.as_ref().is_some_and(|options| options.no_password) {
+            return Err(status::no_password_user());
+        }
+        (auth.revision(), user.password.clone())
+    };
+    let passwords = &replica.authorizer().passwords;
+    match passwords.matches(password.to_owned(), &hash).await.map_err(status::password)? {
+        true => Ok(revision),
+        false => {
+            tracing::info!(user = name, "authentication failed: wrong password");
+            Err(status::refused(Refusal::AuthFailed))
+        }
     }
 }
 

@@ -50,6 +50,44 @@ impl Maintenance {
     ) -> Self {
         Self { replica, identity, wal, snapshots, defragmenter, quota_bytes }
     }
+
+    pub fn own_status(&self) -> StatusResponse {
+        let (store, versions) = (self.replica.store(), self.replica.versions());
+        let standing = self.replica.status();
+        let applied = store.applied().index;
+        // Never 0: etcdctl divides by the size, and in etcd the size in use is never 0.
+        let in_use = store.used_bytes().max(1);
+        let mut errors = Vec::new();
+        if standing.leader == 0 {
+            errors.push("etcdserver: no leader".to_owned());
+        }
+        errors.extend(store.alarms(AlarmType::None.into()).iter().map(alarm_text));
+        if self.replica.disk().is_full() {
+            errors.push(format!("etcdserver: {}", status::DISK_FULL));
+        }
+        let downgrade_info = match store.downgrade_target() {
+            Some(target_version) => DowngradeInfo { enabled: true, target_version },
+            None => DowngradeInfo::default(),
+        };
+        StatusResponse {
+            header: Some(self.identity.header(&self.replica, store.revision())),
+            version: versions.server.clone(),
+            db_size: store.engine_stats().physical_bytes.max(in_use) as i64,
+            leader: standing.leader,
+            raft_index: self.wal.committed_index().max(applied),
+            raft_term: standing.term,
+            raft_applied_index: applied,
+            errors,
+            db_size_in_use: in_use as i64,
+            is_learner: store
+                .members()
+                .iter()
+                .any(|member| member.id == self.identity.member_id && member.is_learner),
+            storage_version: versions.cluster().map_or_else(String::new, |it| it.to_string()),
+            db_size_quota: self.quota_bytes,
+            downgrade_info: Some(downgrade_info),
+        }
+    }
 }
 
 /// Returns an alarm in protobuf's text format, as etcd does. Go separates the fields by one or two
@@ -71,41 +109,7 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         _request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let (store, versions) = (self.replica.store(), self.replica.versions());
-        let standing = self.replica.status();
-        let applied = store.applied().index;
-        // Never 0: etcdctl divides by the size, and in etcd the size in use is never 0.
-        let in_use = store.used_bytes().max(1);
-        let mut errors = Vec::new();
-        if standing.leader == 0 {
-            errors.push("etcdserver: no leader".to_owned());
-        }
-        errors.extend(store.alarms(AlarmType::None.into()).iter().map(alarm_text));
-        if self.replica.disk().is_full() {
-            errors.push(format!("etcdserver: {}", status::DISK_FULL));
-        }
-        let downgrade_info = match store.downgrade_target() {
-            Some(target_version) => DowngradeInfo { enabled: true, target_version },
-            None => DowngradeInfo::default(),
-        };
-        Ok(Response::new(StatusResponse {
-            header: Some(self.identity.header(&self.replica, store.revision())),
-            version: versions.server.clone(),
-            db_size: store.engine_stats().physical_bytes.max(in_use) as i64,
-            leader: standing.leader,
-            raft_index: self.wal.committed_index().max(applied),
-            raft_term: standing.term,
-            raft_applied_index: applied,
-            errors,
-            db_size_in_use: in_use as i64,
-            is_learner: store
-                .members()
-                .iter()
-                .any(|member| member.id == self.identity.member_id && member.is_learner),
-            storage_version: versions.cluster().map_or_else(String::new, |it| it.to_string()),
-            db_size_quota: self.quota_bytes,
-            downgrade_info: Some(downgrade_info),
-        }))
+        Ok(Response::new(self.own_status()))
     }
 
     async fn hash(&self, _request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {

@@ -18,7 +18,7 @@ pub mod status;
 mod usage;
 pub mod watch;
 
-pub use auth::Auth;
+pub use auth::{Auth, check_password};
 pub use backups::Backups;
 pub use cluster::Cluster;
 pub use concurrency::{Election, LocalClient, Lock};

@@ -84,7 +84,7 @@ impl SnapshotSender {
 
     fn send_all(&mut self, data: SnapshotData) -> io::Result<()> {
         let mut rest: Box<dyn Read> = match data {
-            SnapshotData::File(SnapshotReader { file, bytes }) => {
+            SnapshotData::File(SnapshotReader { file, bytes, .. }) => {
                 self.remaining_bytes = bytes.saturating_sub(CHECKSUM_BYTES as u64);
                 Box::new(file)
             }

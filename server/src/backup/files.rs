@@ -1,17 +1,17 @@
 //! The names of backups, and the choice of those that are kept.
 //!
 //! A name is `kvd-CLUSTER-TIME-rREVISION.db`, such as `kvd-8a3c41f07b22d9e5-20270301T060000Z-r5120.db`.
-//! FAT accepts it, and `ls` sorts it by time.
+//! An encrypted backup ends with `.db.age`. FAT accepts the name, and `ls` sorts it by time.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::{fs, io};
 
 use chrono::{DateTime, NaiveDateTime};
 use serde::{Deserialize, Serialize};
 
 use crate::config::BackupsKept;
 
+pub(super) const NAME_PREFIX: &str = "kvd-";
+pub const ENCRYPTED_SUFFIX: &str = ".age";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
@@ -25,35 +25,40 @@ pub struct BackupFile {
     pub time: i64,
     pub revision: i64,
     pub bytes: u64,
+    #[serde(default)]
+    pub is_encrypted: bool,
 }
 
 impl BackupFile {
     pub fn name(&self) -> String {
         let time = DateTime::from_timestamp(self.time, 0).unwrap_or_default().format(TIME_FORMAT);
-        format!("kvd-{:x}-{time}-r{}.db", self.cluster_id, self.revision)
+        let suffix = if self.is_encrypted { ENCRYPTED_SUFFIX } else { "" };
+        format!("{NAME_PREFIX}{:x}-{time}-r{}.db{suffix}", self.cluster_id, self.revision)
     }
 
-    fn parse(name: &str, bytes: u64) -> Option<BackupFile> {
-        let mut parts = name.strip_prefix("kvd-")?.strip_suffix(".db")?.split('-');
+    pub fn parse(name: &str, bytes: u64) -> Option<BackupFile> {
+        let plain = name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name);
+        let mut parts = plain.strip_prefix(NAME_PREFIX)?.strip_suffix(".db")?.split('-');
         let cluster_id = u64::from_str_radix(parts.next()?, 16).ok()?;
         let time = NaiveDateTime::parse_from_str(parts.next()?, TIME_FORMAT).ok()?;
         let revision = parts.next()?.strip_prefix('r')?.parse().ok()?;
-        let file = BackupFile { cluster_id, time: time.and_utc().timestamp(), revision, bytes };
+        let file = BackupFile {
+            cluster_id,
+            time: time.and_utc().timestamp(),
+            revision,
+            bytes,
+            is_encrypted: plain != name,
+        };
         (file.name() == name).then_some(file)
     }
 }
 
-/// Returns the backups in a directory, newest first.
-pub fn list(directory: &Path) -> io::Result<Vec<BackupFile>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        // Another member may have removed it meanwhile.
-        let Ok(metadata) = entry.metadata() else { continue };
-        files.extend(BackupFile::parse(&entry.file_name().to_string_lossy(), metadata.len()));
-    }
+/// Returns the backups among files, of which each has its name and its size.
+pub(super) fn newest_first(sizes: Vec<(String, u64)>) -> Vec<BackupFile> {
+    let mut files: Vec<_> =
+        sizes.iter().filter_map(|(name, bytes)| BackupFile::parse(name, *bytes)).collect();
     files.sort_by_key(|file| std::cmp::Reverse((file.time, file.revision)));
-    Ok(files)
+    files
 }
 
 /// Returns the positions of the backups to keep: the newest, and the last of each of the newest hours,
@@ -82,7 +87,13 @@ mod tests {
     fn only_the_names_of_backups_are_recognized() {
         assert_eq!(
             at("19700102T000001"),
-            BackupFile { cluster_id: 0xa1, time: DAY + 1, revision: 7, bytes: 0 }
+            BackupFile {
+                cluster_id: 0xa1,
+                time: DAY + 1,
+                revision: 7,
+                bytes: 0,
+                is_encrypted: false
+            }
         );
         for end in ["r7.db.tmp", "r7-copy.db", "r07.db", "7.db"] {
             assert_eq!(

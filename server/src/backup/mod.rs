@@ -1,19 +1,20 @@
-//! Scheduled backups: one of the members with `--backup-to` copies a snapshot into its directory, and
-//! checks the copy.
+//! Scheduled backups: one of the members with `--backup-to` copies a snapshot file to its
+//! [target], and checks the copy.
 //!
 //! The members agree through [replicated records](records). A member that finds a backup due claims it,
 //! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
 //! failed pauses, so that another one tries.
 //!
 //! # Invariants
-//! - A file has the name of a backup only after it was read back from its disk and checked.
-//! - Older backups are removed only after a new one has that name, and only those of this cluster.
-//! - The store does not wait for the directory, which may hang: the copy is made from a snapshot file.
+//! - A backup is reported only after it was read back from the target and checked.
+//! - Older backups are removed only after that, and only those of this cluster.
+//! - The store does not wait for the target, which may hang: the copy is made from a snapshot file.
 
-mod copy;
+mod content;
 pub mod files;
-mod mounts;
+mod job;
 pub mod records;
+pub mod target;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,11 +98,12 @@ impl BackupTask {
 
     /// Makes a backup and reports it. Returns false if it has failed.
     async fn back_up(&self) -> bool {
-        let directory = self.config.directory.display().to_string();
+        let directory = self.config.location.to_string();
         let before = records::report(&self.replica.store(), self.identity.member_id).value;
         let before = before.filter(|it| it.directory == directory);
-        let before = before.unwrap_or(Report { directory, ..Report::default() });
-        let job = copy::Job {
+        let (settings, interval) = (self.config.given.clone(), Some(self.config.interval));
+        let before = Report { directory, settings, interval, ..before.unwrap_or_default() };
+        let job = job::Job {
             store: self.replica.store(),
             snapshots: self.snapshots.clone(),
             config: self.config.clone(),
@@ -120,8 +122,8 @@ impl BackupTask {
             }
         };
         let report = match done.map_err(anyhow::Error::from).flatten() {
-            Ok(copy::Done { mount_point, files }) => {
-                Report { mount_point: Some(mount_point), files, error: None, ..before }
+            Ok(job::Done { mount_point, files }) => {
+                Report { mount_point, files, error: None, ..before }
             }
             Err(error) => self.failed(before, format!("{error:#}")),
         };

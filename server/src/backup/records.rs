@@ -1,7 +1,9 @@
 //! The replicated records about backups: a report of each member, and the claim of the one that makes a
 //! backup.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use store::mvcc::{Member, Store};
@@ -21,11 +23,15 @@ pub(super) struct Claim {
     pub(super) time: i64,
 }
 
-/// The state of a member's directory after its last attempt.
+/// The state of a member's target after its last attempt.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Report {
+    /// A path, or a URL of S3.
     pub directory: String,
+    /// The member's options for backups, for one that replaces it.
+    pub settings: BTreeMap<String, String>,
+    pub interval: Option<Duration>,
     /// The mount point of the directory at the last backup.
     pub mount_point: Option<PathBuf>,
     /// Newest first.
@@ -52,6 +58,20 @@ pub fn reports(store: &Store) -> Vec<(Member, Report)> {
 pub fn newest_backup(store: &Store) -> Option<i64> {
     let newest = |(_, report): (_, Report)| report.files.first().map(|file| file.time);
     reports(store).into_iter().filter_map(newest).max()
+}
+
+/// Returns the shortest interval of the present members that have tried a backup.
+pub fn interval(store: &Store) -> Option<Duration> {
+    reports(store).into_iter().filter_map(|(_, report)| report.interval).min()
+}
+
+/// Removes the report of a member that was started without `--backup-to`, so that its backups do not
+/// count as overdue. After an error, the next start tries again.
+pub async fn remove_own(replica: Replica, member_id: u64) {
+    let own = report(&replica.store(), member_id);
+    if own.value.is_some() {
+        let _ = own.swap(&replica, None).await;
+    }
 }
 
 pub(super) async fn remove_of_former_members(replica: &Replica) -> Result<(), Unavailable> {

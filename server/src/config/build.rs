@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::settings::{Origin, Settings};
 use super::{
     AutoCompaction, BackupConfig, CampaignOptions, ClusterState, Config, Discovery, Error,
-    HttpConfig, InitialMember, JoinConfig, PeerTimeouts, Retention, TracingConfig, Url, auth_token,
-    discovery, gates, log, security, value,
+    GrpcKeepalive, HttpConfig, InitialMember, JoinConfig, MonitorConfig, PeerTimeouts, Retention,
+    TracingConfig, Url, auth_token, discovery, gates, log, security, value,
 };
 use crate::config::memory;
 use crate::limits;
@@ -81,9 +81,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         max_txn_ops: integer(s, "max-txn-ops")? as usize,
         max_request_bytes: bytes(s, "max-request-bytes", 1, REQUEST_BYTES_MAX)? as usize,
         max_concurrent_streams: integer(s, "max-concurrent-streams")? as u32,
-        grpc_keepalive_min_time: duration("grpc-keepalive-min-time")?,
-        grpc_keepalive_interval: keepalive_interval(duration("grpc-keepalive-interval")?),
-        grpc_keepalive_timeout: positive(duration("grpc-keepalive-timeout")?),
+        grpc_keepalive: grpc_keepalive(s)?,
         watch_progress_notify_interval: progress_interval(s)?,
         auth_token: s.parse("auth-token", auth_token::parse)?,
         auth_token_ttl: auth_token::ttl(integer(s, "auth-token-ttl")?),
@@ -105,10 +103,20 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         lock_memory: flag("memory-mlock")?,
         grpc_threads: grpc_threads(s)?,
         log: log::config(s)?,
+        monitor: MonitorConfig::parse(s)?,
         tracing: tracing(s)?,
         server_version: s.parse("server-version", server_version)?,
         warnings: Vec::new(),
         notes: Vec::new(),
+    })
+}
+
+fn grpc_keepalive(s: &Settings) -> Result<GrpcKeepalive, Error> {
+    let duration = |name| s.parse(name, value::duration);
+    Ok(GrpcKeepalive {
+        min_time: duration("grpc-keepalive-min-time")?,
+        interval: keepalive_interval(duration("grpc-keepalive-interval")?),
+        timeout: positive(duration("grpc-keepalive-timeout")?),
     })
 }
 

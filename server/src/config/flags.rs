@@ -39,6 +39,28 @@ pub fn takes_value(name: &str) -> bool {
     options::by_name(name).is_some_and(|option| option.kind != Kind::Bool)
 }
 
+/// Shown in place of the value of a secret option.
+pub const MASK: &str = "******";
+
+/// Returns a command line with [`MASK`] in place of secrets.
+pub fn without_secrets(args: impl Iterator<Item = String>) -> Vec<String> {
+    let is_secret = |flag: &str| {
+        let option =
+            flag.strip_prefix('-').and_then(|it| options::by_name(it.trim_start_matches('-')));
+        option.is_some_and(|option| option.secret)
+    };
+    let mut follows_secret = false;
+    let mask = |arg: String| match (
+        std::mem::replace(&mut follows_secret, is_secret(&arg)),
+        arg.split_once('='),
+    ) {
+        (true, _) => MASK.to_owned(),
+        (false, Some((flag, _))) if is_secret(flag) => format!("{flag}={MASK}"),
+        _ => arg,
+    };
+    args.map(mask).collect()
+}
+
 /// Parses the arguments after the program's name.
 pub fn parse(args: &[String]) -> CommandLine {
     let mut flags: Vec<Flag> = Vec::new();
@@ -111,4 +133,19 @@ fn positional(arg: &str, last: Option<&Flag>) -> Error {
         },
     };
     Error::new(format!("\"{arg}\""), "kvd takes options only", remedy).usage()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_masked_in_each_spelling() {
+        let line =
+            "kvd --notify=a=b -notify a --discovery-password b --name notify --notify-after=1s";
+        assert_eq!(
+            without_secrets(line.split(' ').map(str::to_owned)).join(" "),
+            "kvd --notify=****** -notify ****** --discovery-password ****** --name notify --notify-after=1s"
+        );
+    }
 }

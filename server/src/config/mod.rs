@@ -37,6 +37,7 @@ mod join;
 mod log;
 mod man;
 pub mod memory;
+mod monitor;
 pub(crate) mod options;
 mod retention;
 mod security;
@@ -54,12 +55,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use auth_token::TokenKind;
-pub use backup::{BackupConfig, BackupsKept};
+pub use backup::{BackupConfig, BackupsKept, Location, Recipients, S3Options};
 pub use discovery::Discovery;
 pub use error::Error;
 use flags::{CommandLine, Flag};
 pub use join::JoinConfig;
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
+pub use monitor::{MonitorConfig, NotifyConfig, NotifyFormat};
 pub use retention::{LogGrowth, Retention};
 use settings::{Origin, Settings};
 pub use store::cluster::{InitialMember, Url, ids};
@@ -127,12 +129,7 @@ pub struct Config {
     pub max_txn_ops: usize,
     pub max_request_bytes: usize,
     pub max_concurrent_streams: u32,
-    /// Minimum interval between a client's pings. More frequent pings end its connection.
-    pub grpc_keepalive_min_time: Duration,
-    /// Interval between the server's own pings; None: it sends none.
-    pub grpc_keepalive_interval: Option<Duration>,
-    /// Timeout for a client's answer to a ping; None: no timeout.
-    pub grpc_keepalive_timeout: Option<Duration>,
+    pub grpc_keepalive: GrpcKeepalive,
     pub watch_progress_notify_interval: Duration,
 
     pub auth_token: TokenKind,
@@ -171,6 +168,7 @@ pub struct Config {
     pub grpc_threads: usize,
 
     pub log: LogConfig,
+    pub monitor: MonitorConfig,
     /// None: no spans of calls are recorded.
     pub tracing: Option<TracingConfig>,
     /// Version of etcd that clients are shown (`Status.version`, `/version`).
@@ -179,6 +177,17 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// Notes on accepted options that have no effect, to be logged likewise.
     pub notes: Vec<String>,
+}
+
+/// HTTP/2 pings on the connections of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GrpcKeepalive {
+    /// Minimum interval between a client's pings. More frequent pings end its connection.
+    pub min_time: Duration,
+    /// Interval between the server's own pings; None: it sends none.
+    pub interval: Option<Duration>,
+    /// Timeout for a client's answer to a ping; None: no timeout.
+    pub timeout: Option<Duration>,
 }
 
 /// How a member begins an election.

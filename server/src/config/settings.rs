@@ -109,6 +109,12 @@ impl Settings {
         self.given.iter().map(|(name, given)| (*name, given))
     }
 
+    /// Returns the given values of the options whose names begin with `prefix`.
+    pub fn given_with_prefix(&self, prefix: &str) -> BTreeMap<String, String> {
+        let matching = self.all_given().filter(|(name, _)| name.starts_with(prefix));
+        matching.map(|(name, given)| (name.to_owned(), given.text.clone())).collect()
+    }
+
     /// Removes a given value, so that the default applies.
     pub fn remove_given(&mut self, name: &str) {
         self.given.remove(name);

@@ -114,6 +114,16 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 
+/// Parses the URL of a server outside of the cluster. The error does not repeat it: it may be a secret.
+pub fn http_url(text: &str) -> Result<http::Uri, String> {
+    let is_http = |url: &http::Uri| {
+        matches!(url.scheme_str(), Some("http" | "https"))
+            && url.host().is_some_and(|it| !it.is_empty())
+    };
+    let why = "must be a URL that begins with https:// or http://, without spaces";
+    text.trim().parse().ok().filter(is_http).ok_or_else(|| why.to_owned())
+}
+
 pub fn urls(text: &str) -> Result<Vec<Url>, String> {
     list(text)
         .map(|word| Url::parse(word).map_err(|why| format!("\"{word}\" cannot be used: {why}")))

@@ -26,18 +26,20 @@ use crate::api::{
     Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, Lease, LocalClient, Lock,
     Maintenance, Usage,
 };
-use crate::backup::BackupTask;
+use crate::backup::{self, BackupTask};
 use crate::config::{Config, Url};
-use crate::http::pages::metrics::MemberMetrics;
+use crate::http::pages::metrics::{self, MemberMetrics};
 use crate::http::pages::{Pages, RequestFilter};
 use crate::http::services::Services;
 use crate::join;
 use crate::limits;
 use crate::maintenance::{compaction, events, slow_disk, startup};
+use crate::monitor::{self, Monitor, MonitorState};
 use crate::net::budget;
 use crate::net::connection::{self, AcceptedConnection, ConnectionOptions};
 use crate::net::tls::Stream;
 use crate::raft::Identity;
+use crate::raft::peer_pages::ReportSource;
 use crate::raft::requests::CompletionReceiver;
 use crate::replica::quota;
 use crate::replica::{Replica, ReplicaContext};
@@ -56,6 +58,7 @@ pub struct ClientRuntime {
     pub wal: Wal,
     pub snapshots: Arc<Snapshots>,
     pub defragmenter: Defragmenter,
+    pub monitor: Arc<MonitorState>,
     pub config: Config,
     pub connections: mpsc::UnboundedReceiver<AcceptedConnection>,
     /// Set for one runtime only.
@@ -69,6 +72,7 @@ pub struct MemberTasks {
     pub done: oneshot::Sender<()>,
     /// Connections of `kvd join`, if this member admits machines.
     pub joining: Option<mpsc::Receiver<Stream>>,
+    pub report: ReportSource,
 }
 
 impl ClientRuntime {
@@ -86,22 +90,78 @@ impl ClientRuntime {
         Ok((handle, thread))
     }
 
-    pub async fn run(self, completions: CompletionReceiver) {
-        let Self { identity, config, .. } = self;
+    pub async fn run(mut self, completions: CompletionReceiver) {
         tokio::spawn(crate::allocator::keep_releasing_free_memory());
-        let replica = Replica::new(self.shared, completions, self.waker, self.compacted);
-        if let Some(tasks) = self.tasks {
-            spawn_member_tasks(&replica, &config, identity, &self.wal, tasks);
-            spawn_storage_tasks(&replica, &config, identity, &self.snapshots, &self.defragmenter);
+        let (waker, compacted) = (self.waker.clone(), self.compacted.clone());
+        let replica = Replica::new(self.shared.clone(), completions, waker, compacted);
+        let tasks = self.tasks.take();
+        let Self { identity, config, .. } = &self;
+        let pages = self.pages(&replica);
+        if let Some(tasks) = tasks {
+            spawn_monitor_tasks(&pages.monitor, config, &tasks.report);
+            spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
+            spawn_storage_tasks(&replica, config, *identity, &self.snapshots, &self.defragmenter);
         }
+        let (services, options) = (self.services(replica, pages), connection_options(config));
+        connection::serve(self.connections, services, options, self.stop).await;
+    }
+
+    fn pages(&self, replica: &Replica) -> Pages {
+        let (identity, config) = (self.identity, &self.config);
+        let quota = config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64);
+        let (wal, snapshots) = (self.wal.clone(), self.snapshots.clone());
+        let maintenance = Maintenance::new(
+            replica.clone(),
+            identity,
+            wal,
+            snapshots,
+            self.defragmenter.clone(),
+            quota,
+        );
+        let sources = Arc::new(self.member_metrics(replica));
+        Pages {
+            sources: sources.clone(),
+            monitor: Monitor {
+                state: self.monitor.clone(),
+                replica: replica.clone(),
+                identity,
+                maintenance: Arc::new(maintenance),
+                metrics_page: Arc::new(move || metrics::page(&sources)),
+            },
+            access: RequestFilter {
+                hosts: config.http.host_whitelist.clone(),
+                origins: config.http.cors.clone(),
+            },
+            gateway: config.http.gateway,
+            profiles: config.http.profiles,
+        }
+    }
+
+    fn member_metrics(&self, replica: &Replica) -> MemberMetrics {
+        let config = &self.config;
+        MemberMetrics {
+            replica: replica.clone(),
+            identity: self.identity,
+            wal: self.wal.clone(),
+            hub: self.hub.clone(),
+            monitor: self.monitor.clone(),
+            quota_bytes: config.quota_backend_bytes.unwrap_or(0),
+            extensive: config.http.extensive_metrics,
+            election_timeout: config.election_timeout,
+            compact_hash_check: config.compact_hash_check.is_some(),
+            initial_corrupt_check: config.initial_corrupt_check,
+            unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
+            backup_interval: config.backup.as_ref().map(|backup| backup.interval),
+            sets_local_ip: config.wants_local_ip,
+        }
+    }
+
+    fn services(&self, replica: Replica, pages: Pages) -> Services {
+        let (identity, config) = (self.identity, &self.config);
         let message_bytes_max = config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
         let kv = Kv::new(replica.clone(), identity, config.max_txn_ops, config.max_request_bytes);
         let kv = Arc::new(kv);
-        let quota = config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64);
         let is_busy = config.unhealthy_while_defragmenting.then(|| self.defragmenter.is_running());
-        let (wal, snapshots) = (self.wal.clone(), self.snapshots);
-        let maintenance =
-            Maintenance::new(replica.clone(), identity, wal, snapshots, self.defragmenter, quota);
         let header = headers(&replica, identity);
         let lease = Lease::new(
             replica.clone(),
@@ -110,7 +170,6 @@ impl ClientRuntime {
             config.election_timeout,
             self.stop.clone(),
         );
-        let sources = member_metrics(&replica, identity, &self.wal, &self.hub, &config);
         let watch = WatchService::new(
             &self.hub,
             header.clone(),
@@ -120,7 +179,7 @@ impl ClientRuntime {
         );
         let caller = LocalClient::new(kv.clone(), lease.clone(), watch.clone(), header);
         let tokens = JoinTokens::new(replica.clone(), identity, config.join.pki_dir.clone());
-        let services = Services {
+        Services {
             calls: kv.clone(),
             kv: KvServer::from_arc(kv)
                 .max_decoding_message_size(message_bytes_max)
@@ -131,7 +190,7 @@ impl ClientRuntime {
             lease: LeaseServer::new(lease).max_decoding_message_size(message_bytes_max),
             cluster: ClusterServer::new(Cluster::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),
-            maintenance: MaintenanceServer::new(maintenance)
+            maintenance: MaintenanceServer::from_arc(pages.monitor.maintenance.clone())
                 .max_decoding_message_size(message_bytes_max),
             auth: AuthServer::new(Auth::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),
@@ -144,13 +203,11 @@ impl ClientRuntime {
             backups: BackupsServer::new(Backups::new(replica.clone(), identity)),
             join_tokens: JoinTokensServer::new(tokens),
             replica,
-            pages: Arc::new(pages(&config, sources)),
+            pages: Arc::new(pages),
             message_bytes_max,
             certificates_name_users: config.client_tls.client_cert_auth,
             extensive_metrics: config.http.extensive_metrics,
-        };
-        let options = connection_options(&config);
-        connection::serve(self.connections, services, options, self.stop).await;
+        }
     }
 }
 
@@ -166,29 +223,6 @@ fn leader_lost(replica: &Replica) -> LeaderLost {
         let replica = replica.clone();
         Box::pin(async move { replica.wait_leader_lost().await })
     })
-}
-
-fn member_metrics(
-    replica: &Replica,
-    identity: Identity,
-    wal: &Wal,
-    hub: &Arc<Hub>,
-    config: &Config,
-) -> MemberMetrics {
-    MemberMetrics {
-        replica: replica.clone(),
-        identity,
-        wal: wal.clone(),
-        hub: hub.clone(),
-        quota_bytes: config.quota_backend_bytes.unwrap_or(0),
-        extensive: config.http.extensive_metrics,
-        election_timeout: config.election_timeout,
-        compact_hash_check: config.compact_hash_check.is_some(),
-        initial_corrupt_check: config.initial_corrupt_check,
-        unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
-        backup_interval: config.backup.as_ref().map(|backup| backup.interval),
-        sets_local_ip: config.wants_local_ip,
-    }
 }
 
 /// Checks the permission for each new watcher while authentication is enabled.
@@ -215,7 +249,7 @@ fn spawn_member_tasks(
     config: &Config,
     identity: Identity,
     wal: &Wal,
-    MemberTasks { done, joining }: MemberTasks,
+    MemberTasks { done, joining, .. }: MemberTasks,
 ) {
     let Identity { member_id, .. } = identity;
     let attributes = MemberAttributes {
@@ -234,6 +268,9 @@ fn spawn_member_tasks(
         startup::reset_root_password(&publisher, &settings.data_dir).await;
         join::update_peer_urls(&publisher, &settings, member_id).await;
         join::start(&publisher, &settings, identity, joining).await;
+        if settings.backup.is_none() {
+            tokio::spawn(backup::records::remove_own(publisher.clone(), member_id));
+        }
         // The receiver is dropped only when the member stops.
         let _ = done.send(());
         events::watch_tables(publisher).await;
@@ -262,24 +299,21 @@ fn spawn_storage_tasks(
     }
 }
 
-fn pages(config: &Config, sources: MemberMetrics) -> Pages {
-    Pages {
-        sources,
-        access: RequestFilter {
-            hosts: config.http.host_whitelist.clone(),
-            origins: config.http.cors.clone(),
-        },
-        gateway: config.http.gateway,
-        profiles: config.http.profiles,
+/// Starts the tasks that report on the member's health, count its wear, and send notifications.
+fn spawn_monitor_tasks(monitor: &Monitor, config: &Config, report: &ReportSource) {
+    monitor.publish_report(report);
+    tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
+    if let Some(notify) = config.monitor.notify.clone() {
+        tokio::spawn(monitor::notify::run(monitor.clone(), notify));
     }
 }
 
 pub fn connection_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
         concurrent_streams_max: config.max_concurrent_streams,
-        ping_interval_min: Some(config.grpc_keepalive_min_time),
-        keepalive_interval: config.grpc_keepalive_interval,
-        keepalive_timeout: config.grpc_keepalive_timeout,
+        ping_interval_min: Some(config.grpc_keepalive.min_time),
+        keepalive_interval: config.grpc_keepalive.interval,
+        keepalive_timeout: config.grpc_keepalive.timeout,
         window_budget: Some(&budget::WINDOWS),
         data_frame_bytes_max: None,
     }

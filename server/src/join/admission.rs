@@ -1,8 +1,8 @@
 //! Answers `kvd join`: checks the token, and adds the machine as a learner.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use proto::kvdpb::join_token::State;
 use store::mvcc::Member;
@@ -15,7 +15,7 @@ use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
 use crate::backup;
-use crate::config::Url;
+use crate::config::{Config, Url};
 use crate::consensus::Unavailable;
 use crate::limits;
 use crate::net::tls::Stream;
@@ -34,6 +34,8 @@ pub(super) struct Admitter {
     identity: Identity,
     pki_dir: PathBuf,
     auto_replace: Option<AutoReplace>,
+    /// This member's options for notifications, which new members take over.
+    notify_settings: BTreeMap<String, String>,
 }
 
 /// Any response but an admission.
@@ -58,10 +60,12 @@ impl Admitter {
         replica: Replica,
         identity: Identity,
         pki_dir: PathBuf,
-        auto_replace: Option<Duration>,
+        config: &Config,
     ) -> Arc<Self> {
-        let auto_replace = auto_replace.map(AutoReplace::new);
-        Arc::new(Self { replica, identity, pki_dir, auto_replace })
+        let auto_replace = config.join.auto_replace.map(AutoReplace::new);
+        let notify_settings =
+            config.monitor.notify.as_ref().map(|it| it.given.clone()).unwrap_or_default();
+        Arc::new(Self { replica, identity, pki_dir, auto_replace, notify_settings })
     }
 
     /// Answers connections until the member stops.
@@ -190,8 +194,10 @@ impl Admitter {
             .record
             .replaces
             .and_then(|old| backup::records::report(&replica.store(), old).value);
+        let mut settings = report.map(|report| report.settings).unwrap_or_default();
+        settings.extend(self.notify_settings.clone());
         Ok(Admission {
-            backup_to: report.map(|report| report.directory),
+            settings,
             authority,
             initial_cluster: initial_cluster(&members, id, &request.name),
             replaces,

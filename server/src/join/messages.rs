@@ -1,5 +1,6 @@
 //! The messages between `kvd join` and a member: one request and one response, each a line of JSON.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -53,8 +54,10 @@ pub struct Admission {
     pub voters: usize,
     /// `--auto-replace` of the member that responds.
     pub auto_replace: Option<Duration>,
-    /// `--backup-to` of the member that is replaced.
-    pub backup_to: Option<String>,
+    /// Options with their values: those for notifications of the member that responds, and those for
+    /// backups of the member that is replaced.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
 }
 
 pub async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {

@@ -56,9 +56,8 @@ pub async fn start(
         tracing::warn!("{error:#}");
     }
     tokens::import_first(replica, dir).await;
-    let delay = config.join.auto_replace;
-    tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), delay).serve(joining));
-    if delay.is_some() {
+    tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), config).serve(joining));
+    if config.join.auto_replace.is_some() {
         tokio::spawn(auto_replace::keep_addresses(
             replica.clone(),
             dir.clone(),

@@ -17,6 +17,7 @@ use crate::http::client_runtime::{ClientRuntime, MemberTasks, connection_options
 use crate::lease::Lessor;
 use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
+use crate::monitor::MonitorState;
 use crate::net::budget;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
@@ -28,7 +29,7 @@ use crate::process::systemd::ServiceManager;
 use crate::raft;
 use crate::raft::Identity;
 use crate::raft::admission::AdmissionControl;
-use crate::raft::peer_pages::{PeerPages, Process};
+use crate::raft::peer_pages::{PeerPages, Process, ReportSource};
 use crate::raft::requests::{Admin, CompletionQueues, CompletionReceiver, RequestBatch};
 use crate::replica::quota::Quota;
 use crate::replica::{ReplicaContext, ReplicaOptions};
@@ -82,8 +83,7 @@ impl Member {
         let (stop_clients, clients_stopping) = watch::channel(false);
         let (stop_raft, raft_stopping) = watch::channel(false);
         let (peer_sender, peer_connections) = mpsc::unbounded_channel();
-        let connector = tls.to_members.clone();
-        let mut parts = self.start(config, peer_connections, connector, raft_stopping.clone())?;
+        let mut parts = self.start(config, peer_connections, &tls, raft_stopping.clone())?;
 
         // The next leader must reach this member until the last client has its response.
         let peers = ConnectionDispatcher {
@@ -92,7 +92,7 @@ impl Member {
             stop: raft_stopping,
         };
         let (done, published) = oneshot::channel();
-        let tasks = MemberTasks { done, joining: tls.joining.take() };
+        let tasks = MemberTasks { done, joining: tls.joining.take(), report: parts.report.clone() };
         let (mut client_runtimes, clients) =
             self.client_runtimes(config, &mut parts, tasks, &clients_stopping);
         // One of them runs on this thread.
@@ -139,9 +139,7 @@ impl Member {
             thread.join().map_err(|_| anyhow!("a gRPC thread panicked"))?;
         }
         stop_raft.send_replace(true);
-        parts.raft.join().map_err(|_| anyhow!("the raft thread panicked"))??;
-        parts.waker.stop();
-        wait_bounded(parts.maintenance, Duration::from_millis(700));
+        parts.join()?;
         self.wal.close();
         stopped?;
         stop::exit_if_removed();
@@ -177,6 +175,7 @@ impl Member {
                 wal: self.wal.clone(),
                 snapshots: self.snapshots.clone(),
                 defragmenter: defragmenter.clone(),
+                monitor: parts.monitor.clone(),
                 config: config.clone(),
                 connections,
                 tasks: tasks.take(),
@@ -192,7 +191,7 @@ impl Member {
         &self,
         config: &Config,
         peers: mpsc::UnboundedReceiver<AcceptedConnection>,
-        connector: Arc<Connector>,
+        tls: &tls::TlsContexts,
         stop: watch::Receiver<bool>,
     ) -> anyhow::Result<MemberParts> {
         let (completion_queues, completion_receivers) = CompletionQueues::new(config.grpc_threads);
@@ -247,12 +246,15 @@ impl Member {
             lease_calls,
             checks: checks(config, &compacted),
             peers,
-            connector,
+            connector: tls.to_members.clone(),
             peer_options: peer_options(config),
             pages: self.peer_pages(),
         };
+        let report = start.pages.report.clone();
         let (raft_runtime, raft) = spawn_raft(start, stop)?;
         Ok(MemberParts {
+            monitor: Arc::new(MonitorState::open(config, tls)),
+            report,
             shared,
             completion_receivers,
             hub,
@@ -347,6 +349,7 @@ impl Member {
             identity: self.identity,
             incarnation: self.incarnation,
             current: self.current.clone(),
+            report: ReportSource::default(),
         }
     }
 }
@@ -440,6 +443,23 @@ struct MemberParts {
     maintenance: JoinHandle<()>,
     /// Wakes and stops the maintenance thread.
     waker: MaintenanceWaker,
+    monitor: Arc<MonitorState>,
+    report: ReportSource,
+}
+
+impl MemberParts {
+    /// Waits for the raft thread, which is stopping, and for a short time for the disk.
+    fn join(self) -> anyhow::Result<()> {
+        self.raft.join().map_err(|_| anyhow!("the raft thread panicked"))??;
+        self.waker.stop();
+        let monitor = self.monitor;
+        let saving = std::thread::Builder::new().spawn(move || monitor.wear.save());
+        wait_bounded(self.maintenance, Duration::from_millis(700));
+        if let Ok(saving) = saving {
+            wait_bounded(saving, Duration::from_millis(300));
+        }
+        Ok(())
+    }
 }
 
 fn watch_limits(config: &Config) -> crate::watch::Limits {

@@ -1,6 +1,6 @@
-//! The pages of the peer port: `/version` and `/members`.
+//! The pages of the peer port: `/version`, `/members`, and the report of the member.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
@@ -14,6 +14,12 @@ use crate::versions::Versions;
 pub const CLUSTER_ID_HEADER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 /// Version of kvd. etcd does not send this header.
 pub const KVD_HEADER: HeaderName = HeaderName::from_static("x-kvd-version");
+
+/// Path of the member's report about its health.
+pub const REPORT_PATH: &str = "/kvd/report";
+
+/// Returns that report as JSON, and may block. It is set when the member's monitor has started.
+pub type ReportSource = Arc<OnceLock<Arc<dyn Fn() -> String + Send + Sync>>>;
 
 /// Process that sends the request or response: member ID and incarnation, in hexadecimal.
 pub const PROCESS_HEADER: HeaderName = HeaderName::from_static("x-kvd-process");
@@ -88,10 +94,14 @@ pub struct PeerPages {
     pub identity: Identity,
     pub incarnation: u64,
     pub current: Arc<StoreHandle>,
+    pub report: ReportSource,
 }
 
 impl PeerPages {
     pub fn answer<B>(&self, request: &Request<B>) -> Answer {
+        if request.uri().path() == REPORT_PATH {
+            return self.report();
+        }
         let own = Process { member_id: self.identity.member_id, incarnation: self.incarnation };
         if let Some(other) = Process::from_headers(request.headers())
             && other.member_id == own.member_id
@@ -114,6 +124,17 @@ impl PeerPages {
         page.headers_mut().insert(KVD_HEADER, version);
         page.headers_mut().insert(PROCESS_HEADER, own.to_header());
         Box::pin(std::future::ready(Ok(page)))
+    }
+
+    fn report(&self) -> Answer {
+        let source = self.report.get().cloned();
+        Box::pin(async move {
+            let json = tokio::task::spawn_blocking(move || source.map(|report| report())).await;
+            Ok(match json {
+                Ok(Some(json)) => page(StatusCode::OK, "application/json", json),
+                _ => page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", String::new()),
+            })
+        })
     }
 
     fn members_json(&self) -> String {

@@ -56,6 +56,8 @@ struct State {
 pub struct SnapshotReader {
     pub file: BufReader<File>,
     pub bytes: u64,
+    /// The file loses this name when newer ones are written.
+    pub path: PathBuf,
 }
 
 /// Result of checking a file that may be damaged.
@@ -277,7 +279,11 @@ impl Snapshots {
         let open = |path: &Path| {
             let file = File::open(path)?;
             let bytes = file.metadata()?.len();
-            Ok(SnapshotReader { file: BufReader::with_capacity(1 << 18, file), bytes })
+            Ok(SnapshotReader {
+                file: BufReader::with_capacity(1 << 18, file),
+                bytes,
+                path: path.to_owned(),
+            })
         };
         open(&written.path).map(Some).map_err(|error| Fatal::io("open", &written.path, error))
     }

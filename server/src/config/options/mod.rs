@@ -84,6 +84,7 @@ pub static GROUPS: &[Group] = &[
     Group { title: "Logging", options: operations::LOGGING },
     Group { title: "Operation", options: operations::OPTIONS },
     Group { title: "Backups", options: operations::BACKUPS },
+    Group { title: "Notifications and wear", options: operations::MONITORING },
     Group { title: "Security", options: security::OPTIONS },
     Group { title: "Set by kvd init and kvd join", options: clustering::JOIN },
     Group { title: "Discovery", options: clustering::DISCOVERY },

@@ -124,7 +124,8 @@ pub static BACKUPS: &[OptionSpec] = &[
         "backup-to",
         Text,
         "",
-        "Directory for scheduled backups, such as one on a USB stick or an NFS mount. It must exist.",
+        "Place for scheduled backups: s3://BUCKET/PREFIX, or a directory, such as one on a USB stick or \
+         an NFS mount. The bucket or directory must exist.",
     ),
     option("backup-every", Duration, "6h", "Time between two backups of the cluster."),
     option(
@@ -139,5 +140,59 @@ pub static BACKUPS: &[OptionSpec] = &[
         Integer(0, 200),
         "4",
         "Number of weeks whose last backup is kept.",
+    ),
+    option(
+        "backup-encrypt-to",
+        List,
+        "",
+        "Public keys of age (age1...) for which backups are encrypted. Each one's secret key restores them.",
+    ),
+    option(
+        "backup-s3-endpoint",
+        Text,
+        "",
+        "URL of the S3 server. Default: AWS_ENDPOINT_URL, or else that of AWS in the region.",
+    ),
+    option(
+        "backup-s3-region",
+        Text,
+        "",
+        "Region of the bucket. Default: AWS_REGION, or else us-east-1.",
+    ),
+    option(
+        "backup-s3-credentials",
+        Text,
+        "",
+        "File with the access key, like ~/.aws/credentials. It is read for each backup. Default: \
+         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
+    ),
+];
+
+pub static MONITORING: &[OptionSpec] = &[
+    option(
+        "notify",
+        Text,
+        "",
+        "URL that gets a POST when a problem needs a person, and when it is over.",
+    )
+    .secret(),
+    option(
+        "notify-format",
+        Choice(&["auto", "json", "ntfy", "slack"]),
+        "auto",
+        "Format of notifications. auto: ntfy for hosts named ntfy.*, slack for hooks.slack.com, else json.",
+    ),
+    option(
+        "notify-after",
+        Duration,
+        "5m",
+        "Time for which a member must be away before a notification. Other problems must last a \
+         fifth of it.",
+    ),
+    option(
+        "card-tbw",
+        Text,
+        "",
+        "Endurance of the SD card or SSD in terabytes written, for an estimate of how long it lasts.",
     ),
 ];

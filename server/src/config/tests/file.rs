@@ -40,7 +40,7 @@ fn the_sample_config_file_of_etcd_is_accepted() {
     assert_eq!(config.heartbeat_interval, Duration::from_millis(200));
     assert_eq!(join(&config.listen_client_urls), "http://127.0.0.1:1,http://127.0.0.1:2");
     assert_eq!(config.advertise_client_urls, config.listen_client_urls);
-    assert_eq!(config.grpc_keepalive_min_time, Duration::from_secs(3));
+    assert_eq!(config.grpc_keepalive.min_time, Duration::from_secs(3));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
     assert_eq!(config.warning_apply_duration, Duration::from_secs(2));
     assert_eq!(config.notes.len(), 1, "{:?}", config.notes);

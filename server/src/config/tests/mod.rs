@@ -73,7 +73,7 @@ fn defaults_equal_those_of_etcd() {
     assert_eq!(config.max_txn_ops, 128);
     assert_eq!(config.max_request_bytes, 1_572_864);
     assert_eq!(config.max_concurrent_streams, u32::MAX);
-    assert_eq!(config.grpc_keepalive_interval, Some(Duration::from_secs(7200)));
+    assert_eq!(config.grpc_keepalive.interval, Some(Duration::from_secs(7200)));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
     assert_eq!(config.server_version, "3.7.4");
     assert!(config.fsync && config.campaigns.pre_vote && config.strict_reconfig_check);
@@ -357,7 +357,7 @@ fn values_accept_units() {
     let config = config("--log-outputs stdout,default,/tmp/x --grpc-keepalive-interval 0", "");
     let file = LogOutput::File("/tmp/x".into());
     assert_eq!(config.log.outputs, [LogOutput::Stdout, LogOutput::Stderr, file]);
-    assert_eq!(config.grpc_keepalive_interval, None);
+    assert_eq!(config.grpc_keepalive.interval, None);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use rustix::process::{Resource, getrlimit};
 use tonic::body::Body;
 
 use super::{Answer, TEXT, error, page, ready};
+use crate::config::flags::without_secrets;
 use crate::http::pages::metrics::MemberMetrics;
 use crate::net::request_body::RequestBody;
 use crate::telemetry::metrics::METRICS;
@@ -24,7 +25,7 @@ use crate::telemetry::metrics::process::resident_bytes;
 
 /// Returns the command line, the limit of open files, the resident memory and the Raft status.
 pub fn vars(sources: &MemberMetrics) -> String {
-    let command: Vec<String> = std::env::args().collect();
+    let command = without_secrets(std::env::args());
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let resident = resident_bytes();
     let vars = serde_json::json!({
@@ -102,7 +103,7 @@ pub fn pprof(name: &str, query: &str) -> Answer {
         "symbol" => ready(page(StatusCode::OK, TEXT, "num_symbols: 1\n".to_owned())),
         "goroutine" | "threadcreate" => ready(page(StatusCode::OK, TEXT, threads())),
         "cmdline" => {
-            let words: Vec<String> = std::env::args().collect();
+            let words = without_secrets(std::env::args());
             ready(page(StatusCode::OK, TEXT, words.join("\0")))
         }
         "profile" => {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `/health` | health as JSON; `?serializable=true` needs no other member, `?exclude=NOSPACE` |
 //! | `/livez`, `/readyz`, and their checks below them | the same as text; `?verbose`, `?exclude=check` |
+//! | `/status` | the cluster and its problems, for a browser |
 //! | `/version`, `/debug/vars`, `/metrics` | version, state of the process, metrics |
 //! | `/debug/pprof/profile` | CPU profile, with `--enable-pprof` |
 //! | `/v3/...` | every gRPC call as JSON: [`crate::http::gateway`] |
@@ -13,6 +14,7 @@
 mod debug;
 mod health;
 pub mod metrics;
+mod status;
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -31,6 +33,7 @@ use tonic::body::Body;
 
 use crate::http::gateway;
 use crate::http::services::Services;
+use crate::monitor::Monitor;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::page::{Answer, NOT_FOUND, page};
 use crate::net::request_body::{Incoming, RequestBody};
@@ -43,7 +46,8 @@ pub struct Pages {
     pub gateway: bool,
     pub profiles: bool,
     /// Sources of the metrics and of the other values on the pages.
-    pub sources: MemberMetrics,
+    pub sources: Arc<MemberMetrics>,
+    pub monitor: Monitor,
 }
 
 /// CVE-2018-16886: otherwise all clients of the gateway would be the user that the certificate names.
@@ -123,6 +127,11 @@ impl Pages {
             "/debug/vars" => {
                 let vars = debug::vars(&self.sources);
                 page(StatusCode::OK, "application/json; charset=utf-8", vars)
+            }
+            "/status" if is_read(request.method()) => {
+                let (headers, name) = (request.headers().clone(), services.common_name(way));
+                let page = status::answer(self.monitor.clone(), headers, name);
+                return Box::pin(async { Ok(page.await) });
             }
             _ if health::is_checked(path) => {
                 return match is_read(request.method()) {

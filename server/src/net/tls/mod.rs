@@ -55,6 +55,8 @@ pub struct TlsContexts {
     pub clients: Option<Arc<Acceptor>>,
     pub members: Option<Arc<Acceptor>>,
     pub to_members: Arc<Connector>,
+    /// File of the certificate that clients get.
+    pub certificate_for_clients: Option<std::path::PathBuf>,
     /// Connections of `kvd join`. None without `--pki-dir`.
     pub joining: Option<mpsc::Receiver<Stream>>,
 }
@@ -90,6 +92,7 @@ impl TlsContexts {
             clients: accept(Role::Client, &clients)?.map(|it| Arc::new(it.with_joins(joins))),
             members: accept(Role::Member, &members)?.map(Arc::new),
             joining,
+            certificate_for_clients: clients.server_key_pair.map(|pair| pair.cert),
             to_members: Arc::new(Connector::new(&members)?.with_local_ip(config.peer_local_ip)),
         })
     }

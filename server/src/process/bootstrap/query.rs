@@ -1,26 +1,19 @@
 //! Queries running members for the members of their cluster, over HTTP, before consensus starts.
 
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use http::header::HOST;
 use http::{Request, StatusCode};
-use hyper::body::{Body, Incoming};
-use hyper_util::rt::TokioIo;
 
 use crate::config::Url;
 use crate::http::client_runtime::runtime;
 use crate::net::listen::{BoundSocket, Listener};
+use crate::net::peer_request;
 use crate::net::tls::Connector;
 use crate::raft::peer_pages::{
     CLUSTER_ID_HEADER, KVD_HEADER, ListedMember, PROCESS_HEADER, Process,
 };
-
-/// Largest response that is accepted. A list of members is much shorter.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// The peer listeners of this member, and the connector to other members.
 #[derive(Clone, Copy)]
@@ -101,19 +94,11 @@ pub async fn members(
     connector: Arc<Connector>,
     own: Option<Process>,
 ) -> anyhow::Result<MemberAnswer> {
-    let stream = connector.connect(&from).await?;
-    let (mut connection, driver) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(driver);
-    let host = match from.socket_path() {
-        Some(_) => "localhost",
-        None => from.as_str().split_once("://").context("a URL has a scheme")?.1,
-    };
-    let mut request = Request::get("/members").header(HOST, host).body(String::new())?;
+    let mut request = Request::get("/members");
     if let Some(own) = own {
-        request.headers_mut().insert(PROCESS_HEADER, own.to_header());
+        request = request.header(PROCESS_HEADER, own.to_header());
     }
-    let response = connection.send_request(request).await?;
+    let response = peer_request::fetch(&connector, &from, request).await?;
     ensure!(response.status() == StatusCode::OK, "it returned {}", response.status());
     let cluster_id = response
         .headers()
@@ -122,18 +107,7 @@ pub async fn members(
         .context("its response has no cluster ID, so this is not the peer URL of a member")?;
     let is_kvd = response.headers().contains_key(KVD_HEADER);
     let process = Process::from_headers(response.headers());
-    let body = body(response.into_body()).await?;
-    let members = serde_json::from_slice(&body).context("its member list cannot be decoded")?;
+    let members =
+        serde_json::from_slice(response.body()).context("its member list cannot be decoded")?;
     Ok(MemberAnswer { from, cluster_id, members, is_kvd, process })
-}
-
-async fn body(mut incoming: Incoming) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut incoming).poll_frame(context)).await {
-        if let Ok(data) = frame?.into_data() {
-            bytes.extend_from_slice(&data);
-            ensure!(bytes.len() <= ANSWER_BYTES_MAX, "its response is too long");
-        }
-    }
-    Ok(bytes)
 }

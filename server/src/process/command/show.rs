@@ -6,12 +6,12 @@ use serde_json::json;
 
 use super::check::examine;
 use super::{Output, Report};
+use crate::config::flags::MASK;
 use crate::config::memory;
 use crate::config::options::{self, GROUPS, Kind, OptionSpec, State};
 use crate::config::settings::{Origin, Settings};
 use crate::config::value;
 
-const MASK: &str = "******";
 /// Maximum width of the value column. A longer value only moves the origin in its own row.
 const VALUE_WIDTH: usize = 48;
 

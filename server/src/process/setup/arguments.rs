@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use super::address::Address;
 use super::restore::parse_time;
-use crate::config::Error;
 use crate::config::flags::{self, CommandLine};
 use crate::config::settings::Settings;
+use crate::config::{Error, Location};
 
 const INIT_HELP: &str = "\
 kvd init: start the first member of a cluster
@@ -74,9 +74,10 @@ Examples:
 const RESTORE_HELP: &str = "\
 kvd restore: start a new cluster from a backup
 
-Usage: kvd restore DIRECTORY|FILE [--time TIME] [options of kvd init]
+Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME] [--identity FILE]
+                   [options of kvd init]
 
-Checks the newest backup in the directory of --backup-to, or any snapshot file, and makes it the data
+Checks the newest backup at the place of --backup-to, or any snapshot file, and makes it the data
 of this machine's member. Its old data is moved aside; its settings and its CA stay. The other machines
 then join again with the command that is printed. Revisions continue 1,000,000,000 later, so that
 clients with a cache, such as Kubernetes, notice the change.
@@ -85,10 +86,14 @@ Options:
   --time <time>
       Take the newest backup that is not later, such as 2027-03-01 or \"2027-03-01 14:30\". The time is
       in UTC, as kvctl backups shows it.
+  --identity <file>
+      File with the secret key of age, for a backup that is encrypted.
+For S3, the options --backup-s3-* of kvd apply: those of this machine's member, or those given here.
 
 Examples:
   sudo kvd restore /mnt/usb/kvd
   sudo kvd restore /mnt/usb/kvd --time 2027-03-01
+  sudo kvd restore s3://backups/kvd --backup-s3-credentials s3.ini --identity key.txt
 ";
 
 pub(super) enum Parsed {
@@ -100,9 +105,10 @@ pub(super) enum Parsed {
 pub(super) struct Arguments {
     /// The member that `kvd join` asks. None for the other commands.
     pub(super) member: Option<Address>,
-    /// The directory or file of `kvd restore`, and its `--time` in Unix seconds.
-    pub(super) backup: Option<PathBuf>,
+    /// The place or file of `kvd restore`, its `--time` in Unix seconds, and its `--identity`.
+    pub(super) backup: Option<Location>,
     pub(super) time: Option<i64>,
+    pub(super) identity: Option<PathBuf>,
     pub(super) address: Option<Address>,
     pub(super) foreground: bool,
     pub(super) token: Option<String>,
@@ -134,7 +140,10 @@ impl Arguments {
                 Some("time") if is_restore => {
                     parsed.time = Some(parse_time(&value()?).map_err(|why| usage(name, &why))?);
                 }
-                None if is_restore && parsed.backup.is_none() => parsed.backup = Some(word.into()),
+                None if is_restore && parsed.backup.is_none() => {
+                    parsed.backup = Some(Location::parse(word).map_err(|why| usage(word, &why))?);
+                }
+                Some("identity") if is_restore => parsed.identity = Some(value()?.into()),
                 Some("token-file") => parsed.token_file = Some(value()?.into()),
                 Some(option) if name == word && flags::takes_value(option) => {
                     options.push(word.clone());

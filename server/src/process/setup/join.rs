@@ -1,5 +1,6 @@
 //! `kvd join`: asks a member to add this machine, and starts the new member.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -15,6 +16,8 @@ use super::machine::Machine;
 use super::member_settings::{self, set};
 use super::{TWO_MEMBERS, instructions, quoted, say};
 use crate::config::Error;
+use crate::config::options;
+use crate::config::settings::Settings;
 use crate::http::client_runtime::runtime;
 use crate::join::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use crate::join::token::Token;
@@ -57,10 +60,7 @@ pub(super) fn run(
     {
         set(&mut settings, "auto-replace", format!("{delay:?}"));
     }
-    if let Some(directory) = admission.backup_to.filter(|_| settings.given("backup-to").is_none()) {
-        say(&format!("Like the old member, this one makes backups in {directory}."));
-        set(&mut settings, "backup-to", directory);
-    }
+    take_over(&mut settings, &admission.settings);
     if let Some(old) = admission.replaces {
         set(&mut settings, "replace-member", format!("{old:x}"));
     }
@@ -73,6 +73,29 @@ pub(super) fn run(
         tolerance(voters),
         instructions(machine, &config)
     ))
+}
+
+/// Sets the options for backups and for notifications that the cluster has sent, unless this machine has
+/// its own target for them.
+fn take_over(settings: &mut Settings, sent: &BTreeMap<String, String>) {
+    for (prefix, target) in [("backup-", "backup-to"), ("notify", "notify")] {
+        if settings.given(target).is_some() {
+            continue;
+        }
+        for (name, value) in sent.iter().filter(|(name, _)| name.starts_with(prefix)) {
+            // A newer member may have further options.
+            if options::by_name(name).is_some() && settings.given(name).is_none() {
+                set(settings, name, value);
+            }
+        }
+        match sent.get(target) {
+            Some(_) if target == "notify" => {
+                say("Like the other member, this one sends notifications.")
+            }
+            Some(place) => say(&format!("Like the old member, this one makes backups in {place}.")),
+            None => {}
+        }
+    }
 }
 
 /// Says which failures a cluster of this size survives.

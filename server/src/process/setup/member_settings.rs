@@ -99,7 +99,8 @@ pub(super) fn merge(
     for (name, given) in arguments.settings.all_given() {
         set(&mut settings, name, given.text.clone());
         // The member may be started from another directory.
-        if ["backup-to", "wal-dir"].contains(&name) && !given.text.is_empty() {
+        let is_path = ["backup-to", "backup-s3-credentials", "wal-dir"].contains(&name);
+        if is_path && !given.text.is_empty() && !given.text.contains("://") {
             set(&mut settings, name, std::path::absolute(&given.text)?.display().to_string());
         }
     }

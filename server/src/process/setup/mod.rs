@@ -5,6 +5,7 @@
 
 mod address;
 mod arguments;
+mod backup_source;
 mod init;
 mod join;
 mod machine;

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use chrono::{DateTime, NaiveDate, NaiveDateTime};
@@ -16,29 +16,30 @@ use store::mvcc::StoreOptions;
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
 use super::arguments::Arguments;
+use super::backup_source::BackupSource;
 use super::machine::Machine;
-use super::{init, member_settings, quoted, say};
-use crate::backup::files;
-use crate::config::Config;
+use super::{init, member_settings, say};
+use crate::config::{Config, Location, S3Options};
 
 /// Directory in the data directory in which the new data is built.
 const BUILDING: &str = "restoring";
 
-pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyhow::Result<()> {
-    let file = choose(from, arguments.time)?;
+pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> anyhow::Result<()> {
     let address = init::own_address(arguments, machine)?;
     let settings = member_settings::merge(arguments, machine, &address)?;
     let config = member_settings::check(&settings)?;
+    let source = BackupSource::find(from, arguments.time, &S3Options::parse(&settings)?)?;
     let was_set_up = machine.identity.is_none() || machine.previous.given("pki-dir").is_some();
     ensure!(
         was_set_up && config.wal_dir.is_none(),
         "the member of this machine was not set up by kvd init, or has --wal-dir; use kvutl snapshot \
-         restore {}",
-        quoted(&file)
+         restore with {}",
+        source.shown
     );
     machine.check_can_start(&config)?;
-    say(&format!("Restoring {}.", quoted(&file)));
-    let snapshot = Snapshot::open(&file, Checksum::Verify)?;
+    say(&format!("Restoring {}.", source.shown));
+    let file = source.fetch(arguments.identity.as_deref(), &machine.data_dir)?;
+    let snapshot = Snapshot::open(&file.path, Checksum::Verify)?;
     check_free_space(&machine.data_dir, needed_bytes(snapshot.packed_bytes()?))?;
 
     machine.stop_service()?;
@@ -47,6 +48,8 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyh
     let revision = snapshot.revision()?.max(old_revision(machine));
     let keys = build(&snapshot, revision, &building, &config)
         .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
+    // In the foreground, the member replaces this process, and nothing is dropped then.
+    drop(file);
     // Before the data, so that the command can be repeated after any failure.
     machine.write_settings(&settings)?;
     let member = machine.data_dir.join("member");
@@ -62,35 +65,6 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Path) -> anyh
          join them again."
     ));
     init::run(arguments, &Machine::examine(arguments)?)
-}
-
-/// Returns the file, or the newest backup in the directory that is not after `time`.
-fn choose(from: &Path, time: Option<i64>) -> anyhow::Result<PathBuf> {
-    let shown = from.display();
-    if !from.metadata().with_context(|| format!("cannot open {shown}"))?.is_dir() {
-        ensure!(
-            time.is_none(),
-            "--time chooses among the backups in a directory; {shown} is a file"
-        );
-        return Ok(from.to_owned());
-    }
-    let all = files::list(from).with_context(|| format!("cannot read {shown}"))?;
-    let oldest = all
-        .last()
-        .with_context(|| format!("{shown} has no backups of kvd; name a snapshot file"))?;
-    let chosen = all.iter().find(|file| time.is_none_or(|time| file.time <= time));
-    let chosen = chosen.with_context(|| {
-        format!("--time: no backup is that old; the oldest is {}", oldest.name())
-    })?;
-    let highest = all.iter().max_by_key(|file| file.revision).unwrap_or(chosen);
-    ensure!(
-        time.is_some() || highest.revision == chosen.revision,
-        "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
-         clock was wrong; name the file to restore",
-        chosen.name(),
-        highest.name()
-    );
-    Ok(from.join(chosen.name()))
 }
 
 /// Returns the revision of the stopped member's last checkpoint, or 0 if that cannot be read.

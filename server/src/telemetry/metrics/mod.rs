@@ -168,6 +168,8 @@ pub struct Disk {
     pub snapshots: Histogram,
     pub defragmentations: Histogram,
     pub failed_backups: Counter,
+    /// Bytes written to directories for backups.
+    pub backup_bytes: Counter,
     pub defragmenting: Counter,
 }
 
@@ -243,6 +245,7 @@ impl Metrics {
                 snapshots: Histogram::new(Buckets::SNAPSHOT),
                 defragmentations: Histogram::new(Buckets::DEFRAGMENTATION),
                 failed_backups: Counter::new(),
+                backup_bytes: Counter::new(),
                 defragmenting: Counter::new(),
             },
             health: Health {

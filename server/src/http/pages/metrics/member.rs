@@ -7,6 +7,7 @@ use proto::etcdserverpb::AlarmType;
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
 use crate::backup::records;
+use crate::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::telemetry::metrics::METRICS;
@@ -30,6 +31,7 @@ pub struct MemberMetrics {
     /// None: this member makes no backups.
     pub backup_interval: Option<Duration>,
     pub unhealthy_while_defragmenting: bool,
+    pub monitor: Arc<MonitorState>,
 }
 
 impl MemberMetrics {
@@ -106,10 +108,12 @@ impl MemberMetrics {
         text.gauge(name, help, self.election_timeout.as_secs_f64());
     }
 
-    /// Writes the state of backups, if this member makes them.
+    /// Writes the state of backups, if any member makes them.
     pub fn backups(&self, text: &mut MetricsPage) {
-        let Some(interval) = self.backup_interval else { return };
         let store = self.replica.store();
+        let Some(interval) = self.backup_interval.or_else(|| records::interval(&store)) else {
+            return;
+        };
         text.gauge("kvd_backup_interval_seconds", "Time between two backups.", interval.as_secs());
         let newest = records::newest_backup(&store).unwrap_or(0).unsigned_abs();
         let help = "Time of the newest checked backup of any member; 0 if there is none.";
@@ -124,6 +128,29 @@ impl MemberMetrics {
                 "1 if the last backup of this member failed.",
             );
             text.series("kvd_backup_failed", &[("reason", reason.as_str())], 1u64);
+        }
+    }
+
+    /// Writes the wear of the disk, and the failure of notifications.
+    pub fn monitor(&self, text: &mut MetricsPage) {
+        if let Some(reason) = panics::lock(&self.monitor.notify_error).as_deref() {
+            let help = "1 if the last notification of this member was not delivered.";
+            text.family("kvd_notify_failed", "gauge", help);
+            text.series("kvd_notify_failed", &[("reason", reason)], 1u64);
+        }
+        let Some(written) = self.monitor.wear.read() else { return };
+        let help =
+            "Bytes that this member has written to disks since its data began, without backups.";
+        text.count("kvd_disk_written_bytes_total", help, written.total);
+        if let Some(bytes) = written.per_day {
+            text.gauge(
+                "kvd_disk_written_bytes_per_day",
+                "Bytes written in a day, at the rate of the last one.",
+                bytes,
+            );
+        }
+        if let Some(bytes) = self.monitor.wear.endurance_bytes {
+            text.gauge("kvd_disk_endurance_bytes", "Value of --card-tbw in bytes.", bytes);
         }
     }
 

@@ -25,6 +25,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     sources.log(&mut text);
     disk(&mut text);
     sources.disk(&mut text);
+    sources.monitor(&mut text);
     peers(&mut text, sources.identity.member_id);
     health(&mut text);
     calls::write(&mut text, sources.extensive);

@@ -1,5 +1,7 @@
-//! Scheduled backups: which member makes them, which are kept, and what a failure leaves. `guides` has
-//! their restoration.
+//! Scheduled backups: which member makes them, which are kept, and what a failure leaves. `guides` and
+//! [`restore`] have their restoration.
+
+mod restore;
 
 use std::fs;
 use std::path::Path;
@@ -134,4 +136,24 @@ async fn a_failure_is_reported_and_leaves_the_older_backups() {
     fs::rename(&away, &directory).unwrap();
     next_backup(&cluster).await;
     assert!(!kvctl(&cluster, "doctor").contains("backup"));
+}
+
+#[tokio::test]
+async fn members_without_backups_report_those_of_another_until_it_makes_none() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 3)).unwrap();
+    cluster.node_mut(0).options_mut().args =
+        vec![format!("--backup-to={}", directory.path().display())];
+    cluster.start_all().unwrap();
+    let shows = |cluster: &Cluster| kvctl(cluster, "status").contains("last backup: ");
+    cluster
+        .wait("a backup", async || kvctl(&cluster, "backups").contains(".db").then_some(()))
+        .await
+        .unwrap();
+    cluster.kill(0).unwrap();
+    cluster.wait("the others know it", async || shows(&cluster).then_some(())).await.unwrap();
+    cluster.node_mut(0).options_mut().args.clear();
+    cluster.start_again(0).unwrap();
+    let is_forgotten = async || (!kvctl(&cluster, "status").contains("last backup")).then_some(());
+    cluster.wait("no backup is expected", is_forgotten).await.unwrap();
 }

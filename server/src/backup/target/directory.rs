@@ -1,0 +1,126 @@
+//! Backups in a directory, such as one on a USB stick or an NFS mount.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use rustix::fs::{Advice, fadvise, statvfs};
+use text::humanize_bytes;
+
+use super::{Target, mounts};
+use crate::backup::content::Content;
+use crate::backup::files::{self, BackupFile};
+use crate::telemetry::metrics::METRICS;
+
+/// Bytes after which the copy is synced, so that it fills neither the memory nor the queue of a disk.
+const SYNC_BYTES: usize = 4 << 20;
+const READ_BYTES: usize = 1 << 18;
+
+pub struct Directory {
+    path: PathBuf,
+}
+
+impl Directory {
+    pub fn new(path: PathBuf) -> Directory {
+        Directory { path }
+    }
+
+    /// Returns the mount point of its disk, which was `before` at the last backup.
+    ///
+    /// # Errors
+    /// If the disk is not mounted.
+    pub fn mount_point(&self, before: Option<&Path>) -> anyhow::Result<PathBuf> {
+        let fstab = fs::read_to_string("/etc/fstab").unwrap_or_default();
+        mounts::check(&self.path, before, &fstab)
+    }
+
+    /// Removes what a crash has left, and checks that there is room for a backup of this size.
+    pub fn prepare(&self, member_id: u64, bytes: u64) -> anyhow::Result<()> {
+        let _ = fs::remove_file(self.unfinished(member_id));
+        let disk = statvfs(&self.path).context("cannot read the free space")?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        ensure!(
+            free >= bytes,
+            "its disk is full: {} are free, and a backup has {}; free some space, or keep fewer backups",
+            humanize_bytes(free),
+            humanize_bytes(bytes)
+        );
+        Ok(())
+    }
+
+    /// Named by the member, because several may share the directory.
+    fn unfinished(&self, member_id: u64) -> PathBuf {
+        self.path.join(format!("kvd-{member_id:x}.unfinished"))
+    }
+}
+
+impl Target for Directory {
+    fn add(&self, name: &str, member_id: u64, content: &mut Content) -> anyhow::Result<u64> {
+        self.prepare(member_id, content.bytes())?;
+        let unfinished = self.unfinished(member_id);
+        let mut finish = || {
+            let bytes = write(content, &unfinished).context("cannot write the file")?;
+            let mut copy = BufReader::with_capacity(READ_BYTES, File::open(&unfinished)?);
+            content.check_copy(&mut copy).context("the disk does not return the backup")?;
+            fs::rename(&unfinished, self.path.join(name)).context("cannot rename the file")?;
+            let synced = File::open(&self.path).and_then(|directory| directory.sync_all());
+            synced.context("cannot sync the directory").map(|()| bytes)
+        };
+        // Frees the space. An error here matters less than the first one.
+        finish().inspect_err(|_| drop(fs::remove_file(&unfinished)))
+    }
+
+    fn list(&self) -> anyhow::Result<Vec<BackupFile>> {
+        let mut sizes = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            // Another member may have removed it meanwhile.
+            let Ok(metadata) = entry.metadata() else { continue };
+            sizes.push((entry.file_name().to_string_lossy().into_owned(), metadata.len()));
+        }
+        Ok(files::newest_first(sizes))
+    }
+
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {
+        Ok(Box::new(BufReader::with_capacity(READ_BYTES, File::open(self.path.join(name))?)))
+    }
+
+    fn remove(&self, name: &str) -> anyhow::Result<()> {
+        Ok(fs::remove_file(self.path.join(name))?)
+    }
+}
+
+/// Returns the size of the new file.
+fn write(content: &mut Content, path: &Path) -> io::Result<u64> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut writer = SyncingWriter { file, unsynced_bytes: 0 };
+    content.write_to(&mut writer)?;
+    writer.file.sync_data()?;
+    // The check then reads the disk, and not the kernel's cache.
+    fadvise(&writer.file, 0, None, Advice::DontNeed)?;
+    Ok(writer.file.metadata()?.len())
+}
+
+struct SyncingWriter {
+    file: File,
+    unsynced_bytes: usize,
+}
+
+impl Write for SyncingWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        let written = self.file.write(bytes)?;
+        self.unsynced_bytes += written;
+        METRICS.disk.backup_bytes.add(written as u64);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! What a member knows about the health of its cluster, for the status page and for notifications. The
+//! checks are those of `kvctl doctor`, in the crate `health`.
+//!
+//! ```text
+//!  each member ── report, on its peer port ──▶ survey ──▶ findings ──┬─▶ status page
+//!                                                                     └─▶ notify
+//! ```
+//! # Invariants
+//! - Nothing here needs a leader or writes to the log, because it matters most without a quorum.
+//! - A member asks the others only for a page that is requested, or if it has `--notify`.
+
+pub mod notify;
+mod report;
+mod survey;
+pub mod wear;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use self::notify::SentNotifications;
+pub use self::survey::ClusterSurvey;
+use self::wear::WearCounter;
+use crate::api::Maintenance;
+use crate::config::Config;
+use crate::limits::SURVEY_AGE_MAX;
+use crate::net::tls::{Connector, TlsContexts};
+use crate::raft::Identity;
+use crate::raft::peer_pages::ReportSource;
+use crate::replica::Replica;
+
+/// The part of the monitor that all client runtimes share.
+pub struct MonitorState {
+    pub wear: WearCounter,
+    /// Reason why the last notification was not delivered.
+    pub notify_error: Mutex<Option<String>>,
+    /// None without `--notify`.
+    sent: Option<SentNotifications>,
+    connector: Arc<Connector>,
+    name: String,
+    /// The certificate that clients get, and the authorities that this member trusts.
+    certificate_file: Option<PathBuf>,
+    authority_file: Option<PathBuf>,
+    requires_certificates: bool,
+    /// Held while a survey is made, so that there is one at a time.
+    newest: tokio::sync::Mutex<Option<(Instant, Arc<ClusterSurvey>)>>,
+}
+
+impl MonitorState {
+    pub fn open(config: &Config, tls: &TlsContexts) -> MonitorState {
+        let (dir, clients) = (config.data_dir.join("member"), &config.client_tls);
+        let sent = || SentNotifications::load(dir.join("notifications.json"));
+        MonitorState {
+            wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
+            notify_error: Mutex::default(),
+            sent: config.monitor.notify.is_some().then(sent),
+            connector: tls.to_members.clone(),
+            name: config.name.clone(),
+            certificate_file: tls.certificate_for_clients.clone(),
+            authority_file: clients.trusted_ca.clone(),
+            requires_certificates: clients.client_cert_auth || clients.trusted_ca.is_some(),
+            newest: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+/// The monitor of one client runtime. Clones share it.
+#[derive(Clone)]
+pub struct Monitor {
+    pub state: Arc<MonitorState>,
+    pub replica: Replica,
+    pub identity: Identity,
+    pub maintenance: Arc<Maintenance>,
+    /// Returns the page `/metrics`, so that a report has the figures that kvctl reads there.
+    pub metrics_page: Arc<dyn Fn() -> String + Send + Sync>,
+}
+
+impl Monitor {
+    /// Returns a survey of the cluster that is at most [`SURVEY_AGE_MAX`] old.
+    pub async fn survey(&self) -> Arc<ClusterSurvey> {
+        let mut newest = self.state.newest.lock().await;
+        if let Some((_, survey)) = newest.as_ref().filter(|(at, _)| at.elapsed() < SURVEY_AGE_MAX) {
+            return survey.clone();
+        }
+        let survey = Arc::new(survey::collect(self).await);
+        *newest = Some((Instant::now(), survey.clone()));
+        survey
+    }
+
+    /// Makes this member's report available on its peer port.
+    pub fn publish_report(&self, source: &ReportSource) {
+        let monitor = self.clone();
+        let encode =
+            move || serde_json::to_string(&monitor.report()).expect("a report can be encoded");
+        source.get_or_init(|| Arc::new(encode));
+    }
+}

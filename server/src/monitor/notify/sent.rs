@@ -1,0 +1,108 @@
+//! The last notification of each topic. A file keeps them over a restart. There are at most five
+//! topics for the cluster, and six for each member that it has had.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+
+use health::{Severity, Topic};
+use http::Uri;
+use panics::lock;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use crate::net::tls::pki::replace_file;
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct SentNotification {
+    pub(super) topic: Topic,
+    /// Counts the notifications of the topic. Of two members' entries, the higher one is the newer.
+    pub(super) number: u64,
+    /// False if the notification said that the problem is over.
+    pub(super) is_open: bool,
+    pub(super) severity: Severity,
+    pub(super) what: String,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Stored {
+    notifications: Vec<SentNotification>,
+    /// Hash of the URL that has accepted a test message.
+    tested_url: Vec<u8>,
+}
+
+#[derive(Default)]
+struct State {
+    by_topic: BTreeMap<Topic, SentNotification>,
+    tested_url: Vec<u8>,
+    is_changed: bool,
+    /// The thread that writes the file, or wrote it last.
+    writer: Option<JoinHandle<()>>,
+}
+
+pub struct SentNotifications {
+    file: Arc<PathBuf>,
+    state: Mutex<State>,
+}
+
+fn hash(url: &Uri) -> Vec<u8> {
+    digest(&SHA256, url.to_string().as_bytes()).as_ref().to_vec()
+}
+
+impl SentNotifications {
+    /// Begins empty if the file is missing or damaged.
+    pub fn load(file: PathBuf) -> Self {
+        let bytes = std::fs::read(&file).unwrap_or_default();
+        let Stored { notifications, tested_url } =
+            serde_json::from_slice(&bytes).unwrap_or_default();
+        let by_topic = notifications.into_iter().map(|sent| (sent.topic.clone(), sent)).collect();
+        Self {
+            file: Arc::new(file),
+            state: Mutex::new(State { by_topic, tested_url, ..State::default() }),
+        }
+    }
+
+    pub fn all(&self) -> Vec<SentNotification> {
+        lock(&self.state).by_topic.values().cloned().collect()
+    }
+
+    /// Records a notification, unless a newer one of its topic is known.
+    pub(super) fn merge(&self, sent: SentNotification) {
+        let mut state = lock(&self.state);
+        let order = |it: &SentNotification| (it.number, it.is_open);
+        if state.by_topic.get(&sent.topic).is_some_and(|known| order(known) >= order(&sent)) {
+            return;
+        }
+        state.by_topic.insert(sent.topic.clone(), sent);
+        state.is_changed = true;
+    }
+
+    pub(super) fn has_tested(&self, url: &Uri) -> bool {
+        lock(&self.state).tested_url == hash(url)
+    }
+
+    pub(super) fn set_tested(&self, url: &Uri) {
+        let mut state = lock(&self.state);
+        (state.tested_url, state.is_changed) = (hash(url), true);
+    }
+
+    /// Begins to write the file if something has changed. A disk that hangs delays no notification.
+    pub(super) fn save_in_background(&self) {
+        let mut state = lock(&self.state);
+        if !state.is_changed || state.writer.as_ref().is_some_and(|it| !it.is_finished()) {
+            return;
+        }
+        let notifications = state.by_topic.values().cloned().collect();
+        let stored = Stored { notifications, tested_url: state.tested_url.clone() };
+        let json = serde_json::to_string(&stored).expect("texts and numbers can be encoded");
+        let file = self.file.clone();
+        let write = move || {
+            if let Err(error) = replace_file(&file, &json, 0o600) {
+                tracing::warn!("{error:#}; after a restart, notifications may be repeated");
+            }
+        };
+        state.writer = std::thread::Builder::new().name("kvd-notify".into()).spawn(write).ok();
+        state.is_changed = state.writer.is_none();
+    }
+}

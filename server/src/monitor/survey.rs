@@ -1,0 +1,128 @@
+//! Collects the reports of all members.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{join_all, select_ok};
+use health::{Diagnosis, LAG_ENTRIES, LAG_TIME, MemberAnswer, Survey, UnreachableEndpoint};
+use http::{Request, StatusCode};
+use store::mvcc::Member;
+
+use super::Monitor;
+use super::notify::SentNotification;
+use super::report::MemberReport;
+use crate::config::Url;
+use crate::limits::REPORT_TIMEOUT;
+use crate::net::peer_request;
+use crate::raft::peer_pages::REPORT_PATH;
+use crate::replica::records::now;
+
+pub struct ClusterSurvey {
+    pub health: Survey,
+    /// What each member with `--notify` knows to have been sent, by its ID. Only members that answer.
+    pub(super) notifications: BTreeMap<u64, Vec<SentNotification>>,
+}
+
+/// Result of the request to one member.
+enum Response {
+    Report(Box<(MemberAnswer, MemberReport)>),
+    /// The member runs a version without reports.
+    NoReport,
+    Failed(String),
+}
+
+pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
+    let (own_id, mut members) = (monitor.identity.member_id, monitor.replica.store().members());
+    // A new member is not in its own list before it has had a leader.
+    if members.iter().all(|member| member.id != own_id) {
+        members.push(Member { id: own_id, name: monitor.state.name.clone(), ..Member::default() });
+    }
+    let is_protected = monitor.state.requires_certificates || monitor.replica.authorizer().is_on();
+    let mut survey = Survey {
+        auth_enabled: Some(is_protected),
+        is_by_member: true,
+        now: now(),
+        ..Survey::default()
+    };
+    let mut notifications = BTreeMap::new();
+    let responses = join_all(members.iter().map(|member| ask(monitor, member))).await;
+    for (member, response) in members.iter().zip(responses) {
+        let answer = match response {
+            Response::Report(response) => {
+                let (answer, report) = *response;
+                notifications.extend(report.notifications.map(|sent| (member.id, sent)));
+                if member.id == own_id {
+                    survey.authorities = report.authorities;
+                }
+                Ok(answer)
+            }
+            Response::NoReport => {
+                survey.without_report.push(member.id);
+                Err(unreachable(member, "its version of kvd sends no report".to_owned()))
+            }
+            Response::Failed(reason) => Err(unreachable(member, reason)),
+        };
+        let Member { id, name, is_learner, peer_urls, .. } = member.clone();
+        survey.members.push(health::Member { id, name, is_learner, peer_urls, answer });
+    }
+    recheck_lag(monitor, &members, &mut survey).await;
+    ClusterSurvey { health: survey, notifications }
+}
+
+fn unreachable(member: &Member, reason: String) -> UnreachableEndpoint {
+    let cause = Diagnosis::new(reason, "check its machine, its network, and its log");
+    UnreachableEndpoint { endpoint: member.peer_urls.join(","), cause }
+}
+
+/// Under load, all members are behind for a moment. A member lags if it has not caught up later.
+async fn recheck_lag(monitor: &Monitor, members: &[Member], survey: &mut Survey) {
+    let newest = survey.applied();
+    let checks = members.iter().zip(&mut survey.members).map(async |(member, surveyed)| {
+        let Ok(answer) = &mut surveyed.answer else { return };
+        if answer.status.raft_applied_index + LAG_ENTRIES < newest {
+            tokio::time::sleep(LAG_TIME).await;
+            if let Response::Report(later) = ask(monitor, member).await {
+                answer.is_lagging = later.0.status.raft_applied_index < newest;
+            }
+        }
+    });
+    join_all(checks).await;
+}
+
+async fn ask(monitor: &Monitor, member: &Member) -> Response {
+    let asked_at = now();
+    let report = match tokio::time::timeout(REPORT_TIMEOUT, fetch(monitor, member)).await {
+        Ok(Ok(Some(report))) => report,
+        Ok(Ok(None)) => return Response::NoReport,
+        Ok(Err(error)) => return Response::Failed(text::without_errno(error.root_cause())),
+        Err(_) => return Response::Failed("the request timed out".to_owned()),
+    };
+    let endpoint = member.client_urls.first().cloned().unwrap_or_default();
+    let is_its = |answer: &MemberAnswer| {
+        (answer.header.cluster_id, answer.header.member_id)
+            == (monitor.identity.cluster_id, member.id)
+    };
+    match report.to_answer(endpoint, asked_at).filter(is_its) {
+        Some(answer) => Response::Report(Box::new((answer, report))),
+        None => Response::Failed("another member answers there".to_owned()),
+    }
+}
+
+/// Returns None if the member has no such page.
+async fn fetch(monitor: &Monitor, member: &Member) -> anyhow::Result<Option<MemberReport>> {
+    if member.id == monitor.identity.member_id {
+        let monitor = monitor.clone();
+        return Ok(Some(tokio::task::spawn_blocking(move || monitor.report()).await?));
+    }
+    let urls: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+    anyhow::ensure!(!urls.is_empty(), "it has no peer URL");
+    // All at once, because a wrong one may fail late, or never.
+    let requests = urls.iter().map(|url| {
+        Box::pin(peer_request::fetch(&monitor.state.connector, url, Request::get(REPORT_PATH)))
+    });
+    let (page, _) = select_ok(requests).await?;
+    match page.status() {
+        StatusCode::OK => Ok(Some(serde_json::from_slice(page.body())?)),
+        StatusCode::NOT_FOUND => Ok(None),
+        status => anyhow::bail!("it returned {status}"),
+    }
+}

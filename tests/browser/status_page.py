@@ -1,0 +1,48 @@
+"""Opens the status page in Chromium, with JavaScript off, and checks what a person would see.
+
+usage: status_page.py URL [DIRECTORY]    (n3 of three members is dead; DIRECTORY gets screenshots)
+"""
+
+import sys
+
+from selenium import webdriver
+from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.common.by import By
+
+# Width in CSS pixels, and the number of members that fit beside each other.
+SCREENS = {"phone": (360, 1), "desktop": (1280, 3)}
+
+
+def open_browser() -> webdriver.Chrome:
+    options = webdriver.ChromeOptions()
+    for flag in ["--headless=new", "--no-sandbox", "--no-proxy-server", "--disable-background-networking"]:
+        options.add_argument(flag)
+    options.add_argument("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+    options.add_experimental_option("prefs", {"profile.managed_default_content_settings.javascript": 2})
+    return webdriver.Chrome(service=Service("/usr/bin/chromedriver"), options=options)
+
+
+def check(browser: webdriver.Chrome, width: int, columns: int) -> None:
+    assert browser.title == "kvd: needs attention", browser.title
+    text = browser.find_element(By.TAG_NAME, "body").text
+    for expected in ["2 of 3 members answer", "n3 does not answer", "Fix: ", "Free on the disk", "Wear: "]:
+        assert expected in text, f"no {expected!r} in {text}"
+    for element in browser.find_elements(By.CSS_SELECTOR, "body *"):
+        assert element.rect["x"] + element.rect["width"] <= width, f"{element.text!r} is cut off"
+        assert float(element.value_of_css_property("font-size").removesuffix("px")) >= 14, element.text
+    members = browser.find_elements(By.CSS_SELECTOR, ".members article")
+    assert len(members) == 3 and len({member.rect["x"] for member in members}) == columns
+
+
+def main(url: str, directory: str = "") -> None:
+    with open_browser() as browser:
+        for name, (width, columns) in SCREENS.items():
+            screen = {"width": width, "height": 1300, "deviceScaleFactor": 1, "mobile": name == "phone"}
+            browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
+            browser.get(url)
+            if directory:
+                browser.save_screenshot(f"{directory}/{name}.png")
+            check(browser, width, columns)
+
+
+main(*sys.argv[1:])

@@ -1,0 +1,179 @@
+//! Backups that are encrypted or in S3, and `kvd restore` from them. The keys are those of the program age,
+//! and the S3 server is versitygw.
+
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+use harness::{free_port, go_binary, nightly_program};
+use tempfile::TempDir;
+
+use super::*;
+use crate::join::Site;
+
+/// Makes a key of age. Returns its file and its public key.
+fn age_key(dir: &Path, name: &str) -> (String, String) {
+    let file = dir.join(name).display().to_string();
+    let keygen = |flag: &str| {
+        Command::new("age-keygen").args([flag, &file]).output().expect("apt install age")
+    };
+    assert!(keygen("-o").status.success());
+    let public = String::from_utf8(keygen("-y").stdout).unwrap();
+    (file, public.trim().to_owned())
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
+    let (directory, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let [one, two, other] = ["one", "two", "other"].map(|name| age_key(keys.path(), name));
+    let mut cluster =
+        start(1, directory.path(), &[&format!("--backup-encrypt-to={},{}", one.1, two.1)]);
+    kvctl(&cluster, "put password hunter2");
+    next_backup(&cluster).await;
+    cluster.stop(0).unwrap();
+    let contains = |bytes: &[u8]| bytes.windows(7).any(|window| window == b"hunter2");
+    let all = names(directory.path());
+    assert!(all.iter().all(|name| !contains(&fs::read(directory.path().join(name)).unwrap())));
+    let file = directory.path().join(all.iter().rfind(|name| name.ends_with(".db.age")).unwrap());
+    let plain = Command::new("age").args(["-d", "-i", &one.0]).arg(&file).output().unwrap();
+    assert!(plain.status.success() && contains(&plain.stdout));
+
+    let (site, restore) = (Site::new(), format!("restore {}", directory.path().display()));
+    for (options, why) in [
+        (String::new(), "the backup is encrypted; add --identity FILE"),
+        (format!(" --identity {}", other.0), "is not encrypted for the key in"),
+        (" --identity /dev/null".to_owned(), "has no line AGE-SECRET-KEY-"),
+    ] {
+        let output = site.refused("a", "a", &format!("{restore}{options}"));
+        assert!(output.contains(why), "{output}");
+    }
+    // As Notepad saves it.
+    let windows = format!("\u{feff}{}", fs::read_to_string(&two.0).unwrap().replace('\n', "\r\n"));
+    fs::write(&two.0, windows).unwrap();
+    let restored = site.start("a", &format!("{restore} --identity {}", two.0));
+    assert_eq!(restored.kvctl("get password --print-value-only"), "hunter2");
+    assert!(!names(&restored.data_dir).iter().any(|name| name.starts_with("restoring")));
+}
+
+/// An S3 server with the bucket `backups`, whose objects are files.
+struct S3Server {
+    dir: TempDir,
+    port: u16,
+    process: Child,
+}
+
+impl Drop for S3Server {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl S3Server {
+    fn start() -> Option<S3Server> {
+        let program = nightly_program(go_binary("versitygw"))?;
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+        fs::create_dir_all(dir.path().join("root/backups")).unwrap();
+        let mut command = Command::new(program);
+        command.args([
+            "--access",
+            "id",
+            "--secret",
+            "right",
+            "--port",
+            &format!("127.0.0.1:{port}"),
+        ]);
+        command.arg("posix").arg(dir.path().join("root")).stdout(Stdio::null());
+        let server = S3Server { dir, port, process: command.spawn().unwrap() };
+        crate::join::wait("S3 listens", || TcpStream::connect(("127.0.0.1", port)).ok());
+        server.set_secret("right");
+        Some(server)
+    }
+
+    fn set_secret(&self, secret: &str) {
+        let text = format!("[default]\naws_access_key_id = id\naws_secret_access_key = {secret}\n");
+        let new = self.dir.path().join("new");
+        fs::write(&new, text).unwrap();
+        fs::rename(new, self.dir.path().join("credentials")).unwrap();
+    }
+
+    fn options(&self) -> [String; 2] {
+        [
+            format!("--backup-s3-endpoint=http://127.0.0.1:{}", self.port),
+            format!("--backup-s3-credentials={}/credentials", self.dir.path().display()),
+        ]
+    }
+
+    fn folder(&self, prefix: &str) -> PathBuf {
+        self.dir.path().join("root/backups").join(prefix)
+    }
+}
+
+async fn wait_for_failure(cluster: &Cluster, reason: &str) {
+    let names_it = async || kvctl(cluster, "status").contains(reason).then_some(());
+    cluster.wait(reason, names_it).await.unwrap();
+    assert!(cluster.node(0).log().contains(reason));
+}
+
+#[tokio::test]
+async fn a_backup_of_several_parts_in_s3_is_restored() {
+    let Some(s3) = S3Server::start() else { return };
+    let keys = tempfile::tempdir().unwrap();
+    let (key_file, public) = age_key(keys.path(), "key");
+    let [endpoint, credentials] = s3.options();
+    let place = "s3://backups/pi+s/küche";
+    let mut cluster = start(
+        1,
+        Path::new(place),
+        &[&endpoint, &credentials, &format!("--backup-encrypt-to={public}")],
+    );
+    let mut client = cluster.client(0).await.unwrap();
+    for number in 0..20 {
+        let (key, value) = (format!("large/{number}").into(), vec![number; 1 << 20]);
+        client
+            .kv
+            .put(proto::etcdserverpb::PutRequest { key, value, ..Default::default() })
+            .await
+            .unwrap();
+    }
+    next_backup(&cluster).await;
+    cluster.stop(0).unwrap();
+    let newest = names(&s3.folder("pi+s/küche")).pop().unwrap();
+
+    let site = Site::new();
+    for (name, from) in [("newest", place.to_owned()), ("named", format!("{place}/{newest}"))] {
+        let restored = site
+            .start(name, &format!("restore {from} {endpoint} {credentials} --identity {key_file}"));
+        assert_eq!(restored.kvctl("get large/19 --print-value-only").len(), 1 << 20);
+    }
+    for (from, why) in [
+        (format!("{place} --time 2001-01-01"), "no backup is that old"),
+        ("s3://backups/other".to_owned(), "has no backups of kvd"),
+        ("s3://none".to_owned(), "NoSuchBucket"),
+    ] {
+        let output = site.refused("a", "a", &format!("restore {from} {endpoint} {credentials}"));
+        assert!(output.contains(why), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn old_backups_in_s3_are_removed_and_failures_keep_the_last() {
+    let Some(mut s3) = S3Server::start() else { return };
+    let [endpoint, credentials] = s3.options();
+    let keep = ["--backup-keep-hourly=0", "--backup-keep-daily=0", "--backup-keep-weekly=0"];
+    let cluster =
+        start(1, Path::new("s3://backups/kvd"), &[&[&*endpoint, &credentials][..], &keep].concat());
+    let first = next_backup(&cluster).await;
+    fs::write(s3.folder("kvd/kvd-notes"), "").unwrap();
+    next_backup(&cluster).await;
+
+    s3.set_secret("expired");
+    wait_for_failure(&cluster, "the access key is wrong or has expired").await;
+    let left = names(&s3.folder("kvd"));
+    assert!(left.iter().all(|name| !first.ends_with(name)), "{left:?}");
+    assert!(left.len() == 2 && left.iter().any(|name| name.ends_with(".db")), "{left:?}");
+    s3.set_secret("right");
+    next_backup(&cluster).await;
+    s3.process.kill().unwrap();
+    wait_for_failure(&cluster, "connection refused; check --backup-s3-endpoint").await;
+}

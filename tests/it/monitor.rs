@@ -1,0 +1,293 @@
+//! The status page, notifications and the count of wear.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use harness::http::HttpRequest;
+use harness::{Cluster, ClusterOptions, Target, workspace_binary};
+use serde_json::Value;
+
+/// A request that a webhook has accepted.
+#[derive(Clone, Debug)]
+struct Post {
+    /// The request line and the headers, in lower case.
+    head: String,
+    body: String,
+}
+
+/// A server for notifications.
+#[derive(Clone, Default)]
+struct Webhook {
+    url: String,
+    posts: Arc<Mutex<Vec<Post>>>,
+    refuses: Arc<AtomicBool>,
+}
+
+impl Webhook {
+    fn start() -> Webhook {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://user:s3cret@{}/s3cret", listener.local_addr().unwrap());
+        let webhook = Webhook { url, ..Webhook::default() };
+        let server = webhook.clone();
+        std::thread::spawn(move || {
+            listener.incoming().flatten().for_each(|it| drop(server.answer(&it)))
+        });
+        webhook
+    }
+
+    fn answer(&self, mut stream: &TcpStream) -> std::io::Result<()> {
+        let (mut reader, mut head) = (BufReader::new(stream), String::new());
+        while reader.read_line(&mut head)? > 2 {}
+        let head = head.to_lowercase();
+        let length =
+            head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut body = String::new();
+        reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
+        let status = if self.refuses.load(Ordering::Relaxed) { 503 } else { 200 };
+        if status == 200 {
+            self.posts.lock().unwrap().push(Post { head, body });
+        }
+        write!(stream, "HTTP/1.1 {status} -\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+    }
+
+    /// Returns the notifications with this topic and member, each as `STATE SENDER`.
+    fn about(&self, topic: &str, member: Option<u64>) -> Vec<String> {
+        let posts = self.posts.lock().unwrap().clone();
+        let member = member.map(|id| format!("{id:x}"));
+        let messages = posts.iter().map(|post| serde_json::from_str::<Value>(&post.body).unwrap());
+        let matching = messages
+            .filter(|it| it["topic"] == topic && it["member"].as_str() == member.as_deref());
+        matching
+            .map(|it| {
+                format!("{} {}", it["state"].as_str().unwrap(), it["sender"].as_str().unwrap())
+            })
+            .collect()
+    }
+
+    async fn wait_for(&self, cluster: &Cluster, topic: &str, member: Option<u64>, count: usize) {
+        let arrived = async || (self.about(topic, member).len() >= count).then_some(());
+        cluster.wait(&format!("{count} notifications about {topic}"), arrived).await.unwrap();
+    }
+}
+
+fn start(members: usize, args: &[&str]) -> Cluster {
+    let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, members) };
+    Cluster::start_with(args.iter().fold(options, |all, arg| all.arg(*arg))).unwrap()
+}
+
+fn kvctl(cluster: &Cluster, line: &str) -> String {
+    let mut command = Command::new(workspace_binary("kvctl").unwrap());
+    command.arg(format!("--endpoints={}", cluster.endpoints().join(",")));
+    let output = command.args(line.split(' ')).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn get(cluster: &Cluster, place: usize, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
+    let endpoint = cluster.node(place).endpoint();
+    let mut response = HttpRequest { headers, ..HttpRequest::get(&endpoint, path) }.send().unwrap();
+    (response.status, response.text().unwrap())
+}
+
+async fn wait_for_page(cluster: &Cluster, place: usize, texts: &[&str]) -> String {
+    let has_all = |page: &String| texts.iter().all(|text| page.contains(text));
+    let page = async || Some(get(cluster, place, "/status", &[]).1).filter(has_all);
+    cluster.wait(&format!("the page has {texts:?}"), page).await.unwrap()
+}
+
+/// Returns the places with their member IDs, lowest ID first.
+async fn by_id(cluster: &Cluster) -> Vec<(u64, usize)> {
+    let mut members = Vec::new();
+    for place in cluster.places() {
+        members.push((cluster.id(place).await.unwrap(), place));
+    }
+    members.sort_unstable();
+    members
+}
+
+#[tokio::test]
+async fn the_page_has_the_findings_of_doctor_also_without_a_quorum() {
+    let mut cluster = start(3, &["--card-tbw=10"]);
+    wait_for_page(&cluster, 0, &["3 of 3 members answer", "<dd>leader</dd>", "0 % of 10 TB"]).await;
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
+    let page =
+        wait_for_page(&cluster, 0, &["kvd: no leader", "n2 does not answer", "n3 does not"]).await;
+    let doctor: Value = serde_json::from_str(&kvctl(&cluster, "doctor -w json")).unwrap();
+    let findings = doctor["findings"].as_array().unwrap();
+    let urgent: Vec<_> =
+        findings.iter().filter(|finding| finding["severity"] == "urgent").collect();
+    assert_eq!(urgent.len(), 3, "{doctor}");
+    for finding in urgent {
+        assert!(page.contains(finding["fix"].as_str().unwrap()), "{finding}\n{page}");
+    }
+}
+
+#[tokio::test]
+async fn the_page_needs_a_user_and_shows_names_as_text() {
+    let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 1)).unwrap();
+    let options = cluster.node_mut(0).options_mut();
+    (options.name, options.initial_cluster) = ("<script>".to_owned(), None);
+    cluster.start_all().unwrap();
+    let page = wait_for_page(&cluster, 0, &["&lt;script&gt; leads"]).await;
+    assert!(!page.contains("<script"), "{page}");
+
+    for line in ["user add root:pw", "user add viewer:a:b", "auth enable"] {
+        kvctl(&cluster, line);
+    }
+    let status = |value: &str| get(&cluster, 0, "/status", &[("authorization", value)]).0;
+    assert_eq!(get(&cluster, 0, "/status", &[]).0, 401);
+    // viewer:a:b, viewer:a, other:a:b
+    assert_eq!(status("Basic dmlld2VyOmE6Yg=="), 200);
+    for wrong in ["Basic dmlld2VyOmE=", "Basic b3RoZXI6YTpi", "Basic ?", "Bearer abc.1"] {
+        assert_eq!(status(wrong), 401, "{wrong}");
+    }
+}
+
+#[tokio::test]
+async fn a_browser_shows_the_page_without_scripts_on_a_phone_and_a_desktop() {
+    let driver = std::fs::canonicalize("/usr/bin/chromedriver");
+    let driver =
+        driver.map_err(|_| anyhow::anyhow!("apt install chromium-driver python3-selenium"));
+    if harness::nightly_program(driver).is_none() {
+        return;
+    }
+    let mut cluster = start(3, &["--card-tbw=10"]);
+    cluster.kill(2).unwrap();
+    wait_for_page(&cluster, 0, &["2 of 3 members answer", " leads", "n3 does not answer"]).await;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/status_page.py");
+    let url = format!("{}/status", cluster.node(0).endpoint());
+    let output = Command::new("/usr/bin/python3").args([script, &url]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[tokio::test]
+async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
+    let webhook = Webhook::start();
+    let mut cluster = start(3, &[&format!("--notify={}", webhook.url), "--notify-after=5s"]);
+    let [(first_id, first), (_, second), (third_id, third)] = by_id(&cluster).await[..] else {
+        panic!()
+    };
+    let said = |state: &str, place: usize| format!("{state} n{}", place + 1);
+    webhook.wait_for(&cluster, "test", None, 3).await;
+
+    cluster.kill(third).unwrap();
+    webhook.wait_for(&cluster, "member", Some(third_id), 1).await;
+    let file = cluster.node(second).member_dir().join("notifications.json");
+    let knows = async || {
+        std::fs::read_to_string(&file).ok().filter(|it| it.contains(&third_id.to_string()))
+    };
+    cluster.wait("the second member knows of it", knows).await.unwrap();
+    // The sender dies, and with it the quorum.
+    cluster.kill(first).unwrap();
+    webhook.wait_for(&cluster, "member", Some(first_id), 1).await;
+    assert_eq!(webhook.about("leader", None).last(), Some(&said("problem", second)));
+
+    cluster.start_all().unwrap();
+    for id in [first_id, third_id] {
+        webhook.wait_for(&cluster, "member", Some(id), 2).await;
+    }
+    let is_over =
+        async || webhook.about("leader", None).pop().filter(|it| it.starts_with("resolved"));
+    cluster.wait("there is a leader", is_over).await.unwrap();
+    let of_third = webhook.about("member", Some(third_id));
+    assert_eq!(of_third, [said("problem", first), said("resolved", first)]);
+    let of_first = webhook.about("member", Some(first_id));
+    assert_eq!(of_first, [said("problem", second), said("resolved", first)]);
+    assert_eq!(webhook.about("test", None).len(), 3);
+}
+
+#[tokio::test]
+async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
+    let webhook = Webhook::start();
+    webhook.refuses.store(true, Ordering::Relaxed);
+    let notify = format!("--notify={}", webhook.url);
+    let args = [&notify, "--notify-after=1s", "--notify-format=ntfy", "--backup-to=/none/<b>"];
+    let mut cluster = start(1, &args);
+    let reason = "cannot send a notification: the server returned 503";
+    let doctor = async || Some(kvctl(&cluster, "doctor")).filter(|it| it.contains(reason));
+    let shown = cluster.wait("doctor names it", doctor).await.unwrap();
+    assert!(
+        ![shown, cluster.node(0).log(), get(&cluster, 0, "/debug/vars", &[]).1]
+            .concat()
+            .contains("s3cret")
+    );
+
+    webhook.refuses.store(false, Ordering::Relaxed);
+    let find = |text: &str| {
+        webhook.posts.lock().unwrap().iter().find(|it| it.body.contains(text)).cloned()
+    };
+    let post =
+        cluster.wait("the failed backup is sent", async || find("has failed")).await.unwrap();
+    assert!(
+        post.body.starts_with("the last backup of n1 has failed: cannot open /none/<b>"),
+        "{post:?}"
+    );
+    for line in ["post /s3cret ", "title: kvd: warning", "authorization: basic dxnlcjpzm2nyzxq="] {
+        assert!(post.head.contains(line), "{post:?}");
+    }
+
+    let is_saved = async || {
+        let file = cluster.node(0).member_dir().join("notifications.json");
+        std::fs::read_to_string(file).ok().filter(|it| it.contains("has failed"))
+    };
+    cluster.wait("it is saved", is_saved).await.unwrap();
+    cluster.stop(0).unwrap();
+    cluster.node_mut(0).options_mut().args =
+        vec![notify, "--notify-after=1s".into(), "--notify-format=slack".into()];
+    cluster.start_again(0).unwrap();
+    let post = cluster
+        .wait("its end is sent", async || find("kvd: resolved: the last backup"))
+        .await
+        .unwrap();
+    let json: Value = serde_json::from_str(&post.body).unwrap();
+    assert!(json["text"].as_str().unwrap().contains("/none/&lt;b&gt;"), "{json}");
+}
+
+#[tokio::test]
+async fn a_target_that_never_answers_keeps_no_member_from_serving_or_stopping() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut cluster = start(1, &[&format!("--notify=http://{}", listener.local_addr().unwrap())]);
+    let _unanswered = listener.accept().await.unwrap();
+    assert_eq!(kvctl(&cluster, "put key value"), "OK\n");
+    wait_for_page(&cluster, 0, &["n1 leads"]).await;
+    assert!(cluster.stop(0).unwrap().success());
+    assert!(!cluster.node(0).log().contains("timed out"), "the member waited for the target");
+}
+
+#[tokio::test]
+async fn wear_is_counted_over_restarts() {
+    let mut options = ClusterOptions::new(Target::Kvd, 1).arg("--card-tbw=1");
+    // The kernel counts nothing on a file system in memory, which /tmp may be.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    options.dir = Some(dir.path().to_owned());
+    let mut cluster = Cluster::start_with(options).unwrap();
+    let written = |cluster: &Cluster| {
+        let status: Value = serde_json::from_str(&kvctl(cluster, "status -w json")).unwrap();
+        status["members"][0]["written_bytes"].as_u64().unwrap()
+    };
+    let before = written(&cluster);
+    for _ in 0..10 {
+        let value: String = (0..6250).map(|_| format!("{:016x}", rand::random::<u64>())).collect();
+        kvctl(&cluster, &format!("put key {value}"));
+    }
+    let after = written(&cluster);
+    assert!(after >= before + 500_000, "{before}, then {after}");
+    cluster.stop(0).unwrap();
+
+    // As if the member had run for two days.
+    let file = cluster.node(0).member_dir().join("wear.json");
+    let old = r#"{"newest":{"seconds":172800,"bytes":850000000000},"earlier":[{"seconds":86400,"bytes":849000000000}]}"#;
+    std::fs::write(&file, old).unwrap();
+    cluster.start_again(0).unwrap();
+    let doctor = kvctl(&cluster, "doctor");
+    assert!(doctor.contains("the card of n1 wears out: 850 GB written, "), "{doctor}");
+    assert!(doctor.contains("a day; 85 % of 1.0 TB are used, the rest lasts 1"), "{doctor}");
+    kvctl(&cluster, "put key value");
+    let last = written(&cluster);
+    cluster.stop(0).unwrap();
+    cluster.start_again(0).unwrap();
+    assert!(last > 850_000_000_000 && written(&cluster) >= last);
+}
