@@ -99,6 +99,8 @@ pub(crate) enum Fault {
     Replace(usize),
     /// Like `Replace`, but the member joins as a learner and gets its vote when it has caught up.
     Relearn(usize),
+    /// Deletes the member's data, and replaces it with `kvd join`. The other faults go on meanwhile.
+    Rejoin(usize),
     MoveLeader(usize),
     /// Raises the NOSPACE alarm, and disarms it soon.
     Alarm(usize),
@@ -117,6 +119,8 @@ pub(crate) struct ClusterCapabilities {
     pub(crate) has_disks: bool,
     pub(crate) has_certificates: bool,
     pub(crate) has_versions: bool,
+    /// True if `kvd init` and `kvd join` have set up the members.
+    pub(crate) has_tokens: bool,
 }
 
 impl ClusterCapabilities {
@@ -128,6 +132,7 @@ impl ClusterCapabilities {
         has_disks: true,
         has_certificates: true,
         has_versions: true,
+        has_tokens: true,
     };
 
     /// True if the fault is possible in such a cluster.
@@ -137,6 +142,7 @@ impl ClusterCapabilities {
             Fault::Exchange(_) => self.has_versions,
             Fault::Bridge(_) | Fault::Ring => self.members >= RING_MEMBERS_MIN,
             Fault::Loss(_) | Fault::Echo(_) | Fault::Shuffle(_) => self.has_packets,
+            Fault::Rejoin(_) => self.has_tokens,
             Fault::Renew(_) => self.has_certificates,
             // etcd does not detect corrupted bytes, and its members crash because of them. Its
             // files are never damaged. Go reads the time directly from the kernel, so the clock of
@@ -198,6 +204,7 @@ impl Fault {
             (8, Self::Renew(one)),
             (3, Self::Replace(one)),
             (3, Self::Relearn(one)),
+            (40, Self::Rejoin(one)),
             (7, Self::MoveLeader(one)),
             (3, Self::Alarm(one)),
             (5, Self::Maintain(one)),
@@ -333,6 +340,7 @@ mod tests {
         has_disks: false,
         has_certificates: false,
         has_versions: false,
+        has_tokens: false,
     };
 
     #[test]

@@ -47,6 +47,10 @@ pub(crate) struct FaultRun {
     /// Use TLS between the members, and renew their certificates
     #[arg(long)]
     tls: bool,
+    /// Set up the members with kvd init and kvd join, with certificates that last 30 s, and replace
+    /// them while other faults go on; needs root
+    #[arg(long, conflicts_with_all = ["tls", "proxies", "other_program", "target"])]
+    join: bool,
     /// Binary of another version of the server; members switch between the two versions
     #[arg(long, value_name = "FILE")]
     other_program: Option<PathBuf>,
@@ -137,7 +141,7 @@ impl FaultRun {
     /// Starts the members, with additional flags.
     pub(crate) async fn start_cluster(&self, flags: &[&str]) -> Result<(Cluster, Nemesis)> {
         let mut options = ClusterOptions::new(self.target, usize::try_from(self.members)?);
-        options.peer_tls = self.tls;
+        (options.peer_tls, options.joins) = (self.tls, self.join);
         options.args = small_limits(self.target).args;
         options.args.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let mut cluster = Cluster::prepare(self.common.cluster_options(options))?;
@@ -149,6 +153,7 @@ impl FaultRun {
         };
         let nemesis = Nemesis::new(&mut cluster, self.other_program.as_ref(), power)?;
         cluster.places().try_for_each(|place| cluster.spawn(place))?;
+        cluster.finish_joins().await.map_err(|error| violation(format!("{error:#}")))?;
         let led = cluster.leader().await;
         led.map_err(|error| violation(format!("a new cluster elects no leader: {error:#}")))?;
         Ok((cluster, nemesis))

@@ -48,6 +48,9 @@ pub struct NodeOptions {
     pub has_peer_tls: bool,
     /// Value of `--initial-cluster`. If `None`, the node is the only member.
     pub initial_cluster: Option<String>,
+    /// Arguments of `kvd init` or `kvd join`, which start the member for as long as it has no data. Later
+    /// starts use the config file that they have written. `None`: flags configure the member.
+    pub setup: Option<Vec<String>>,
 }
 
 impl NodeOptions {
@@ -67,6 +70,7 @@ impl NodeOptions {
             advertised_peer_port: None,
             has_peer_tls: false,
             initial_cluster: None,
+            setup: None,
         }
     }
 
@@ -170,21 +174,8 @@ impl Node {
                 command
             }
         };
-        let (client, peer) = (self.endpoint(), self.peer_url());
-        let advertised = self.advertised_peer_url();
-        let alone = format!("{}={advertised}", options.name);
-        let cluster = options.initial_cluster.as_ref().unwrap_or(&alone);
-        command
-            .arg(format!("--name={}", options.name))
-            .arg(format!("--data-dir={}", self.data_dir().display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={advertised}"))
-            .arg(format!("--initial-cluster={cluster}"))
-            // With the default cost, each login takes 50 ms of CPU time.
-            .arg("--bcrypt-cost=4")
-            .args(&options.args);
+        // With the default cost, each login takes 50 ms of CPU time.
+        command.args(self.own_args()).arg("--bcrypt-cost=4").args(&options.args);
         // Tests must not depend on the caller's settings for etcd or kvd.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
@@ -194,6 +185,37 @@ impl Node {
         }
         command.envs(options.env.iter().map(|(name, value)| (name, value)));
         command
+    }
+
+    /// Returns the arguments that say which member this is.
+    fn own_args(&self) -> Vec<String> {
+        let (options, data_dir) = (&self.options, self.data_dir());
+        let mut args =
+            vec![format!("--name={}", options.name), format!("--data-dir={}", data_dir.display())];
+        match &options.setup {
+            Some(setup) if self.awaits_setup() => {
+                return [setup.clone(), args, vec!["--foreground".into()]].concat();
+            }
+            Some(_) => return vec![format!("--config-file={}/kvd.yaml", data_dir.display())],
+            None => {}
+        }
+        let (client, peer) = (self.endpoint(), self.peer_url());
+        let advertised = self.advertised_peer_url();
+        let alone = format!("{}={advertised}", options.name);
+        let cluster = options.initial_cluster.as_ref().unwrap_or(&alone);
+        args.extend([
+            format!("--listen-client-urls={client}"),
+            format!("--advertise-client-urls={client}"),
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={advertised}"),
+            format!("--initial-cluster={cluster}"),
+        ]);
+        args
+    }
+
+    /// True if the member has [`NodeOptions::setup`], and no data yet.
+    pub fn awaits_setup(&self) -> bool {
+        self.options.setup.is_some() && !self.data_dir().join("member/VERSION").exists()
     }
 
     /// Waits until the server answers over gRPC and has a leader.

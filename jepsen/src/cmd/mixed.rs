@@ -99,6 +99,10 @@ impl Mixed {
         }
         let received = |place| trial.cluster.snapshots_received(place);
         let snapshots: usize = trial.cluster.places().map(received).sum();
+        let renewals = match trial.cluster.renewals() {
+            0 => String::new(),
+            count => format!(", {count} certificates signed by members"),
+        };
         let Total { rounds, summary: s, fault_counts, damages, longest_recovery: slowest, .. } =
             total;
         ensure!(
@@ -109,7 +113,7 @@ impl Mixed {
         self.fault_run.expect_faults(rounds, &fault_counts)?;
         Ok(format!(
             "{rounds} rounds, {} writes acknowledged, {} unanswered ({} of them happened), {} \
-             revisions; {:?}; {fault_counts}, files damaged {damages}, {snapshots} snapshots sent; \
+             revisions; {:?}; {fault_counts}, files damaged {damages}, {snapshots} snapshots sent{renewals}; \
              first write at most {slowest:.1?} after all faults ended; seed {seed}",
             s.acknowledged, s.unknown, s.unknown_found, s.revisions, trial.tally
         ))

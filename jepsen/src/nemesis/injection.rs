@@ -3,6 +3,7 @@
 //! - Network faults between members.
 //! - Old data: restores old data of a member, like an SD card that lost acknowledged writes, or an
 //!   old copy of the disk.
+//! - Replacement of a member with `kvd join`, while other faults go on.
 //! - Maintenance by operators. While members are down or cut off, it may be refused or fail.
 
 use std::fs;
@@ -17,8 +18,9 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::Nemesis;
+use super::{Nemesis, next_member};
 use crate::crash_test::{Violation, violation};
+use crate::damage::FileCorruptor;
 use crate::fault::Fault;
 
 /// Number of times that a flapping member is cut off.
@@ -95,6 +97,22 @@ const RUN_AFTER_COPY_MS: std::ops::Range<u64> = 500..3000;
 const LOST_WRITES_MESSAGE: &str = "has lost acknowledged writes";
 
 impl Nemesis {
+    /// Gives a member an empty disk, and starts `kvd join` there. Returns false if the cluster issues no
+    /// token, or if another member is still joining.
+    pub(super) async fn begin_rejoin(
+        &mut self,
+        cluster: &mut Cluster,
+        place: usize,
+    ) -> Result<bool> {
+        if cluster.prepare_join(place, next_member(place, cluster)).await.is_err() {
+            return Ok(false);
+        }
+        self.kill(cluster, place)?;
+        cluster.wipe(place)?;
+        self.corruptors[place] = FileCorruptor::for_cluster_member();
+        cluster.spawn(place).map(|()| true)
+    }
+
     /// Restores data that a follower had some time ago. It has acknowledged entries since, so it
     /// must stop with an error, and is replaced. Returns false for a leader, which has acknowledged
     /// nothing to other members, and if members may run an older version, which does not notice.

@@ -102,6 +102,7 @@ impl Nemesis {
             has_disks: self.member_disks.is_some(),
             has_certificates: cluster.has_certificates(),
             has_versions: self.has_versions,
+            has_tokens: cluster.has_tokens(),
         }
     }
 
@@ -175,6 +176,7 @@ impl Nemesis {
                 let votes_at_once = matches!(fault, Fault::Replace(_));
                 self.replace(cluster, place, votes_at_once).await?;
             }
+            Fault::Rejoin(place) => return self.begin_rejoin(cluster, place).await,
             // While members are down or cut off, these may be refused or fail.
             Fault::MoveLeader(place) => {
                 return Ok(succeeds_in_time(cluster.move_leader(place)).await);
@@ -362,7 +364,8 @@ impl Nemesis {
             }
             self.check_files(cluster, place)?;
             let node = cluster.node(place);
-            if node.options().target == Target::Kvd && rng.random_bool(0.4) {
+            if node.options().target == Target::Kvd && !node.awaits_setup() && rng.random_bool(0.4)
+            {
                 let damages = [damage::draw_one(rng)];
                 let damage =
                     self.corruptors[place].damage_files(&node.member_dir(), &damages, rng)?;
@@ -382,6 +385,7 @@ impl Nemesis {
                 bail!(violation(format!("a member does not start again: {error:#}")));
             }
         }
+        cluster.finish_joins().await.map_err(Violation::of)?;
         cluster.leader().await.map_err(Violation::of)?;
         cluster
             .wait("there is no alarm", async || {
@@ -418,6 +422,9 @@ impl Nemesis {
     /// damaged: the next start rebuilds it.
     fn check_files(&mut self, cluster: &Cluster, place: usize) -> Result<()> {
         let node = cluster.node(place);
+        if node.awaits_setup() {
+            return Ok(());
+        }
         let files = match self.failing_disks.contains_key(&place) {
             true => ExpectedFiles::Recoverable,
             false => self.corruptors[place].file_state(&node.member_dir())?,
@@ -443,6 +450,8 @@ impl Nemesis {
 
     fn check_exit(&self, cluster: &Cluster, place: usize, ended: Option<ExitStatus>) -> Result<()> {
         match ended {
+            // `kvd join` gives up if it gets no response.
+            Some(_) if cluster.node(place).awaits_setup() => Ok(()),
             Some(_) if self.has_logged(cluster, place, &DISK_ERRORS) => Ok(()),
             Some(status) if !self.corruptors[place].engine_is_suspect() => {
                 let tail = cluster.node(place).log_tail();

@@ -69,6 +69,9 @@ impl Cluster {
     }
 
     async fn replace_as(&mut self, place: usize, by: usize, is_learner: bool) -> Result<u64> {
+        if self.has_tokens() {
+            return self.replace_with_token(place, by).await;
+        }
         let name = self.node(place).options().name.clone();
         self.kill(place)?;
         let members = self.members().await?;

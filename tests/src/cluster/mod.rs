@@ -6,6 +6,7 @@
 //! and reports the state of all members.
 
 mod certificates;
+mod joining;
 mod links;
 mod membership;
 mod proxies;
@@ -38,6 +39,8 @@ pub struct ClusterOptions {
     pub peer_tls: bool,
     /// If true, members also listen for clients with TLS: see [`Cluster::client_tls`].
     pub client_tls: bool,
+    /// If true, `kvd init` and `kvd join` set up the members. It needs [`enter_namespace`].
+    pub joins: bool,
     /// Program to start, instead of the target's.
     pub program: Option<PathBuf>,
     /// Flags of every member.
@@ -64,6 +67,7 @@ impl ClusterOptions {
             links: true,
             peer_tls: false,
             client_tls: false,
+            joins: false,
             program,
             args,
             wrapper,
@@ -149,7 +153,17 @@ impl Cluster {
                 certificates.configure_clients(&mut options)?;
             }
         }
-        self.nodes.push(Node::prepare(options)?);
+        let mut node = Node::prepare(options)?;
+        if self.options.joins {
+            anyhow::ensure!(
+                self.has_packets(),
+                "members that join need a network namespace, and so root"
+            );
+            let first = self.nodes.first();
+            let token_file = first.unwrap_or(&node).dir().join("token");
+            joining::configure(node.options_mut(), first.map(Node::options), &token_file);
+        }
+        self.nodes.push(node);
         self.paused.push(false);
         Ok(())
     }
