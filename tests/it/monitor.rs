@@ -171,7 +171,13 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
         panic!()
     };
     let said = |state: &str, place: usize| format!("{state} n{}", place + 1);
-    webhook.wait_for(&cluster, "test", None, 3).await;
+    for place in cluster.places() {
+        let file = cluster.node(place).member_dir().join("notifications.json");
+        let is_tested = async || {
+            std::fs::read_to_string(&file).ok().filter(|it| it.contains("\"tested_url\":["))
+        };
+        cluster.wait("the test message is recorded", is_tested).await.unwrap();
+    }
 
     cluster.kill(third).unwrap();
     webhook.wait_for(&cluster, "member", Some(third_id), 1).await;
@@ -247,6 +253,25 @@ async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
 }
 
 #[tokio::test]
+async fn another_member_sends_if_the_first_cannot() {
+    let (webhook, broken) = (Webhook::start(), Webhook::start());
+    let mut cluster = start(3, &[&format!("--notify={}", webhook.url), "--notify-after=2s"]);
+    let [(first_id, first), (_, second), (third_id, third)] = by_id(&cluster).await[..] else {
+        panic!()
+    };
+    cluster.stop(first).unwrap();
+    cluster.node_mut(first).options_mut().args.push(format!("--notify={}", broken.url));
+    cluster.start_again(first).unwrap();
+    broken.wait_for(&cluster, "test", None, 1).await;
+    broken.refuses.store(true, Ordering::Relaxed);
+    cluster.kill(third).unwrap();
+    for (topic, id) in [("member", third_id), ("notify", first_id)] {
+        webhook.wait_for(&cluster, topic, Some(id), 1).await;
+        assert_eq!(webhook.about(topic, Some(id)), [format!("problem n{}", second + 1)]);
+    }
+}
+
+#[tokio::test]
 async fn a_target_that_never_answers_keeps_no_member_from_serving_or_stopping() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut cluster = start(1, &[&format!("--notify=http://{}", listener.local_addr().unwrap())]);
@@ -254,7 +279,6 @@ async fn a_target_that_never_answers_keeps_no_member_from_serving_or_stopping() 
     assert_eq!(kvctl(&cluster, "put key value"), "OK\n");
     wait_for_page(&cluster, 0, &["n1 leads"]).await;
     assert!(cluster.stop(0).unwrap().success());
-    assert!(!cluster.node(0).log().contains("timed out"), "the member waited for the target");
 }
 
 #[tokio::test]

@@ -36,6 +36,11 @@ impl Backups {
                 "No member has made a backup. The option --backup-to of kvd schedules them.",
             );
         }
+        if !targets.is_empty()
+            && targets.iter().all(|it| it.files.is_empty() && it.error.is_empty())
+        {
+            print::note("The first backup is not finished yet.");
+        }
         for BackupTarget { member_name, directory, error, .. } in &targets {
             if !error.is_empty() {
                 let text =

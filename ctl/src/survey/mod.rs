@@ -153,11 +153,11 @@ async fn members(
     });
     let mut refused = Failure::no_endpoints();
     for answer in answers {
-        let told = async {
+        let list = async {
             let mut session = Session::open(options.for_endpoint(&answer.endpoint)).await?;
             session.members(false).await
         };
-        match told.await {
+        match list.await {
             Ok(list) => return Ok(list.members),
             Err(failure) => refused = failure,
         }

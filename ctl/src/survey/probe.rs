@@ -166,6 +166,7 @@ pub(super) async fn probe_endpoint(options: Options, endpoint: String) -> ProbeR
         status,
         is_lagging: false,
         certificate,
+        peer_certificate: None,
         clock,
         metrics: numbers,
     }))

@@ -34,6 +34,8 @@ pub struct MemberMetrics {
     pub wear: Option<Wear>,
     /// Reason why the last notification of this member was not delivered.
     pub notify_error: Option<String>,
+    /// Seconds for which the member signs its certificate. `None` if it does not renew it.
+    pub certificate_lifetime: Option<f64>,
 }
 
 /// Bytes that a member has written to its disk.
@@ -115,6 +117,7 @@ impl MemberMetrics {
                 "process_start_time_seconds" => numbers.uptime = now as f64 - value,
                 "kvd_history_bytes" => numbers.history_bytes = Some(value as i64),
                 "kvd_election_timeout_seconds" => numbers.election_timeout = Some(value),
+                "kvd_certificate_lifetime_seconds" => numbers.certificate_lifetime = Some(value),
                 "kvd_disk_free_bytes" => disk.free = value,
                 "kvd_disk_reserve_bytes" => disk.reserve = value,
                 "kvd_disk_written_bytes_total" => numbers.wear_mut().written = value,

@@ -52,6 +52,8 @@ pub struct MemberAnswer {
     pub is_lagging: bool,
     /// Certificate of the server. `None` without TLS.
     pub certificate: Option<Certificate>,
+    /// Certificate that its peers get. Only members know it.
+    pub peer_certificate: Option<Certificate>,
     pub clock: Option<ClockOffset>,
     /// The metrics, or the reason why there are none.
     pub metrics: Result<MemberMetrics, String>,

@@ -29,6 +29,8 @@ pub(super) struct Done {
     pub(super) mount_point: Option<PathBuf>,
     /// The backups of this cluster that are kept, newest first.
     pub(super) files: Vec<BackupFile>,
+    /// Reason why old backups are left.
+    pub(super) removal_error: Option<anyhow::Error>,
 }
 
 impl Job {
@@ -39,17 +41,17 @@ impl Job {
                 let directory = Directory::new(path);
                 let mount_point = directory.mount_point(self.mount_point.as_deref())?;
                 directory.prepare(self.identity.member_id, self.store.used_bytes())?;
-                Ok(Done { mount_point: Some(mount_point), files: self.copy_to(&directory)? })
+                Ok(Done { mount_point: Some(mount_point), ..self.copy_to(&directory)? })
             }
             Location::S3 { bucket, prefix } => {
                 let bucket = Bucket::new(&bucket, &prefix, &self.config.s3)?;
-                bucket.list()?;
-                Ok(Done { mount_point: None, files: self.copy_to(&bucket)? })
+                bucket.prepare(self.identity.cluster_id, now())?;
+                self.copy_to(&bucket)
             }
         }
     }
 
-    fn copy_to(self, target: &dyn Target) -> anyhow::Result<Vec<BackupFile>> {
+    fn copy_to(self, target: &dyn Target) -> anyhow::Result<Done> {
         let Job { store, snapshots, config, identity, .. } = self;
         let time = now();
         let snapshot = snapshots.open_current(&store)?;
@@ -68,27 +70,28 @@ impl Job {
         file.bytes = target.add(&file.name(), identity.member_id, &mut content)?;
         let shown = format!("{}/{}", config.location, file.name());
         tracing::info!(file = %shown, bytes = file.bytes, "made and checked a backup");
-        remove_old(target, config.keep, file).context("cannot remove old backups")
+        Ok(remove_old(target, config.keep, file))
     }
 }
 
-/// Removes the backups of the cluster that are not kept, and returns the others. Those with a later time
+/// Removes the backups of the cluster that are not kept, and reports the others. Those with a later time
 /// or a higher revision than the new one stay and do not count: one of the clocks was wrong, or they are
 /// of an earlier cluster with the same ID.
-fn remove_old(
-    target: &dyn Target,
-    keep: BackupsKept,
-    new: BackupFile,
-) -> anyhow::Result<Vec<BackupFile>> {
-    let mut files = target.list()?;
+fn remove_old(target: &dyn Target, keep: BackupsKept, new: BackupFile) -> Done {
+    let mut done = Done { mount_point: None, files: Vec::new(), removal_error: None };
+    let mut files = target.list().unwrap_or_else(|error| {
+        done.removal_error = Some(error);
+        vec![new]
+    });
     files.retain(|file| file.cluster_id == new.cluster_id && file.time <= new.time);
     files.retain(|file| file.revision <= new.revision);
-    let (kept, mut left) = (files::to_keep(&files, keep), Vec::new());
+    let kept = files::to_keep(&files, keep);
     for (position, file) in files.into_iter().enumerate() {
-        match kept.contains(&position) || file.name() == new.name() {
-            true => left.push(file),
-            false => target.remove(&file.name())?,
+        if kept.contains(&position) || file.name() == new.name() {
+            done.files.push(file);
+        } else if let Err(error) = target.remove(&file.name()) {
+            done.removal_error.get_or_insert(error.context(file.name()));
         }
     }
-    Ok(left)
+    done
 }

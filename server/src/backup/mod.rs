@@ -3,7 +3,7 @@
 //!
 //! The members agree through [replicated records](records). A member that finds a backup due claims it,
 //! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
-//! failed pauses, so that another one tries.
+//! failed pauses, so that another one tries, and then tries again.
 //!
 //! # Invariants
 //! - A backup is reported only after it was read back from the target and checked.
@@ -42,12 +42,15 @@ pub struct BackupTask {
     pub identity: Identity,
     pub snapshots: Arc<Snapshots>,
     pub config: BackupConfig,
+    /// The member that this one has replaced.
+    pub replaces: Option<u64>,
 }
 
 impl BackupTask {
     /// Makes backups for as long as the member runs.
     pub async fn run(self) {
         let check_interval = (self.config.interval / 10).min(BACKUP_CHECK_INTERVAL_MAX);
+        self.publish_settings().await;
         let mut checks_while_due = 0;
         loop {
             let is_due = self.is_due().await == Ok(true);
@@ -65,11 +68,33 @@ impl BackupTask {
             && self.replica.store().members().len() > 1
     }
 
-    /// A backup from the future was made with another clock, and does not delay the next one for long.
+    /// Stores this member's options before its first backup, for a member that replaces it.
+    async fn publish_settings(&self) {
+        while self.replica.read_barrier().await.is_err_and(|why| why != Unavailable::Stopped) {
+            sleep(REPORT_RETRY_PAUSE).await;
+        }
+        self.report(self.own_report()).await;
+    }
+
+    /// Returns the stored report with the present options.
+    fn own_report(&self) -> Report {
+        let directory = self.config.location.to_string();
+        let stored = |id| {
+            records::report(&self.replica.store(), id).value.filter(|it| it.directory == directory)
+        };
+        // The new machine may lack the disk, and has no line for it in its fstab.
+        let mount_point = self.replaces.and_then(stored).and_then(|old| old.mount_point);
+        let before =
+            stored(self.identity.member_id).unwrap_or(Report { mount_point, ..Report::default() });
+        let (settings, interval) = (self.config.given.clone(), Some(self.config.interval));
+        Report { directory, settings, interval, ..before }
+    }
+
     async fn is_due(&self) -> Result<bool, Unavailable> {
         let is_due = || {
-            let newest = records::newest_backup(&self.replica.store());
-            newest.is_none_or(|time| now().abs_diff(time) >= self.config.interval.as_secs())
+            let reports = records::reports(&self.replica.store());
+            let reports = reports.iter().map(|(member, report)| (member.id, report));
+            records::is_due(reports, self.identity.member_id, self.config.interval, now())
         };
         if !is_due() {
             return Ok(false);
@@ -98,11 +123,7 @@ impl BackupTask {
 
     /// Makes a backup and reports it. Returns false if it has failed.
     async fn back_up(&self) -> bool {
-        let directory = self.config.location.to_string();
-        let before = records::report(&self.replica.store(), self.identity.member_id).value;
-        let before = before.filter(|it| it.directory == directory);
-        let (settings, interval) = (self.config.given.clone(), Some(self.config.interval));
-        let before = Report { directory, settings, interval, ..before.unwrap_or_default() };
+        let before = self.own_report();
         let job = job::Job {
             store: self.replica.store(),
             snapshots: self.snapshots.clone(),
@@ -122,8 +143,15 @@ impl BackupTask {
             }
         };
         let report = match done.map_err(anyhow::Error::from).flatten() {
-            Ok(job::Done { mount_point, files }) => {
-                Report { mount_point, files, error: None, ..before }
+            Ok(job::Done { mount_point, files, removal_error }) => {
+                let report = Report { mount_point, files, error: None, ..before };
+                match removal_error {
+                    Some(error) => self.failed(
+                        report,
+                        format!("it was made, but old ones cannot be removed: {error:#}"),
+                    ),
+                    None => report,
+                }
             }
             Err(error) => self.failed(before, format!("{error:#}")),
         };

@@ -60,7 +60,23 @@ pub fn newest_backup(store: &Store) -> Option<i64> {
     reports(store).into_iter().filter_map(newest).max()
 }
 
-/// Returns the shortest interval of the present members that have tried a backup.
+/// True if no member has a backup of the last interval, or if this member has failed and has none. A
+/// backup from the future was made with another clock, and counts only if it is as near.
+pub(super) fn is_due<'a>(
+    reports: impl Iterator<Item = (u64, &'a Report)> + Clone,
+    own_id: u64,
+    interval: Duration,
+    now: i64,
+) -> bool {
+    let is_recent = |report: &Report| {
+        report.files.first().is_some_and(|file| now.abs_diff(file.time) < interval.as_secs())
+    };
+    let has_failed =
+        |(id, report): (u64, &Report)| id == own_id && report.error.is_some() && !is_recent(report);
+    reports.clone().any(has_failed) || !reports.into_iter().any(|(_, report)| is_recent(report))
+}
+
+/// Returns the shortest interval of the present members that make backups.
 pub fn interval(store: &Store) -> Option<Duration> {
     reports(store).into_iter().filter_map(|(_, report)| report.interval).min()
 }
@@ -83,4 +99,39 @@ pub(super) async fn remove_of_former_members(replica: &Replica) -> Result<(), Un
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each report is the time of a member's newest backup, and whether its last attempt failed.
+    fn is_due_for_first(reports: &[(i64, bool)]) -> bool {
+        let report = |(time, has_failed): &(i64, bool)| Report {
+            files: vec![BackupFile {
+                cluster_id: 1,
+                time: *time,
+                revision: 1,
+                bytes: 1,
+                is_encrypted: false,
+            }],
+            error: has_failed.then(String::new),
+            ..Report::default()
+        };
+        let reports: Vec<Report> = reports.iter().map(report).collect();
+        is_due((0..).zip(&reports), 0, Duration::from_secs(100), 1000)
+    }
+
+    #[test]
+    fn a_backup_from_the_future_makes_none_due_beside_a_recent_one() {
+        assert!(is_due_for_first(&[(900, false), (9000, false)]));
+        assert!(!is_due_for_first(&[(990, false), (9000, false)]));
+    }
+
+    #[test]
+    fn a_member_that_has_failed_tries_again_until_it_has_a_backup() {
+        assert!(is_due_for_first(&[(0, true), (990, false)]));
+        assert!(!is_due_for_first(&[(0, false), (990, false), (0, true)]));
+        assert!(!is_due_for_first(&[(990, true)]), "only old backups could not be removed");
+    }
 }

@@ -88,7 +88,7 @@ impl BackupConfig {
 impl S3Options {
     pub fn parse(s: &Settings) -> Result<S3Options, Error> {
         Ok(S3Options {
-            endpoint: s.parse_changed("backup-s3-endpoint", value::http_url)?,
+            endpoint: s.parse_changed("backup-s3-endpoint", endpoint)?,
             region: s.parse_changed("backup-s3-region", |text| Ok(text.to_owned()))?,
             credentials_file: s.parse_changed("backup-s3-credentials", |text| Ok(text.into()))?,
         })
@@ -127,6 +127,17 @@ impl fmt::Display for Location {
             Location::S3 { bucket, prefix } if prefix.is_empty() => write!(out, "s3://{bucket}"),
             Location::S3 { bucket, prefix } => write!(out, "s3://{bucket}/{prefix}"),
         }
+    }
+}
+
+fn endpoint(text: &str) -> Result<Uri, String> {
+    let url = value::http_url(text)?;
+    match url.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+        true => {
+            Err("must have no user or password; the key belongs in --backup-s3-credentials"
+                .to_owned())
+        }
+        false => Ok(url),
     }
 }
 

@@ -152,6 +152,11 @@ impl ClientRuntime {
             initial_corrupt_check: config.initial_corrupt_check,
             unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
             backup_interval: config.backup.as_ref().map(|backup| backup.interval),
+            certificate_lifetime: config
+                .join
+                .pki_dir
+                .as_ref()
+                .map(|_| config.join.certificate_lifetime),
             sets_local_ip: config.wants_local_ip,
         }
     }
@@ -293,9 +298,10 @@ fn spawn_storage_tasks(
     if let Some(bytes) = config.defragment_threshold {
         tokio::spawn(defragmenter.clone().run_if_unused(bytes));
     }
+    let replaces = config.join.replaces;
     if let Some(config) = config.backup.clone() {
         let (replica, snapshots) = (replica.clone(), snapshots.clone());
-        tokio::spawn(BackupTask { replica, identity, snapshots, config }.run());
+        tokio::spawn(BackupTask { replica, identity, snapshots, config, replaces }.run());
     }
 }
 

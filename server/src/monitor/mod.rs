@@ -14,15 +14,15 @@ mod report;
 mod survey;
 pub mod wear;
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use self::notify::SentNotifications;
+use self::report::CertificateFiles;
 pub use self::survey::ClusterSurvey;
 use self::wear::WearCounter;
 use crate::api::Maintenance;
-use crate::config::Config;
+use crate::config::{Config, NotifyConfig};
 use crate::limits::SURVEY_AGE_MAX;
 use crate::net::tls::{Connector, TlsContexts};
 use crate::raft::Identity;
@@ -38,9 +38,7 @@ pub struct MonitorState {
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,
     name: String,
-    /// The certificate that clients get, and the authorities that this member trusts.
-    certificate_file: Option<PathBuf>,
-    authority_file: Option<PathBuf>,
+    certificate_files: CertificateFiles,
     requires_certificates: bool,
     /// Held while a survey is made, so that there is one at a time.
     newest: tokio::sync::Mutex<Option<(Instant, Arc<ClusterSurvey>)>>,
@@ -49,15 +47,16 @@ pub struct MonitorState {
 impl MonitorState {
     pub fn open(config: &Config, tls: &TlsContexts) -> MonitorState {
         let (dir, clients) = (config.data_dir.join("member"), &config.client_tls);
-        let sent = || SentNotifications::load(dir.join("notifications.json"));
+        let sent = |notify: &NotifyConfig| {
+            SentNotifications::load(dir.join("notifications.json"), &notify.url)
+        };
         MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
             notify_error: Mutex::default(),
-            sent: config.monitor.notify.is_some().then(sent),
+            sent: config.monitor.notify.as_ref().map(sent),
             connector: tls.to_members.clone(),
             name: config.name.clone(),
-            certificate_file: tls.certificate_for_clients.clone(),
-            authority_file: clients.trusted_ca.clone(),
+            certificate_files: CertificateFiles::new(config, tls),
             requires_certificates: clients.client_cert_auth || clients.trusted_ca.is_some(),
             newest: tokio::sync::Mutex::default(),
         }

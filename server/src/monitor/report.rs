@@ -1,11 +1,13 @@
 //! The report of a member about itself, as JSON. Members of different versions exchange it, so a field is
 //! never removed or changed, and a new one has a default.
 
-use std::path::Path;
+use std::path::PathBuf;
+use std::sync::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use health::{ClockOffset, MemberAnswer, MemberMetrics};
+use panics::lock;
 use prost::Message as _;
 use proto::etcdserverpb::StatusResponse;
 use serde::{Deserialize, Serialize};
@@ -13,6 +15,8 @@ use transport::Certificate;
 
 use super::Monitor;
 use super::notify::SentNotification;
+use crate::config::Config;
+use crate::net::tls::TlsContexts;
 use crate::replica::records::now;
 
 #[derive(Deserialize, Serialize)]
@@ -20,17 +24,58 @@ pub(super) struct MemberReport {
     /// An encoded `StatusResponse`, in Base64.
     status: String,
     metrics: Result<MemberMetrics, String>,
-    certificate: Option<Certificate>,
-    /// The authorities that the member trusts.
-    pub(super) authorities: Vec<Certificate>,
+    pub(super) certificates: Certificates,
     /// Unix time in seconds.
     time: i64,
-    /// None if the member has no `--notify`.
-    pub(super) notifications: Option<Vec<SentNotification>>,
+    pub(super) notifications: Vec<SentNotification>,
+    /// True if the member has `--notify`, and the target has accepted its last message.
+    pub(super) can_notify: bool,
 }
 
-fn certificates(file: Option<&Path>) -> Vec<Certificate> {
-    file.and_then(|file| transport::certificates_in(file).ok()).unwrap_or_default()
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(super) struct Certificates {
+    for_clients: Option<Certificate>,
+    for_peers: Option<Certificate>,
+    /// The authorities for clients or those for peers, whichever end first.
+    pub(super) authorities: Vec<Certificate>,
+}
+
+/// The files of [`Certificates`], which may be replaced at any time.
+#[derive(Default)]
+pub(super) struct CertificateFiles {
+    for_clients: Option<PathBuf>,
+    for_peers: Option<PathBuf>,
+    authorities: [Option<PathBuf>; 2],
+    /// Held while the files are read, so that a disk that hangs blocks one thread only.
+    reading: Mutex<()>,
+    last: Mutex<Certificates>,
+}
+
+impl CertificateFiles {
+    pub(super) fn new(config: &Config, tls: &TlsContexts) -> Self {
+        Self {
+            for_clients: tls.certificate_for_clients.clone(),
+            for_peers: tls.certificate_for_peers.clone(),
+            authorities: [&config.client_tls, &config.peer_tls].map(|tls| tls.trusted_ca.clone()),
+            ..Self::default()
+        }
+    }
+
+    fn read(&self) -> Certificates {
+        if let Ok(_reading) = self.reading.try_lock() {
+            let read = |file: &Option<PathBuf>| transport::certificates_in(file.as_ref()?).ok();
+            let first = |file| read(file)?.into_iter().next();
+            let authorities = self.authorities.iter().filter_map(read);
+            let authorities = authorities.min_by_key(|all| all.iter().map(|it| it.ends).max());
+            let found = Certificates {
+                for_clients: first(&self.for_clients),
+                for_peers: first(&self.for_peers),
+                authorities: authorities.unwrap_or_default(),
+            };
+            *lock(&self.last) = found;
+        }
+        lock(&self.last).clone()
+    }
 }
 
 impl Monitor {
@@ -40,10 +85,10 @@ impl Monitor {
         MemberReport {
             status: STANDARD.encode(self.maintenance.own_status().encode_to_vec()),
             metrics: MemberMetrics::read(&(self.metrics_page)(), time),
-            certificate: certificates(state.certificate_file.as_deref()).into_iter().next(),
-            authorities: certificates(state.authority_file.as_deref()),
+            certificates: state.certificate_files.read(),
             time,
-            notifications: state.sent.as_ref().map(|sent| sent.all()),
+            notifications: state.sent.as_ref().map(|sent| sent.all()).unwrap_or_default(),
+            can_notify: state.sent.as_ref().is_some_and(|sent| sent.can_deliver()),
         }
     }
 }
@@ -57,7 +102,8 @@ impl MemberReport {
             header: status.header?,
             status,
             is_lagging: false,
-            certificate: self.certificate.clone(),
+            certificate: self.certificates.for_clients.clone(),
+            peer_certificate: self.certificates.for_peers.clone(),
             clock: Some(ClockOffset::new(self.time, asked_at, now())),
             metrics: self.metrics.clone(),
         })

@@ -1,7 +1,5 @@
 //! Collects the reports of all members.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::{join_all, select_ok};
 use health::{Diagnosis, LAG_ENTRIES, LAG_TIME, MemberAnswer, Survey, UnreachableEndpoint};
 use http::{Request, StatusCode};
@@ -18,8 +16,10 @@ use crate::replica::records::now;
 
 pub struct ClusterSurvey {
     pub health: Survey,
-    /// What each member with `--notify` knows to have been sent, by its ID. Only members that answer.
-    pub(super) notifications: BTreeMap<u64, Vec<SentNotification>>,
+    /// The notifications that any member knows to have been sent.
+    pub(super) notifications: Vec<SentNotification>,
+    /// The lowest ID of the members that answer and can deliver notifications.
+    pub(super) sender: Option<u64>,
 }
 
 /// Result of the request to one member.
@@ -43,15 +43,16 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         now: now(),
         ..Survey::default()
     };
-    let mut notifications = BTreeMap::new();
+    let (mut notifications, mut senders) = (Vec::new(), Vec::new());
     let responses = join_all(members.iter().map(|member| ask(monitor, member))).await;
     for (member, response) in members.iter().zip(responses) {
         let answer = match response {
             Response::Report(response) => {
                 let (answer, report) = *response;
-                notifications.extend(report.notifications.map(|sent| (member.id, sent)));
+                notifications.extend(report.notifications);
+                senders.extend(report.can_notify.then_some(member.id));
                 if member.id == own_id {
-                    survey.authorities = report.authorities;
+                    survey.authorities = report.certificates.authorities;
                 }
                 Ok(answer)
             }
@@ -65,7 +66,7 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         survey.members.push(health::Member { id, name, is_learner, peer_urls, answer });
     }
     recheck_lag(monitor, &members, &mut survey).await;
-    ClusterSurvey { health: survey, notifications }
+    ClusterSurvey { health: survey, notifications, sender: senders.into_iter().min() }
 }
 
 fn unreachable(member: &Member, reason: String) -> UnreachableEndpoint {

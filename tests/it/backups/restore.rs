@@ -138,7 +138,15 @@ async fn a_backup_of_several_parts_in_s3_is_restored() {
     }
     next_backup(&cluster).await;
     cluster.stop(0).unwrap();
-    let newest = names(&s3.folder("pi+s/küche")).pop().unwrap();
+    let all = names(&s3.folder("pi+s/küche"));
+    let is_checked =
+        |name: &&String| name.ends_with(".age") && !all.contains(&format!("{name}.unchecked"));
+    let newest = all.iter().rfind(is_checked).unwrap();
+
+    // A member has died before it could check this one.
+    let unchecked = s3.folder("pi+s/küche/kvd-1-29990101T000000Z-r999.db");
+    fs::write(&unchecked, "damaged").unwrap();
+    fs::write(unchecked.with_extension("db.unchecked"), "").unwrap();
 
     let site = Site::new();
     for (name, from) in [("newest", place.to_owned()), ("named", format!("{place}/{newest}"))] {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Finding, Severity};
+use super::{Finding, Severity, Topic};
 use crate::{Disk, Member, MemberAnswer, Survey};
 use text::humanize_bytes;
 
@@ -38,9 +38,9 @@ pub(super) fn alarms(survey: &Survey) -> Vec<Finding> {
 impl Survey {
     /// Returns the alarms, which each member reports in its status: `memberID:7 alarm:NOSPACE`.
     pub fn alarms(&self) -> Vec<&str> {
-        let told = self.answers().flat_map(|answer| &answer.status.errors);
+        let errors = self.answers().flat_map(|answer| &answer.status.errors);
         let alarms: BTreeSet<&str> =
-            told.map(|error| error.trim()).filter(|error| error.contains("alarm:")).collect();
+            errors.map(|error| error.trim()).filter(|error| error.contains("alarm:")).collect();
         alarms.into_iter().collect()
     }
 }
@@ -115,7 +115,7 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
         return Vec::new();
     };
     // The alarm is a finding of its own.
-    if percent < QUOTA_PERCENT || !survey.alarms().is_empty() {
+    if percent < QUOTA_PERCENT || survey.alarms().iter().any(|alarm| alarm.contains("NOSPACE")) {
         return Vec::new();
     }
     let size = |bytes: i64| humanize_bytes(bytes.cast_unsigned());
@@ -183,7 +183,7 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
         let why = "every write waits for the disks of a majority, and etcd may lose its leader";
         let fix = "find other processes that write to that disk (iotop); 'kvutl disk-test DIR' \
                    measures it; an SSD instead of an SD card helps most";
-        Some(Finding::new(Severity::Warning, what, why, fix).notify("slow-disk", Some(member)))
+        Some(Finding::new(Severity::Warning, what, why, fix).notify(Topic::SLOW_DISK, Some(member)))
     };
     survey.answering().filter_map(of).collect()
 }
@@ -288,7 +288,7 @@ pub(super) fn backups(survey: &Survey) -> Vec<Finding> {
         let age = text::humanize_duration(backups.age.filter(|age| *age > limit)? as u64);
         let fix = "'kvctl backups' shows the directories, and why backups have failed";
         let what = format!("the newest backup is {age} old");
-        Some(Finding::new(Severity::Warning, what, why, fix).notify("backup-overdue", None))
+        Some(Finding::new(Severity::Warning, what, why, fix).notify(Topic::BACKUP_OVERDUE, None))
     });
     failed.chain(overdue).collect()
 }

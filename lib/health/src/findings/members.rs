@@ -116,9 +116,9 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
 /// Returns the finding for a member that has stopped because its disk lost acknowledged writes.
 /// Another member's metrics report this.
 fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) -> Option<Finding> {
-    let mut told =
+    let mut lost =
         survey.answering().filter_map(|(_, answer)| answer.metrics.as_ref().ok()?.lost_data);
-    told.find(|id| *id == member.id)?;
+    lost.find(|id| *id == member.id)?;
     let (title, id, urls) = (member.title(), member.id, member.peer_urls.join(","));
     let what = format!("{title} has stopped: its disk has lost acknowledged writes");
     let fix = format!(
@@ -274,7 +274,7 @@ pub(super) fn failed_notifications(survey: &Survey) -> Vec<Finding> {
         let what = format!("{} cannot send a notification: {reason}", member.title());
         let why = "problems of the cluster may go unnoticed";
         let fix = "check the URL in its --notify, and the server there; the member tries again";
-        Some(Finding::new(Severity::Warning, what, why, fix))
+        Some(Finding::new(Severity::Warning, what, why, fix).notify("notify", Some(member)))
     };
     survey.answering().filter_map(of).collect()
 }

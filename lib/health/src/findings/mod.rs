@@ -36,6 +36,8 @@ pub struct Topic {
 impl Topic {
     /// Name for a member that does not take part in the cluster.
     pub const AWAY: &str = "member";
+    const SLOW_DISK: &str = "slow-disk";
+    const BACKUP_OVERDUE: &str = "backup-overdue";
 }
 
 /// Severity of a finding. The most severe is the first.
@@ -99,7 +101,8 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::quota,
     data::uncompacted,
     data::backups,
-    security::certificates,
+    security::member_certificates,
+    security::other_certificates,
     security::clocks,
     data::slow_disks,
     data::worn_disks,
@@ -120,6 +123,22 @@ impl Survey {
         let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(self)).collect();
         findings.sort_by_key(|finding| finding.severity);
         findings
+    }
+
+    /// True if the survey would show this problem. The disk of a member that does not answer may still be
+    /// full, and that of one that has just started may still be slow.
+    pub fn has_data_for(&self, topic: &Topic) -> bool {
+        let member = self.members.iter().find(|member| Some(member.id) == topic.member);
+        let mut metrics = self.answers().filter_map(|answer| answer.metrics.as_ref().ok());
+        match (topic.name.as_str(), member) {
+            (Topic::SLOW_DISK, Some(member)) => {
+                member.answer.as_ref().is_ok_and(|it| it.fsync_p99().is_ok())
+            }
+            (Topic::BACKUP_OVERDUE, _) => {
+                metrics.all(|it| it.backups.interval.is_none() || it.backups.age.is_some())
+            }
+            _ => member.is_none_or(|member| self.is_running(member)),
+        }
     }
 
     /// Returns the state of the cluster. Advice does not affect it.

@@ -13,27 +13,65 @@ const ENDS_VERY_SOON: i64 = 7 * DAY;
 /// Difference of two clocks in seconds from which on there is a warning.
 const CLOCKS_APART_S_MAX: i64 = 5;
 
-pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
-    let now = survey.earliest_time();
-    let severity = |ends: i64| match ends - now {
+fn severity(ends: i64, now: i64) -> Option<Severity> {
+    match ends - now {
         ..ENDS_VERY_SOON => Some(Severity::Urgent),
         ENDS_VERY_SOON..ENDS_SOON => Some(Severity::Warning),
         _ => None,
-    };
-    let when = |ends: i64| match u64::try_from(ends - now) {
+    }
+}
+
+fn when(ends: i64, now: i64) -> String {
+    match u64::try_from(ends - now) {
         Ok(left) => format!("expires in {} ({})", humanize_duration(left), day(ends)),
         Err(_) => format!("expired on {}", day(ends)),
-    };
+    }
+}
+
+pub(super) fn member_certificates(survey: &Survey) -> Vec<Finding> {
+    let now = survey.earliest_time();
     let mut findings = Vec::new();
     for (member, answer) in survey.answering() {
-        let Some(certificate) = &answer.certificate else { continue };
-        let Some(severity) = severity(certificate.ends) else { continue };
-        let what = format!("the certificate of {} {}", member.title(), when(certificate.ends));
-        let why = "clients reject an expired certificate";
-        let fix = "write a new one to its --cert-file and --key-file, which the member reloads by \
-                   itself (kubeadm: kubeadm certs renew etcd-server)";
+        let for_clients = answer.certificate.iter().map(|it| (it.ends, false));
+        let for_peers = answer.peer_certificate.iter().map(|it| (it.ends, true));
+        let Some((ends, is_peer)) = for_clients.chain(for_peers).min() else { continue };
+        let lifetime =
+            answer.metrics.as_ref().ok().and_then(|metrics| metrics.certificate_lifetime);
+        // A member renews its own certificate when a third of the lifetime is left.
+        let is_late = lifetime.is_none_or(|lifetime| ((ends - now) as f64) < lifetime / 5.0);
+        let Some(severity) = severity(ends, now).filter(|_| is_late) else { continue };
+        let (title, when) = (member.title(), when(ends, now));
+        let (what, why) = match is_peer {
+            false => (
+                format!("the certificate of {title} {when}"),
+                "clients reject an expired certificate",
+            ),
+            true => (
+                format!("the peer certificate of {title} {when}"),
+                "members reject an expired certificate",
+            ),
+        };
+        let fix = match (lifetime, is_peer) {
+            (Some(_), _) => "the member has not renewed it; its log says why",
+            (None, false) => {
+                "write a new one to its --cert-file and --key-file, which the member reloads by \
+                 itself (kubeadm: kubeadm certs renew etcd-server)"
+            }
+            (None, true) => {
+                "write a new one to its --peer-cert-file and --peer-key-file, which the member \
+                 reloads by itself (kubeadm: kubeadm certs renew etcd-peer)"
+            }
+        };
         findings.push(Finding::new(severity, what, why, fix).notify("certificate", Some(member)));
     }
+    findings
+}
+
+/// Checks the certificate of kvctl, and the CA.
+pub(super) fn other_certificates(survey: &Survey) -> Vec<Finding> {
+    let now = survey.earliest_time();
+    let (severity, when) = (|ends| severity(ends, now), |ends| when(ends, now));
+    let mut findings = Vec::new();
     if let Some(own) = &survey.client_certificate
         && let Some(severity) = severity(own.ends)
     {
@@ -45,7 +83,11 @@ pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
     if let Some(last) = survey.authorities.iter().max_by_key(|authority| authority.ends)
         && let Some(severity) = severity(last.ends)
     {
-        let option = if survey.is_by_member { "--trusted-ca-file" } else { "--cacert" };
+        let option = if survey.is_by_member {
+            "--trusted-ca-file or --peer-trusted-ca-file"
+        } else {
+            "--cacert"
+        };
         let what = format!("the CA certificate in {option}, {}, {}", last.subject, when(last.ends));
         let why = "when it has expired, all certificates that it signed are rejected";
         let fix = "create a new CA, add its certificate to the files of --trusted-ca-file and \
@@ -58,9 +100,9 @@ pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
 /// Finds clocks that certainly differ. This machine's clock is included if certificates are checked
 /// against it.
 pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
-    let told =
+    let offsets =
         survey.answering().filter_map(|(member, answer)| Some((member.title(), answer.clock?)));
-    let mut clocks: Vec<(String, ClockOffset)> = told.collect();
+    let mut clocks: Vec<(String, ClockOffset)> = offsets.collect();
     if !survey.is_by_member && survey.answering().any(|(_, answer)| answer.certificate.is_some()) {
         clocks.push(("this machine".to_owned(), ClockOffset { min_offset: 0, max_offset: 0 }));
     }

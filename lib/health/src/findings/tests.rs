@@ -29,6 +29,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         backups: Default::default(),
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
         notify_error: None,
+        certificate_lifetime: None,
         is_kvd: true,
         kvd_version: None,
         fsync_p99: Some(0.004),
@@ -55,6 +56,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         },
         is_lagging: false,
         certificate: None,
+        peer_certificate: None,
         clock: Some(ClockOffset { min_offset: -1, max_offset: 1 }),
         metrics: Ok(numbers),
     }
@@ -416,4 +418,31 @@ fn a_member_without_a_report_is_not_away() {
     survey.without_report = vec![2, 3];
     assert_eq!(survey.findings(), []);
     assert!(survey.headline().contains("3 of 3 members answer"));
+}
+
+#[test]
+fn peer_certificates_count_and_those_that_renew_themselves_only_when_late() {
+    let ending = |days| Certificate {
+        subject: String::new(),
+        issuer: String::new(),
+        begins: 0,
+        ends: NOW + days * DAY,
+    };
+    let change = |survey: &mut Survey, lifetime_days: Option<f64>| {
+        let answer = survey.members[0].answer.as_mut().unwrap();
+        (answer.certificate, answer.peer_certificate) = (Some(ending(300)), Some(ending(10)));
+        answer.metrics.as_mut().unwrap().certificate_lifetime =
+            lifetime_days.map(|days| days * DAY as f64);
+    };
+    let what = "the peer certificate of n1 expires in 10 days (2027-01-25)";
+    expect_finding(|survey| change(survey, None), Severity::Warning, what, "--peer-cert-file");
+    expect_finding(
+        |survey| change(survey, Some(365.0)),
+        Severity::Warning,
+        what,
+        "has not renewed",
+    );
+    let mut survey = cluster();
+    change(&mut survey, Some(30.0));
+    assert_eq!(survey.findings(), []);
 }

@@ -88,7 +88,11 @@ impl Target for Directory {
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
-        Ok(fs::remove_file(self.path.join(name))?)
+        match fs::remove_file(self.path.join(name)) {
+            // Another member may share the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => Ok(removed?),
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Backups in a bucket of S3, or of a server with its API.
 //!
 //! A backup is a multipart upload, so that memory holds one part, and the object appears whole or not at
-//! all. S3 cannot rename objects: one that fails its check is deleted.
+//! all. S3 cannot rename objects. So an empty object `NAME.unchecked` exists from before the upload until
+//! after the check, and a backup that has one is not listed.
 
 use std::io::{self, BufReader, Read, Write};
 use std::time::Duration;
@@ -23,6 +24,9 @@ use crate::net::http_client;
 const DEFAULT_REGION: &str = "us-east-1";
 /// Time for which the signature of a request is valid.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
+const UNCHECKED_SUFFIX: &str = ".unchecked";
+/// Seconds after which a backup that is still unchecked is one that a stopped member has left.
+const UNCHECKED_SECONDS_MAX: i64 = 24 * 3600;
 /// Characters of a server's error message that are kept.
 const MESSAGE_CHARS_MAX: usize = 200;
 
@@ -51,6 +55,49 @@ impl Bucket {
         Ok(Bucket { agent: http_client::agent(), bucket, credentials, prefix })
     }
 
+    /// Checks that the access key may list and delete, and removes what stopped members of this cluster
+    /// have left.
+    pub fn prepare(&self, cluster_id: u64, now: i64) -> anyhow::Result<()> {
+        let is_left = |file: BackupFile| {
+            file.cluster_id == cluster_id && now - file.time > UNCHECKED_SECONDS_MAX
+        };
+        for name in unchecked(&self.objects()?) {
+            if BackupFile::parse(&name, 0).is_some_and(is_left) {
+                self.remove_unchecked(&name)?;
+            }
+        }
+        self.remove(&format!("{}{UNCHECKED_SUFFIX}", files::NAME_PREFIX))
+    }
+
+    fn remove_unchecked(&self, name: &str) -> anyhow::Result<()> {
+        self.remove(name)?;
+        self.remove(&format!("{name}{UNCHECKED_SUFFIX}"))
+    }
+
+    /// Returns the names and sizes of the objects that may be backups.
+    fn objects(&self) -> anyhow::Result<Vec<(String, u64)>> {
+        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+        action.with_prefix(self.key(files::NAME_PREFIX));
+        // Objects below further slashes are no backups.
+        action.with_delimiter("/");
+        let mut sizes = Vec::new();
+        loop {
+            let page = ListObjectsV2::parse_response(&self.text(&action, &[])?).context(NOT_S3)?;
+            for object in page.contents {
+                // Servers differ in how they encode the prefix, and the slash after it.
+                let key = object.key.replace("%2F", "/");
+                sizes.push((
+                    key.rsplit('/').next().unwrap_or_default().to_owned(),
+                    object.size.unwrap_or(0),
+                ));
+            }
+            match page.next_continuation_token {
+                Some(token) => action.with_continuation_token(token),
+                None => return Ok(sizes),
+            }
+        }
+    }
+
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
@@ -76,7 +123,7 @@ impl Bucket {
                     (status.is_server_error(), refusal(&status.to_string(), &text))
                 }
                 Err(error) => {
-                    let host = self.bucket.base_url().authority().rsplit('@').next().unwrap_or("");
+                    let host = self.bucket.base_url().authority();
                     let reason = http_client::reason(&error);
                     (true, anyhow!("no response from {host}: {reason}; check --backup-s3-endpoint"))
                 }
@@ -109,6 +156,15 @@ impl Bucket {
     }
 }
 
+/// Returns the names of the backups that are marked as unchecked.
+fn unchecked(objects: &[(String, u64)]) -> Vec<String> {
+    objects
+        .iter()
+        .filter_map(|(name, _)| name.strip_suffix(UNCHECKED_SUFFIX))
+        .map(str::to_owned)
+        .collect()
+}
+
 const NOT_S3: &str = "the response is not one of S3; check --backup-s3-endpoint";
 
 /// AWS wants the bucket in the host's name, unless its certificate could not be valid for that. Other
@@ -131,7 +187,10 @@ fn refusal(status: &str, xml: &str) -> anyhow::Error {
         Some(line.collect::<String>())
     };
     let code = element("Code").unwrap_or_else(|| status.to_owned());
-    let message = element("Message").map(|text| format!(" ({})", text.trim_end_matches('.')));
+    // The error appears in the metrics, and AWS names the account when it denies access.
+    let message = element("Message")
+        .filter(|_| code != "AccessDenied")
+        .map(|text| format!(" ({})", text.trim_end_matches('.')));
     let remedy = match code.as_str() {
         "ExpiredToken"
         | "InvalidToken"
@@ -155,36 +214,23 @@ fn refusal(status: &str, xml: &str) -> anyhow::Error {
 
 impl Target for Bucket {
     fn add(&self, name: &str, _: u64, content: &mut Content) -> anyhow::Result<u64> {
+        let marker = format!("{name}{UNCHECKED_SUFFIX}");
+        self.send(&self.bucket.put_object(Some(&self.credentials), &self.key(&marker)), &[])?;
         let mut finish = || {
             let bytes = self.upload(&self.key(name), content)?;
             let checked = content.check_copy(&mut self.open(name)?);
             checked.context("S3 does not return the backup").map(|()| bytes)
         };
         // The object may exist even if the response to its upload was lost.
-        finish().inspect_err(|_| drop(self.remove(name)))
+        let bytes = finish().inspect_err(|_| drop(self.remove_unchecked(name)))?;
+        self.remove(&marker).map(|()| bytes)
     }
 
     fn list(&self) -> anyhow::Result<Vec<BackupFile>> {
-        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-        action.with_prefix(self.key(files::NAME_PREFIX));
-        // Objects below further slashes are no backups.
-        action.with_delimiter("/");
-        let mut sizes = Vec::new();
-        loop {
-            let page = ListObjectsV2::parse_response(&self.text(&action, &[])?).context(NOT_S3)?;
-            for object in page.contents {
-                // Servers differ in how they encode the prefix, and the slash after it.
-                let key = object.key.replace("%2F", "/");
-                sizes.push((
-                    key.rsplit('/').next().unwrap_or_default().to_owned(),
-                    object.size.unwrap_or(0),
-                ));
-            }
-            match page.next_continuation_token {
-                Some(token) => action.with_continuation_token(token),
-                None => return Ok(files::newest_first(sizes)),
-            }
-        }
+        let mut objects = self.objects()?;
+        let unchecked = unchecked(&objects);
+        objects.retain(|(name, _)| !unchecked.contains(name));
+        Ok(files::newest_first(objects))
     }
 
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {

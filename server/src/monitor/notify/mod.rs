@@ -1,7 +1,8 @@
 //! Sends a notification when a problem has lasted for a while, and another when it is over.
 //!
-//! Each member with `--notify` surveys the cluster. Of those that answer, the one with the lowest ID
-//! sends. Their reports say what was sent, so that the next sender continues where the last one ended.
+//! Each member with `--notify` surveys the cluster. Of those that answer and can deliver, the one with
+//! the lowest ID sends. A member shows that it can deliver by a test message, at first and after a
+//! failure. The reports say what was sent, so that the next sender continues where the last one ended.
 //! The log cannot carry that, because a lost quorum is one of the problems.
 //!
 //! A notification counts as sent only after the target has accepted it. It is repeated if its sender
@@ -47,19 +48,21 @@ async fn send_due(
     tracker: &mut Tracker,
 ) -> Result<(), String> {
     let survey = monitor.survey().await;
-    survey.notifications.values().flatten().for_each(|other| sent.merge(other.clone()));
+    survey.notifications.iter().for_each(|other| sent.merge(other.clone()));
     let changes = tracker.update(&survey.health, &sent.all(), Instant::now());
     let (sender, cluster_id) = (monitor.state.name.as_str(), monitor.identity.cluster_id);
-    if !sent.has_tested(&config.url) {
+    if !sent.can_deliver() {
         delivery::send(config, &Message::test(cluster_id, sender)).await?;
-        sent.set_tested(&config.url);
+        sent.set_can_deliver(true);
+        // The others learn of it before this member sends for them.
+        return Ok(());
     }
-    if survey.notifications.keys().next() != Some(&monitor.identity.member_id) {
+    if survey.sender != Some(monitor.identity.member_id) {
         return Ok(());
     }
     for change in changes {
         let message = Message::of(&change, cluster_id, sender);
-        delivery::send(config, &message).await?;
+        delivery::send(config, &message).await.inspect_err(|_| sent.set_can_deliver(false))?;
         tracing::info!(state = message.state, what = message.what, "sent a notification");
         sent.merge(change.after);
     }

@@ -1,5 +1,5 @@
 //! The last notification of each topic. A file keeps them over a restart. There are at most five
-//! topics for the cluster, and six for each member that it has had.
+//! topics for the cluster, and eight for each member that it has had.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,14 +28,14 @@ pub struct SentNotification {
 #[derive(Default, Deserialize, Serialize)]
 struct Stored {
     notifications: Vec<SentNotification>,
-    /// Hash of the URL that has accepted a test message.
-    tested_url: Vec<u8>,
+    /// Hash of the URL that has accepted the last message.
+    tested_url: Option<Vec<u8>>,
 }
 
 #[derive(Default)]
 struct State {
     by_topic: BTreeMap<Topic, SentNotification>,
-    tested_url: Vec<u8>,
+    can_deliver: bool,
     is_changed: bool,
     /// The thread that writes the file, or wrote it last.
     writer: Option<JoinHandle<()>>,
@@ -43,24 +43,24 @@ struct State {
 
 pub struct SentNotifications {
     file: Arc<PathBuf>,
+    url_hash: Vec<u8>,
     state: Mutex<State>,
-}
-
-fn hash(url: &Uri) -> Vec<u8> {
-    digest(&SHA256, url.to_string().as_bytes()).as_ref().to_vec()
 }
 
 impl SentNotifications {
     /// Begins empty if the file is missing or damaged.
-    pub fn load(file: PathBuf) -> Self {
+    pub fn load(file: PathBuf, url: &Uri) -> Self {
         let bytes = std::fs::read(&file).unwrap_or_default();
         let Stored { notifications, tested_url } =
             serde_json::from_slice(&bytes).unwrap_or_default();
         let by_topic = notifications.into_iter().map(|sent| (sent.topic.clone(), sent)).collect();
-        Self {
-            file: Arc::new(file),
-            state: Mutex::new(State { by_topic, tested_url, ..State::default() }),
-        }
+        let url_hash = digest(&SHA256, url.to_string().as_bytes()).as_ref().to_vec();
+        let state = State {
+            by_topic,
+            can_deliver: tested_url == Some(url_hash.clone()),
+            ..State::default()
+        };
+        Self { file: Arc::new(file), url_hash, state: Mutex::new(state) }
     }
 
     pub fn all(&self) -> Vec<SentNotification> {
@@ -78,13 +78,14 @@ impl SentNotifications {
         state.is_changed = true;
     }
 
-    pub(super) fn has_tested(&self, url: &Uri) -> bool {
-        lock(&self.state).tested_url == hash(url)
+    /// True if the target has accepted this member's last message.
+    pub fn can_deliver(&self) -> bool {
+        lock(&self.state).can_deliver
     }
 
-    pub(super) fn set_tested(&self, url: &Uri) {
+    pub(super) fn set_can_deliver(&self, can_deliver: bool) {
         let mut state = lock(&self.state);
-        (state.tested_url, state.is_changed) = (hash(url), true);
+        (state.can_deliver, state.is_changed) = (can_deliver, true);
     }
 
     /// Begins to write the file if something has changed. A disk that hangs delays no notification.
@@ -94,7 +95,8 @@ impl SentNotifications {
             return;
         }
         let notifications = state.by_topic.values().cloned().collect();
-        let stored = Stored { notifications, tested_url: state.tested_url.clone() };
+        let stored =
+            Stored { notifications, tested_url: state.can_deliver.then(|| self.url_hash.clone()) };
         let json = serde_json::to_string(&stored).expect("texts and numbers can be encoded");
         let file = self.file.clone();
         let write = move || {

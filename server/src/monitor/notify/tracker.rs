@@ -45,7 +45,7 @@ impl Tracker {
             }
         }
         let is_over = |last: &&SentNotification| {
-            last.is_open && !problems.contains_key(&last.topic) && has_data(survey, &last.topic)
+            last.is_open && !problems.contains_key(&last.topic) && survey.has_data_for(&last.topic)
         };
         let mut changes: Vec<Change> = sent.iter().filter(is_over).map(end_of).collect();
         for (topic, finding) in problems {
@@ -79,12 +79,6 @@ fn end_of(last: &SentNotification) -> Change {
     Change { finding: None, after }
 }
 
-/// True if the survey would show the problem. The disk of a member that does not answer may still be full.
-fn has_data(survey: &Survey, topic: &Topic) -> bool {
-    let member = survey.members.iter().find(|member| Some(member.id) == topic.member);
-    member.is_none_or(|member| survey.is_running(member))
-}
-
 #[cfg(test)]
 mod tests {
     use health::{Diagnosis, Disk, Member, MemberAnswer, MemberMetrics, UnreachableEndpoint};
@@ -101,6 +95,7 @@ mod tests {
                 status: StatusResponse { leader: 1, ..Default::default() },
                 is_lagging: false,
                 certificate: None,
+                peer_certificate: None,
                 clock: None,
                 metrics: Ok(MemberMetrics {
                     disk: Some(Disk { free, reserve: 1.0 }),

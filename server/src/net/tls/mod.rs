@@ -26,6 +26,7 @@ pub use files::revocations;
 pub use verify::{CertificateInfo, check_issued};
 
 use std::io::{self, IoSlice};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -55,8 +56,9 @@ pub struct TlsContexts {
     pub clients: Option<Arc<Acceptor>>,
     pub members: Option<Arc<Acceptor>>,
     pub to_members: Arc<Connector>,
-    /// File of the certificate that clients get.
-    pub certificate_for_clients: Option<std::path::PathBuf>,
+    /// Files of the certificates that clients and peers get.
+    pub certificate_for_clients: Option<PathBuf>,
+    pub certificate_for_peers: Option<PathBuf>,
     /// Connections of `kvd join`. None without `--pki-dir`.
     pub joining: Option<mpsc::Receiver<Stream>>,
 }
@@ -93,6 +95,7 @@ impl TlsContexts {
             members: accept(Role::Member, &members)?.map(Arc::new),
             joining,
             certificate_for_clients: clients.server_key_pair.map(|pair| pair.cert),
+            certificate_for_peers: members.server_key_pair.as_ref().map(|pair| pair.cert.clone()),
             to_members: Arc::new(Connector::new(&members)?.with_local_ip(config.peer_local_ip)),
         })
     }

@@ -80,6 +80,10 @@ impl BackupSource {
         Self { shown: super::quoted(&path), target, name, bytes, path: Some(path) }
     }
 
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.name.ends_with(ENCRYPTED_SUFFIX)
+    }
+
     /// Downloads and decrypts the backup into `data_dir`, unless it needs neither. `identity` is a file
     /// with secret keys of age.
     pub(super) fn fetch(
@@ -87,7 +91,7 @@ impl BackupSource {
         identity: Option<&Path>,
         data_dir: &Path,
     ) -> anyhow::Result<LocalFile> {
-        let is_encrypted = self.name.ends_with(ENCRYPTED_SUFFIX);
+        let is_encrypted = self.is_encrypted();
         if let Some(path) = self.path.clone().filter(|_| !is_encrypted) {
             return Ok(LocalFile { path, is_copy: false });
         }

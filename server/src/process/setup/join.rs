@@ -79,16 +79,17 @@ pub(super) fn run(
 /// its own target for them.
 fn take_over(settings: &mut Settings, sent: &BTreeMap<String, String>) {
     for (prefix, target) in [("backup-", "backup-to"), ("notify", "notify")] {
-        if settings.given(target).is_some() {
-            continue;
-        }
-        for (name, value) in sent.iter().filter(|(name, _)| name.starts_with(prefix)) {
+        let has_own = settings.given(target).is_some();
+        // Backups stay encrypted at another place, too.
+        let applies =
+            |name: &str| name.starts_with(prefix) && (!has_own || name == "backup-encrypt-to");
+        for (name, value) in sent.iter().filter(|(name, _)| applies(name)) {
             // A newer member may have further options.
             if options::by_name(name).is_some() && settings.given(name).is_none() {
                 set(settings, name, value);
             }
         }
-        match sent.get(target) {
+        match sent.get(target).filter(|_| !has_own) {
             Some(_) if target == "notify" => {
                 say("Like the other member, this one sends notifications.")
             }

@@ -42,6 +42,12 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     let snapshot = Snapshot::open(&file.path, Checksum::Verify)?;
     check_free_space(&machine.data_dir, needed_bytes(snapshot.packed_bytes()?))?;
 
+    if source.is_encrypted() && config.backup.as_ref().is_some_and(|it| it.recipients.is_none()) {
+        say(
+            "Warning: this backup is encrypted, and new ones will not be; add --backup-encrypt-to for that.",
+        );
+    }
+
     machine.stop_service()?;
     let building = machine.data_dir.join(BUILDING);
     remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;

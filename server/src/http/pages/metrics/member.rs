@@ -32,6 +32,8 @@ pub struct MemberMetrics {
     pub backup_interval: Option<Duration>,
     pub unhealthy_while_defragmenting: bool,
     pub monitor: Arc<MonitorState>,
+    /// None: this member does not renew its certificate.
+    pub certificate_lifetime: Option<Duration>,
 }
 
 impl MemberMetrics {
@@ -131,8 +133,12 @@ impl MemberMetrics {
         }
     }
 
-    /// Writes the wear of the disk, and the failure of notifications.
+    /// Writes the lifetime of certificates, the failure of notifications, and the wear of the disk.
     pub fn monitor(&self, text: &mut MetricsPage) {
+        if let Some(lifetime) = self.certificate_lifetime {
+            let help = "Time for which this member signs its certificate.";
+            text.gauge("kvd_certificate_lifetime_seconds", help, lifetime.as_secs());
+        }
         if let Some(reason) = panics::lock(&self.monitor.notify_error).as_deref() {
             let help = "1 if the last notification of this member was not delivered.";
             text.family("kvd_notify_failed", "gauge", help);
