@@ -245,7 +245,9 @@ async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
         vec![notify, "--notify-after=1s".into(), "--notify-format=slack".into()];
     cluster.start_again(0).unwrap();
     let post = cluster
-        .wait("its end is sent", async || find("kvd: resolved: the last backup"))
+        .wait("its end is sent", async || {
+            find("kvd: resolved: this problem is over: the last backup")
+        })
         .await
         .unwrap();
     let json: Value = serde_json::from_str(&post.body).unwrap();

@@ -284,6 +284,8 @@ impl<'a> Flattener<'a> {
                     self.problems.push(self.not_a_section(&key));
                 } else if !absent || !section && options::by_key(&self.path()).is_none() {
                     self.push(self.path(), text.to_string(), plain, key);
+                } else if options::by_key(&self.path()).is_some_and(|option| option.needs_value) {
+                    self.push(self.path(), String::new(), plain, key);
                 }
                 self.value_done();
                 Ok(())

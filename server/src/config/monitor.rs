@@ -75,7 +75,9 @@ fn terabytes(text: &str) -> Result<u64, String> {
     let number = upper.trim_end_matches("TBW").trim_end_matches("TB").trim_end();
     match number.parse::<f64>() {
         Ok(terabytes @ 0.001..=1e6) => Ok((terabytes * 1e12) as u64),
-        _ => Err(format!("must be a number of terabytes such as 10 or 0.5, not {text:?}")),
+        _ => Err(format!(
+            "must be a number of terabytes from 0.001, such as 10 or 0.5, not {text:?}"
+        )),
     }
 }
 

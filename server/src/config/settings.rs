@@ -173,6 +173,13 @@ impl Settings {
             let option = options::by_name(name).expect("the names were taken from the table");
             value::check(option.kind, &given.text)
                 .map_err(|why| Error::of_value(&given.origin, why, "see kvd --help"))?;
+            if option.needs_value && given.text.trim().is_empty() {
+                return Err(Error::of_value(
+                    &given.origin,
+                    "is empty",
+                    "give it a value, or leave it out",
+                ));
+            }
             if given.is_default(option) {
                 continue;
             }

@@ -15,7 +15,6 @@ mod survey;
 pub mod wear;
 
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
 use self::notify::SentNotifications;
 use self::report::CertificateFiles;
@@ -41,7 +40,7 @@ pub struct MonitorState {
     certificate_files: CertificateFiles,
     requires_certificates: bool,
     /// Held while a survey is made, so that there is one at a time.
-    newest: tokio::sync::Mutex<Option<(Instant, Arc<ClusterSurvey>)>>,
+    newest: tokio::sync::Mutex<Option<Arc<ClusterSurvey>>>,
 }
 
 impl MonitorState {
@@ -78,11 +77,12 @@ impl Monitor {
     /// Returns a survey of the cluster that is at most [`SURVEY_AGE_MAX`] old.
     pub async fn survey(&self) -> Arc<ClusterSurvey> {
         let mut newest = self.state.newest.lock().await;
-        if let Some((_, survey)) = newest.as_ref().filter(|(at, _)| at.elapsed() < SURVEY_AGE_MAX) {
+        if let Some(survey) = newest.as_ref().filter(|survey| survey.at.elapsed() < SURVEY_AGE_MAX)
+        {
             return survey.clone();
         }
         let survey = Arc::new(survey::collect(self).await);
-        *newest = Some((Instant::now(), survey.clone()));
+        *newest = Some(survey.clone());
         survey
     }
 

@@ -1,5 +1,7 @@
 //! Collects the reports of all members.
 
+use std::time::Instant;
+
 use futures_util::future::{join_all, select_ok};
 use health::{Diagnosis, LAG_ENTRIES, LAG_TIME, MemberAnswer, Survey, UnreachableEndpoint};
 use http::{Request, StatusCode};
@@ -16,6 +18,8 @@ use crate::replica::records::now;
 
 pub struct ClusterSurvey {
     pub health: Survey,
+    /// Time at which it was finished.
+    pub(super) at: Instant,
     /// The notifications that any member knows to have been sent.
     pub(super) notifications: Vec<SentNotification>,
     /// The lowest ID of the members that answer and can deliver notifications.
@@ -66,7 +70,12 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         survey.members.push(health::Member { id, name, is_learner, peer_urls, answer });
     }
     recheck_lag(monitor, &members, &mut survey).await;
-    ClusterSurvey { health: survey, notifications, sender: senders.into_iter().min() }
+    ClusterSurvey {
+        health: survey,
+        at: Instant::now(),
+        notifications,
+        sender: senders.into_iter().min(),
+    }
 }
 
 fn unreachable(member: &Member, reason: String) -> UnreachableEndpoint {

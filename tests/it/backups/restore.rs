@@ -47,6 +47,15 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
         let output = site.refused("a", "a", &format!("{restore}{options}"));
         assert!(output.contains(why), "{output}");
     }
+    assert!(
+        run("kvutl", &["snapshot", "status", file.to_str().unwrap()]).contains("it is encrypted")
+    );
+    let (damaged, mut bytes) = (keys.path().join("damaged.db.age"), fs::read(&file).unwrap());
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&damaged, bytes).unwrap();
+    let output =
+        site.refused("a", "a", &format!("restore {} --identity {}", damaged.display(), one.0));
+    assert!(output.contains("is damaged, and nothing was changed"), "{output}");
     // As Notepad saves it.
     let windows = format!("\u{feff}{}", fs::read_to_string(&two.0).unwrap().replace('\n', "\r\n"));
     fs::write(&two.0, windows).unwrap();

@@ -225,3 +225,34 @@ fn files_and_variables_are_checked() {
     }
     assert_eq!(output.status.code(), Some(1), "{said}");
 }
+
+#[test]
+fn backups_that_would_fail_or_be_unencrypted_are_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, file) = (folder.path(), folder.path().join("kvd.yaml"));
+    for (yaml, want) in [
+        ("backup-to: /none", "backups will fail: cannot open /none"),
+        ("backup-to: s3://b\nbackup-s3-credentials: /dev/null", "/dev/null has no access key"),
+        ("backup-to: /\nbackup-encrypt-to:", "is empty; give it a value"),
+        ("backup-to: /\nbackup-encrypt-to: AGE-SECRET-KEY-1S3CRET", "must be public keys of age"),
+        ("backup-s3-endpoint: http://id:S3CRET@127.0.0.1", "must have no user or password"),
+    ] {
+        fs::write(&file, yaml).unwrap();
+        let config_file = format!("--config-file={}", file.display());
+        let data_dir = format!("--data-dir={}", dir.join("data").display());
+        let [check, show] = ["check", "show"].map(|command| {
+            let listen = [
+                "--listen-peer-urls=http://127.0.0.1:0",
+                "--listen-client-urls=http://127.0.0.1:0",
+            ];
+            let advertise = "--advertise-client-urls=http://127.0.0.1:1";
+            let output = kvd(
+                &["config", command, &config_file, &data_dir, listen[0], listen[1], advertise],
+                &[],
+            );
+            format!("{}{}", text(&output.stdout), text(&output.stderr))
+        });
+        assert!(check.contains(want), "{yaml}: {check}");
+        assert!(!check.contains("S3CRET") && !show.contains("S3CRET"), "{check}{show}");
+    }
+}

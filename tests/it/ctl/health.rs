@@ -64,7 +64,7 @@ async fn a_healthy_member_has_no_findings() {
         );
         let (code, screen) = run_line(&endpoint, "ctl status");
         let lines: Vec<&str> = screen.lines().collect();
-        assert_eq!((code, lines.len()), (0, 7), "{screen}");
+        assert_eq!((code, lines.len()), (0, 7 + usize::from(target == Target::Kvd)), "{screen}");
         assert!(lines[0].ends_with(": 1 of 1 members answer, n1 leads, revision 1"), "{screen}");
         assert!(lines[2].starts_with("NAME  ROLE    VERSION"), "{screen}");
         assert!(lines[3].starts_with("n1    leader  3."), "{screen}");

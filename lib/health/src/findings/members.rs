@@ -41,7 +41,8 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     let fix = if gone.len() * 2 >= voters.len() {
         format!(
             "start {}, each on its machine: systemctl start {}; if a majority is lost permanently, \
-             create a new cluster from the data of a remaining member: kvutl migrate --help",
+             create a new cluster from the data of a remaining member (kvutl migrate --help), or from a \
+             backup (kvd restore --help)",
             join_names(&gone),
             survey.service_name()
         )
@@ -97,20 +98,30 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             }
             _ => silent.cause.advice.clone(),
         };
-        let (id, urls) = (member.id, member.peer_urls.join(","));
         let fix = match spare {
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
-                format!("{first}; if a majority is lost permanently: kvutl migrate --help")
+                format!(
+                    "{first}; if a majority is lost permanently: kvutl migrate --help, or kvd restore --help"
+                )
             }
-            _ => format!(
-                "{first}; if it is lost permanently: kvctl member remove {id:x}, then kvctl member \
-                 add {title} --peer-urls {urls}; after kvd init: kvctl member replace {title}"
-            ),
+            _ => format!("{first}; if it is lost permanently: {}", replacement(survey, member)),
         };
         findings.push(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)));
     }
     findings
+}
+
+/// Returns the commands that replace a member. Only members from `kvd init` renew their certificates.
+pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
+    let (title, id, urls) = (member.title(), member.id, member.peer_urls.join(","));
+    let mut metrics = survey.answers().filter_map(|answer| answer.metrics.as_ref().ok());
+    match metrics.any(|it| it.certificate_lifetime.is_some()) {
+        true => format!("kvctl member replace {title}"),
+        false => {
+            format!("kvctl member remove {id:x}, then kvctl member add {title} --peer-urls {urls}")
+        }
+    }
 }
 
 /// Returns the finding for a member that has stopped because its disk lost acknowledged writes.
@@ -119,11 +130,10 @@ fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) ->
     let mut lost =
         survey.answering().filter_map(|(_, answer)| answer.metrics.as_ref().ok()?.lost_data);
     lost.find(|id| *id == member.id)?;
-    let (title, id, urls) = (member.title(), member.id, member.peer_urls.join(","));
-    let what = format!("{title} has stopped: its disk has lost acknowledged writes");
+    let what = format!("{} has stopped: its disk has lost acknowledged writes", member.title());
     let fix = format!(
-        "replace it, with a new SD card: kvctl member remove {id:x}, then kvctl member add {title} --peer-urls \
-         {urls}, and start it with an empty data directory; after kvd init: kvctl member replace {title}"
+        "replace it, with a new SD card and an empty data directory: {}",
+        replacement(survey, member)
     );
     Some(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)))
 }

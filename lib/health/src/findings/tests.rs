@@ -406,7 +406,7 @@ fn a_card_is_worn_by_its_total_or_by_its_rate() {
             answer.metrics.as_mut().unwrap().wear = Some(wear);
         };
         let what = format!("the card of n2 wears out: {text}");
-        expect_finding(worn, Severity::Warning, &what, "kvctl member replace n2");
+        expect_finding(worn, Severity::Warning, &what, "kvctl member remove 2");
     }
 }
 

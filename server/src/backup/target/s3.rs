@@ -200,7 +200,7 @@ fn refusal(status: &str, xml: &str) -> anyhow::Error {
         "AccessDenied" => {
             "permit the access key to list, read, write and delete there, and check the clock"
         }
-        "NoSuchBucket" => "create the bucket",
+        "NoSuchBucket" => "check the name of the bucket and --backup-s3-endpoint, or create it",
         "NoSuchKey" => "check the name",
         "RequestTimeTooSkewed" => "set the clock of this machine",
         "PermanentRedirect" | "AuthorizationQueryParametersError" => "check --backup-s3-region",

@@ -34,6 +34,8 @@ pub struct OptionSpec {
     pub experimental: bool,
     /// True if the value is masked when the configuration is shown.
     pub secret: bool,
+    /// True if an empty value is an error, because it would switch off a protection unnoticed.
+    pub needs_value: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -117,6 +119,14 @@ pub fn by_key(path: &str) -> Option<&'static OptionSpec> {
 }
 
 impl OptionSpec {
+    /// True if this value must not be shown. That includes secrets that were given to the wrong option.
+    pub fn is_secret(&self, value: &str) -> bool {
+        let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+        self.secret
+            || value.contains("AGE-SECRET-KEY")
+            || authority.is_some_and(|it| it.contains('@') && it.contains(':'))
+    }
+
     /// The part of the variable's name after `ETCD_` or `KVD_`.
     pub fn variable(&self) -> String {
         self.name.to_ascii_uppercase().replace('-', "_")
@@ -139,6 +149,7 @@ const fn option(
         remedy: "",
         experimental: false,
         secret: false,
+        needs_value: false,
     }
 }
 
@@ -166,6 +177,11 @@ impl OptionSpec {
 
     const fn secret(mut self) -> OptionSpec {
         self.secret = true;
+        self
+    }
+
+    const fn needs_value(mut self) -> OptionSpec {
+        self.needs_value = true;
         self
     }
 

@@ -146,7 +146,7 @@ pub static BACKUPS: &[OptionSpec] = &[
         List,
         "",
         "Public keys of age (age1...) for which backups are encrypted. Each one's secret key restores them.",
-    ),
+    ).needs_value(),
     option(
         "backup-s3-endpoint",
         Text,

@@ -66,7 +66,8 @@ impl<'a> Message<'a> {
     fn text(&self) -> String {
         let advice = self.why.zip(self.fix).map(|(why, fix)| format!("why: {why}\nfix: {fix}\n"));
         let Self { what, sender, cluster, .. } = self;
-        format!("{what}\n{}from {sender}, cluster {cluster}", advice.unwrap_or_default())
+        let state = if self.state == "resolved" { "this problem is over: " } else { "" };
+        format!("{state}{what}\n{}from {sender}, cluster {cluster}", advice.unwrap_or_default())
     }
 
     fn request(&self, config: &NotifyConfig) -> http::Result<Request<String>> {

@@ -12,8 +12,6 @@ mod delivery;
 mod sent;
 mod tracker;
 
-use std::time::Instant;
-
 use panics::lock;
 
 use self::delivery::Message;
@@ -49,7 +47,7 @@ async fn send_due(
 ) -> Result<(), String> {
     let survey = monitor.survey().await;
     survey.notifications.iter().for_each(|other| sent.merge(other.clone()));
-    let changes = tracker.update(&survey.health, &sent.all(), Instant::now());
+    let changes = tracker.update(&survey.health, &sent.all(), survey.at);
     let (sender, cluster_id) = (monitor.state.name.as_str(), monitor.identity.cluster_id);
     if !sent.can_deliver() {
         delivery::send(config, &Message::test(cluster_id, sender)).await?;

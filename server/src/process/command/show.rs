@@ -60,7 +60,7 @@ fn row<'a>(settings: &'a Settings, option: &'static OptionSpec) -> Option<Option
         return None;
     }
     let value = match given {
-        Some(given) if option.secret && !given.text.is_empty() => MASK.into(),
+        Some(given) if option.is_secret(&given.text) && !given.text.is_empty() => MASK.into(),
         Some(given) => given.text.trim().to_owned(),
         None => default(settings, option),
     };
@@ -202,7 +202,7 @@ fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, is_for_reader: bool, 
     }
     let indent = "  ".repeat(depth);
     // Written as a comment: a config file with the mask would use it as the value.
-    let hidden = if row.option.secret { "# " } else { "" };
+    let hidden = if row.value == MASK { "# " } else { "" };
     let remark = row.remark().map(|remark| format!(", {remark}")).unwrap_or_default();
     let value = match row.option.kind {
         Kind::Bool => value::boolean(&row.value).map_or(quoted(&row.value), |on| on.to_string()),

@@ -16,6 +16,9 @@ use crate::config::{Location, S3Options};
 /// Name in the data directory of a backup that was downloaded or decrypted.
 const LOCAL_COPY: &str = "restoring.db";
 
+/// Remedy for a damaged backup.
+pub(super) const OLDER: &str = "--time chooses an older backup";
+
 /// One backup or snapshot file.
 pub(super) struct BackupSource {
     /// As the user would write it.
@@ -109,13 +112,20 @@ impl BackupSource {
             file.with_context(|| format!("cannot write to {}", data_dir.display()))?,
         );
         let copied = io::copy(&mut content, &mut file).and_then(|_| io::Write::flush(&mut file));
-        copied.with_context(|| format!("cannot copy {}; nothing was changed", self.shown))?;
+        copied.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof if is_encrypted => {
+                anyhow!("{} is damaged, and nothing was changed; {OLDER}", self.shown)
+            }
+            _ => anyhow!("cannot copy {}: {error}; nothing was changed", self.shown),
+        })?;
         Ok(copy)
     }
 }
 
 fn decrypt(content: Box<dyn Read>, identity: &Path) -> anyhow::Result<Box<dyn Read>> {
     let shown = identity.display();
+    let is_key = shown.to_string().starts_with("AGE-SECRET-KEY");
+    ensure!(!is_key, "--identity takes the name of a file with the key, not the key itself");
     let text = text::read(identity).with_context(|| format!("--identity: cannot read {shown}"))?;
     let keys = IdentityFile::from_buffer(BufReader::new(text.as_bytes())).ok();
     let keys = keys.and_then(|keys| keys.into_identities().ok()).filter(|keys| !keys.is_empty());
@@ -128,20 +138,20 @@ fn decrypt(content: Box<dyn Read>, identity: &Path) -> anyhow::Result<Box<dyn Re
     match Decryptor::new(content).and_then(|decryptor| decryptor.decrypt(keys)) {
         Ok(plain) => Ok(Box::new(plain)),
         Err(DecryptError::NoMatchingKeys) => Err(anyhow!(
-            "the backup is not encrypted for the key in {shown}; give that of --backup-encrypt-to"
+            "the backup is not encrypted for the key in {shown}; give the secret key of a public key in --backup-encrypt-to"
         )),
-        Err(error) => {
-            Err(anyhow!("cannot decrypt the backup: {error}; restore an older one with --time"))
-        }
+        Err(error) => Err(anyhow!("cannot decrypt the backup: {error}; {OLDER}")),
     }
 }
 
 /// Returns the newest backup that is not after `time`.
 fn choose(target: &dyn Target, from: &Location, time: Option<i64>) -> anyhow::Result<BackupFile> {
     let all = target.list().with_context(|| format!("cannot read {from}"))?;
-    let oldest = all
-        .last()
-        .with_context(|| format!("{from} has no backups of kvd; name a snapshot file"))?;
+    let oldest = all.last().with_context(|| {
+        format!(
+            "{from} has no backups of kvd; give the whole value of --backup-to, or a snapshot file"
+        )
+    })?;
     let chosen = all.iter().find(|file| time.is_none_or(|time| file.time <= time));
     let chosen = chosen.with_context(|| {
         format!("--time: no backup is that old; the oldest is {}", oldest.name())
@@ -154,5 +164,11 @@ fn choose(target: &dyn Target, from: &Location, time: Option<i64>) -> anyhow::Re
         chosen.name(),
         highest.name()
     );
+    if all.iter().any(|file| file.cluster_id != chosen.cluster_id) {
+        super::say(&format!(
+            "{from} has backups of several clusters. This one is of {:x}.",
+            chosen.cluster_id
+        ));
+    }
     Ok(*chosen)
 }

@@ -16,7 +16,7 @@ use store::mvcc::StoreOptions;
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
 use super::arguments::Arguments;
-use super::backup_source::BackupSource;
+use super::backup_source::{BackupSource, OLDER};
 use super::machine::Machine;
 use super::{init, member_settings, say};
 use crate::config::{Config, Location, S3Options};
@@ -39,13 +39,19 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     machine.check_can_start(&config)?;
     say(&format!("Restoring {}.", source.shown));
     let file = source.fetch(arguments.identity.as_deref(), &machine.data_dir)?;
-    let snapshot = Snapshot::open(&file.path, Checksum::Verify)?;
+    let snapshot = Snapshot::open(&file.path, Checksum::Verify).map_err(|error| {
+        anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER}.")
+    })?;
     check_free_space(&machine.data_dir, needed_bytes(snapshot.packed_bytes()?))?;
 
-    if source.is_encrypted() && config.backup.as_ref().is_some_and(|it| it.recipients.is_none()) {
-        say(
-            "Warning: this backup is encrypted, and new ones will not be; add --backup-encrypt-to for that.",
-        );
+    match &config.backup {
+        None => say("This member makes no backups; --backup-to schedules them."),
+        Some(backup) if source.is_encrypted() && backup.recipients.is_none() => {
+            say(
+                "Warning: this backup is encrypted, and new ones will not be; add --backup-encrypt-to.",
+            );
+        }
+        Some(_) => {}
     }
 
     machine.stop_service()?;
@@ -67,7 +73,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     fs::rename(building.join("member"), &member).context("cannot move the restored data")?;
     remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
     say(&format!(
-        "A new cluster has the {keys} keys of the backup. Stop the other members of the old one, and \
+        "A new cluster has the data of the backup (keys: {keys}). Stop the other members of the old one, and \
          join them again."
     ));
     init::run(arguments, &Machine::examine(arguments)?)

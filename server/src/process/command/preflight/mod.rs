@@ -13,8 +13,9 @@ use rustix::fs::{Access, access, statvfs};
 use store::datadir::{DataDir, DataDirError};
 
 use super::check::Findings;
+use crate::backup::target::{Bucket, Directory};
 use crate::config::settings::Settings;
-use crate::config::{Config, Error, LogOutput, Url, value};
+use crate::config::{Config, Error, Location, LogOutput, Url, value};
 use crate::net::listen::{self, TcpOptions};
 use crate::process::bootstrap;
 use crate::process::member::unused_data;
@@ -74,7 +75,28 @@ fn check_disk(site: &mut PreflightContext<'_>) -> bool {
     let begun = data_dir(site);
     check_log_outputs(site);
     check_token_keys(site);
+    check_backups(site);
     begun
+}
+
+/// The member starts with a target that does not work, so these are warnings. S3 is not asked.
+fn check_backups(site: &mut PreflightContext<'_>) {
+    let Some(backup) = &site.config.backup else {
+        if site.settings.given("backup-encrypt-to").is_some() {
+            site.warning("backup-encrypt-to", "has no effect without --backup-to");
+        }
+        return;
+    };
+    let checked = match &backup.location {
+        Location::Directory(path) if path.is_file() => {
+            Err(anyhow::anyhow!("it is a file; give a directory"))
+        }
+        Location::Directory(path) => Directory::new(path.clone()).mount_point(None).map(drop),
+        Location::S3 { bucket, prefix } => Bucket::new(bucket, prefix, &backup.s3).map(drop),
+    };
+    if let Err(error) = checked {
+        site.warning("backup-to", format_args!("backups will fail: {error:#}"));
+    }
 }
 
 fn data_dir(site: &mut PreflightContext<'_>) -> bool {
