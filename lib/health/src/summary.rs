@@ -22,7 +22,7 @@ pub const COLUMNS: [Column; 11] = [
     Column { short: "LIVE", long: "Data" },
     Column { short: "FILE", long: "Files" },
     Column { short: "QUOTA", long: "Quota" },
-    Column { short: "FSYNC P99", long: "Sync time, 99th percentile" },
+    Column { short: "FSYNC P99", long: "Sync time (p99)" },
     Column { short: "CERT ENDS", long: "Certificate ends" },
     Column { short: "DISK FREE", long: "Free on the disk" },
     Column { short: "KVD", long: "Version of kvd" },

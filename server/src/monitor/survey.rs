@@ -40,6 +40,7 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
     if members.iter().all(|member| member.id != own_id) {
         members.push(Member { id: own_id, name: monitor.state.name.clone(), ..Member::default() });
     }
+    members.sort_by(|one, other| one.name.cmp(&other.name));
     let is_protected = monitor.state.requires_certificates || monitor.replica.authorizer().is_on();
     let mut survey = Survey {
         auth_enabled: Some(is_protected),

@@ -32,6 +32,10 @@ pub fn agent() -> Agent {
 /// Returns the reason of a failed request. It never has the URL, which may be a secret.
 pub fn reason(error: &ureq::Error) -> String {
     match error {
+        _ if error.to_string().contains("UnknownIssuer") => {
+            "the server's certificate is not signed by a CA of this system or of SSL_CERT_FILE"
+                .to_owned()
+        }
         ureq::Error::Io(error) => text::without_errno(error),
         ureq::Error::Timeout(_) => "the request timed out".to_owned(),
         ureq::Error::BadUri(_) => "the URL is not valid".to_owned(),
