@@ -362,9 +362,9 @@ pub const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which a member checks if its certificates are due. Short, because the clock may jump.
 pub const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Interval at which a member checks if a backup is due, and its pause after one has failed.
+/// Interval at which a member checks if a backup is due, and its first pause after one has failed.
 pub const BACKUP_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-pub const BACKUP_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
+pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(15 * 60);
 /// Time after which a backup counts as failed, and another member may make one.
 pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(3600);
 

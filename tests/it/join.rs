@@ -499,7 +499,7 @@ fn a_replacement_takes_over_the_options_for_backups_and_notifications() {
     let key = "age1gxkna08fchruzk7hgq8v9l6a44qz3m308q76l06u8pttdvkjp4dsql7xnh";
     let notify = format!("http://127.0.0.1:{}/topic", free_port());
     let backups = format!("--backup-to=backups --backup-every=1s --backup-encrypt-to={key}");
-    let a = site.init("a", &format!(" --notify={notify} {backups}"));
+    let a = site.init("a", &format!(" --quota-backend-bytes=3GB --notify={notify} {backups}"));
     let b = site.join("b", &a);
     a.wait_for_voters(&[&a, &b]);
     wait("a backup", || a.kvctl("backups").contains(".db.age").then_some(()));
@@ -508,7 +508,9 @@ fn a_replacement_takes_over_the_options_for_backups_and_notifications() {
     let settings = |member: &Member| fs::read_to_string(member.data_dir.join("kvd.yaml")).unwrap();
     assert!(settings(&b).contains(&notify) && !settings(&b).contains("backup"), "{}", settings(&b));
     assert!(
-        [&notify, key, directory.to_str().unwrap()].iter().all(|it| settings(&c).contains(it)),
+        [&notify, key, "quota-backend-bytes: 3000000000", directory.to_str().unwrap()]
+            .iter()
+            .all(|it| settings(&c).contains(it)),
         "{}",
         settings(&c)
     );

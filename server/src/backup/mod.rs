@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use self::records::{Claim, Report};
 use crate::config::BackupConfig;
 use crate::consensus::Unavailable;
-use crate::limits::{BACKUP_CHECK_INTERVAL_MAX, BACKUP_RETRY_PAUSE_MAX, BACKUP_TIMEOUT};
+use crate::limits::{BACKUP_CHECK_INTERVAL_MAX, BACKUP_RETRY_PAUSE, BACKUP_TIMEOUT};
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::replica::records::now;
@@ -51,13 +51,20 @@ impl BackupTask {
     pub async fn run(self) {
         let check_interval = (self.config.interval / 10).min(BACKUP_CHECK_INTERVAL_MAX);
         self.publish_settings().await;
-        let mut checks_while_due = 0;
+        let first_pause = self.config.interval.min(BACKUP_RETRY_PAUSE);
+        let (mut checks_while_due, mut pause) = (0, first_pause);
         loop {
             let is_due = self.is_due().await == Ok(true);
             checks_while_due = if is_due { checks_while_due + 1 } else { 0 };
             let may_claim = !self.has_better_member() || checks_while_due > LEADER_DELAY_CHECKS;
-            if is_due && may_claim && self.claim().await == Ok(true) && !self.back_up().await {
-                sleep(self.config.interval.min(BACKUP_RETRY_PAUSE_MAX)).await;
+            if is_due && may_claim && self.claim().await == Ok(true) {
+                if self.back_up().await {
+                    pause = first_pause;
+                } else {
+                    sleep(pause).await;
+                    // Each attempt may write a snapshot file to the member's card.
+                    pause = (2 * pause).min(self.config.interval);
+                }
             }
             sleep(check_interval).await;
         }

@@ -13,7 +13,7 @@ use crate::config::memory;
 use crate::limits;
 use std::net::{IpAddr, Ipv6Addr};
 
-const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// etcd warns above it, because a snapshot then takes long to send.
 const QUOTA_BYTES_RECOMMENDED: u64 = 8 << 30;
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;

@@ -15,6 +15,7 @@ use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
 use crate::backup;
+use crate::config::build::QUOTA_BYTES_DEFAULT;
 use crate::config::{Config, Url};
 use crate::consensus::Unavailable;
 use crate::limits;
@@ -34,8 +35,8 @@ pub(super) struct Admitter {
     identity: Identity,
     pki_dir: PathBuf,
     auto_replace: Option<AutoReplace>,
-    /// This member's options for notifications, which new members take over.
-    notify_settings: BTreeMap<String, String>,
+    /// This member's quota and options for notifications, which new members take over.
+    shared_settings: BTreeMap<String, String>,
 }
 
 /// Any response but an admission.
@@ -63,9 +64,14 @@ impl Admitter {
         config: &Config,
     ) -> Arc<Self> {
         let auto_replace = config.join.auto_replace.map(AutoReplace::new);
-        let notify_settings =
+        let mut shared_settings =
             config.monitor.notify.as_ref().map(|it| it.given.clone()).unwrap_or_default();
-        Arc::new(Self { replica, identity, pki_dir, auto_replace, notify_settings })
+        if config.quota_backend_bytes != Some(QUOTA_BYTES_DEFAULT) {
+            let bytes =
+                config.quota_backend_bytes.map_or("-1".to_owned(), |bytes| bytes.to_string());
+            shared_settings.insert("quota-backend-bytes".to_owned(), bytes);
+        }
+        Arc::new(Self { replica, identity, pki_dir, auto_replace, shared_settings })
     }
 
     /// Answers connections until the member stops.
@@ -195,7 +201,7 @@ impl Admitter {
             .replaces
             .and_then(|old| backup::records::report(&replica.store(), old).value);
         let mut settings = report.map(|report| report.settings).unwrap_or_default();
-        settings.extend(self.notify_settings.clone());
+        settings.extend(self.shared_settings.clone());
         Ok(Admission {
             settings,
             authority,

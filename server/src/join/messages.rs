@@ -54,8 +54,8 @@ pub struct Admission {
     pub voters: usize,
     /// `--auto-replace` of the member that responds.
     pub auto_replace: Option<Duration>,
-    /// Options with their values: those for notifications of the member that responds, and those for
-    /// backups of the member that is replaced.
+    /// Options with their values: the quota and those for notifications of the member that responds, and
+    /// those for backups of the member that is replaced.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
 }

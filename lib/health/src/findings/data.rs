@@ -278,7 +278,7 @@ pub(super) fn backups(survey: &Survey) -> Vec<Finding> {
             backups.error.as_ref()?
         );
         let fix =
-            "repair the target of its --backup-to; the member tries again when a backup is due";
+            "repair the target of its --backup-to; the member tries again by itself, or at a restart";
         Some(Finding::new(Severity::Warning, what, why, fix).notify("backup", Some(member)))
     });
     let overdue = states().find_map(|(_, backups)| {

@@ -75,9 +75,13 @@ pub(super) fn run(
     ))
 }
 
-/// Sets the options for backups and for notifications that the cluster has sent, unless this machine has
-/// its own target for them.
+/// Sets the options that the cluster has sent, unless this machine has its own quota, or its own target for
+/// backups or notifications.
 fn take_over(settings: &mut Settings, sent: &BTreeMap<String, String>) {
+    const QUOTA: &str = "quota-backend-bytes";
+    if let Some(bytes) = sent.get(QUOTA).filter(|_| settings.given(QUOTA).is_none()) {
+        set(settings, QUOTA, bytes);
+    }
     for (prefix, target) in [("backup-", "backup-to"), ("notify", "notify")] {
         let has_own = settings.given(target).is_some();
         // Backups stay encrypted at another place, too.
