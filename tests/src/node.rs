@@ -215,7 +215,10 @@ impl Node {
 
     /// True if the member has [`NodeOptions::setup`], and no data yet.
     pub fn awaits_setup(&self) -> bool {
-        self.options.setup.is_some() && !self.data_dir().join("member/VERSION").exists()
+        // The file gets the IDs when the other members have answered.
+        let version =
+            || fs::read_to_string(self.data_dir().join("member/VERSION")).unwrap_or_default();
+        self.options.setup.is_some() && !version().contains("member ")
     }
 
     /// Waits until the server answers over gRPC and has a leader.

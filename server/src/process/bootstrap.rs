@@ -221,20 +221,25 @@ fn join(config: &Config, asked: &PeerAnswers) -> anyhow::Result<Identity> {
             foreign.from
         );
     }
-    // A member that lags may not list this one yet. One member that does is enough.
-    let mut matched = asked.answers.iter().map(|answer| match_members(config, answer));
-    let member = match matched.find(|result| result.is_ok()) {
-        Some(member) => member,
-        None => match_members(config, first),
-    }?;
-    let member_id = member.id;
-    ensure!(
-        !member.has_started(),
-        "member {member_id:x} has already been bootstrapped, according to {}, and its data is \
-         lost; remove it (kvctl member remove {member_id:x}), then {}",
-        first.from,
-        add_command(config)
-    );
+    // A member that lags may not list this one yet, or still list the one that it replaces at the same
+    // URLs. One member that lists it is enough, unless another has seen it start.
+    let started_at = |id: u64| {
+        let has_started = |member: &ListedMember| member.id == id && member.has_started();
+        asked.answers.iter().find(|answer| answer.members.iter().any(has_started))
+    };
+    let matched = asked.answers.iter().filter_map(|answer| match_members(config, answer).ok());
+    let member_id = match matched.min_by_key(|member| started_at(member.id).is_some()) {
+        Some(member) => member.id,
+        None => match_members(config, first)?.id,
+    };
+    if let Some(answer) = started_at(member_id) {
+        bail!(
+            "member {member_id:x} has already been bootstrapped, according to {}, and its data is \
+             lost; remove it (kvctl member remove {member_id:x}), then {}",
+            answer.from,
+            add_command(config)
+        );
+    }
     Ok(Identity { cluster_id: first.cluster_id, member_id })
 }
 

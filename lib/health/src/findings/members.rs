@@ -33,11 +33,12 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
         return Vec::new();
     }
     let voters = voters(survey);
-    let gone: Vec<String> = voters
+    let mut gone: Vec<String> = voters
         .iter()
         .filter(|member| !survey.is_running(member))
         .map(|member| member.title())
         .collect();
+    gone.sort();
     let fix = if gone.len() * 2 >= voters.len() {
         format!(
             "start {}, each on its machine: systemctl start {}; if a majority is lost permanently, \

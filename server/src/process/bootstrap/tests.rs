@@ -271,6 +271,17 @@ fn a_joining_member_gets_its_id_from_the_cluster() {
     let text = refused(joined(vec![answer(A, 0xc, known)]));
     assert!(text.contains("member 3 has already been bootstrapped"), "{text}");
 
+    // A member that lags lists the replaced one, or has not seen this one start.
+    let with_third = |change: fn(ListedMember) -> ListedMember| {
+        let mut members = three();
+        members[2] = change(members[2].clone());
+        answer(A, 0xc, members)
+    };
+    let replaced = with_third(|third| ListedMember { id: 9, ..started(third) });
+    assert_eq!(joined(vec![replaced, answer(B, 0xc, three())]).unwrap().member_id, 3);
+    let text = refused(joined(vec![answer(B, 0xc, three()), with_third(started)]));
+    assert!(text.contains(&format!("3 has already been bootstrapped, according to {A}")), "{text}");
+
     let text = refused(joined(vec![answer(A, 0xc, three()), answer(B, 0xd, three())]));
     assert!(text.contains("of cluster c, but http://127.0.0.1:12 of cluster d"), "{text}");
 
