@@ -216,6 +216,9 @@ async fn a_membership_change_that_timed_out_is_not_applied_later() {
     cluster.kill(2).unwrap();
     let alone = async || (cluster.status(0).await?.leader == 0).then_some(());
     cluster.wait("no member leads", alone).await.unwrap();
+    // The removal of a member that has answered its last probe is refused at once.
+    let is_away = async || cluster.node(0).log().find("member is unreachable member=n3");
+    cluster.wait("the probes miss it", is_away).await.unwrap();
     let mut client = cluster.client(0).await.unwrap();
     let late = client.cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
     let text = "context deadline exceeded";

@@ -291,7 +291,8 @@ async fn metrics_pages_can_be_compressed_and_are_not_counted() {
     let mut head =
         HttpRequest { method: "HEAD", ..HttpRequest::get(&endpoint, "/metrics") }.send().unwrap();
     assert_eq!((head.status, head.bytes().unwrap().len()), (200, 0));
-    assert_eq!(sent(), before, "a page was counted");
+    // The response to the harness's last call may be counted late. Each page is much longer.
+    assert!(packed.len() > 1000 && sent() < before + 1000.0, "a page was counted");
 
     let mut client = Client::connect(&endpoint).await.unwrap();
     let put = PutRequest { key: "a".into(), value: vec![b'v'; 10_000], ..Default::default() };
