@@ -217,7 +217,8 @@ impl Model {
     }
 
     /// Computes `HashKV` by its definition, from the rows that a compaction at `compacted` keeps.
-    pub(super) fn hash(&self, revision: i64, compacted: i64) -> u32 {
+    /// The hash of a compaction also counts the tombstones of `revision`, which the compaction keeps.
+    pub(super) fn hash(&self, revision: i64, compacted: i64, is_of_compaction: bool) -> u32 {
         let newest = |main: i64| {
             let mut newest = BTreeMap::new();
             for (at, (key, version)) in self.rows.range(..=Revision::new(main, i64::MAX)) {
@@ -230,8 +231,11 @@ impl Model {
             .filter(|(at, live)| *live || at.main == compacted)
             .map(|(at, _)| at)
             .collect();
-        let keep: BTreeSet<Revision> =
-            newest(revision).into_values().filter(|(_, live)| *live).map(|(at, _)| at).collect();
+        let keep: BTreeSet<Revision> = newest(revision)
+            .into_values()
+            .filter(|(at, live)| *live || is_of_compaction && at.main == revision)
+            .map(|(at, _)| at)
+            .collect();
         let mut bytes = b"key".to_vec();
         for (at, (key, version)) in &self.rows {
             if at.main <= compacted && !left.contains(at) || at.main > revision {

@@ -297,11 +297,29 @@ impl Harness {
             (Ok(hash), _) => {
                 let at = if revision == 0 { hash.hash_revision } else { revision };
                 assert_eq!(hash.hash_revision, at);
-                assert_eq!(hash.hash, self.model.hash(at, hash.compact_revision));
+                // A compaction's hash begins at the compaction before it.
+                let is_of_compaction = hash.compact_revision < at && at <= self.model.compacted;
+                assert_eq!(hash.is_of_compaction, is_of_compaction);
+                assert_eq!(hash.hash, self.model.hash(at, hash.compact_revision, is_of_compaction));
             }
             (Err(refusal), expected) => assert_eq!(Err(refusal), expected),
         }
     }
+}
+
+/// A history that random ones have about once in some thousands.
+#[test]
+fn the_hash_of_a_compaction_at_the_deletion_of_the_last_key_matches_the_model() {
+    let put = PutRequest { key: b"a".into(), ..PutRequest::default() };
+    let delete = DeleteRangeRequest { key: b"a".into(), ..DeleteRangeRequest::default() };
+    Harness::new().run_and_check(&[
+        Action::Put(put),
+        Action::Compact(0),
+        Action::Delete(delete),
+        Action::Hash(0),
+        Action::Compact(0),
+        Action::Hash(0),
+    ]);
 }
 
 proptest! {
