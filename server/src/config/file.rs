@@ -75,7 +75,7 @@ fn nanoseconds(text: &str) -> Result<String, String> {
         Err(_) | Ok(0) => Ok(text.into()),
         Ok(1..1_000_000) => Err(format!(
             "a plain number means nanoseconds, as in etcd, and {text} of them are under 1 ms: \
-             write {text}s or {text}ms"
+             write {text}ms, {text}s, {text}m or {text}h"
         )),
         Ok(number) => Ok(format!("{number}ns")),
     }

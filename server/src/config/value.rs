@@ -81,7 +81,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         return Err(wrong());
     }
     if rest.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(format!("needs a unit, as in {rest}s or {rest}ms"));
+        return Err(format!("needs a unit, as in {rest}ms, {rest}s, {rest}m or {rest}h"));
     }
     if rest.starts_with('-') {
         return Err(format!("must not be negative, but is \"{text}\""));

@@ -75,7 +75,7 @@ fn errors_in_the_file_have_a_line_number() {
         ),
         (
             "grpc-keepalive-min-time: 5\n",
-            "1 FILE:1:1: grpc-keepalive-min-time: a plain number means nanoseconds, as in etcd, and 5 of them are under 1 ms: write 5s or 5ms; correct the value",
+            "1 FILE:1:1: grpc-keepalive-min-time: a plain number means nanoseconds, as in etcd, and 5 of them are under 1 ms: write 5ms, 5s, 5m or 5h; correct the value",
         ),
         (
             "config-file: x\n",

@@ -23,7 +23,7 @@ fn wrong_command_lines_exit_with_2() {
         ),
         (
             "--grpc-keepalive-min-time 5",
-            "2 --grpc-keepalive-min-time: needs a unit, as in 5s or 5ms; see kvd --help",
+            "2 --grpc-keepalive-min-time: needs a unit, as in 5ms, 5s, 5m or 5h; see kvd --help",
         ),
         ("--snapshot-count -1", "2 --snapshot-count: must be at least 0, not -1; see kvd --help"),
         (

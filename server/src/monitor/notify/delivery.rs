@@ -11,11 +11,18 @@ use crate::config::{NotifyConfig, NotifyFormat};
 use crate::limits::NOTIFY_TIMEOUT;
 use crate::net::http_client;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum State {
+    Problem,
+    Resolved,
+    Test,
+}
+
 /// A notification. Its JSON is the format `json`, so a field is never removed or renamed.
 #[derive(Serialize)]
 pub(super) struct Message<'a> {
-    /// `problem`, `resolved` or `test`.
-    pub(super) state: &'static str,
+    pub(super) state: State,
     severity: Severity,
     topic: &'a str,
     /// IDs are in hexadecimal.
@@ -31,7 +38,7 @@ pub(super) struct Message<'a> {
 impl<'a> Message<'a> {
     pub(super) fn test(cluster_id: u64, sender: &'a str) -> Self {
         Self {
-            state: "test",
+            state: State::Test,
             severity: Severity::Advice,
             topic: "test",
             cluster: format!("{cluster_id:x}"),
@@ -46,7 +53,7 @@ impl<'a> Message<'a> {
     pub(super) fn of(change: &'a Change, cluster_id: u64, sender: &'a str) -> Self {
         let Change { finding, after } = change;
         Self {
-            state: if after.is_open { "problem" } else { "resolved" },
+            state: if after.is_open { State::Problem } else { State::Resolved },
             severity: after.severity,
             topic: &after.topic.name,
             cluster: format!("{cluster_id:x}"),
@@ -60,13 +67,18 @@ impl<'a> Message<'a> {
 
     /// Only ASCII, because ntfy takes it in a header.
     fn title(&self) -> String {
-        format!("kvd: {}", if self.state == "problem" { self.severity.name() } else { self.state })
+        let state = match self.state {
+            State::Problem => self.severity.name(),
+            State::Resolved => "resolved",
+            State::Test => "test",
+        };
+        format!("kvd: {state}")
     }
 
     fn text(&self) -> String {
         let advice = self.why.zip(self.fix).map(|(why, fix)| format!("why: {why}\nfix: {fix}\n"));
         let Self { what, sender, cluster, .. } = self;
-        let state = if self.state == "resolved" { "this problem is over: " } else { "" };
+        let state = if self.state == State::Resolved { "this problem is over: " } else { "" };
         format!("{state}{what}\n{}from {sender}, cluster {cluster}", advice.unwrap_or_default())
     }
 
@@ -75,7 +87,7 @@ impl<'a> Message<'a> {
         let json = match config.format {
             NotifyFormat::Ntfy => {
                 let priority = match (self.state, self.severity) {
-                    ("problem", Severity::Urgent) => "high",
+                    (State::Problem, Severity::Urgent) => "high",
                     _ => "default",
                 };
                 let request = request.header("title", self.title()).header("priority", priority);

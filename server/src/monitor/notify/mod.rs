@@ -61,7 +61,7 @@ async fn send_due(
     for change in changes {
         let message = Message::of(&change, cluster_id, sender);
         delivery::send(config, &message).await.inspect_err(|_| sent.set_can_deliver(false))?;
-        tracing::info!(state = message.state, what = message.what, "sent a notification");
+        tracing::info!(state = ?message.state, what = message.what, "sent a notification");
         sent.merge(change.after);
     }
     Ok(())
