@@ -59,6 +59,8 @@ mod allocator;
 mod consensus;
 pub mod limits;
 mod stop;
+
+mod remedy;
 mod versions;
 
 pub use process::command::{Report as ConfigReport, run as config_command};

@@ -12,7 +12,6 @@
 //! 1 and 2 are etcd's. `server/kvd.service` restarts the process after 1 only.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use store::Fatal;
 use store::boot::{self, StatePaths};
@@ -88,22 +87,7 @@ pub fn exit_permanently(why: &str) -> ! {
     exit(why, EXIT_PERMANENT)
 }
 
-/// True if `kvd init` or `kvd join` has set this member up.
-pub static HAS_PKI_DIR: AtomicBool = AtomicBool::new(false);
-
-/// Logs the remedy for such a member, if the error names one that would give it no certificates.
-pub fn log_join_remedy(error: &str) {
-    if HAS_PKI_DIR.load(Ordering::Relaxed) && error.contains("member add") {
-        tracing::error!(
-            "kvd init has made this cluster, so in place of the commands below: run kvctl member \
-             replace NAME on another member, or kvctl member token create if this one was removed, \
-             and run the line that it prints on this machine"
-        );
-    }
-}
-
 fn exit(why: &str, code: u8) -> ! {
-    log_join_remedy(why);
     tracing::error!("{why}; stopping");
     std::process::exit(code.into())
 }
@@ -125,14 +109,14 @@ pub fn end_by_signal() {
     }
 }
 
-/// Text for the log, set when this member was removed from the cluster.
-static REMOVED: SetOnce<&str> = SetOnce::const_new();
+/// Set when this member was removed from the cluster.
+static REMOVED: SetOnce<()> = SetOnce::const_new();
 
 /// Stops the process as SIGTERM does, with open requests answered; then [`exit_if_removed`] ends
 /// it.
-pub fn stop_removed_member(why: &'static str) {
-    // The first text is enough.
-    let _ = REMOVED.set(why);
+pub fn stop_removed_member() {
+    // Each of the other members may report it.
+    let _ = REMOVED.set(());
 }
 
 /// Returns once [`stop_removed_member`] was called.
@@ -142,8 +126,8 @@ pub async fn wait_removed() {
 
 /// Ends the process as [`exit_permanently`] does if [`stop_removed_member`] was called.
 pub fn exit_if_removed() {
-    if let Some(why) = REMOVED.get() {
-        exit_permanently(why);
+    if REMOVED.initialized() {
+        exit_permanently(&crate::remedy::removed());
     }
 }
 

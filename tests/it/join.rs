@@ -374,6 +374,28 @@ fn the_first_member_founds_no_second_cluster_without_its_data() {
 }
 
 #[test]
+fn the_errors_of_a_member_name_steps_that_give_it_certificates() {
+    let site = Site::new();
+    let [a, mut b, mut c] = site.three();
+    a.kvctl("member remove c");
+    wait("the member stops", || c.process.try_wait().unwrap());
+    let said = c.output();
+    assert!(said.contains("again, run kvctl member token create on another member"), "{said}");
+    let c = site.set_up("c", "c", &c.address, &a.join_command("member token create"));
+    a.wait_for_voters(&[&a, &b, &c]);
+
+    b.kill();
+    fs::remove_dir_all(b.data_dir.join("member/wal")).unwrap();
+    let mut started = site.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
+    wait("the member stops", || started.process.try_wait().unwrap());
+    let said = started.output();
+    assert!(said.contains("  kvctl member replace b") && !said.contains("member add"), "{said}");
+    let b = site.set_up("b", "b", &b.address, &a.join_command("member replace b"));
+    wait("it is a voter", || b.output().contains("is a voter").then_some(()));
+    a.wait_for_voters(&[&a, &b, &c]);
+}
+
+#[test]
 fn init_refuses_a_killed_member_of_a_larger_cluster() {
     let mut cluster = Cluster::start(Target::Kvd, 2).unwrap();
     cluster.kill(0).unwrap();

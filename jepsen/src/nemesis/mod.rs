@@ -284,7 +284,8 @@ impl Nemesis {
             return Ok(());
         }
         let tail = cluster.node(place).log_tail();
-        if cluster.node(place).pid().is_some() || !tail.contains("member remove") {
+        let names_replacement = tail.contains("member remove") || tail.contains("member replace");
+        if cluster.node(place).pid().is_some() || !names_replacement {
             bail!(violation(format!("a member with a damaged log does not report it:\n{tail}")));
         }
         self.replace(cluster, place, true).await

@@ -30,6 +30,7 @@ use crate::process::discovery;
 use crate::raft::Identity;
 use crate::raft::peer_pages::ListedMember;
 use crate::raft::types::Node;
+use crate::remedy;
 
 /// Identity of a member, and the cluster that it founds, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -233,11 +234,11 @@ fn join(config: &Config, asked: &PeerAnswers) -> anyhow::Result<Identity> {
         None => match_members(config, first)?.id,
     };
     if let Some(answer) = started_at(member_id) {
+        let (id, urls) = (format!("{member_id:x}"), join_urls(&config.initial_advertise_peer_urls));
         bail!(
-            "member {member_id:x} has already been bootstrapped, according to {}, and its data is \
-             lost; remove it (kvctl member remove {member_id:x}), then {}",
+            "member {id} has already been bootstrapped, according to {}, and its data is lost; {}",
             answer.from,
-            add_command(config)
+            remedy::replace(&id, &config.name, &urls)
         );
     }
     Ok(Identity { cluster_id: first.cluster_id, member_id })
@@ -290,12 +291,7 @@ fn match_members<'a>(
 
 /// Returns the instructions for adding a member without data to a cluster.
 fn add_command(config: &Config) -> String {
-    format!(
-        "add it (kvctl member add {} --peer-urls={}) and start it with an empty data directory \
-         and --initial-cluster-state=existing",
-        config.name,
-        join_urls(&config.initial_advertise_peer_urls)
-    )
+    remedy::add(&config.name, &join_urls(&config.initial_advertise_peer_urls))
 }
 
 /// True if the URLs are equal in any order, as text or after their names are resolved to addresses.

@@ -18,6 +18,7 @@ use crate::process::{new_cluster, takeover};
 use crate::raft::Identity;
 use crate::raft::peer_pages::Process;
 use crate::raft::{self, types};
+use crate::remedy;
 use crate::stop;
 use crate::stop::PermanentFailure;
 use crate::storage::snapshots::Snapshots;
@@ -56,14 +57,12 @@ fn missing_log_error(
 fn replacement_instructions(config: &Config, known: Option<Identity>) -> String {
     let id = known.map_or("<its id>".to_owned(), |known| format!("{:x}", known.member_id));
     let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    let (name, urls, data_dir) = (&config.name, urls.join(","), config.data_dir.display());
+    let data_dir = config.data_dir.display().to_string();
     format!(
         "If it is the only member, repair its data directory:\n  \
          kvutl repair {data_dir}\n\
-         If the cluster has other members, replace this one. Run on another member:\n  \
-         kvctl member remove {id}\n  \
-         kvctl member add {name} --peer-urls={urls}\n\
-         Then start this member with {data_dir} empty and --initial-cluster-state=existing"
+         If the cluster has other members, replace this one. {}",
+        remedy::replace_in_lines(&id, &config.name, &urls.join(","), &data_dir)
     )
 }
 
@@ -163,7 +162,7 @@ impl Member {
             return Err(lost_log_error(config, known, "the log is empty; its entries are lost"));
         }
         if store.is_removed(identity.member_id) {
-            return Err(PermanentFailure(raft::REMOVED_REMEDY.to_owned()).into());
+            return Err(PermanentFailure(remedy::removed()).into());
         }
         let space = Space::new(config.data_dir.clone(), wal.clone()).with_log_dir(data_dir.wal());
         let snapshots =

@@ -1,7 +1,6 @@
 //! Starts all parts of a member, and stops them in reverse order.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -47,6 +46,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let started = Instant::now();
     metrics::record_start_time();
     slow::configure(&config);
+    crate::remedy::configure(config.join.pki_dir.is_some());
     if config.lock_memory {
         lock_memory()?;
     }
@@ -57,9 +57,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;
     let transport = PeerTransport { listeners: &listeners.peers, connector: &tls.to_members };
-    stop::HAS_PKI_DIR.store(config.join.pki_dir.is_some(), Ordering::Relaxed);
-    let member = Member::open(&config, transport);
-    let member = member.inspect_err(|error| stop::log_join_remedy(&format!("{error:#}")))?;
+    let member = Member::open(&config, transport)?;
     member.serve(&config, listeners, tls, started)
 }
 

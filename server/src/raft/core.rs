@@ -20,9 +20,7 @@ use super::lease_consensus::RaftLeaseConsensus;
 use super::log::Log;
 use super::log_check::LogCheck;
 use super::network::PeerNetwork;
-use super::peer_pool::{
-    AddressBook, ConnectionTimeouts, LocalIdentity, MovedTo, PeerPool, REMOVED_REMEDY,
-};
+use super::peer_pool::{AddressBook, ConnectionTimeouts, LocalIdentity, MovedTo, PeerPool};
 use super::peer_server::PeerServices;
 use super::probe::ReachablePeers;
 use super::read_index::ReadIndexTask;
@@ -452,7 +450,7 @@ impl RaftDriver {
         let vote = self.raft.metrics().borrow_watched().vote.leader_id.voted_for;
         let store = self.context.current.load();
         if store.is_removed(self.context.member_id) {
-            crate::stop::stop_removed_member(REMOVED_REMEDY);
+            crate::stop::stop_removed_member();
         }
         let is_learner = store.is_learner(self.context.member_id);
         self.standing.send_if_modified(|standing| {

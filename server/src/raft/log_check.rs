@@ -54,10 +54,8 @@ impl Contradiction {
             None => format!("{id:x}"),
         };
         let leader = named(leader);
-        let replace = format!(
-            "replace {name}: kvctl member remove {id:x}, then kvctl member add {name} --peer-urls={urls}, and \
-             start it with an empty data directory and --initial-cluster-state=existing"
-        );
+        let steps = crate::remedy::replace(&format!("{id:x}"), name, &urls);
+        let replace = format!("replace {name}: {steps}");
         let choice = format!(
             "Most members continued from an older state while {name} was down. Nothing was \
              changed at {name}. If the data of the other members is right, {replace}. If the \

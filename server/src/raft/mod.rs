@@ -59,5 +59,5 @@ pub use self::corruption::CorruptionCheckOptions;
 pub use self::forward::ForwardedProposals;
 pub use self::log::Log;
 pub use self::peer_pages::Identity;
-pub use self::peer_pool::{LocalIdentity, MovedTo, REMOVED_REMEDY};
+pub use self::peer_pool::{LocalIdentity, MovedTo};
 pub use self::state_machine::StateMachine;

@@ -274,13 +274,13 @@ pub async fn with_timeout<T>(
 /// was removed, has lost its log, or runs on a copied data directory.
 pub fn failed(status: &Status) -> CallError {
     if status.code() == Code::PermissionDenied && status.message() == REMOVED {
-        crate::stop::stop_removed_member(REMOVED_REMEDY);
+        crate::stop::stop_removed_member();
     }
     if status.code() == Code::PermissionDenied && status.message() == LOST_LOG {
-        crate::stop::exit_permanently(LOST_LOG_REMEDY);
+        crate::stop::exit_permanently(&crate::remedy::lost_log());
     }
     if status.code() == Code::PermissionDenied && status.message() == COPIED_DATA_DIR {
-        crate::stop::exit_permanently(COPY_REMEDY);
+        crate::stop::exit_permanently(&crate::remedy::copied());
     }
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -305,19 +305,6 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 
 /// Error that a removed member gets from the others, as in etcd.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
-pub const REMOVED_REMEDY: &str = "the member has been permanently removed from the cluster: to \
-    use this machine again, empty the data directory, add a member with `kvctl member add` and \
-    start with --initial-cluster-state existing";
 
 /// Error for a member that uses its old ID with another log.
 pub const LOST_LOG: &str = "the member has already been bootstrapped with another log";
-pub const LOST_LOG_REMEDY: &str = "the member has already been bootstrapped, and its data, votes \
-    and acknowledged entries included, is lost: remove it with `kvctl member remove`, add it \
-    again with `kvctl member add`, and start it with an empty data directory and \
-    --initial-cluster-state existing. If it was restored from a snapshot, stop the members that \
-    still have the old data, and start it again";
-
-const COPY_REMEDY: &str = "another process already runs as this member: the data directory was \
-    copied. To add this machine as a new member, empty the data directory, run `kvctl member \
-    add`, and start it with --initial-cluster-state existing. To replace the other process, stop \
-    it first";

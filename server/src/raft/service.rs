@@ -23,7 +23,7 @@ use super::incarnation::{COPIED_DATA_DIR, Incarnations};
 use super::install::Installer;
 use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
-use super::peer_pool::{AddressBook, LOST_LOG, LOST_LOG_REMEDY, LocalIdentity, PeerPool, REMOVED};
+use super::peer_pool::{AddressBook, LOST_LOG, LocalIdentity, PeerPool, REMOVED};
 use super::types::{self, Types};
 use super::{change, corruption, snapshot_transfer, wire};
 use crate::lease::{self, PendingLeaseRequest};
@@ -142,7 +142,7 @@ impl PeerService {
         // it stops only if the sender is a member.
         if ![0, log].contains(&identity.to_log) {
             if !store.has_members() || store.is_member(identity.from) {
-                crate::stop::exit_permanently(LOST_LOG_REMEDY);
+                crate::stop::exit_permanently(&crate::remedy::lost_log());
             }
             return Err(Status::failed_precondition(format!(
                 "log mismatch: this member's log is {log:x}, the request is for {:x}, from {:x}, \

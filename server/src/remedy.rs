@@ -1,0 +1,80 @@
+//! The steps that errors name for a machine that has to become a member again. They differ in a
+//! cluster from `kvd init`, because `kvctl member add` gives a machine no certificates.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A process has one member, and the errors arise in threads that have no settings.
+static JOINS_BY_TOKEN: AtomicBool = AtomicBool::new(false);
+
+const RUN_THE_LINE: &str = "on another member, and the line that it prints on this machine";
+
+/// `joins_by_token` is true if `kvd init` or `kvd join` has set this member up.
+pub fn configure(joins_by_token: bool) {
+    JOINS_BY_TOKEN.store(joins_by_token, Ordering::Relaxed);
+}
+
+fn joins_by_token() -> bool {
+    JOINS_BY_TOKEN.load(Ordering::Relaxed)
+}
+
+/// Returns the steps that add a machine as a new member.
+pub fn add(name: &str, peer_urls: &str) -> String {
+    match joins_by_token() {
+        true => format!("run kvctl member token create {RUN_THE_LINE}"),
+        false => format!(
+            "add it (kvctl member add {name} --peer-urls={peer_urls}) and start it with an empty \
+             data directory and --initial-cluster-state=existing"
+        ),
+    }
+}
+
+/// Returns the steps that replace a member by a new one on the same machine.
+pub fn replace(id: &str, name: &str, peer_urls: &str) -> String {
+    match joins_by_token() {
+        true => format!("run kvctl member replace {name} {RUN_THE_LINE}"),
+        false => format!("remove it (kvctl member remove {id}), then {}", add(name, peer_urls)),
+    }
+}
+
+/// As [`replace`], with each command on its own line.
+pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -> String {
+    match joins_by_token() {
+        true => format!(
+            "Run on another member:\n  kvctl member replace {name}\n\
+             Then run the line that it prints on this machine"
+        ),
+        false => format!(
+            "Run on another member:\n  kvctl member remove {id}\n  \
+             kvctl member add {name} --peer-urls={peer_urls}\n\
+             Then start this member with {data_dir} empty and --initial-cluster-state=existing"
+        ),
+    }
+}
+
+/// Returns the error of a member that was removed.
+pub fn removed() -> String {
+    format!(
+        "the member has been permanently removed from the cluster: to use this machine again, {}",
+        add("NAME", "URL")
+    )
+}
+
+/// Returns the error of a member that uses its old ID with another log.
+pub fn lost_log() -> String {
+    format!(
+        "the member has already been bootstrapped, and its data, votes and acknowledged entries \
+         included, is lost: {}. If it was restored from a snapshot, stop the members that still \
+         have the old data, and start it again",
+        replace("ID", "NAME", "URL")
+    )
+}
+
+/// Returns the error of a member that runs on a copy of another one's data directory.
+pub fn copied() -> String {
+    format!(
+        "another process already runs as this member: the data directory was copied. To add this \
+         machine as a new member, empty that directory and {}. To replace the other process, stop \
+         it first",
+        add("NAME", "URL")
+    )
+}
