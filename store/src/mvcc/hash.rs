@@ -105,7 +105,8 @@ impl Store {
             Some(previous) => (previous, PresentKeys::LiveOrJustDeleted),
             None => (state.compacted, PresentKeys::Live),
         };
-        let revision = if revision == 0 { state.revision } else { revision };
+        // As in etcd, the hash of a compaction at 0 comes before the current one.
+        let revision = if revision == 0 && previous.is_none() { state.revision } else { revision };
         let work = Ok(HashWork::new(revision, compacted, counts));
         Ok(HashKvRead { store, work, _pin: Some(self.pin(compacted)) })
     }

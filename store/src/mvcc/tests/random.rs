@@ -322,6 +322,12 @@ fn the_hash_of_a_compaction_at_the_deletion_of_the_last_key_matches_the_model() 
     ]);
 }
 
+#[test]
+fn the_hash_of_a_compaction_at_revision_0_is_the_same_before_it_is_taken() {
+    let actions = [Action::Compact(1), Action::Hash(1), Action::CompactSteps(5), Action::Hash(1)];
+    Harness::new().run_and_check(&actions);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 300,
