@@ -2,7 +2,7 @@
 //! `kvd.service`, or in place of this process.
 
 use std::fs;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -145,7 +145,7 @@ impl Machine {
             keep_copy(file)?;
         }
         let mode = if member_settings::has_secret(settings) { 0o600 } else { 0o644 };
-        replace_file(file, &member_settings::config_file(settings), mode)?;
+        rewrite(file, &member_settings::config_file(settings), mode)?;
         if self.is_service {
             remove_service_options()?;
             self.give_to_service_user()?;
@@ -245,7 +245,12 @@ fn remove_service_options() -> anyhow::Result<()> {
     for (name, value) in variables.iter().filter(|(name, _)| !is_option(name)) {
         content += &format!("{name}={}\n", quoted(Path::new(value)));
     }
-    replace_file(&file, &content, 0o644)
+    rewrite(&file, &content, 0o644)
+}
+
+/// Writes a file of the operator with no more permissions than it had, because it may have secrets.
+fn rewrite(file: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
+    replace_file(file, content, file.metadata().map_or(mode, |old| old.mode() & mode))
 }
 
 fn systemctl(args: &[&str]) -> anyhow::Result<String> {
