@@ -60,6 +60,7 @@ three_pis_join_after() {
 one_to_three_before() {
   with_systemd 3
   on pi1 "echo 'FLAGS=\"--name=first --data-dir=/var/lib/kvd --max-txn-ops=7\"' >/etc/default/kvd
+    echo AWS_SECRET_ACCESS_KEY=secret >>/etc/default/kvd; chmod 600 /etc/default/kvd
     systemctl start kvd; kvctl put greeting hello -w fields | grep 'ID\|Revision' >before"
 }
 
@@ -68,6 +69,7 @@ one_to_three_after() {
   on pi1 "kvctl get none -w fields | grep 'ID\|Revision' | diff - before"
   on pi1 "kvctl member list | grep 'first, https://10.0.0.1:2380'"
   on pi1 "kvd config show | grep 'max-txn-ops  *7' && grep max-txn-ops /etc/default/kvd.before-init"
+  on pi1 "grep AWS_SECRET /etc/default/kvd && stat -c %a /etc/default/kvd{,.before-init} | xargs | grep -x '600 600'"
 }
 
 one_more_machine_before() { joined 2; }
@@ -84,6 +86,9 @@ dead_card_after() { all_three_work; }
 new_address_before() {
   joined 3
   on pi3 "ip addr del 10.0.0.3/24 dev eth0; ip addr add 10.0.0.9/24 dev eth0"
+  on pi3 "systemctl stop kvd; env kvd --config-file /etc/kvd/kvd.yaml &>start.log & echo \$! >start.pid"
+  until_true pi3 "grep 'does not have the advertised address 10.0.0.3; .* run kvd init' start.log"
+  on pi3 "end \$(cat start.pid)"
 }
 
 new_address_after() {
@@ -115,6 +120,15 @@ scheduled_backups_after() {
   # The stick is pulled, and the directory exists below its mount point, too.
   on pi2 "systemctl stop kvd && umount /mnt/usb && mkdir /mnt/usb/kvd && systemctl start kvd"
   until_true pi1 "{ kvctl status || true; } | grep 'no disk is mounted at /mnt/usb'"
+  # A new card in that machine has no line for the stick in its fstab.
+  on pi1 "kvctl member token create"
+  on pi3 "kvd join pi1 --token K1…"
+  until_voters 3
+  new_card pi2
+  on pi1 "kvctl member replace pi2"
+  on pi2 "kvd join pi1 --token K1…"
+  until_voters 3
+  until_true pi1 "{ kvctl status || true; } | grep 'no disk is mounted at /mnt/usb'"
   on pi2 "rmdir /mnt/usb/kvd"
 }
 
@@ -123,7 +137,7 @@ back_to_backup_before() {
   on pi2 "mkdir -p /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
   until_true pi1 "kvctl backups | grep /mnt/usb"
   on pi1 "kvctl put greeting later"
-  # A newer backup that is damaged changes nothing, and --time leads past it.
+  # A newer backup that is damaged changes nothing.
   on pi2 "cp -r /mnt/usb/kvd damaged && echo damaged >damaged/kvd-1-29990101T000000Z-r9.db
     { kvd restore damaged 2>&1 || true; } | grep 'Use another snapshot'
     { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'no backup is that old'
@@ -152,7 +166,11 @@ status_page_before() {
   until_true pi1 "kvctl status"
 }
 
-status_page_after() { on pi1 "! curl -sf --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/status"; }
+status_page_after() {
+  local curl='curl -sf --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/status'
+  on pi1 "! $curl"
+  on pi1 "$curl --cert kvd.p12:kvd --cert-type P12 | grep -o 'Certificate ends</dt><dd>20' | wc -l | grep -x 3"
+}
 
 # The name of the target leads to the member's own machine, where nothing listens.
 notifications_before() {

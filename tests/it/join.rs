@@ -17,7 +17,7 @@ pub(crate) struct Site(TempDir);
 /// The process of a member, which is killed when this is dropped.
 pub(crate) struct Member {
     name: &'static str,
-    address: String,
+    pub(crate) address: String,
     pub(crate) data_dir: PathBuf,
     log: PathBuf,
     process: Child,
@@ -240,11 +240,18 @@ fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
 #[test]
 fn a_member_is_replaced_whether_it_runs_or_not() {
     let site = Site::new();
-    let [mut a, mut b, mut c] = site.three();
+    let [mut a, mut b, c] = site.three();
     a.kvctl("put key value");
 
-    // A new machine with the name of a dead one.
-    c.kill();
+    // A new machine with the name of one that hangs.
+    assert!(
+        Command::new("kill")
+            .arg("-STOP")
+            .arg(c.process.id().to_string())
+            .status()
+            .unwrap()
+            .success()
+    );
     let c = site.set_up("c", "new-c", &free_address(), &a.join_command("member replace c"));
     a.wait_for_voters(&[&a, &b, &c]);
     // A new disk in the same machine.

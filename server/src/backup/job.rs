@@ -22,6 +22,8 @@ pub(super) struct Job {
     pub(super) identity: Identity,
     /// The mount point of the directory at the last backup.
     pub(super) mount_point: Option<PathBuf>,
+    /// Bytes that stay free on the member's own disk.
+    pub(super) reserve: u64,
 }
 
 pub(super) struct Done {
@@ -38,7 +40,9 @@ impl Job {
         // A target that does not work is found before a snapshot file is written to the member's own disk.
         match self.config.location.clone() {
             Location::Directory(path) => {
-                let directory = Directory::new(path);
+                let is_own_disk = self.snapshots.space().shares_disk_with(&path);
+                let reserve = if is_own_disk { self.reserve } else { 0 };
+                let directory = Directory::new(path).with_reserve(reserve);
                 let mount_point = directory.mount_point(self.mount_point.as_deref())?;
                 directory.prepare(self.identity.member_id, self.store.used_bytes())?;
                 Ok(Done { mount_point: Some(mount_point), ..self.copy_to(&directory)? })

@@ -42,8 +42,6 @@ pub struct BackupTask {
     pub identity: Identity,
     pub snapshots: Arc<Snapshots>,
     pub config: BackupConfig,
-    /// The member that this one has replaced.
-    pub replaces: Option<u64>,
 }
 
 impl BackupTask {
@@ -86,13 +84,8 @@ impl BackupTask {
     /// Returns the stored report with the present options.
     fn own_report(&self) -> Report {
         let directory = self.config.location.to_string();
-        let stored = |id| {
-            records::report(&self.replica.store(), id).value.filter(|it| it.directory == directory)
-        };
-        // The new machine may lack the disk, and has no line for it in its fstab.
-        let mount_point = self.replaces.and_then(stored).and_then(|old| old.mount_point);
-        let before =
-            stored(self.identity.member_id).unwrap_or(Report { mount_point, ..Report::default() });
+        let stored = records::report(&self.replica.store(), self.identity.member_id).value;
+        let before = stored.filter(|it| it.directory == directory).unwrap_or_default();
         let (settings, interval) = (self.config.given.clone(), Some(self.config.interval));
         Report { directory, settings, interval, ..before }
     }
@@ -137,6 +130,7 @@ impl BackupTask {
             config: self.config.clone(),
             identity: self.identity,
             mount_point: before.mount_point.clone(),
+            reserve: self.replica.disk().low_bytes(),
         };
         let mut running = tokio::task::spawn_blocking(move || job.run());
         let done = match timeout(BACKUP_TIMEOUT, &mut running).await {

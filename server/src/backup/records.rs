@@ -48,6 +48,23 @@ pub fn report(store: &Store, member_id: u64) -> Record<Report> {
     Record::read(store, format!("{REPORT_PREFIX}{member_id:x}"))
 }
 
+/// Gives a new member the options and the mount point of the one that it replaces: the new machine may lack
+/// the disk, and has no line for it in its fstab. Returns the options. It can be repeated, also after the
+/// old member's report was removed.
+pub async fn inherit(
+    replica: &Replica,
+    old_id: u64,
+    new_id: u64,
+) -> Result<BTreeMap<String, String>, Unavailable> {
+    let (old, new) = (report(&replica.store(), old_id), report(&replica.store(), new_id));
+    let Some(Report { directory, settings, mount_point, .. }) = old.value else {
+        return Ok(new.value.unwrap_or_default().settings);
+    };
+    let inherited = Report { directory, settings, mount_point, ..Report::default() };
+    new.swap(replica, Some(&inherited)).await?;
+    Ok(inherited.settings)
+}
+
 /// Returns the reports of the present members.
 pub fn reports(store: &Store) -> Vec<(Member, Report)> {
     let of = |member: Member| report(store, member.id).value.map(|report| (member, report));

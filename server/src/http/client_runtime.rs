@@ -37,7 +37,7 @@ use crate::maintenance::{compaction, events, slow_disk, startup};
 use crate::monitor::{self, Monitor, MonitorState};
 use crate::net::budget;
 use crate::net::connection::{self, AcceptedConnection, ConnectionOptions};
-use crate::net::tls::Stream;
+use crate::net::tls::{Connector, Stream};
 use crate::raft::Identity;
 use crate::raft::peer_pages::ReportSource;
 use crate::raft::requests::CompletionReceiver;
@@ -72,6 +72,7 @@ pub struct MemberTasks {
     pub done: oneshot::Sender<()>,
     /// Connections of `kvd join`, if this member admits machines.
     pub joining: Option<mpsc::Receiver<Stream>>,
+    pub connector: Arc<Connector>,
     pub report: ReportSource,
 }
 
@@ -254,7 +255,7 @@ fn spawn_member_tasks(
     config: &Config,
     identity: Identity,
     wal: &Wal,
-    MemberTasks { done, joining, .. }: MemberTasks,
+    MemberTasks { done, joining, connector, .. }: MemberTasks,
 ) {
     let Identity { member_id, .. } = identity;
     let attributes = MemberAttributes {
@@ -265,6 +266,7 @@ fn spawn_member_tasks(
     };
     tokio::spawn(events::watch_leader(replica.clone()));
     tokio::spawn(slow_disk::watch_disk(wal.clone()));
+    join::warn_of_lost_address(config);
     tokio::spawn(join::keep_renewing(config.clone()));
     let (publisher, settings) = (replica.clone(), config.clone());
     tokio::spawn(async move {
@@ -272,7 +274,7 @@ fn spawn_member_tasks(
         // Before `done`: after a restart for a new password, it must be valid once the member is ready.
         startup::reset_root_password(&publisher, &settings.data_dir).await;
         join::update_peer_urls(&publisher, &settings, member_id).await;
-        join::start(&publisher, &settings, identity, joining).await;
+        join::start(&publisher, &settings, identity, connector, joining).await;
         if settings.backup.is_none() {
             tokio::spawn(backup::records::remove_own(publisher.clone(), member_id));
         }
@@ -298,10 +300,9 @@ fn spawn_storage_tasks(
     if let Some(bytes) = config.defragment_threshold {
         tokio::spawn(defragmenter.clone().run_if_unused(bytes));
     }
-    let replaces = config.join.replaces;
     if let Some(config) = config.backup.clone() {
         let (replica, snapshots) = (replica.clone(), snapshots.clone());
-        tokio::spawn(BackupTask { replica, identity, snapshots, config, replaces }.run());
+        tokio::spawn(BackupTask { replica, identity, snapshots, config }.run());
     }
 }
 

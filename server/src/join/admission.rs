@@ -176,7 +176,7 @@ impl Admitter {
             .try_for_each(|member| check_distinct(member, request))?;
         let has_address = |old: &&Member| old.peer_urls.contains(&request.peer_url);
         if let Some(old) = replaced.filter(has_address)
-            && membership::is_running(old).await
+            && membership::is_listening(old).await
         {
             let why =
                 "the old member still runs at this address; stop it, or give another --address";
@@ -184,6 +184,10 @@ impl Admitter {
         }
 
         let id = use_token(replica, &mut token, request, earlier).await?;
+        let mut settings = match token.record.replaces {
+            Some(old) => backup::records::inherit(replica, old, id).await?,
+            None => BTreeMap::new(),
+        };
         // Two members cannot have one address, and a cluster has one learner at a time.
         if let Some(old) = replaced.filter(|old| has_address(old) || old.is_learner) {
             change(replica, Change::Remove { id: old.id }).await?;
@@ -196,11 +200,6 @@ impl Admitter {
         let members = replica.store().members();
         let replaces = token.record.replaces.filter(|old| members.iter().any(|it| it.id == *old));
         let stays = |member: &&Member| !member.is_learner && Some(member.id) != replaces;
-        let report = token
-            .record
-            .replaces
-            .and_then(|old| backup::records::report(&replica.store(), old).value);
-        let mut settings = report.map(|report| report.settings).unwrap_or_default();
         settings.extend(self.shared_settings.clone());
         Ok(Admission {
             settings,
@@ -315,7 +314,7 @@ async fn change(replica: &Replica, change: Change) -> Result<(), NotAdmitted> {
     Err(match error {
         AdminError::Refused(ChangeError::TooManyLearners) => wait(
             "another machine joins first; if that has failed, kvctl member list shows it as a \
-             learner, and kvctl member remove ends its turn",
+             learner, and kvctl member remove removes it",
         ),
         AdminError::Refused(ChangeError::Unhealthy | ChangeError::NotEnoughStarted) => wait(
             "too few members answer; start them, or run kvctl member replace for one that is dead",

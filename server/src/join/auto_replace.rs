@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use panics::lock;
 use store::mvcc::Member;
 
-use super::membership::is_running;
+use super::membership::is_listening;
 use super::token::Token;
 use super::tokens::{self, NewToken};
 use crate::config::Url;
@@ -49,7 +49,7 @@ impl AutoReplace {
         old: &Member,
         authority: Fingerprint,
     ) -> Result<Decision, Unavailable> {
-        if is_running(old).await {
+        if is_listening(old).await {
             lock(&self.asked).remove(&old.id);
             return Ok(Decision::Running);
         }

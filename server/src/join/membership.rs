@@ -1,7 +1,9 @@
 //! Changes of the member list that a member makes for itself, once it has caught up with the leader.
 
 use std::net::{IpAddr, UdpSocket};
+use std::sync::Arc;
 
+use http::Request;
 use proto::internal::{MemberUpdate, command::Op};
 use store::mvcc::Member;
 use tokio::net::TcpStream;
@@ -10,6 +12,8 @@ use super::RETRY_PAUSE;
 use crate::config::{Config, JoinConfig, Url};
 use crate::consensus::Unavailable;
 use crate::limits;
+use crate::net::peer_request;
+use crate::net::tls::Connector;
 use crate::raft::Change;
 use crate::raft::requests::{Admin, AdminError};
 use crate::replica::Replica;
@@ -18,20 +22,26 @@ fn find(replica: &Replica, id: u64) -> Option<Member> {
     replica.store().members().into_iter().find(|member| member.id == id)
 }
 
-/// Writes this member's peer URLs into the member list, if they have changed and it may do so.
-pub async fn update_peer_urls(replica: &Replica, config: &Config, id: u64) {
-    if !config.join.updates_peer_urls {
-        return;
-    }
-    let urls = &config.initial_advertise_peer_urls;
-    let mut addresses = urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
+/// Warns if this machine lacks an address that it advertises. The leader cannot reach such a member, so
+/// this must not wait for one.
+pub fn warn_of_lost_address(config: &Config) {
+    let urls = config.initial_advertise_peer_urls.iter().filter(|_| config.join.updates_peer_urls);
+    let mut addresses = urls.filter_map(|url| url.host().parse::<IpAddr>().ok());
     if let Some(lost) = addresses.find(|address| UdpSocket::bind((*address, 0)).is_err()) {
         tracing::warn!(
             "this machine does not have the advertised address {lost}; if its address has changed, \
              run kvd init, which keeps the data"
         );
     }
-    let peer_urls: Vec<String> = urls.iter().map(Url::to_string).collect();
+}
+
+/// Writes this member's peer URLs into the member list, if they have changed and it may do so.
+pub async fn update_peer_urls(replica: &Replica, config: &Config, id: u64) {
+    if !config.join.updates_peer_urls {
+        return;
+    }
+    let peer_urls: Vec<String> =
+        config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
     while find(replica, id).is_some_and(|own| own.peer_urls != peer_urls) {
         let update = MemberUpdate { id, peer_urls: peer_urls.clone() };
         match replica.propose(Op::MemberUpdate(update)).await {
@@ -47,13 +57,20 @@ pub async fn update_peer_urls(replica: &Replica, config: &Config, id: u64) {
 ///
 /// A dead member is removed first: with both as voters, the quorum would be larger and no more voters
 /// would run. A member that runs is removed last, so that the cluster can lose another one meanwhile.
-pub(super) async fn finish_join(replica: Replica, config: JoinConfig, id: u64) {
+pub(super) async fn finish_join(
+    replica: Replica,
+    config: JoinConfig,
+    connector: Arc<Connector>,
+    id: u64,
+) {
     let mut reported = None;
     loop {
         let old = config.replaces.filter(|old| *old != id).and_then(|old| find(&replica, old));
         let needs_vote = config.auto_promote && find(&replica, id).is_some_and(|it| it.is_learner);
         let change = match old {
-            Some(old) if !needs_vote || !is_running(&old).await => Change::Remove { id: old.id },
+            Some(old) if !needs_vote || !responds(&old, &connector).await => {
+                Change::Remove { id: old.id }
+            }
             _ if needs_vote => Change::Promote { id },
             _ => return,
         };
@@ -72,8 +89,20 @@ pub(super) async fn finish_join(replica: Replica, config: JoinConfig, id: u64) {
     }
 }
 
+/// True if the member responds at one of its peer URLs. The kernel also accepts connections for a process
+/// that hangs.
+async fn responds(member: &Member, connector: &Connector) -> bool {
+    for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
+        let page = peer_request::fetch(connector, &url, Request::get("/version"));
+        if let Ok(Ok(_)) = tokio::time::timeout(limits::REPORT_TIMEOUT, page).await {
+            return true;
+        }
+    }
+    false
+}
+
 /// True if the member accepts connections at one of its peer URLs.
-pub(super) async fn is_running(member: &Member) -> bool {
+pub(super) async fn is_listening(member: &Member) -> bool {
     for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
         let connect = TcpStream::connect((url.host(), url.port()));
         if let Ok(Ok(_)) = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, connect).await {

@@ -23,16 +23,17 @@ pub mod token;
 pub mod tokens;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
 use self::admission::Admitter;
 pub use self::auto_replace::addresses;
-pub use self::membership::update_peer_urls;
+pub use self::membership::{update_peer_urls, warn_of_lost_address};
 use crate::config::Config;
 use crate::limits;
-use crate::net::tls::{Stream, pki};
+use crate::net::tls::{Connector, Stream, pki};
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::stop::PermanentFailure;
@@ -45,9 +46,11 @@ pub async fn start(
     replica: &Replica,
     config: &Config,
     identity: Identity,
+    connector: Arc<Connector>,
     joining: Option<mpsc::Receiver<Stream>>,
 ) {
-    tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), identity.member_id));
+    let id = identity.member_id;
+    tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), connector, id));
     let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
     let mark = dir.join(pki::STARTED_MARK);
     if !mark.exists()
@@ -58,11 +61,7 @@ pub async fn start(
     tokens::import_first(replica, dir).await;
     tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), config).serve(joining));
     if config.join.auto_replace.is_some() {
-        tokio::spawn(auto_replace::keep_addresses(
-            replica.clone(),
-            dir.clone(),
-            identity.member_id,
-        ));
+        tokio::spawn(auto_replace::keep_addresses(replica.clone(), dir.clone(), id));
     }
 }
 

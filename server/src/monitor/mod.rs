@@ -1,5 +1,5 @@
-//! What a member knows about the health of its cluster, for the status page and for notifications. The
-//! checks are those of `kvctl doctor`, in the crate `health`.
+//! Collects the health of all members, for the status page and for notifications. The checks are those of
+//! `kvctl doctor`, in the crate `health`.
 //!
 //! ```text
 //!  each member ── report, on its peer port ──▶ survey ──▶ findings ──┬─▶ status page

@@ -90,7 +90,12 @@ impl Member {
             stop: raft_stopping,
         };
         let (done, published) = oneshot::channel();
-        let tasks = MemberTasks { done, joining: tls.joining.take(), report: parts.report.clone() };
+        let tasks = MemberTasks {
+            done,
+            joining: tls.joining.take(),
+            connector: tls.to_members.clone(),
+            report: parts.report.clone(),
+        };
         let (mut client_runtimes, clients) =
             self.client_runtimes(config, &mut parts, tasks, &clients_stopping);
         // One of them runs on this thread.

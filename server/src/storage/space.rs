@@ -109,6 +109,11 @@ impl DiskGauge {
         Disk { free: self.free.load(Relaxed), size: self.all.load(Relaxed) }
     }
 
+    /// Free bytes below which the disk is low.
+    pub fn low_bytes(&self) -> u64 {
+        self.reserve().saturating_mul(LOW_RESERVES)
+    }
+
     /// Free bytes that are kept for the log.
     pub fn reserve(&self) -> u64 {
         self.reserve.load(Relaxed)
@@ -125,6 +130,13 @@ impl Space {
     pub fn with_log_dir(mut self, log_dir: PathBuf) -> Self {
         self.log_dir = log_dir;
         self
+    }
+
+    /// True if the path is on the file system of the data or of the log.
+    pub fn shares_disk_with(&self, path: &Path) -> bool {
+        let device = |path: &Path| rustix::fs::stat(path).ok().map(|stat| stat.st_dev);
+        device(path)
+            .is_some_and(|it| [device(&self.dir), device(&self.log_dir)].contains(&Some(it)))
     }
 
     /// Returns the disk with less free space. `None` if no disk can be measured.

@@ -20,11 +20,18 @@ const READ_BYTES: usize = 1 << 18;
 
 pub struct Directory {
     path: PathBuf,
+    /// Bytes of its disk that backups leave free.
+    reserve: u64,
 }
 
 impl Directory {
     pub fn new(path: PathBuf) -> Directory {
-        Directory { path }
+        Directory { path, reserve: 0 }
+    }
+
+    #[must_use]
+    pub fn with_reserve(self, reserve: u64) -> Directory {
+        Directory { reserve, ..self }
     }
 
     /// Returns the mount point of its disk, which was `before` at the last backup.
@@ -40,10 +47,10 @@ impl Directory {
     pub fn prepare(&self, member_id: u64, bytes: u64) -> anyhow::Result<()> {
         let _ = fs::remove_file(self.unfinished(member_id));
         let disk = statvfs(&self.path).context("cannot read the free space")?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(self.reserve);
         ensure!(
             free >= bytes,
-            "its disk is full: {} are free, and a backup has {}; free some space, or keep fewer backups",
+            "its disk is full: {} are free for backups, and one has {}; free some space, or keep fewer backups",
             humanize_bytes(free),
             humanize_bytes(bytes)
         );
@@ -126,5 +133,19 @@ impl Write for SyncingWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_leaves_the_reserve_free() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = || Directory::new(temporary.path().to_owned());
+        directory().prepare(1, 1).unwrap();
+        let error = directory().with_reserve(u64::MAX).prepare(1, 1).unwrap_err().to_string();
+        assert!(error.starts_with("its disk is full: 0 B are free for backups"), "{error}");
     }
 }

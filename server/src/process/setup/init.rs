@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         let (ttl, uses) = (FIRST_TOKEN_TTL, FIRST_TOKEN_USES);
         let first = NewToken { hash: token.hash(), ttl, uses, replaces: None };
         replace_file(&dir.join(FIRST_TOKEN_FILE), &serde_json::to_string(&first)?, 0o600)?;
-        invitation(arguments, machine, &address, &token)
+        join_instructions(arguments, machine, &address, &token)
     } else {
         format!("The member {} keeps its data, and has the new address {address}.", machine.name)
     };
@@ -147,7 +147,7 @@ fn stored_members(data_dir: &Path) -> anyhow::Result<usize> {
 }
 
 /// Returns the text with the command for further machines.
-fn invitation(
+fn join_instructions(
     arguments: &Arguments,
     machine: &Machine,
     address: &Address,
