@@ -50,7 +50,7 @@ pub(crate) struct FaultRun {
     /// Set up the members with kvd init and kvd join, with certificates that last 30 s, and replace
     /// them while other faults go on; needs root
     #[arg(long, conflicts_with_all = ["tls", "proxies", "other_program", "target"])]
-    join: bool,
+    pub(crate) join: bool,
     /// Binary of another version of the server; members switch between the two versions
     #[arg(long, value_name = "FILE")]
     other_program: Option<PathBuf>,

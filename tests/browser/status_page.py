@@ -5,21 +5,12 @@ usage: status_page.py URL [DIRECTORY]    (n3 of three members is dead; DIRECTORY
 
 import sys
 
+from chromium import open_browser
 from selenium import webdriver
-from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 
 # Width in CSS pixels, and the number of members that fit beside each other.
 SCREENS = {"phone": (360, 1), "desktop": (1280, 3)}
-
-
-def open_browser() -> webdriver.Chrome:
-    options = webdriver.ChromeOptions()
-    for flag in ["--headless=new", "--no-sandbox", "--no-proxy-server", "--disable-background-networking"]:
-        options.add_argument(flag)
-    options.add_argument("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
-    options.add_experimental_option("prefs", {"profile.managed_default_content_settings.javascript": 2})
-    return webdriver.Chrome(service=Service("/usr/bin/chromedriver"), options=options)
 
 
 def check(browser: webdriver.Chrome, width: int, columns: int) -> None:

@@ -5,10 +5,14 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use harness::http::HttpRequest;
+use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Cluster, ClusterOptions, Target, workspace_binary};
 use serde_json::Value;
+
+use crate::join::Site;
 
 /// A request that a webhook has accepted.
 #[derive(Clone, Debug)]
@@ -146,21 +150,53 @@ async fn the_page_needs_a_user_and_shows_names_as_text() {
     }
 }
 
+fn has_browser() -> bool {
+    let missing = |_| anyhow::anyhow!("apt install chromium-driver python3-selenium libnss3-tools");
+    let programs = ["/usr/bin/chromedriver", "/usr/bin/certutil"];
+    programs
+        .iter()
+        .all(|it| harness::nightly_program(std::fs::canonicalize(it).map_err(missing)).is_some())
+}
+
+/// Runs a script of `tests/browser`, and returns its output.
+fn browse(script: &str, args: &[&str]) -> String {
+    let script = format!("{}/browser/{script}", env!("CARGO_MANIFEST_DIR"));
+    let output =
+        Command::new("/usr/bin/python3").args(["-B", &script]).args(args).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_browser_opens_the_page_with_a_client_certificate_or_a_password() {
+    if !has_browser() {
+        return;
+    }
+    let site = Site::new();
+    let member = site.start("a", "init");
+    member.kvctl("put key value");
+    let (url, pki) = (format!("https://{}/status", member.address), member.data_dir.join("pki"));
+    assert!(browse("page_title.py", &[&url, pki.to_str().unwrap()]).starts_with("kvd: "));
+
+    let cluster = start(1, &[]);
+    for line in ["user add root:pw", "auth enable"] {
+        kvctl(&cluster, line);
+    }
+    for (password, is_shown) in [("pw", true), ("other", false)] {
+        let url = cluster.node(0).endpoint().replace("://", &format!("://root:{password}@"));
+        assert_eq!(browse("page_title.py", &[&(url + "/status")]).starts_with("kvd: "), is_shown);
+    }
+}
+
 #[tokio::test]
 async fn a_browser_shows_the_page_without_scripts_on_a_phone_and_a_desktop() {
-    let driver = std::fs::canonicalize("/usr/bin/chromedriver");
-    let driver =
-        driver.map_err(|_| anyhow::anyhow!("apt install chromium-driver python3-selenium"));
-    if harness::nightly_program(driver).is_none() {
+    if !has_browser() {
         return;
     }
     let mut cluster = start(3, &["--card-tbw=10"]);
     cluster.kill(2).unwrap();
     wait_for_page(&cluster, 0, &["2 of 3 members answer", " leads", "n3 does not answer"]).await;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/status_page.py");
-    let url = format!("{}/status", cluster.node(0).endpoint());
-    let output = Command::new("/usr/bin/python3").args([script, &url]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    browse("status_page.py", &[&format!("{}/status", cluster.node(0).endpoint())]);
 }
 
 #[tokio::test]
@@ -203,6 +239,37 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     let of_first = webhook.about("member", Some(first_id));
     assert_eq!(of_first, [said("problem", second), said("resolved", first)]);
     assert_eq!(webhook.about("test", None).len(), 3);
+}
+
+#[tokio::test]
+async fn a_full_quota_an_ending_certificate_and_a_worn_or_slow_card_are_sent() {
+    let webhook = Webhook::start();
+    // The certificates of tests end within a day.
+    let options =
+        ClusterOptions { links: false, peer_tls: true, ..ClusterOptions::new(Target::Kvd, 1) };
+    let notify = format!("--notify={}", webhook.url);
+    let args = [&notify, "--notify-after=1s", "--card-tbw=1", "--quota-backend-bytes=1000000"];
+    let mut cluster =
+        Cluster::start_with(args.into_iter().fold(options, ClusterOptions::arg)).unwrap();
+    let id = cluster.id(0).await.unwrap();
+    cluster.stop(0).unwrap();
+    let worn = r#"{"newest":{"seconds":1,"bytes":900000000000},"earlier":[]}"#;
+    std::fs::write(cluster.node(0).member_dir().join("wear.json"), worn).unwrap();
+    cluster.start_again(0).unwrap();
+    for key in 0..100 {
+        assert_eq!(kvctl(&cluster, &format!("put {key} {}", "v".repeat(8500))), "OK\n");
+    }
+    let mut topics = vec![("quota", None), ("certificate", Some(id)), ("wear", Some(id))];
+    if FaultyDisk::is_possible() {
+        let slow = DiskFault::Slow(Duration::from_millis(300));
+        let _disk = FaultyDisk::of(cluster.node(0), slow).unwrap();
+        (0..5).for_each(|_| drop(kvctl(&cluster, "put key value")));
+        topics.push(("slow-disk", Some(id)));
+    }
+    for (topic, member) in topics {
+        webhook.wait_for(&cluster, topic, member, 1).await;
+        assert_eq!(webhook.about(topic, member), ["problem n1"], "{topic}");
+    }
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use harness::WAIT_TIMEOUT;
 use harness::history::check::Summary;
@@ -100,6 +100,7 @@ impl Mixed {
         let received = |place| trial.cluster.snapshots_received(place);
         let snapshots: usize = trial.cluster.places().map(received).sum();
         let renewals = match trial.cluster.renewals() {
+            0 if self.fault_run.join => bail!("no member has renewed a certificate; run longer"),
             0 => String::new(),
             count => format!(", {count} certificates signed by members"),
         };

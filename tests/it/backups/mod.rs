@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::http::HttpRequest;
 use harness::{Cluster, ClusterOptions, Target, workspace_binary};
 use serde_json::Value;
 
@@ -77,6 +78,21 @@ async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
 }
 
 #[tokio::test]
+async fn a_follower_makes_the_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    // The leader waits longest with a long interval, and does not change with a long timeout.
+    let cluster = start(3, directory.path(), &["--backup-every=6h", "--election-timeout=10000"]);
+    let has_made = |place: &usize| cluster.node(*place).log().contains("made and checked a backup");
+    let maker = cluster.wait("a backup", async || cluster.places().find(has_made)).await.unwrap();
+    assert_ne!(maker, cluster.leader().await.unwrap());
+    let page = async || {
+        let page = HttpRequest::get(&cluster.node(maker).endpoint(), "/status").send().ok()?.text();
+        page.ok()?.split_once("last good backup: ")?.1.split('<').next()?.find(" ago")
+    };
+    cluster.wait("the status page shows it", page).await.unwrap();
+}
+
+#[tokio::test]
 async fn only_old_backups_of_this_cluster_are_removed() {
     let directory = tempfile::tempdir().unwrap();
     let keep = ["--backup-keep-hourly=0", "--backup-keep-daily=0", "--backup-keep-weekly=3"];
@@ -128,6 +144,12 @@ async fn a_failure_is_reported_and_leaves_the_older_backups() {
         cluster.wait(command, names_it).await.unwrap();
     }
     assert!(cluster.node(0).log().contains(reason) && !directory.exists());
+    let metrics = HttpRequest::get(&cluster.node(0).endpoint(), "/metrics").send().unwrap().text();
+    let failures = metrics
+        .unwrap()
+        .lines()
+        .find_map(|line| line.strip_prefix("kvd_backup_failures_total ")?.parse::<u64>().ok());
+    assert!(failures > Some(0), "{failures:?}");
     let older = names(&away).into_iter().find(|name| name.ends_with(".db")).unwrap();
     let status =
         run("kvutl", &["snapshot", "status", "-w", "json", away.join(older).to_str().unwrap()]);

@@ -22,6 +22,25 @@ fn age_key(dir: &Path, name: &str) -> (String, String) {
     (file, public.trim().to_owned())
 }
 
+#[test]
+fn the_newest_backup_is_restored_or_that_of_a_time() {
+    let (cluster, directory) =
+        (Cluster::start(Target::Kvd, 1).unwrap(), tempfile::tempdir().unwrap());
+    let directory = directory.path().display();
+    for (day, revision) in [(1, 2), (3, 3), (5, 4)] {
+        kvctl(&cluster, &format!("put day {day}"));
+        kvctl(
+            &cluster,
+            &format!("snapshot save {directory}/kvd-1-2020010{day}T120000Z-r{revision}.db"),
+        );
+    }
+    let site = Site::new();
+    for (name, time, day) in [("a", "", "5"), ("b", " --time 2020-01-04", "3")] {
+        let restored = site.start(name, &format!("restore {directory}{time}"));
+        assert_eq!(restored.kvctl("get day --print-value-only"), day);
+    }
+}
+
 #[tokio::test]
 async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     let (directory, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
