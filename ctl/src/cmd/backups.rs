@@ -14,7 +14,8 @@ use crate::session::{CallKind, Session};
 #[derive(Args, Debug)]
 #[command(
     after_help = "Shows what each member had in its directory after its last backup, newest first.
-Each backup was checked when it was made. 'kvd restore' brings one back.
+Each backup was checked when it was made. 'kvd restore' brings one back. Backups
+of other clusters, such as the one before a restore, are not listed.
 
 Examples:
   kvctl backups

@@ -42,10 +42,11 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     let fix = if gone.len() * 2 >= voters.len() {
         format!(
             "start {}, each on its machine: systemctl start {}; if a majority is lost permanently, \
-             create a new cluster from the data of a remaining member (kvutl migrate --help), or from a \
-             backup (kvd restore --help)",
+             create a new cluster from the data of a remaining member ({}), or from a backup (kvd \
+             restore --help)",
             join_names(&gone),
-            survey.service_name()
+            survey.service_name(),
+            new_cluster(survey)
         )
     } else {
         "check the network between the members: each must reach the peer URLs of all others, which \
@@ -103,7 +104,8 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
                 format!(
-                    "{first}; if a majority is lost permanently: kvutl migrate --help, or kvd restore --help"
+                    "{first}; if a majority is lost permanently: {}, or kvd restore --help",
+                    new_cluster(survey)
                 )
             }
             _ => format!("{first}; if it is lost permanently: {}", replacement(survey, member)),
@@ -113,11 +115,24 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-/// Returns the commands that replace a member. Only members from `kvd init` renew their certificates.
+/// True if `kvd init` has made the cluster. Only such members renew their certificates.
+fn is_from_init(survey: &Survey) -> bool {
+    let mut metrics = survey.answers().filter_map(|answer| answer.metrics.as_ref().ok());
+    metrics.any(|it| it.certificate_lifetime.is_some())
+}
+
+/// Names the steps that make a new cluster of one member's data.
+fn new_cluster(survey: &Survey) -> &'static str {
+    match is_from_init(survey) {
+        true => "the steps of \"Most machines are dead\" in docs/guides/machines.md",
+        false => "kvutl migrate --help",
+    }
+}
+
+/// Returns the commands that replace a member.
 pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
     let (title, id, urls) = (member.title(), member.id, member.peer_urls.join(","));
-    let mut metrics = survey.answers().filter_map(|answer| answer.metrics.as_ref().ok());
-    match metrics.any(|it| it.certificate_lifetime.is_some()) {
+    match is_from_init(survey) {
         true => format!("kvctl member replace {title}"),
         false => {
             format!("kvctl member remove {id:x}, then kvctl member add {title} --peer-urls {urls}")

@@ -186,7 +186,7 @@ pub static MONITORING: &[OptionSpec] = &[
         "notify-after",
         Duration,
         "5m",
-        "Time for which a member must be away before a notification. Other problems must last a \
+        "Time without an answer of a member before a notification. Other problems must last a \
          fifth of it.",
     ),
     option(

@@ -85,7 +85,7 @@ clients with a cache, such as Kubernetes, notice the change.
 Options:
   --time <time>
       Take the newest backup that is not later, such as 2027-03-01 or \"2027-03-01 14:30\". The time is
-      in UTC, as kvctl backups shows it.
+      in UTC, as in the names of the files. A day or a minute stands for its end.
   --identity <file>
       File with the secret key of age, for a backup that is encrypted.
 For S3, the options --backup-s3-* of kvd apply: those of this machine's member, or those given here.

@@ -208,8 +208,9 @@ async fn ask_until_admitted(
                 quoted(&machine.config_file)
             ),
             Ok(JoinResponse::OtherData) => bail!(
-                "this machine has the data of another cluster. To give it up, stop its member, move \
-                 the data away, and repeat this command:\n  mv {data} {data}.old"
+                "this machine has the data of another cluster. To give it up, stop its member, and \
+                 move the data away:\n  mv -T --backup=numbered {data} {data}.old\n\
+                 Then repeat kvd join"
             ),
             Err(HandshakeError::OtherAuthority) => bail!(
                 "{member} is not a member of the cluster that this token is for; check the address, \
