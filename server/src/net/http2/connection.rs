@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -92,6 +92,8 @@ pub struct Connection<S, H> {
     pub(super) phase: Phase,
     /// The connection ends after the responses that are ready.
     pub(super) failure: Option<ConnectionError>,
+    /// True if the last turn has left work. Tasks that are ready, and new requests, come before the next.
+    yields: bool,
 }
 
 impl<S, H> Connection<S, H>
@@ -147,6 +149,7 @@ where
             keepalive: options.keepalive_interval.map(|interval| Keepalive::new(interval, timeout)),
             phase: Phase::Open,
             failure: None,
+            yields: false,
         }
     }
 
@@ -228,7 +231,7 @@ where
         }
         // A client that sends without a pause must not delay its calls that have no data.
         self.begin_opened();
-        // Other connections have their turn first.
+        self.yields = true;
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -307,6 +310,11 @@ where
     type Output = Result<(), ConnectionError>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.get_mut().poll_turn(cx)
+        let connection = self.get_mut();
+        // In a poll of its own: during a turn, a call that wakes itself also wakes this task.
+        if std::mem::take(&mut connection.yields) {
+            ready!(pin!(tokio::task::yield_now()).poll(cx));
+        }
+        connection.poll_turn(cx)
     }
 }

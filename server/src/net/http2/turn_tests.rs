@@ -13,6 +13,9 @@ use super::test_service::{EchoService, connection};
 use crate::net::budget::Budget;
 use crate::net::request_body::RequestBody;
 
+/// The server skips such frames.
+const UNKNOWN_KIND: u8 = 0xff;
+
 fn context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
@@ -155,7 +158,6 @@ fn padding_returns_to_the_window_of_its_stream() {
 
 #[test]
 fn calls_begin_while_the_client_keeps_sending() {
-    const UNKNOWN_KIND: u8 = 0xff;
     let (mut client, mut server) = connect();
     client.open(1, "/wait");
     for _ in 0..40 {
@@ -163,6 +165,21 @@ fn calls_begin_while_the_client_keeps_sending() {
     }
     turn(&mut server);
     assert!(matches!(server.streams.open[0].state, StreamState::Call(_)));
+}
+
+#[test]
+fn a_connection_with_work_left_yields_before_its_next_turn() {
+    let (mut client, mut server) = connect();
+    // More than a turn reads.
+    for _ in 0..20 {
+        client.send(UNKNOWN_KIND, 0, 0, &[0; 16_000]);
+    }
+    client.open(1, "/wait");
+    let open_streams = [(); 3].map(|()| {
+        turn(&mut server);
+        server.streams.open.len()
+    });
+    assert_eq!(open_streams, [0, 0, 1]);
 }
 
 #[test]
