@@ -117,7 +117,7 @@ impl<'a> Report<'a> {
 impl Row {
     fn new(survey: &Survey, member: &Member) -> Self {
         let answer = member.answer.as_ref().ok();
-        let silent = member.answer.as_ref().err();
+        let unreachable = member.answer.as_ref().err();
         let status = answer.map(|answer| &answer.status);
         let fsync = answer.map(MemberAnswer::fsync_p99);
         let wear = answer.and_then(MemberAnswer::wear);
@@ -125,7 +125,7 @@ impl Row {
             id: format!("{:x}", member.id),
             name: member.name.clone(),
             role: survey.role(member),
-            error: silent.map(|silent| silent.cause.reason.clone()),
+            error: unreachable.map(|unreachable| unreachable.cause.reason.clone()),
             endpoint: answer.map(|answer| answer.endpoint.clone()),
             version: status.map(|status| status.version.clone()),
             kvd_version: answer.and_then(MemberAnswer::kvd_version),

@@ -199,13 +199,13 @@ impl Screen {
     fn open() -> Result<Self, Failure> {
         let typed = tcgetattr(std::io::stdin()).ok();
         if let Some(before) = &typed {
-            let mut silent = before.clone();
-            silent.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
+            let mut without_echo = before.clone();
+            without_echo.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
             // A process that these keys suspend or kill could not restore the screen.
-            silent.special_codes[SpecialCodeIndex::VSUSP] = 0;
-            silent.special_codes[SpecialCodeIndex::VQUIT] = 0;
+            without_echo.special_codes[SpecialCodeIndex::VSUSP] = 0;
+            without_echo.special_codes[SpecialCodeIndex::VQUIT] = 0;
             // If this fails, typed characters are shown, which does no harm.
-            let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &silent);
+            let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &without_echo);
         }
         let screen = Self { input_mode: typed };
         print::data(ENTER)?;

@@ -57,14 +57,15 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
     seen.first(&mut asking).await?;
     let (cluster, found) = loop {
         let Some(cluster) = seen.cluster(&options.endpoints) else {
-            seen.silent.sort_by_key(|silent| position(&options.endpoints, &silent.endpoint));
-            return Ok(Survey { unmatched_endpoints: seen.silent, ..survey });
+            seen.unreachable
+                .sort_by_key(|unreachable| position(&options.endpoints, &unreachable.endpoint));
+            return Ok(Survey { unmatched_endpoints: seen.unreachable, ..survey });
         };
         let mut searches = Vec::new();
         for member in members(options, &seen.answers, cluster).await? {
             let is_its = |answer: &&MemberAnswer| answer.header.member_id == member.id;
             let known = seen.answers.iter().find(is_its).cloned();
-            searches.push(find_member(options.clone(), member, known, seen.silent.clone()));
+            searches.push(find_member(options.clone(), member, known, seen.unreachable.clone()));
         }
         let late = std::mem::take(&mut asking).join_all();
         let (found, late) = tokio::join!(join_ordered(searches), late);
@@ -86,7 +87,7 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
         }
         survey.members.push(member);
     }
-    survey.unmatched_endpoints = unmatched_endpoints(seen.silent, urls).await;
+    survey.unmatched_endpoints = unmatched_endpoints(seen.unreachable, urls).await;
     // The remaining answers are from second endpoints of members, and from servers that are no
     // members.
     let is_member = |id| survey.members.iter().any(|member| member.id == id);
@@ -131,9 +132,9 @@ async fn log_in_once(
     match unreached {
         NoEndpoint::User(failure) => Err(failure),
         NoEndpoint::All(wrong) => {
-            let silent =
+            let unreachable =
                 |EndpointError { endpoint, cause, .. }| UnreachableEndpoint { endpoint, cause };
-            Ok(Err(wrong.into_iter().map(silent).collect()))
+            Ok(Err(wrong.into_iter().map(unreachable).collect()))
         }
     }
 }
@@ -171,7 +172,7 @@ async fn find_member(
     options: Options,
     member: pb::Member,
     known: Option<MemberAnswer>,
-    silent: Vec<UnreachableEndpoint>,
+    unreachable: Vec<UnreachableEndpoint>,
 ) -> Result<(Member, Vec<String>), Failure> {
     let pb::Member { id, name, peer_ur_ls: peer_urls, client_ur_ls: urls, is_learner } = member;
     let answer = match known {
@@ -179,7 +180,7 @@ async fn find_member(
         None => {
             let mut answer = Err(no_client_url());
             for asked in
-                join_ordered(urls.iter().map(|url| probe_url(&options, url, &silent))).await
+                join_ordered(urls.iter().map(|url| probe_url(&options, url, &unreachable))).await
             {
                 let asked = asked?.and_then(|answer| match answer.header.member_id == id {
                     true => Ok(answer),
@@ -205,16 +206,16 @@ async fn find_member(
 fn probe_url(
     options: &Options,
     url: &str,
-    silent: &[UnreachableEndpoint],
+    unreachable: &[UnreachableEndpoint],
 ) -> impl Future<Output = ProbeResult> + 'static {
-    let asked = silent
+    let asked = unreachable
         .iter()
-        .find(|silent| without_scheme(&silent.endpoint) == without_scheme(url))
+        .find(|unreachable| without_scheme(&unreachable.endpoint) == without_scheme(url))
         .cloned();
     let (options, url) = (options.clone(), url.to_owned());
     async move {
         match asked {
-            Some(silent) => Ok(Err(silent)),
+            Some(unreachable) => Ok(Err(unreachable)),
             None => probe_endpoint(options, url).await,
         }
     }

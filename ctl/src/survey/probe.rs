@@ -28,14 +28,14 @@ const LOOKUP_TIME: Duration = Duration::from_millis(200);
 #[derive(Default)]
 pub(super) struct EndpointAnswers {
     pub(super) answers: Vec<MemberAnswer>,
-    pub(super) silent: Vec<UnreachableEndpoint>,
+    pub(super) unreachable: Vec<UnreachableEndpoint>,
 }
 
 impl EndpointAnswers {
     pub(super) fn add(&mut self, asked: Result<MemberAnswer, UnreachableEndpoint>) {
         match asked {
             Ok(answer) => self.answers.push(answer),
-            Err(silent) => self.silent.push(silent),
+            Err(unreachable) => self.unreachable.push(unreachable),
         }
     }
 
@@ -78,30 +78,31 @@ pub(super) fn position(endpoints: &[String], endpoint: &str) -> usize {
 /// its URLs. An endpoint may name a member's machine in another way, so the addresses are compared,
 /// or the member's name if the endpoint has no address.
 pub(super) async fn unmatched_endpoints(
-    silent: Vec<UnreachableEndpoint>,
+    unreachable: Vec<UnreachableEndpoint>,
     members: Vec<(String, Vec<String>)>,
 ) -> Vec<UnreachableEndpoint> {
     let urls = members.iter().flat_map(|(_, urls)| urls);
     let urls: Vec<String> = urls.cloned().collect();
-    let is_new = |silent: &UnreachableEndpoint| {
-        urls.iter().all(|url| without_scheme(url) != without_scheme(&silent.endpoint))
+    let is_new = |unreachable: &UnreachableEndpoint| {
+        urls.iter().all(|url| without_scheme(url) != without_scheme(&unreachable.endpoint))
     };
-    let unknown: Vec<UnreachableEndpoint> = silent.into_iter().filter(is_new).collect();
+    let unknown: Vec<UnreachableEndpoint> = unreachable.into_iter().filter(is_new).collect();
     if unknown.is_empty() {
         return unknown;
     }
-    let all = unknown.iter().map(|silent| silent.endpoint.clone()).chain(urls);
+    let all = unknown.iter().map(|unreachable| unreachable.endpoint.clone()).chain(urls);
     let mut found = join_ordered(all.map(addresses)).await;
     let of_members = found.split_off(unknown.len()).concat();
-    let is_stray = |(silent, found): &(UnreachableEndpoint, Vec<SocketAddr>)| {
-        let host = without_scheme(&silent.endpoint).split(['.', ':']).next().unwrap_or_default();
+    let is_stray = |(unreachable, found): &(UnreachableEndpoint, Vec<SocketAddr>)| {
+        let host =
+            without_scheme(&unreachable.endpoint).split(['.', ':']).next().unwrap_or_default();
         match found.is_empty() {
             true => members.iter().all(|(name, _)| !name.eq_ignore_ascii_case(host)),
             false => found.iter().all(|address| !of_members.contains(address)),
         }
     };
     let strays = unknown.into_iter().zip(found).filter(is_stray);
-    strays.map(|(silent, _)| silent).collect()
+    strays.map(|(unreachable, _)| unreachable).collect()
 }
 
 /// Returns the addresses of an endpoint, none if its name cannot be looked up.
@@ -139,17 +140,17 @@ pub(super) type ProbeResult = Result<Result<MemberAnswer, UnreachableEndpoint>, 
 /// Collects the data of the server at an endpoint.
 pub(super) async fn probe_endpoint(options: Options, endpoint: String) -> ProbeResult {
     let options = options.for_endpoint(&endpoint);
-    let silent = |cause| Ok(Err(UnreachableEndpoint { endpoint: endpoint.clone(), cause }));
+    let unreachable = |cause| Ok(Err(UnreachableEndpoint { endpoint: endpoint.clone(), cause }));
     let session = match connect(&options).await? {
         Ok(session) => session,
-        Err(cause) => return silent(cause),
+        Err(cause) => return unreachable(cause),
     };
     let status = match status(&session, &options).await? {
         Ok(status) => status,
-        Err(cause) => return silent(cause),
+        Err(cause) => return unreachable(cause),
     };
     let Some(header) = status.header else {
-        return silent(Diagnosis::new(
+        return unreachable(Diagnosis::new(
             "the server there is neither kvd nor etcd",
             "check --endpoints",
         ));

@@ -49,6 +49,7 @@ impl Survey {
         match &member.answer {
             _ if member.name.is_empty() => "new",
             Err(_) if self.is_running(member) => "runs an older kvd",
+            // Scripts read this word.
             Err(_) => "silent",
             Ok(answer) if answer.status.leader == member.id => "leader",
             Ok(_) if member.is_learner => "learner",

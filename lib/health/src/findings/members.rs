@@ -67,7 +67,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     let is_away = |member: &&Member| !member.name.is_empty() && !survey.is_running(member);
     for member in survey.members.iter().filter(is_away) {
-        let Err(silent) = &member.answer else { continue };
+        let Err(unreachable) = &member.answer else { continue };
         let (severity, why) = match spare {
             _ if member.is_learner => (
                 Severity::Warning,
@@ -89,7 +89,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             findings.push(finding);
             continue;
         }
-        let (at, reason) = (&silent.endpoint, &silent.cause.reason);
+        let (at, reason) = (&unreachable.endpoint, &unreachable.cause.reason);
         let what = match at.is_empty() {
             true => format!("{title} cannot be checked: {reason}"),
             false => format!("{title} does not answer at {at}: {reason}"),
@@ -98,7 +98,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             "connection refused" => {
                 format!("on its machine: systemctl start {}", survey.service_name())
             }
-            _ => silent.cause.advice.clone(),
+            _ => unreachable.cause.advice.clone(),
         };
         let fix = match spare {
             // Without a quorum, the members cannot be changed.

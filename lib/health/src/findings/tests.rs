@@ -62,7 +62,7 @@ fn answer(member_id: u64) -> MemberAnswer {
     }
 }
 
-fn silent(survey: &mut Survey, place: usize, reason: &str) {
+fn make_unreachable(survey: &mut Survey, place: usize, reason: &str) {
     let endpoint = format!("http://10.0.0.{}:2379", place + 1);
     survey.members[place].answer = Err(UnreachableEndpoint {
         endpoint,
@@ -101,7 +101,7 @@ fn a_healthy_cluster_has_no_findings() {
 fn unreachable_members_are_reported() {
     let (urgent, warning) = (Severity::Urgent, Severity::Warning);
     expect_finding(
-        |survey| silent(survey, 2, "connection refused"),
+        |survey| make_unreachable(survey, 2, "connection refused"),
         urgent,
         "n3 does not answer at http://10.0.0.3:2379: connection refused",
         "systemctl start kvd; if it is lost permanently: kvctl member remove 3, then kvctl member \
@@ -109,7 +109,7 @@ fn unreachable_members_are_reported() {
     );
     expect_finding(
         |survey| {
-            silent(survey, 2, "connection refused");
+            make_unreachable(survey, 2, "connection refused");
             each(survey, |_, answer| answer.metrics.as_mut().unwrap().lost_data = Some(3));
         },
         urgent,
@@ -144,8 +144,8 @@ fn unreachable_members_are_reported() {
 #[test]
 fn without_a_quorum_the_fix_is_to_start_the_members() {
     let mut survey = cluster();
-    silent(&mut survey, 1, "connection refused");
-    silent(&mut survey, 2, "connection refused");
+    make_unreachable(&mut survey, 1, "connection refused");
+    make_unreachable(&mut survey, 2, "connection refused");
     each(&mut survey, |_, answer| answer.status.leader = 0);
     let findings = survey.findings();
     assert_eq!(survey.state(&findings), State::Down);
@@ -160,7 +160,7 @@ fn abnormal_members_are_reported() {
         |survey| {
             survey.members[0].name.clear();
             each(survey, |_, answer| answer.status.leader = 2);
-            silent(survey, 0, "it has not published a client URL");
+            make_unreachable(survey, 0, "it has not published a client URL");
         },
         Severity::Warning,
         "the member 1 at http://10.0.0.1:2380 was added and has never started",
@@ -413,8 +413,8 @@ fn a_card_is_worn_by_its_total_or_by_its_rate() {
 #[test]
 fn a_member_without_a_report_is_not_away() {
     let mut survey = cluster();
-    silent(&mut survey, 1, "it sends no report");
-    silent(&mut survey, 2, "it sends no report");
+    make_unreachable(&mut survey, 1, "it sends no report");
+    make_unreachable(&mut survey, 2, "it sends no report");
     survey.without_report = vec![2, 3];
     assert_eq!(survey.findings(), []);
     assert!(survey.headline().contains("3 of 3 members answer"));

@@ -118,7 +118,7 @@ fn member(survey: &Survey, member: &Member) -> Markup {
             }
             @match &member.answer {
                 Ok(answer) => { @if let Some(wear) = answer.wear() { p { "Wear: " (wear) } } }
-                Err(silent) => p { (silent.cause.reason) }
+                Err(unreachable) => p { (unreachable.cause.reason) }
             }
         }
     }
