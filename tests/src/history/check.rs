@@ -103,6 +103,13 @@ impl Checker {
         &self.open
     }
 
+    /// Removes the serializable reads of revisions whose state the checker has compacted. Only a member
+    /// that has not caught up may return these, such as a new one with an old snapshot.
+    pub fn remove_reads_before_base(&self, round: &mut Round) {
+        // Only a serializable read has no floor.
+        round.reads.retain(|read| read.floor > 0 || read.revision >= self.base);
+    }
+
     /// Checks a round and adds it to the state.
     ///
     /// # Errors

@@ -176,6 +176,7 @@ impl ClusterTrial {
             if self.early_serving_counts.insert(place, count).unwrap_or(0) != count {
                 let reads = round.reads.iter_mut().filter(|read| read.member == Some(place));
                 reads.for_each(|read| read.member = None);
+                self.checker.remove_reads_before_base(round);
             }
         }
     }

@@ -261,6 +261,29 @@ fn a_member_that_returns_older_data() {
 }
 
 #[test]
+fn only_a_serializable_read_before_the_base_can_be_excused() {
+    let (mut server, mut checker) = (ModelServer::new(), Checker::new());
+    checker.check_round(&server.mixed_round()).unwrap();
+    let round = server.mixed_round();
+    let passes = |floor, is_excused| {
+        let (mut round, revision) = (round.clone(), checker.base - 1);
+        let old = Read {
+            member: None,
+            is_linearizable: false,
+            floor,
+            revision,
+            ..round.reads[0].clone()
+        };
+        round.reads.push(old);
+        if is_excused {
+            checker.remove_reads_before_base(&mut round);
+        }
+        checker.clone().check_round(&round).is_ok()
+    };
+    assert!(passes(0, true) && !passes(0, false) && !passes(1, true));
+}
+
+#[test]
 fn a_stale_write() {
     check_broken("began after", |round| last_applied(round).floor += 10);
 }
