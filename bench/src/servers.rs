@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use harness::{Cluster, ClusterOptions, Target};
+use harness::{Cluster, ClusterOptions, Members, Target};
 
 use crate::endpoint::{Endpoint, TlsFiles};
 use crate::measure::{Probe, Process, Profiler};

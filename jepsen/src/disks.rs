@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::machine_faults::FaultyDisk;
-use harness::{Cluster, Node};
+use harness::{Cluster, Members, Node};
 use rustix::process::Signal;
 use tempfile::TempDir;
 

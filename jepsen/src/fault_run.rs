@@ -1,5 +1,5 @@
 //! Run of some minutes with faults in a cluster: the options, the cluster, the schedules, and the
-//! number and kinds of the injected faults. `mixed` and the commands of [`crate::workload`] share
+//! number and kinds of the injected faults. `mixed` and the commands of [`crate::cmd::workload`] share
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::{env, fmt};
 use anyhow::{Result, ensure};
 use clap::Args;
 use harness::history::data;
-use harness::{Cluster, ClusterOptions, Target, enter_namespace};
+use harness::{Cluster, ClusterOptions, Members, Target, enter_namespace};
 use rand::rngs::StdRng;
 
 use crate::common::CommonArgs;

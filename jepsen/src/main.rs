@@ -19,10 +19,8 @@ mod fault_run;
 mod image;
 mod nemesis;
 mod scratch;
-mod workload;
 
 mod cmd;
-mod export;
 mod print;
 
 use std::process::ExitCode;
@@ -43,12 +41,12 @@ use cmd::one_row::OneRow;
 use cmd::power_cut::PowerCut;
 use cmd::shrink::Shrink;
 use cmd::upgrade::Upgrade;
+use cmd::workload::{WorkloadRun, examples};
 use crash_test::Violation;
-use workload::append::AppendWorkload;
-use workload::auth::AuthWorkload;
-use workload::kubernetes::KubernetesWorkload;
-use workload::leases::LockWorkload;
-use workload::{WorkloadRun, examples};
+use kvjepsen::workload::append::AppendWorkload;
+use kvjepsen::workload::auth::AuthWorkload;
+use kvjepsen::workload::kubernetes::KubernetesWorkload;
+use kvjepsen::workload::leases::LockWorkload;
 
 /// Inject the faults that kvd (or etcd) must survive, and check the history of the clients
 #[derive(Debug, Parser)]

@@ -16,7 +16,7 @@ use harness::history::cluster_trial::ClusterTrial;
 use harness::history::data::{Fault, Moment, Round};
 use harness::history::record;
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, Target, etcd_is_required, go_binary, workspace_binary};
+use harness::{Cluster, Members, Target, etcd_is_required, go_binary, workspace_binary};
 
 /// Small enough to be read, and large enough for all kinds of calls.
 const WORKLOAD: ClientOptions = ClientOptions {

@@ -6,7 +6,7 @@ mod old_data;
 use std::time::Duration;
 
 use harness::machine_faults::{DiskFault, FaultyDisk};
-use harness::{Cluster, ClusterOptions, EXIT_PERMANENT, Target, free_port};
+use harness::{Cluster, ClusterOptions, EXIT_PERMANENT, Members, Target, free_port};
 use proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,

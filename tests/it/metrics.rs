@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use harness::http::HttpRequest;
-use harness::{Client, Cluster, Node, NodeOptions, Target, etcd_is_required, go_binary};
+use harness::{Client, Cluster, Members, Node, NodeOptions, Target, etcd_is_required, go_binary};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 /// A metric of a page, with all its series.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk};
-use harness::{Cluster, ClusterOptions, Target, workspace_binary};
+use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
 use serde_json::Value;
 
 use crate::join::Site;

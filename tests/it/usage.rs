@@ -6,7 +6,9 @@ use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use harness::{Client, Cluster, ClusterOptions, Node, Target, WAIT_TIMEOUT, workspace_binary};
+use harness::{
+    Client, Cluster, ClusterOptions, Members, Node, Target, WAIT_TIMEOUT, workspace_binary,
+};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,

@@ -7,6 +7,7 @@
 //! - [`Node`]: a server process with its data directory, ports and captured log. It can be started,
 //!   stopped, killed and paused. Synchronous, for use inside and outside of tokio.
 //! - [`Cluster`]: several nodes, and the network between them, in which connections can be cut.
+//!   [`Members`] has its requests and waits.
 //! - [`Client`]: the generated gRPC clients over one connection, without checks, because many tests
 //!   send invalid requests.
 //! - [`check_files`]: checks the files of a killed member with `kvutl check`.
@@ -47,7 +48,7 @@ pub mod text;
 pub mod workload;
 
 pub use client::Client;
-pub use cluster::{Cluster, ClusterOptions, NetworkFault, WAIT_TIMEOUT, enter_namespace};
+pub use cluster::{Cluster, ClusterOptions, Members, NetworkFault, WAIT_TIMEOUT, enter_namespace};
 pub use files::{ExpectedFiles, check_files, findings};
 pub use node::{EXIT_PERMANENT, Node, NodeOptions};
 pub use ports::free_port;

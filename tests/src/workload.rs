@@ -85,13 +85,15 @@ pub struct ClientContext<H> {
     endpoints: Arc<Vec<String>>,
     stopped: watch::Receiver<bool>,
     history: Arc<Mutex<H>>,
+    /// Pause of a client between two operations.
+    pause: Duration,
 }
 
 impl<H> Clone for ClientContext<H> {
     fn clone(&self) -> Self {
-        let Self { endpoints, stopped, history } = self;
+        let Self { endpoints, stopped, history, pause } = self;
         let (endpoints, stopped, history) = (endpoints.clone(), stopped.clone(), history.clone());
-        Self { endpoints, stopped, history }
+        Self { endpoints, stopped, history, pause: *pause }
     }
 }
 
@@ -118,7 +120,11 @@ impl<H> ClientContext<H> {
                 async { client.open(Client::connect(&self.endpoints[member]).await?).await };
             if let Ok(opened) = with_timeout(connect).await {
                 let mut connection = Connection { member, client: opened };
-                while is_running(&client) && client.invoke(&mut connection).await.is_ok() {}
+                while is_running(&client) && client.invoke(&mut connection).await.is_ok() {
+                    if !self.pause.is_zero() {
+                        sleep(self.pause).await;
+                    }
+                }
             }
             match reconnect {
                 Reconnect::ToNextMember => member += 1,
@@ -141,8 +147,14 @@ impl<H: Send + 'static> ClientPool<H> {
     /// A pool without clients. `endpoints` are those of the members, by member index.
     pub fn new(endpoints: Vec<String>, history: Arc<Mutex<H>>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let context = ClientContext { endpoints: Arc::new(endpoints), stopped, history };
+        let (endpoints, pause) = (Arc::new(endpoints), Duration::ZERO);
+        let context = ClientContext { endpoints, stopped, history, pause };
         Self { context, stop, clients: JoinSet::new() }
+    }
+
+    /// Makes each client that is started later pause between two operations.
+    pub fn set_pause(&mut self, pause: Duration) {
+        self.context.pause = pause;
     }
 
     /// A pool with the same members and history, whose clients end on their own.

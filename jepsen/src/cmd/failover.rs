@@ -12,7 +12,7 @@ use clap::{Args, ValueEnum};
 use harness::history::check::Summary;
 use harness::history::cluster_trial::ClusterTrial;
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, ClusterOptions, ExpectedFiles, Target, WAIT_TIMEOUT, check_files};
+use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
 
 use crate::common::{CommonArgs, runtime};
 use crate::crash_test::violation;

@@ -10,8 +10,8 @@ use harness::history::model::synthetic_history;
 use harness::history::record;
 
 use crate::crash_test::Violation;
-use crate::export::{edn, page};
 use crate::print::progress;
+use kvjepsen::export::{edn, page};
 
 const EXAMPLES: &str = "\
 Examples:

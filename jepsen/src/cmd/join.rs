@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use harness::history::wire::Failure;
-use harness::{Client, Cluster, ClusterOptions, Target};
+use harness::{Client, Cluster, ClusterOptions, Members, Target};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     CompactionRequest, MemberPromoteRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use harness::WAIT_TIMEOUT;
 use harness::history::check::Summary;
 use harness::history::cluster_trial::ClusterTrial;
 use harness::history::write_generator::ClientOptions;
+use harness::{Members, WAIT_TIMEOUT};
 use rand::Rng;
 use rand::rngs::StdRng;
 

@@ -13,3 +13,4 @@ pub(crate) mod one_row;
 pub(crate) mod power_cut;
 pub(crate) mod shrink;
 pub(crate) mod upgrade;
+pub(crate) mod workload;

@@ -32,7 +32,7 @@ use harness::history::check::Summary;
 use harness::history::cluster_trial::ClusterTrial;
 use harness::history::write_generator::ClientOptions;
 use harness::machine_faults::FaultyDisk;
-use harness::{Cluster, ClusterOptions, ExpectedFiles, Target, WAIT_TIMEOUT, check_files};
+use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;

@@ -13,7 +13,7 @@ use clap::Args;
 use harness::history::check::Summary;
 use harness::history::cluster_trial::{ClusterTrial, Violation};
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, ClusterOptions, ExpectedFiles, Target, WAIT_TIMEOUT, check_files};
+use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
 use rand::seq::SliceRandom;
 
 use crate::common::{CommonArgs, round_rng, runtime};

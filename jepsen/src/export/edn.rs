@@ -43,7 +43,7 @@ pub(crate) struct Call {
 ///
 /// # Errors
 /// If they cannot be written.
-pub(crate) fn save(dir: &Path, before: &Checker, round: &Round) -> Result<usize> {
+pub fn save(dir: &Path, before: &Checker, round: &Round) -> Result<usize> {
     let history = History::new(before, round);
     let registers = dir.join("registers");
     fs::create_dir_all(&registers).with_context(|| format!("create {}", registers.display()))?;

@@ -1,7 +1,7 @@
 //! Export of histories: as a page, and for other checkers.
 
-pub(crate) mod edn;
-pub(crate) mod page;
+pub mod edn;
+pub mod page;
 
 use harness::history::data::Moment;
 

@@ -42,7 +42,7 @@ struct TimelineSpan {
 ///
 /// # Errors
 /// If the file cannot be written.
-pub(crate) fn save(path: &Path, title: &str, round: &Round, problems: &[String]) -> Result<()> {
+pub fn save(path: &Path, title: &str, round: &Round, problems: &[String]) -> Result<()> {
     let timeline = timeline(title, round, problems);
     // `</` could end the script element.
     let data = serde_json::to_string(&timeline)?.replace("</", "<\\/");

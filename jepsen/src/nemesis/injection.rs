@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::history::wire;
-use harness::{Client, Cluster, NetworkFault};
+use harness::{Client, Cluster, Members, NetworkFault};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest};
 use rand::Rng;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use harness::history::data::{self, Moment};
 use harness::machine_faults::{DiskFault, FaultyDisk, WallClock};
-use harness::{Cluster, ExpectedFiles, NetworkFault, Target, check_files};
+use harness::{Cluster, ExpectedFiles, Members, NetworkFault, Target, check_files};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::io::Errno;

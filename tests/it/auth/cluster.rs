@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use harness::{Client, Cluster, ClusterOptions, Target, WAIT_TIMEOUT};
+use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb as pb;
 
 use super::{enable, get, grant_role, populate, put};

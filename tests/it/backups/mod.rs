@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::http::HttpRequest;
-use harness::{Cluster, ClusterOptions, Target, workspace_binary};
+use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
 use serde_json::Value;
 
 fn start(members: usize, directory: &Path, more: &[&str]) -> Cluster {

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
-use harness::{free_port, go_binary, nightly_program};
+use harness::{Members, free_port, go_binary, nightly_program};
 use tempfile::TempDir;
 
 use super::*;

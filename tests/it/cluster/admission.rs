@@ -1,5 +1,6 @@
 //! Requests that are refused before they are appended to the log, at any member.
 
+use harness::Members;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;

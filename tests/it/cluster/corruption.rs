@@ -7,6 +7,7 @@
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
+use harness::Members;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, SnapshotRequest,

@@ -1,5 +1,6 @@
 //! Deletions of many keys, whose tombstones are added while later commands are applied.
 
+use harness::Members;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
+use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 
 use super::*;

@@ -1,6 +1,7 @@
 //! Elections after a start, and among members whose disks need longer for a sync than the election
 //! timeout.
 
+use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 
 use super::*;

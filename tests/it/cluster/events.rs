@@ -1,5 +1,6 @@
 //! Log lines for operators: each event has a line with the name of the member.
 
+use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType};

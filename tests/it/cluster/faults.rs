@@ -1,5 +1,7 @@
 //! Faults under load, with a checker for all answers that the clients have received.
 
+use harness::Members;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! A member takes part in consensus while it installs a snapshot file, however long that takes.
 
+use harness::Members;
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 

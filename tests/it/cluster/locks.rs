@@ -1,5 +1,6 @@
 //! Locks and elections of clients at different members, while the leader of the cluster fails.
 
+use harness::Members;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};

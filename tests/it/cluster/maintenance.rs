@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use harness::Members;
 use harness::http::HttpRequest;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use harness::history::check::Summary;
 use harness::history::cluster_trial::ClusterTrial;
 use harness::history::write_generator::ClientOptions;
-use harness::{Client, Cluster, ClusterOptions, Target, WAIT_TIMEOUT};
+use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use tonic::{Request, Status};
 

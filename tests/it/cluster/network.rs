@@ -1,6 +1,6 @@
 //! Network partitions, and damaged messages between members.
 
-use harness::NetworkFault;
+use harness::{Members, NetworkFault};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio_stream::StreamExt;

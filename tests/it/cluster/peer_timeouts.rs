@@ -1,6 +1,7 @@
 //! `--raft-read-timeout` and `--raft-write-timeout`, against a peer that accepts connections and
 //! does not respond. Without them, a member closes such connections after 2 and 3 seconds.
 
+use harness::Members;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;

@@ -1,6 +1,7 @@
 //! Messages that reach the wrong member, because their address belonged to another cluster or
 //! member before. Also clients of the peer port that are not members.
 
+use harness::Members;
 use harness::http::HttpRequest;
 use proto::internal::{LogId, Vote};
 use proto::peer::change_members_request::Change;

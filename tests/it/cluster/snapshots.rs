@@ -1,5 +1,6 @@
 //! Short logs, and members that need a snapshot because of them.
 
+use harness::Members;
 use harness::lag::{self, Absence, LagTest};
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::{CompactionRequest, SnapshotRequest};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use harness::{Client, Cluster, ClusterOptions, Target};
+use harness::{Client, Cluster, ClusterOptions, Members, Target};
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest};
 use proto::healthpb::HealthCheckRequest;
 use proto::healthpb::health_check_response::ServingStatus;

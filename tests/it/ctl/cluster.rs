@@ -5,8 +5,8 @@ use std::process::Output;
 use std::time::Duration;
 
 use harness::{
-    Cluster, ClusterOptions, Node, NodeOptions, Target, etcd_is_required, free_port, go_binary,
-    workspace_binary,
+    Cluster, ClusterOptions, Members as _, Node, NodeOptions, Target, etcd_is_required, free_port,
+    go_binary, workspace_binary,
 };
 use rustix::process::Signal;
 

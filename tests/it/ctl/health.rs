@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use harness::http::HttpRequest;
 use harness::{
-    Client, Cluster, ClusterOptions, Node, NodeOptions, Target, etcd_is_required, free_port,
-    go_binary, workspace_binary,
+    Client, Cluster, ClusterOptions, Members, Node, NodeOptions, Target, etcd_is_required,
+    free_port, go_binary, workspace_binary,
 };
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, StatusRequest};

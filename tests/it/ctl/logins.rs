@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::Command;
 
-use harness::{Cluster, ClusterOptions, Node, NodeOptions, Target, workspace_binary};
+use harness::{Cluster, ClusterOptions, Members, Node, NodeOptions, Target, workspace_binary};
 
 use super::run;
 use super::watch_process::WatchProcess;

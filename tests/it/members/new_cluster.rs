@@ -1,6 +1,6 @@
 //! `--force-new-cluster`: a member that has lost the others continues alone, as with etcd.
 
-use harness::{Client, Cluster, Target, etcd_is_required};
+use harness::{Client, Cluster, Members, Target, etcd_is_required};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 async fn put(client: &mut Client, key: &str) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use harness::{Cluster, EXIT_PERMANENT};
+use harness::{Cluster, EXIT_PERMANENT, Members};
 use tempfile::TempDir;
 
 use super::{STOPS_WITHIN, cluster, get, log_of_ended, put, wait_for};

@@ -1,6 +1,6 @@
 //! kvd starts on the data directory of etcd, with the flags of etcd.
 
-use harness::{EXIT_PERMANENT, WAIT_TIMEOUT};
+use harness::{EXIT_PERMANENT, Members, WAIT_TIMEOUT};
 
 use super::etcd::add_log_entries;
 use super::*;

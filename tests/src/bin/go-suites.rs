@@ -15,7 +15,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use harness::{Cluster, ClusterOptions, Target, build_programs};
+use harness::{Cluster, ClusterOptions, Members, Target, build_programs};
 use tokio::signal::unix::{SignalKind, signal};
 
 const USAGE: &str = "\

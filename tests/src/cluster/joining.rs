@@ -9,7 +9,7 @@ use proto::kvdpb::join_tokens_client::JoinTokensClient;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::{Cluster, WAIT_TIMEOUT};
-use crate::NodeOptions;
+use crate::{Members, NodeOptions};
 
 /// Each member has an address of its own, and so all have the same ports.
 const SECURE_PORT: u16 = 2379;

@@ -8,9 +8,10 @@
 mod certificates;
 mod joining;
 mod links;
+mod members;
 mod membership;
 mod proxies;
-mod state;
+mod snapshots;
 mod tun_network;
 
 use std::path::PathBuf;
@@ -18,13 +19,13 @@ use std::process::ExitStatus;
 
 use anyhow::{Context, Result};
 
-use crate::{Client, Node, NodeOptions, Target, free_port};
+use crate::{Node, NodeOptions, Target, free_port};
 
 use certificates::Certificates;
 use links::ClusterNetwork;
 
 pub use links::NetworkFault;
-pub use state::WAIT_TIMEOUT;
+pub use members::{Members, WAIT_TIMEOUT};
 pub use tun_network::enter_namespace;
 
 /// Options of a cluster. `ClusterOptions::new(target, 3)` has etcd's defaults, and links that can
@@ -312,20 +313,6 @@ impl Cluster {
         self.links.as_ref().expect("the options ask for links")
     }
 
-    /// The places of all members.
-    pub fn places(&self) -> std::ops::Range<usize> {
-        0..self.nodes.len()
-    }
-
-    /// The places of all members that run and are not paused.
-    pub fn running_places(&self) -> Vec<usize> {
-        self.places().filter(|place| self.is_responsive(*place)).collect()
-    }
-
-    pub fn is_responsive(&self, place: usize) -> bool {
-        self.nodes[place].pid().is_some() && !self.paused[place]
-    }
-
     pub fn node(&self, place: usize) -> &Node {
         &self.nodes[place]
     }
@@ -336,32 +323,38 @@ impl Cluster {
         &mut self.nodes[place]
     }
 
-    pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().map(Node::endpoint).collect()
-    }
-
-    /// Authenticates all further connections of this cluster as this user.
-    pub fn log_in(&mut self, name: &str, password: &str) {
-        self.user = Some((name.to_owned(), password.to_owned()));
-    }
-
-    /// Opens a connection to one member.
-    pub async fn client(&self, place: usize) -> Result<Client> {
-        let client = Client::connect(&self.nodes[place].endpoint()).await?;
-        match &self.user {
-            Some((name, password)) => Ok(client.log_in(name, password).await?),
-            None => Ok(client),
-        }
-    }
-
-    /// Last lines of all logs, for error messages.
-    pub fn log_tails(&self) -> String {
-        let tail = |node: &Node| format!("-- {}\n{}", node.options().name, node.log_tail());
-        self.nodes.iter().map(tail).collect::<Vec<_>>().join("\n")
-    }
-
     /// Keeps all temporary directories and returns their paths.
     pub fn keep_dirs(&mut self) -> Vec<PathBuf> {
         self.nodes.iter_mut().map(Node::keep_dir).collect()
+    }
+}
+
+impl Members for Cluster {
+    fn places(&self) -> std::ops::Range<usize> {
+        0..self.nodes.len()
+    }
+
+    fn is_responsive(&self, place: usize) -> bool {
+        self.nodes[place].pid().is_some() && !self.paused[place]
+    }
+
+    fn endpoint(&self, place: usize) -> String {
+        self.nodes[place].endpoint()
+    }
+
+    fn peer_url(&self, place: usize) -> String {
+        self.nodes[place].advertised_peer_url()
+    }
+
+    fn log(&self, place: usize) -> String {
+        self.nodes[place].log()
+    }
+
+    fn user(&self) -> Option<(String, String)> {
+        self.user.clone()
+    }
+
+    fn log_in(&mut self, name: &str, password: &str) {
+        self.user = Some((name.to_owned(), password.to_owned()));
     }
 }

@@ -18,7 +18,7 @@ use crate::history::inspect::inspect;
 use crate::history::record;
 use crate::history::wire::{self, Failure, Query};
 use crate::history::write_generator::ClientOptions;
-use crate::{Cluster, WAIT_TIMEOUT};
+use crate::{Cluster, Members, WAIT_TIMEOUT};
 
 /// Log messages of a member that serves clients before it has caught up with the others. Its
 /// answers may then be older than before.
@@ -52,9 +52,10 @@ impl std::fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// A cluster with its history over all rounds. Must be used inside of a multi-threaded runtime.
-pub struct ClusterTrial {
-    pub cluster: Cluster,
+/// A cluster with its history over all rounds. Must be used inside of a runtime: a multi-threaded
+/// one if the cluster blocks while it starts a member.
+pub struct ClusterTrial<C = Cluster> {
+    pub cluster: C,
     shared_state: Arc<SharedState>,
     checker: Checker,
     client_pool: Option<ClientPool>,
@@ -67,9 +68,9 @@ pub struct ClusterTrial {
     pub tally: Tally,
 }
 
-impl ClusterTrial {
+impl<C: Members> ClusterTrial<C> {
     /// Wraps a cluster without data.
-    pub fn new(cluster: Cluster, seed: u64) -> Self {
+    pub fn new(cluster: C, seed: u64) -> Self {
         Self {
             cluster,
             shared_state: Arc::default(),
@@ -171,7 +172,7 @@ impl ClusterTrial {
 
     fn ignore_early_reads(&mut self, round: &mut Round) {
         for place in self.cluster.places() {
-            let log = self.cluster.node(place).log();
+            let log = self.cluster.log(place);
             let count = EARLY_SERVING_MESSAGES.iter().map(|early| log.matches(early).count()).sum();
             if self.early_serving_counts.insert(place, count).unwrap_or(0) != count {
                 let reads = round.reads.iter_mut().filter(|read| read.member == Some(place));
@@ -197,7 +198,7 @@ impl ClusterTrial {
         loop {
             let places: Vec<usize> = self.cluster.places().collect();
             let place = *places.choose(&mut self.rng).context("there are members")?;
-            let endpoint = self.cluster.node(place).endpoint();
+            let endpoint = self.cluster.endpoint(place);
             round.replayed.clear();
             round.compacted = 0;
             match inspect(&endpoint, round, &self.shared_state, &mut self.rng).await {

@@ -15,7 +15,7 @@ use anyhow::{Result, ensure};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::{Cluster, ClusterOptions, ExpectedFiles, Target, check_files};
+use crate::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, check_files};
 use load::Load;
 pub use load::WriteCounts;
 

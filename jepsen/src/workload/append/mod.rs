@@ -15,7 +15,7 @@ use harness::history::data::Moment;
 use harness::workload::{
     ClientContext, ClientPool, Connection, Reconnect, WorkloadClient, client_rng, with_timeout,
 };
-use harness::{Client, Cluster};
+use harness::{Client, Members};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
@@ -39,7 +39,7 @@ const STEPS_MAX: usize = 4;
 
 /// History of the workload.
 #[derive(Default)]
-pub(crate) struct AppendHistory {
+pub struct AppendHistory {
     /// Last element that was assigned. Each round raises it to a multiple of
     /// [`ELEMENTS_PER_LIST_SET`].
     elements: u64,
@@ -77,7 +77,7 @@ struct List {
 }
 
 /// The workload in a round.
-pub(crate) struct AppendWorkload {
+pub struct AppendWorkload {
     /// First list of this round.
     first: u64,
 }
@@ -107,7 +107,7 @@ impl Workload for AppendWorkload {
         Self { first }
     }
 
-    async fn check(self, cluster: &Cluster, context: &AppendContext) -> Result<Vec<String>> {
+    async fn check(self, cluster: &impl Members, context: &AppendContext) -> Result<Vec<String>> {
         let lists = self.first..lists_of(context.history().elements).end;
         let last = cluster.wait("a read of all lists", async || {
             let mut client = cluster.any_client().await.ok()?;

@@ -70,7 +70,7 @@ impl RoleHistory {
 
 /// History of the workload.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct PermissionHistory {
+pub struct PermissionHistory {
     /// Roles of this round.
     pub(super) roles: BTreeMap<u64, RoleHistory>,
     /// Number above those of all roles of earlier rounds.

@@ -22,7 +22,7 @@ use harness::workload::{
     CALL_TIMEOUT, ClientContext, ClientPool, Connection, Reconnect, WorkloadClient, client_rng,
     with_timeout,
 };
-use harness::{Client, Cluster};
+use harness::{Client, Members};
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
@@ -37,7 +37,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::Workload;
-pub(crate) use history::PermissionHistory;
+pub use history::PermissionHistory;
 use history::{Attempt, Interval};
 
 /// Required average, both of allowed and of denied requests; a run with fewer proves too little,
@@ -50,7 +50,7 @@ const USER: &str = "guest";
 const OWN_KEY: &str = "home";
 
 /// Creates the users and enables authentication. Later calls through `cluster` are root's.
-pub(crate) async fn enable_auth(cluster: &mut Cluster) -> Result<()> {
+pub(crate) async fn enable_auth(cluster: &mut impl Members) -> Result<()> {
     let mut client = cluster.any_client().await?;
     for name in [ROOT, USER] {
         let password = name.to_owned();
@@ -73,7 +73,7 @@ pub(crate) async fn enable_auth(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The workload in a round.
-pub(crate) struct AuthWorkload;
+pub struct AuthWorkload;
 
 type AuthContext = ClientContext<PermissionHistory>;
 
@@ -81,7 +81,7 @@ impl Workload for AuthWorkload {
     const COMMAND: &'static str = "auth";
     type History = PermissionHistory;
 
-    async fn set_up(cluster: &mut Cluster) -> Result<()> {
+    async fn set_up(cluster: &mut impl Members) -> Result<()> {
         enable_auth(cluster).await
     }
 
@@ -107,7 +107,7 @@ impl Workload for AuthWorkload {
         Self
     }
 
-    async fn check(self, _: &Cluster, context: &AuthContext) -> Result<Vec<String>> {
+    async fn check(self, _: &impl Members, context: &AuthContext) -> Result<Vec<String>> {
         let mut history = context.history();
         let last = history.roles.keys().next_back();
         history.next_role = last.map_or(history.next_role, |last| last + 1);

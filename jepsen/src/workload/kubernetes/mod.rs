@@ -15,7 +15,7 @@ mod registry;
 
 use anyhow::{Context, Result, ensure};
 use harness::workload::{ClientPool, Reconnect, client_rng, with_timeout};
-use harness::{Client, Cluster, WAIT_TIMEOUT};
+use harness::{Client, Members, WAIT_TIMEOUT};
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use super::Workload;
 use object_writer::{Compactor, ObjectWriter};
 use reflector::Reflector;
-pub(crate) use registry::KubernetesHistory;
+pub use registry::KubernetesHistory;
 use registry::{ChangeOutcome, Object, Objects, Observation, Watcher};
 
 /// Required average; a run with fewer proves too little, and fails.
@@ -76,7 +76,7 @@ async fn list(client: &mut Client, kind: &str, revision: i64) -> Result<Option<(
 }
 
 /// Like [`list`], from any member of a healthy cluster.
-async fn list_from(cluster: &Cluster, kind: &str, revision: i64) -> Result<Objects> {
+async fn list_from(cluster: &impl Members, kind: &str, revision: i64) -> Result<Objects> {
     let list = async || {
         let mut client = cluster.any_client().await.ok()?;
         list(&mut client, kind, revision).await.transpose()
@@ -85,7 +85,7 @@ async fn list_from(cluster: &Cluster, kind: &str, revision: i64) -> Result<Objec
 }
 
 /// The workload in a round.
-pub(crate) struct KubernetesWorkload {
+pub struct KubernetesWorkload {
     fences: watch::Sender<Fences>,
     /// The watchers, which run until they have received the fences.
     reflectors: ClientPool<KubernetesHistory>,
@@ -131,7 +131,7 @@ impl Workload for KubernetesWorkload {
 
     async fn check(
         mut self,
-        cluster: &Cluster,
+        cluster: &impl Members,
         context: &KubernetesContext,
     ) -> Result<Vec<String>> {
         let mut fences = [0; KINDS.len()];
@@ -173,7 +173,11 @@ impl Workload for KubernetesWorkload {
 }
 
 /// Creates an object that no client changes, for the watchers to stop at. Returns its revision.
-async fn write_fence(cluster: &Cluster, context: &KubernetesContext, kind: &str) -> Result<i64> {
+async fn write_fence(
+    cluster: &impl Members,
+    context: &KubernetesContext,
+    kind: &str,
+) -> Result<i64> {
     let identity = context.history().new_identity();
     let object = Object { identity, updates: 0, modified: 0 };
     // A retry uses another key.
@@ -188,7 +192,7 @@ async fn write_fence(cluster: &Cluster, context: &KubernetesContext, kind: &str)
 /// Records for each watcher that has received its fence a list as of the revision that its copy has
 /// reached, for the checker to compare.
 async fn record_final_lists(
-    cluster: &Cluster,
+    cluster: &impl Members,
     context: &KubernetesContext,
     fences: Fences,
 ) -> Result<()> {
@@ -208,7 +212,7 @@ fn fences(kind: &str) -> String {
     prefix(kind) + "fence-"
 }
 
-async fn delete_fences(cluster: &Cluster, kind: &str) -> Result<()> {
+async fn delete_fences(cluster: &impl Members, kind: &str) -> Result<()> {
     let (key, range_end) = (fences(kind).into(), range_end_of(kind));
     let request = DeleteRangeRequest { key, range_end, ..Default::default() };
     with_timeout(cluster.any_client().await?.kv.delete_range(request)).await.map(drop)

@@ -109,7 +109,7 @@ impl Watcher {
 
 /// History of the workload: changes, and what the watchers received.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct KubernetesHistory {
+pub struct KubernetesHistory {
     identities: u64,
     /// Number of acknowledged and of unanswered updates, by identity, of the objects that existed
     /// when the round began or were created since.

@@ -45,7 +45,7 @@ pub(super) struct ObservedElection {
 
 /// History of all clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct LockHistory {
+pub struct LockHistory {
     pub(super) leases: Vec<Lease>,
     /// Intervals by lock.
     pub(super) holdings: BTreeMap<u64, Vec<HeldInterval>>,

@@ -19,7 +19,7 @@ use harness::history::data::Moment;
 use harness::workload::{
     ClientContext, ClientPool, Connection, Reconnect, WorkloadClient, client_rng, with_timeout,
 };
-use harness::{Client, Cluster};
+use harness::{Client, Members};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{
     CompactionRequest, Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
@@ -32,8 +32,9 @@ use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 
 use super::Workload;
+use history::HistorySize;
+pub use history::LockHistory;
 use history::{CounterHistory, HeldInterval, Lease, ObservedElection};
-pub(crate) use history::{HistorySize, LockHistory};
 
 /// Required average; a run with fewer proves too little, and fails.
 const LEASES_PER_ROUND_MIN: u64 = 5;
@@ -51,7 +52,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const WRITES_PER_COMPACTION: i64 = 16;
 
 /// The workload in a round.
-pub(crate) struct LockWorkload;
+pub struct LockWorkload;
 
 type LockContext = ClientContext<LockHistory>;
 
@@ -83,7 +84,7 @@ impl Workload for LockWorkload {
         Self
     }
 
-    async fn check(self, cluster: &Cluster, context: &LockContext) -> Result<Vec<String>> {
+    async fn check(self, cluster: &impl Members, context: &LockContext) -> Result<Vec<String>> {
         let all_end = cluster.wait("leases that no client renews end", async || {
             let mut client = cluster.any_client().await.ok()?;
             let answer = client.lease.lease_leases(LeaseLeasesRequest {}).await.ok()?;
@@ -114,7 +115,7 @@ impl Workload for LockWorkload {
 
 /// Ends the counters of a round. No client holds a lock at this point, so an increment that was not
 /// applied yet never will be.
-async fn finish_counters(cluster: &Cluster, context: &LockContext) -> Result<()> {
+async fn finish_counters(cluster: &impl Members, context: &LockContext) -> Result<()> {
     let mut client = cluster.any_client().await?;
     let counting = context.history().counting.clone();
     for (lock, count) in counting {

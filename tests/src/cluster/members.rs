@@ -1,0 +1,294 @@
+//! Requests to the members of a cluster, and waits for their state. They are the same for processes
+//! of this machine and for simulated ones.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use proto::etcdserverpb::{
+    HashKvRequest, HashKvResponse, Member, MemberAddRequest, MemberListRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
+};
+
+use crate::Client;
+
+/// Time limit of every wait. Far longer than needed, because test machines may be busy.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between two polls.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// Time limit of one Status or HashKV request. A slower member counts as silent.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit of one poll, which may send several requests.
+const POLL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Number of lines of each log in an error message.
+const TAIL_LINES: usize = 20;
+/// etcd's error for the promotion of a member that has a vote.
+const PROMOTED: &str = "etcdserver: can only promote a learner member";
+
+/// The members of a cluster, by their place from 0. The member at place 0 has the name `n1`.
+#[expect(async_fn_in_trait, reason = "no generic caller spawns these futures")]
+pub trait Members: Sized {
+    /// The places of all members.
+    fn places(&self) -> std::ops::Range<usize>;
+
+    /// True if a member runs and is not paused.
+    fn is_responsive(&self, place: usize) -> bool;
+
+    /// The URL of a member for clients.
+    fn endpoint(&self, place: usize) -> String;
+
+    /// The URL of a member for the others.
+    fn peer_url(&self, place: usize) -> String;
+
+    /// All that a member has logged, in all its runs.
+    fn log(&self, place: usize) -> String;
+
+    /// Name and password from [`Self::log_in`].
+    fn user(&self) -> Option<(String, String)>;
+
+    /// Authenticates all further connections of this cluster as this user.
+    fn log_in(&mut self, name: &str, password: &str);
+
+    /// The places of all members that run and are not paused.
+    fn running_places(&self) -> Vec<usize> {
+        self.places().filter(|place| self.is_responsive(*place)).collect()
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.places().map(|place| self.endpoint(place)).collect()
+    }
+
+    /// Last lines of all logs, for error messages.
+    fn log_tails(&self) -> String {
+        let tail = |place| {
+            let log = self.log(place);
+            let lines: Vec<&str> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
+            format!("-- n{}\n{tail}", place + 1)
+        };
+        self.places().map(tail).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Opens a connection to one member.
+    async fn client(&self, place: usize) -> Result<Client> {
+        let client = Client::connect(&self.endpoint(place)).await?;
+        match self.user() {
+            Some((name, password)) => Ok(client.log_in(&name, &password).await?),
+            None => Ok(client),
+        }
+    }
+
+    /// Response of a member to Status, or `None` if it is stopped, paused or silent.
+    async fn status(&self, place: usize) -> Option<StatusResponse> {
+        if !self.is_responsive(place) {
+            return None;
+        }
+        let ask = async {
+            let mut client = self.client(place).await.ok()?;
+            Some(client.maintenance.status(StatusRequest {}).await.ok()?.into_inner())
+        };
+        tokio::time::timeout(STATUS_TIMEOUT, ask).await.ok()?
+    }
+
+    /// ID of a running member.
+    async fn id(&self, place: usize) -> Result<u64> {
+        self.wait("it reports its ID", async || Some(self.status(place).await?.header?.member_id))
+            .await
+    }
+
+    /// Returns the leader when all members that run and are not paused agree on it.
+    async fn leader(&self) -> Result<usize> {
+        self.leader_of(&self.running_places()).await
+    }
+
+    /// Returns the leader of some members, when they agree that it is one of them.
+    async fn leader_of(&self, places: &[usize]) -> Result<usize> {
+        self.wait("they agree on a leader", async || agreed_leader(self, places).await).await
+    }
+
+    /// Raft term of a member.
+    async fn term(&self, place: usize) -> Result<u64> {
+        self.wait("it reports its term", async || Some(self.status(place).await?.raft_term)).await
+    }
+
+    async fn hash_kv(&self, place: usize, revision: i64) -> Result<HashKvResponse> {
+        let mut client = self.client(place).await?;
+        let answer = client.maintenance.hash_kv(HashKvRequest { revision }).await?;
+        Ok(answer.into_inner())
+    }
+
+    /// Waits until all members that run and are not paused have the same revision and the same
+    /// HashKV; returns that revision. Only for a cluster without writes.
+    ///
+    /// # Errors
+    /// If they still differ after [`WAIT_TIMEOUT`]. The error has the revision and hash of each.
+    async fn wait_converged(&self) -> Result<i64> {
+        let places = self.running_places();
+        let mut seen = Vec::new();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < deadline {
+            seen.clear();
+            for place in &places {
+                seen.push(hash_position(self, *place).await);
+            }
+            let first = seen.first().context("no member is running")?;
+            if let Some((revision, ..)) = *first
+                && seen.iter().all(|position| position == first)
+            {
+                return Ok(revision);
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        bail!(
+            "members {places:?} are not in step after {WAIT_TIMEOUT:?}: (revision, hash, compacted) \
+             {seen:?}\n{}",
+            self.log_tails()
+        )
+    }
+
+    /// Polls until `poll` returns a value.
+    ///
+    /// # Errors
+    /// If there is none after [`WAIT_TIMEOUT`]. The error has the state and the end of the log of each
+    /// member.
+    async fn wait<T>(&self, what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            // A call to a member that was paused in the meantime never returns.
+            let found = tokio::time::timeout(POLL_TIMEOUT, poll()).await;
+            if let Ok(Some(found)) = found {
+                return Ok(found);
+            }
+            if Instant::now() > deadline {
+                let how = self.describe().await;
+                bail!("not within {WAIT_TIMEOUT:?}: {what}\n{how}\n{}", self.log_tails());
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Describes the state of the members, one line for each.
+    async fn describe(&self) -> String {
+        let mut lines = Vec::new();
+        for place in self.places() {
+            let what = match self.status(place).await {
+                Some(status) => format!(
+                    "leader {:x}, term {}, index {}, applied {}, revision {}",
+                    status.leader,
+                    status.raft_term,
+                    status.raft_index,
+                    status.raft_applied_index,
+                    status.header.as_ref().map_or(0, |header| header.revision),
+                ),
+                None if self.is_responsive(place) => "silent".to_owned(),
+                None => "stopped or paused".to_owned(),
+            };
+            lines.push(format!("n{}: {what}", place + 1));
+        }
+        lines.join("\n")
+    }
+
+    /// Connects to the first member that accepts a connection, with or without a leader.
+    async fn any_client(&self) -> Result<Client> {
+        self.wait("a member takes connections", async || {
+            for place in self.running_places() {
+                if let Ok(client) = self.client(place).await {
+                    return Some(client);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    /// Returns the members by a linearizable request to any member.
+    async fn members(&self) -> Result<Vec<Member>> {
+        self.wait("a list of members", async || {
+            for place in self.running_places() {
+                if let Ok(members) = self.members_at(place).await {
+                    return Some(members);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    /// Returns the members by a linearizable request to one member.
+    async fn members_at(&self, place: usize) -> Result<Vec<Member>> {
+        let request = MemberListRequest { linearizable: true };
+        Ok(self.client(place).await?.cluster.member_list(request).await?.into_inner().members)
+    }
+
+    /// Removes a member, with `by` as the endpoint. Retries, because a cluster may be reported as
+    /// unhealthy shortly after a change of the membership or the leader, and while a member is
+    /// missing.
+    async fn remove(&self, by: usize, id: u64) -> Result<()> {
+        self.wait("the removal", async || {
+            let request = MemberRemoveRequest { id };
+            let answer = self.client(by).await.ok()?.cluster.member_remove(request).await;
+            // An earlier attempt may have succeeded.
+            let gone = |status: &tonic::Status| status.message().contains("not found");
+            answer.map_or_else(|status| gone(&status), |_| true).then_some(())
+        })
+        .await
+    }
+
+    /// Adds the member at `place`, with `by` as the endpoint; returns the new ID.
+    async fn add(&self, by: usize, place: usize, is_learner: bool) -> Result<u64> {
+        let url = self.peer_url(place);
+        self.wait("the addition", async || {
+            let request = MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner };
+            match self.client(by).await.ok()?.cluster.member_add(request).await {
+                Ok(answer) => Some(answer.into_inner().member?.id),
+                Err(_) => {
+                    // An earlier attempt may have succeeded.
+                    let members = self.members_at(by).await.ok()?;
+                    members.iter().find(|member| member.peer_ur_ls.contains(&url)).map(|m| m.id)
+                }
+            }
+        })
+        .await
+    }
+
+    /// Promotes a learner, with `by` as the endpoint. Retries until the learner has caught up.
+    async fn promote(&self, by: usize, id: u64) -> Result<()> {
+        self.wait("the promotion", async || {
+            let request = MemberPromoteRequest { id };
+            let answer = self.client(by).await.ok()?.cluster.member_promote(request).await;
+            // An earlier attempt may have succeeded.
+            let done = |status: &tonic::Status| status.message() == PROMOTED;
+            answer.map_or_else(|status| done(&status), |_| true).then_some(())
+        })
+        .await
+    }
+
+    /// Asks the leader once to transfer leadership to the member at `place`.
+    async fn move_leader(&self, place: usize) -> Result<()> {
+        let target_id = self.id(place).await?;
+        let leader = self.leader().await?;
+        let mut request = tonic::Request::new(MoveLeaderRequest { target_id });
+        request.set_timeout(WAIT_TIMEOUT);
+        self.client(leader).await?.maintenance.move_leader(request).await?;
+        Ok(())
+    }
+}
+
+async fn agreed_leader(cluster: &impl Members, places: &[usize]) -> Option<usize> {
+    let (mut leaders, mut ids) = (Vec::new(), Vec::new());
+    for place in places {
+        let status = cluster.status(*place).await?;
+        leaders.push((status.leader, status.raft_term));
+        ids.push(status.header?.member_id);
+    }
+    let first = *leaders.first()?;
+    let agreed = leaders.iter().all(|leader| *leader == first);
+    let place = places[ids.iter().position(|id| *id == first.0)?];
+    agreed.then_some(place)
+}
+
+/// Revision, hash and compacted revision of one member.
+async fn hash_position(cluster: &impl Members, place: usize) -> Option<(i64, u32, i64)> {
+    let ask = cluster.hash_kv(place, 0);
+    let answer = tokio::time::timeout(STATUS_TIMEOUT, ask).await.ok()?.ok()?;
+    Some((answer.hash_revision, answer.hash, answer.compact_revision))
+}

@@ -1,0 +1,58 @@
+//! Reads from kvd's logs which snapshots were sent and which log entries purged, because no API
+//! reports this.
+
+use anyhow::Result;
+use proto::etcdserverpb::LeaseGrantRequest;
+
+use super::{Cluster, Members};
+
+/// Log messages that are counted.
+const SENDING: &str = "sending a snapshot file";
+const RECEIVING: &str = "receiving a snapshot file";
+const INSTALLED: &str = "snapshot installed";
+const PURGED: &str = "log purged";
+
+impl Cluster {
+    /// Number of snapshots that a member began to send, in all its runs.
+    pub fn snapshots_sent(&self, place: usize) -> usize {
+        self.node(place).log().matches(SENDING).count()
+    }
+
+    /// Number of snapshots that a member began to receive, in all its runs.
+    pub fn snapshots_received(&self, place: usize) -> usize {
+        self.node(place).log().matches(RECEIVING).count()
+    }
+
+    /// Number of received snapshots that a member installed, in all its runs.
+    pub fn snapshots_installed(&self, place: usize) -> usize {
+        self.node(place).log().matches(INSTALLED).count()
+    }
+
+    /// Last index that a member has purged from its log, or 0.
+    pub fn purged(&self, place: usize) -> u64 {
+        let log = self.node(place).log();
+        let index =
+            |line: &str| line.split("index=").nth(1)?.split_whitespace().next()?.parse().ok();
+        log.lines().rev().find(|line| line.contains(PURGED)).and_then(index).unwrap_or(0)
+    }
+
+    /// Waits until a stopped member can only catch up by a snapshot: until all others have purged
+    /// every entry that the member may have.
+    ///
+    /// # Errors
+    /// If they do not purge that far although lease grants add entries.
+    pub async fn wait_purged_without(&self, away: usize) -> Result<()> {
+        let others: Vec<usize> =
+            self.running_places().into_iter().filter(|place| *place != away).collect();
+        let last = async || {
+            let leader = self.leader_of(&others).await.ok()?;
+            // All entries that the member may have precede this one.
+            let grant = LeaseGrantRequest { ttl: 60, id: 0 };
+            self.client(leader).await.ok()?.lease.lease_grant(grant).await.ok()?;
+            Some(self.status(leader).await?.raft_index)
+        };
+        let last = self.wait("the leader says how long its log is", last).await?;
+        let purged = async || others.iter().all(|place| self.purged(*place) >= last).then_some(());
+        self.wait(&format!("logs are purged up to {last}"), purged).await
+    }
+}
