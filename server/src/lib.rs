@@ -58,6 +58,7 @@ pub mod config;
 mod allocator;
 mod consensus;
 pub mod limits;
+pub mod observer;
 mod stop;
 
 mod remedy;

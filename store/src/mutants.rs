@@ -1,6 +1,7 @@
-//! Injected bugs: known bugs that the fault runs must find. `kvjepsen mutants` injects them one
-//! after the other, with the environment variable `MUTANT`. Without the feature `mutants` there are
-//! none: [`injected`] is always false, and the compiler removes the code that depends on it.
+//! Injected bugs: known bugs that the fault runs must find. `kvjepsen mutants` and `kvsim --mutants`
+//! inject them one after the other, with the environment variable `MUTANT`. Without the feature
+//! `mutants` there are none: [`injected`] is always false, and the compiler removes the code that
+//! depends on it.
 
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,45 @@ pub enum Bug {
     NewLeaderEndsLeases,
     ForgetsRenewals,
     LocksWithoutWaiting,
+    // Disks that lose synced writes or sync slowly. Only `kvsim` looks for these.
+    IgnoresLostEntries,
+    GivesUpSlowVotes,
+}
+
+impl Bug {
+    pub const ALL: [Self; 31] = [
+        Self::AcknowledgesBeforeSync,
+        Self::AcknowledgesBeforeWriting,
+        Self::SkipsSyncs,
+        Self::ForgetsTruncations,
+        Self::LosesNewestEntries,
+        Self::AppliesTwiceAfterRestart,
+        Self::LosesRowAtCheckpoint,
+        Self::CompactsLiveRow,
+        Self::ReadsWhatIsCompacted,
+        Self::ReadsThePresentForThePast,
+        Self::GuardsAlwaysHold,
+        Self::LeavesOperationOut,
+        Self::DeletesOneTooFew,
+        Self::VersionsOutliveDeletion,
+        Self::NestedTransactionsNeedNothing,
+        Self::SnapshotWithoutLeases,
+        Self::SnapshotSkipsEntry,
+        Self::VotesForEverybody,
+        Self::CountsAbsentVotes,
+        Self::LeaderReadsWithoutQuorum,
+        Self::FollowerReadsWithoutLeader,
+        Self::SendsAgainWhatMayHaveArrived,
+        Self::SkipsRevisionCatchingUp,
+        Self::RepeatsRevisionCaughtUp,
+        Self::ProgressAheadOfEvents,
+        Self::JumpsInSilence,
+        Self::NewLeaderEndsLeases,
+        Self::ForgetsRenewals,
+        Self::LocksWithoutWaiting,
+        Self::IgnoresLostEntries,
+        Self::GivesUpSlowVotes,
+    ];
 }
 
 /// True if the running program has this bug.
@@ -51,7 +91,9 @@ pub const fn injected(_: Bug) -> bool {
 
 #[cfg(feature = "mutants")]
 pub fn injected(bug: Bug) -> bool {
-    static INJECTED: std::sync::LazyLock<Option<String>> =
-        std::sync::LazyLock::new(|| std::env::var("MUTANT").ok());
-    INJECTED.as_ref().is_some_and(|injected| *injected == format!("{bug:?}"))
+    static INJECTED: std::sync::LazyLock<Option<Bug>> = std::sync::LazyLock::new(|| {
+        let name = std::env::var("MUTANT").ok()?;
+        Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == name)
+    });
+    *INJECTED == Some(bug)
 }

@@ -115,7 +115,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "server/src/",
-        "main lib process http monitor api join backup maintenance replica raft lease watch auth storage net telemetry config allocator consensus limits stop remedy versions",
+        "main lib process http monitor api join backup maintenance replica raft lease watch auth storage net telemetry config allocator consensus limits observer stop remedy versions",
     ),
     ("utl/src/", "main cmd create source member print format signals failure program"),
 ];
@@ -244,8 +244,13 @@ fn every_injected_bug_is_used_and_tested() {
         if !sources.iter().any(|(_, text)| text.contains(&plant)) {
             found.push(format!("{mutant} is planted nowhere"));
         }
-        if !text("jepsen/src/cmd/mutants.rs").contains(&format!("(\"{mutant}\"")) {
-            found.push(format!("{mutant} is not hunted"));
+        if !text("store/src/mutants.rs").contains(&format!("Self::{mutant},")) {
+            found.push(format!("{mutant} is not in Bug::ALL"));
+        }
+        let is_for_kvsim = list.split_once("Only `kvsim`").unwrap().1.contains(mutant);
+        let is_listed = text("jepsen/src/cmd/mutants.rs").contains(&format!("(\"{mutant}\""));
+        if !is_for_kvsim && !is_listed {
+            found.push(format!("kvjepsen has no run for {mutant}"));
         }
     }
     expect_none("bugs that are planted on purpose are there to be found", &found);

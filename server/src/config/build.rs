@@ -98,6 +98,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         log_cache_bytes: memory_bytes(s, &memory::LOG_CACHE, 0)?,
         recent_bytes_max: memory_bytes(s, &memory::RECENT_ROWS, 1 << 20)?,
         client_memory_bytes: memory_bytes(s, &memory::CLIENTS, 16 << 20)?,
+        log_segment_bytes: super::LOG_SEGMENT_BYTES,
         row_cache_bytes: bytes(s, "row-cache-bytes", 0, MEMORY_BYTES_MAX)? as usize,
         disk_reserve: Some(bytes(s, "disk-reserve-bytes", 0, i64::MAX)?).filter(|bytes| *bytes > 0),
         lock_memory: flag("memory-mlock")?,

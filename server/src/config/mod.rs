@@ -152,6 +152,8 @@ pub struct Config {
     pub defragment_threshold: Option<u64>,
     /// True if gRPC's health service reports `NOT_SERVING` during a defragmentation.
     pub unhealthy_while_defragmenting: bool,
+    /// Size of a file of the log. It has no option: only `kvsim` uses smaller files.
+    pub log_segment_bytes: u64,
     /// Bytes of log entries in memory that are not applied or replicated.
     pub log_cache_bytes: usize,
     /// Limit in bytes for rows in memory that no checkpoint has moved to the engine yet.
@@ -262,7 +264,7 @@ impl Config {
     /// enough for the log to continue while deletes and compactions free space.
     pub fn disk_reserve_bytes(&self, disk_bytes: u64) -> u64 {
         let share = (disk_bytes / 20).min(DISK_RESERVE_BYTES_MAX);
-        self.disk_reserve.unwrap_or(share).max(2 * LOG_SEGMENT_BYTES)
+        self.disk_reserve.unwrap_or(share).max(2 * self.log_segment_bytes)
     }
 }
 

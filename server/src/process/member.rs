@@ -222,6 +222,7 @@ fn open_log(
     known: Option<Identity>,
 ) -> anyhow::Result<(Wal, Recovered)> {
     let options = WalOptions {
+        segment_bytes: config.log_segment_bytes,
         cache_bytes: config.log_cache_bytes,
         fsync: config.fsync,
         ..WalOptions::new(|fatal| stop::fatal(&fatal))

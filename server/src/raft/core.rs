@@ -35,6 +35,7 @@ use crate::lease::{self, Lessor, PendingLeaseRequest};
 use crate::limits;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions};
 use crate::net::tls::Connector;
+use crate::observer;
 use crate::raft::admission::AdmissionControl;
 use crate::raft::peer_pages::PeerPages;
 use crate::raft::requests::{
@@ -451,6 +452,9 @@ impl RaftDriver {
         let store = self.context.current.load();
         if store.is_removed(self.context.member_id) {
             crate::stop::stop_removed_member();
+        }
+        if let Some(observer) = observer::get().filter(|_| leader == self.context.member_id) {
+            observer.leads(term);
         }
         let is_learner = store.is_learner(self.context.member_id);
         self.standing.send_if_modified(|standing| {

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use openraft::alias::LogIdOf;
 use proto::peer;
 use proto::peer::peer_client::PeerClient;
+use store::mutants::{Bug, injected};
 
 use super::core::RaftNode;
 use super::peer_channel::PeerChannel;
@@ -122,7 +123,9 @@ impl Elections {
             .granted_vote
             .is_some_and(|(of, at)| of + 1 == term && at.elapsed() < self.leader_timeout);
         let is_early = now < self.first_campaign;
-        let may = !is_early && !promised && !is_candidate && !voted && known.requests == 0;
+        let waits_for_votes =
+            (is_candidate || voted || known.requests > 0) && !injected(Bug::GivesUpSlowVotes);
+        let may = !is_early && !promised && !waits_for_votes;
         if may {
             known.own_pre_vote_round = Some(PreVoteRound { term, last, at: now });
         }

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use proto::internal;
 use proto::peer::AppendRequest;
 use store::LogId;
+use store::mutants::{Bug, injected};
 use store::mvcc::Member;
 
 use super::log::Log;
@@ -97,6 +98,9 @@ impl LogCheck {
 
     /// Checks a heartbeat or a message with entries.
     pub fn append(&self, request: &AppendRequest) -> Result<(), Contradiction> {
+        if injected(Bug::IgnoresLostEntries) {
+            return Ok(());
+        }
         if let Some(acknowledged) = id(request.acknowledged) {
             self.check_acknowledged(acknowledged)?;
         }

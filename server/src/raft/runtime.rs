@@ -16,6 +16,7 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{
     TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch,
 };
+use store::mutants::{Bug, injected};
 
 thread_local! {
     /// True if an [`OwnDeadline`] was polled and is pending. Read by the [`Timeout`] around it.
@@ -55,7 +56,7 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(output) = self.call.as_mut().poll(context) {
             return Poll::Ready(Ok(output));
         }
-        if HAS_OWN_DEADLINE.take() {
+        if HAS_OWN_DEADLINE.take() && !injected(Bug::GivesUpSlowVotes) {
             return Poll::Pending;
         }
         self.deadline.as_mut().poll(context).map(|()| Err(Elapsed))

@@ -22,6 +22,7 @@ use super::types::{self, Entry, Outcome, Proposal, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
 use crate::limits;
+use crate::observer;
 use crate::raft::requests::{CompletionQueues, ProposalWaiter};
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::snapshots::SnapshotInfo;
@@ -113,16 +114,19 @@ impl StateMachine {
             }
             (None, _) => store.apply(id, ApplyInput::Blank).map_err(io::Error::other)?,
         };
+        let proposal = match &entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal),
+            _ => None,
+        };
+        if let Some(observer) = observer::get() {
+            observer.applied(id, proposal.map_or(&[], Proposal::command_bytes), &applied, store);
+        }
         run.events.extend(applied.events);
         if let Some(deletion) = applied.deferred {
             self.hub.publish(std::mem::take(&mut run.events));
             self.finish_beside(store.clone(), deletion);
         }
         let outcome = Outcome(applied.outcome);
-        let proposal = match &entry.payload {
-            EntryPayload::Normal(proposal) => Some(proposal),
-            _ => None,
-        };
         run.written_bytes += proposal.map_or(0, Proposal::command_len);
         if let Some(responder) = responder {
             run.answer_bytes += outcome.held_bytes();

@@ -121,7 +121,7 @@ impl Proposal {
         Some((u64::from_be_bytes(*origin), u64::from_be_bytes(*number)))
     }
 
-    fn command_bytes(&self) -> &[u8] {
+    pub fn command_bytes(&self) -> &[u8] {
         match self.0.first() {
             Some(&FORWARDED) => &self.0[FORWARDED_HEAD..],
             _ => &self.0[COMMAND_HEAD..],
