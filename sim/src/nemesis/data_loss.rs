@@ -1,0 +1,117 @@
+//! Faults that Raft does not tolerate: disks that lose synced writes, old images, and copies.
+//!
+//! No system keeps its guarantees if such a member votes at the wrong moment. So the member starts
+//! only after all others have applied an entry that it does not know. From then on, each guarantee
+//! must hold, whatever other faults there are. The member may stop, and is replaced then.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use harness::EXIT_PERMANENT;
+use os::{Crash, Exit, LinkFault};
+use tokio::time::{sleep, timeout};
+
+use super::{Nemesis, POLL_INTERVAL, RECOVERY_TIME, last_for, wait_ended};
+use crate::cluster::{DATA_DIR, Damage, Membership, Node};
+use crate::plan::{DataLoss, FAULT_TIME};
+
+/// Time in which a follower without its entries must stop, while the leader stays the same.
+const DETECTION_TIME: Duration = Duration::from_secs(15);
+/// Time after which the leader certainly has the acknowledgement of an entry that a follower without
+/// faults has applied.
+const ACKNOWLEDGEMENT_TIME: Duration = Duration::from_secs(1);
+
+pub fn damage_file(node: &Node, directory: &str) {
+    if let Some((path, offset)) = node.machine.damage_file(directory) {
+        os::trace(&format!("== a bit flips in {path} of {}, in byte {offset}", node.name));
+    }
+}
+
+impl Nemesis<'_> {
+    pub async fn lose_data(&self, place: usize, loss: DataLoss, duration: Duration) {
+        let _unchanged = self.membership.lock().await;
+        let node = &self.cluster.nodes[place];
+        let (machine, _down) = (node.machine, node.hold_down());
+        node.add_damage(Damage::LostData);
+        match loss {
+            DataLoss::IgnoredSyncs => {
+                machine.ignore_syncs(true);
+                last_for(duration).await;
+                machine.crash(Crash::PowerCut);
+                machine.ignore_syncs(false);
+            }
+            DataLoss::OldImage => {
+                let image = machine.disk_image();
+                last_for(duration).await;
+                machine.crash(Crash::Kill);
+                machine.restore_disk(image);
+            }
+            DataLoss::TornSectors(operations) => {
+                machine.plan_crash(Crash::TornPowerCut, operations);
+                wait_ended(node, duration).await;
+                machine.crash(Crash::TornPowerCut);
+            }
+            DataLoss::DamagedByte => {
+                let directory = if rand::random() { "wal" } else { "snap" };
+                damage_file(node, &format!("{DATA_DIR}/member/{directory}"));
+                last_for(duration).await;
+                machine.crash(Crash::Kill);
+            }
+        }
+        self.catch_up(Some(place)).await;
+    }
+
+    pub async fn put_back_image_of_follower(&self, place: usize) -> Result<()> {
+        let _unchanged = self.membership.lock().await;
+        let node = &self.cluster.nodes[place];
+        self.catch_up(None).await;
+        let (image, leader) = (node.machine.disk_image(), self.cluster.last_leader());
+        self.catch_up(None).await;
+        sleep(ACKNOWLEDGEMENT_TIME).await;
+        let is_follower = leader.is_some_and(|(_, leader)| leader != place);
+        if !is_follower || node.membership.get() == Membership::Failed {
+            return Ok(());
+        }
+        let down = node.hold_down();
+        node.add_damage(Damage::LostData);
+        node.machine.crash(Crash::Kill);
+        node.machine.restore_disk(image);
+        self.catch_up(Some(place)).await;
+        drop(down);
+        let has_failed = async {
+            while node.membership.get() != Membership::Failed {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        ensure!(
+            timeout(DETECTION_TIME, has_failed).await.is_ok()
+                || self.cluster.last_leader() != leader,
+            "a member without entries that it has acknowledged continues: {} runs on an old image \
+             for {DETECTION_TIME:?}",
+            node.name
+        );
+        Ok(())
+    }
+
+    /// The copy must stop, at the latest when the other faults have ended.
+    pub async fn copy_disk(&self, place: usize, reaches_original: bool) -> Result<()> {
+        let unchanged = self.membership.lock().await;
+        let original = &self.cluster.nodes[place];
+        self.catch_up(None).await;
+        let copy = self.cluster.copy(place, original.machine.disk_image());
+        self.catch_up(None).await;
+        let _cut = (!reaches_original)
+            .then(|| copy.machine.add_link_fault(original.machine, LinkFault::Cut));
+        drop(unchanged);
+        let mut process = copy.start(&self.cluster.ledger);
+        let deadline = os::elapsed().max(FAULT_TIME) + 2 * RECOVERY_TIME;
+        while process.exit() != Some(Exit::Code(EXIT_PERMANENT)) {
+            ensure!(os::elapsed() < deadline, "a copy of a member continues: {}", original.name);
+            if process.exit().is_some() {
+                process = copy.start(&self.cluster.ledger);
+            }
+            sleep(5 * POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

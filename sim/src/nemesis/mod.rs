@@ -1,0 +1,227 @@
+//! Injects the faults of a plan. Each is a task that undoes its fault after its duration, or at the
+//! end of [`FAULT_TIME`].
+
+mod data_loss;
+mod operator;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures_util::future::{join_all, try_join_all};
+use harness::Members;
+use os::{Crash, LinkFault, LinkFaultGuard};
+use rand::Rng;
+use tokio::sync::{Mutex, RwLock};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Cluster, DATA_DIR, Damage, Node};
+use crate::plan::{FAULT_TIME, Fault, Links, PlannedFault, REDUNDANT_MEMBERS, Target};
+
+/// Time in which a cluster with a majority and without other faults must commit a write.
+pub const RECOVERY_TIME: Duration = Duration::from_secs(30);
+/// Interval of the checks if something has happened.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Nemesis<'a> {
+    cluster: &'a Cluster,
+    /// Faults share this lock. One that must be the only one holds it alone.
+    active: RwLock<()>,
+    /// Held while the membership changes, and while it must not.
+    membership: Mutex<()>,
+}
+
+/// Sleeps for the duration of a fault.
+async fn last_for(duration: Duration) {
+    sleep(duration.min(FAULT_TIME.saturating_sub(os::elapsed()))).await;
+}
+
+/// Waits until the process of a member has ended, at most for the duration of a fault.
+async fn wait_ended(node: &Node, duration: Duration) {
+    let ended = async {
+        while node.process().is_some() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = ended => {}
+        () = last_for(duration) => {}
+    }
+}
+
+impl<'a> Nemesis<'a> {
+    pub fn new(cluster: &'a Cluster) -> Self {
+        Self { cluster, active: RwLock::new(()), membership: Mutex::new(()) }
+    }
+
+    /// Returns when all faults are undone.
+    ///
+    /// # Errors
+    /// If the cluster does not react to a fault as it must.
+    pub async fn run(&self, faults: &[PlannedFault]) -> Result<()> {
+        try_join_all(faults.iter().map(|planned| self.run_fault(planned))).await.map(drop)
+    }
+
+    async fn run_fault(&self, planned: &PlannedFault) -> Result<()> {
+        sleep(planned.at.saturating_sub(os::elapsed())).await;
+        // The test's process may just have continued after a pause. This lets its clients send.
+        sleep(Duration::from_micros(rand::rng().random_range(0..3000))).await;
+        let is_alone = matches!(planned.fault, Fault::OldImageOfFollower | Fault::SlowElection(_));
+        let _guards = match is_alone {
+            true => (None, Some(self.active.write().await)),
+            false => (Some(self.active.read().await), None),
+        };
+        if os::elapsed() >= FAULT_TIME {
+            return Ok(());
+        }
+        let places = match planned.target {
+            Target::Leader => vec![self.cluster.last_leader().map_or(0, |(_, place)| place)],
+            Target::Member(place) => vec![place],
+            Target::All => self.cluster.places().collect(),
+        };
+        let names: Vec<&str> =
+            places.iter().map(|place| &*self.cluster.nodes[*place].name).collect();
+        let PlannedFault { number, fault, duration, .. } = *planned;
+        os::trace(&format!("== fault {number} begins: {fault:?} at {}", names.join(", ")));
+        try_join_all(places.iter().map(|place| self.inject(fault, *place, duration))).await?;
+        os::trace(&format!("== fault {number} has ended"));
+        Ok(())
+    }
+
+    async fn inject(&self, fault: Fault, place: usize, duration: Duration) -> Result<()> {
+        let node = &self.cluster.nodes[place];
+        match fault {
+            Fault::Crash(kind, operations) => crash(node, kind, operations, duration).await,
+            Fault::Stop => stop(node, duration).await,
+            Fault::Pause => pause(node, duration).await,
+            Fault::Link(fault, links) => {
+                let _guards = self.add_link_faults(place, fault, links);
+                last_for(duration).await;
+            }
+            Fault::ResetConnections => self.reset_connections(node, duration).await,
+            Fault::SlowDisk(most) => {
+                node.machine.set_sync_time(most / 4..=most);
+                last_for(duration).await;
+                node.reset_sync_time();
+            }
+            Fault::FullDisk(free) => {
+                node.machine.limit_free_space(Some(free));
+                last_for(duration).await;
+                node.machine.limit_free_space(None);
+            }
+            Fault::DamageEngine => {
+                node.add_damage(Damage::Engine);
+                data_loss::damage_file(node, &format!("{DATA_DIR}/member/db"));
+            }
+            Fault::ClockJump(seconds) => {
+                let wall = node.machine.wall_clock().as_secs().saturating_add_signed(seconds);
+                node.machine.set_wall_clock(Duration::from_secs(wall));
+            }
+            // Other faults may prevent the transfer.
+            Fault::MoveLeader => drop(timeout(duration, self.cluster.move_leader(place)).await),
+            Fault::Replace { as_learner } => self.replace(place, as_learner, duration).await,
+            Fault::LoseData(loss) => self.lose_data(place, loss, duration).await,
+            Fault::CopyDisk { reaches_original } => self.copy_disk(place, reaches_original).await?,
+            Fault::OldImageOfFollower => self.put_back_image_of_follower(place).await?,
+            Fault::SlowElection(sync_time) => self.elect_on_slow_disks(sync_time).await?,
+        }
+        Ok(())
+    }
+
+    fn add_link_faults(&self, place: usize, fault: LinkFault, links: Links) -> Vec<LinkFaultGuard> {
+        let (nodes, all) = (&self.cluster.nodes, self.cluster.places());
+        let next = (place + 1) % nodes.len();
+        let in_pair = |it| it == place || it == next;
+        let is_hit = |&(from, to): &(usize, usize)| {
+            from != to
+                && match links {
+                    Links::From => from == place,
+                    Links::To => to == place,
+                    Links::Both => from == place || to == place,
+                    Links::Neighbour => in_pair(from) && in_pair(to),
+                    Links::Pair => in_pair(from) != in_pair(to),
+                }
+        };
+        let pairs = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
+        let add = |(from, to): (usize, usize)| {
+            nodes[from].machine.add_link_fault(nodes[to].machine, fault)
+        };
+        pairs.filter(is_hit).map(add).collect()
+    }
+
+    async fn reset_connections(&self, node: &Node, duration: Duration) {
+        let resets = self.cluster.nodes.iter().filter(|other| other.name != node.name);
+        let resets = resets.map(async |other| {
+            loop {
+                node.machine.reset_connections(other.machine);
+                sleep(Duration::from_millis(rand::rng().random_range(1..1000))).await;
+                sleep(Duration::from_micros(rand::rng().random_range(0..3000))).await;
+            }
+        });
+        tokio::select! {
+            biased;
+            () = last_for(duration) => {}
+            _ = join_all(resets) => {}
+        }
+    }
+
+    async fn elect_on_slow_disks(&self, sync_time: Duration) -> Result<()> {
+        let _unchanged = self.membership.lock().await;
+        self.catch_up(None).await;
+        let has_majority = self.cluster.present_places().len() >= REDUNDANT_MEMBERS;
+        let Some((term, leader)) = self.cluster.last_leader().filter(|_| has_majority) else {
+            return Ok(());
+        };
+        let nodes = &self.cluster.nodes;
+        nodes.iter().for_each(|node| node.machine.set_sync_time(sync_time..=sync_time));
+        let _down = nodes[leader].hold_down();
+        nodes[leader].machine.crash(Crash::Kill);
+        // The clients may send more than such disks take, so no single write has a time limit.
+        let committed = async {
+            while self.cluster.ledger.last_applied().term <= term {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        ensure!(
+            timeout(RECOVERY_TIME, committed).await.is_ok(),
+            "no leader commits an entry within {RECOVERY_TIME:?}, with syncs of {sync_time:?}"
+        );
+        nodes.iter().for_each(Node::reset_sync_time);
+        Ok(())
+    }
+}
+
+/// A planned crash may also hit the next process, while it recovers from an earlier one.
+async fn crash(node: &Node, kind: Crash, operations: Option<u32>, duration: Duration) {
+    if let Some(operations) = operations {
+        node.machine.plan_crash(kind, operations);
+        let crashed = async {
+            while node.machine.has_planned_crash() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = crashed => {}
+            () = last_for(FAULT_TIME) => {}
+        }
+    }
+    let _down = node.hold_down();
+    node.machine.crash(kind);
+    last_for(duration).await;
+}
+
+async fn stop(node: &Node, duration: Duration) {
+    let _down = node.hold_down();
+    node.process().into_iter().for_each(os::Process::terminate);
+    last_for(duration).await;
+}
+
+async fn pause(node: &Node, duration: Duration) {
+    let Some(process) = node.process() else { return };
+    process.pause();
+    node.is_paused.set(true);
+    last_for(duration).await;
+    process.resume();
+    node.is_paused.set(false);
+}
