@@ -141,14 +141,16 @@ impl Observer for MemberObserver {
 
     fn applied(&self, id: LogId, command: &[u8], result: &ApplyResult, store: &Store) {
         let events = result.events.iter().flat_map(|revision| &revision.events);
-        let sizes = store.sizes();
+        let (sizes, leases) = (store.sizes(), store.leases());
         let state = State {
             revision: store.revision(),
             compacted: store.compacted(),
             keys: sizes.keys,
             live_bytes: sizes.live_bytes,
             events_hash: hash(events.map(|event| event.kv.as_bytes())),
-            leases_hash: hash(store.leases().iter().map(|lease| lease.id.to_le_bytes())),
+            leases_hash: hash(
+                leases.iter().flat_map(|it| [it.id, it.ttl, it.remaining]).map(i64::to_le_bytes),
+            ),
             members_hash: members_hash(store),
             auth_revision: store.auth().revision(),
         };

@@ -7,7 +7,7 @@
 //!  plan       what a seed stands for: members, settings, workload, faults
 //!  clients    the workloads and checkers of kvjepsen
 //!  nemesis/   injects the faults, and changes the membership as an operator does
-//!  cluster/   the machines; each member is `server::run`, restarted as systemd does
+//!  cluster/   the machines; each member is `server::run`; restarts them, and checks each exit
 //!  ledger     checks every election and every applied entry inside the members
 //! ```
 //!

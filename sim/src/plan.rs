@@ -57,6 +57,7 @@ pub struct Settings {
     pub recent_bytes_max: usize,
     pub cache_bytes: usize,
     pub snapshot_entries: u64,
+    /// The election timeout is five heartbeats, and at least a second.
     pub heartbeat_millis: u64,
     pub pre_vote: bool,
 }
@@ -95,7 +96,7 @@ pub enum Fault {
     SlowDisk(Duration),
     /// The disk has only this many bytes free.
     FullDisk(usize),
-    /// A bit of the engine's files flips while the member runs.
+    /// A bit of the engine's files flips while the member runs. It is killed after the duration.
     DamageEngine,
     /// The wall clock jumps by this many seconds, back to 1970 at most.
     ClockJump(i64),
@@ -158,18 +159,20 @@ type Draw = fn(&mut StdRng) -> Fault;
 const KINDS: &[Draw] = &[
     |rng| Fault::Crash(Crash::Kill, operations(rng)),
     |rng| Fault::Crash(Crash::PowerCut, operations(rng)),
-    |rng| Fault::Crash(Crash::PowerCut, Some(spread(rng, 1, 300) as u32)),
+    |rng| Fault::Crash(Crash::PowerCut, Some(log_uniform(rng, 1, 300) as u32)),
     |_| Fault::Stop,
     |_| Fault::Pause,
     |rng| Fault::Link(LinkFault::Cut, links(rng)),
     |_| Fault::Link(LinkFault::Cut, Links::Both),
     |rng| Fault::Link(LinkFault::Loss(rng.random_range(2..50)), links(rng)),
-    |rng| Fault::Link(LinkFault::Delay(Duration::from_millis(spread(rng, 20, 3000))), links(rng)),
+    |rng| {
+        Fault::Link(LinkFault::Delay(Duration::from_millis(log_uniform(rng, 20, 3000))), links(rng))
+    },
     |_| Fault::ResetConnections,
-    |rng| Fault::SlowDisk(Duration::from_millis(spread(rng, 20, 10_000))),
-    |rng| Fault::FullDisk(spread(rng, 1, 1 << 10) as usize / 4 * 4096),
+    |rng| Fault::SlowDisk(Duration::from_millis(log_uniform(rng, 20, 10_000))),
+    |rng| Fault::FullDisk(log_uniform(rng, 1, 1 << 10) as usize / 4 * 4096),
     |_| Fault::DamageEngine,
-    |rng| Fault::ClockJump(pick(rng, &[-1, 1]) * spread(rng, 1, 1 << 32).cast_signed()),
+    |rng| Fault::ClockJump(pick(rng, &[-1, 1]) * log_uniform(rng, 1, 1 << 32).cast_signed()),
     |_| Fault::MoveLeader,
     |rng| Fault::Replace { as_learner: rng.random() },
     |rng| Fault::SlowElection(Duration::from_millis(rng.random_range(300..=700))),
@@ -191,13 +194,13 @@ fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
 
 /// Draws a number so that each power of two is as likely as the next. It uses no floating-point
 /// function, whose results may differ between machines.
-fn spread(rng: &mut StdRng, min: u64, max: u64) -> u64 {
+fn log_uniform(rng: &mut StdRng, min: u64, max: u64) -> u64 {
     let power = 1 << rng.random_range(min.ilog2()..=max.ilog2());
     rng.random_range(power..2 * power).clamp(min, max)
 }
 
 fn operations(rng: &mut StdRng) -> Option<u32> {
-    rng.random_bool(0.5).then(|| spread(rng, 1, 300) as u32)
+    rng.random_bool(0.5).then(|| log_uniform(rng, 1, 300) as u32)
 }
 
 fn links(rng: &mut StdRng) -> Links {
@@ -208,23 +211,26 @@ impl Plan {
     pub fn draw(seed: u64) -> Self {
         use Workload::{Append, Auth, Kubernetes, Leases, Mixed};
         let rng = &mut StdRng::seed_from_u64(!seed);
-        let members = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5]);
+        let members = pick(rng, &[1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5]);
         let has_bad_disk = members >= REDUNDANT_MEMBERS && rng.random_ratio(1, 3);
         let bad_disk = has_bad_disk.then(|| rng.random_range(0..members));
         let grows = !has_bad_disk && rng.random_ratio(1, 5);
-        let sync_time = Duration::from_micros(spread(rng, 100, 30_000));
+        let sync_time = Duration::from_micros(log_uniform(rng, 100, 30_000));
         Self {
             seed,
             machines: (0..members).map(|_| MachinePlan::draw(rng, sync_time)).collect(),
             founders: if grows { rng.random_range(1..=members) } else { members },
             workload: pick(rng, &[Mixed, Mixed, Mixed, Mixed, Append, Kubernetes, Leases, Auth]),
-            client_pause: Duration::from_millis(pick(rng, &[0, 500, 500, 1000, 1000, 1000])),
+            client_pause: Duration::from_millis(pick(
+                rng,
+                &[0, 500, 500, 500, 1000, 1000, 1000, 1000],
+            )),
             settings: Settings {
                 log_segment_bytes: pick(rng, &[64, 256, 1024]) << 10,
                 recent_bytes_max: pick(rng, &[128, 256, 1024]) << 10,
                 cache_bytes: pick(rng, &[0, 16, 1024]) << 10,
-                snapshot_entries: spread(rng, 32, 500),
-                heartbeat_millis: pick(rng, &[100, 200, 200, 200, 200, 200]),
+                snapshot_entries: log_uniform(rng, 24, 255),
+                heartbeat_millis: pick(rng, &[100, 200, 200, 300, 300, 300]),
                 pre_vote: rng.random_ratio(7, 8),
             },
             faults: draw_faults(rng, members, bad_disk),
@@ -259,6 +265,7 @@ fn draw_faults(rng: &mut StdRng, members: usize, bad_disk: Option<usize>) -> Vec
         let target = match (bad_disk, fault) {
             // The member with the bad disk may stop at any time, so the others have to stay.
             (Some(_), Fault::SlowElection(_)) => continue,
+            (_, Fault::SlowElection(_)) if members < REDUNDANT_MEMBERS => continue,
             (Some(place), Fault::Replace { .. }) => Target::Member(place),
             (Some(place), _) if fault.breaks_raft_model() => Target::Member(place),
             _ if fault.may_hit_all() && rng.random_ratio(1, 6) => Target::All,
@@ -266,7 +273,7 @@ fn draw_faults(rng: &mut StdRng, members: usize, bad_disk: Option<usize>) -> Vec
             _ => Target::Member(rng.random_range(0..members)),
         };
         let at = Duration::from_millis(rng.random_range(0..FAULT_TIME.as_millis() as u64));
-        let duration = Duration::from_millis(spread(rng, 128, 16_000));
+        let duration = Duration::from_millis(log_uniform(rng, 128, 16_000));
         faults.push(PlannedFault { number: 0, at, duration, target, fault });
     }
     faults.sort_by_key(|fault| fault.at);
@@ -277,7 +284,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, machines, founders, workload, client_pause, settings, faults } = self;
         let members = machines.len();
-        writeln!(f, "seed {seed}: {members} members, of which {founders} found the cluster")?;
+        writeln!(f, "seed {seed}: {members} members, {founders} of them from the start")?;
         writeln!(f, "workload {workload:?}, with pauses of {client_pause:?}")?;
         writeln!(f, "{settings:?}")?;
         for (machine, number) in machines.iter().zip(1..) {

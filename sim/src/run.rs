@@ -66,7 +66,7 @@ fn test_process(plan: &Plan, ledger: &Ledger, trace: Trace) -> ! {
             () = sleep(RUN_TIME_MAX) => Err(anyhow::anyhow!("the run does not end")),
         }
     });
-    match result {
+    match result.and_then(|summary| cluster.check_logs().map(|()| summary)) {
         Ok(summary) => os::trace(&format!("== {} entries; {summary}", ledger.last_applied().index)),
         Err(fault) => ledger.fail(format!("{fault:#}")),
     }

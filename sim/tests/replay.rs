@@ -41,7 +41,7 @@ fn the_trace_does_not_change_a_run_and_the_faults_do() {
 fn wrong_arguments_exit_with_2() {
     for (arguments, text) in [
         ("--seed x", "invalid value 'x'"),
-        ("--seeds 1 --only 2", "--seed <SEED>"),
+        ("--seeds 1 --only 2", "cannot be used with"),
         ("--seed 10 --only 99", "seed 10 has no fault 99"),
         ("--seed 1 --bug Unknown", "--bug"),
     ] {

@@ -66,6 +66,7 @@ impl WorkloadRun {
             rounds += 1;
             let mut rng = round_rng(seed, rounds);
             let mut clients = ClientPool::new(cluster.endpoints(), history.clone());
+            W::fill_log(&mut clients);
             let workload = W::start(&mut clients, rng.random());
             let steps = self.fault_run.round_schedule(&cluster, &nemesis, &mut rng)?;
             let checked = async {

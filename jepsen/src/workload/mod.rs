@@ -33,6 +33,10 @@ pub trait Workload: Sized {
     /// Starts the clients.
     fn start(clients: &mut ClientPool<Self::History>, seed: u64) -> Self;
 
+    /// Starts a client that writes enough for snapshots, if the workload's own writes are too small
+    /// for the lowest `--snapshot-log-bytes`.
+    fn fill_log(_: &mut ClientPool<Self::History>) {}
+
     /// Returns a line for each violation. The clients have ended, and the cluster is healthy.
     ///
     /// # Errors

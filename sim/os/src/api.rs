@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use rand::seq::IndexedRandom;
+use rand::seq::SliceRandom;
 
 use crate::calls::last_call;
 use crate::disk::{Crash, DISK_BYTES, Disk, FileSystem, ROOT, SyncTime};
@@ -44,6 +44,25 @@ impl Drop for LinkFaultGuard {
     }
 }
 
+/// A crash that is canceled when this is dropped.
+#[must_use]
+pub struct PlannedCrash {
+    machine: Machine,
+    key: u64,
+}
+
+impl PlannedCrash {
+    pub fn has_happened(&self) -> bool {
+        self.machine.with_disk(|disk| disk.operations > self.key)
+    }
+}
+
+impl Drop for PlannedCrash {
+    fn drop(&mut self) {
+        self.machine.with_disk(|disk| disk.planned_crashes.remove(&self.key));
+    }
+}
+
 impl Machine {
     /// Adds a machine with an empty disk. Its clocks advance by `clock_speed` seconds in a second.
     pub fn new(name: &str, clock_speed: f64) -> Self {
@@ -74,13 +93,11 @@ impl Machine {
     }
 
     /// Makes the machine crash after this many more changes and syncs of its disk.
-    pub fn plan_crash(self, crash: Crash, operations: u32) {
-        self.with_disk(|disk| disk.planned_crash = Some((crash, operations)));
-    }
-
-    /// True until the next crash.
-    pub fn has_planned_crash(self) -> bool {
-        self.with_disk(|disk| disk.planned_crash.is_some())
+    pub fn plan_crash(self, crash: Crash, operations: u32) -> PlannedCrash {
+        PlannedCrash {
+            machine: self,
+            key: self.with_disk(|disk| disk.plan_crash(crash, operations)),
+        }
     }
 
     pub fn wall_clock(self) -> Duration {
@@ -125,12 +142,16 @@ impl Machine {
         self.with_disk(|disk| disk.files = image.0);
     }
 
-    /// Flips one bit in a random file below a directory. Returns the file and the offset.
+    /// Flips one bit in one of the files below a directory that have data. Returns the file and the
+    /// offset.
     pub fn damage_file(self, directory: &str) -> Option<(String, usize)> {
         with_kernel(|kernel| {
             let files = &mut kernel.machines[self.0].disk.files;
-            let (path, inode) = files.files_below(directory).choose(&mut kernel.random)?.clone();
-            Some((path, files.file(inode).ok()?.damage(&mut kernel.random)?))
+            let mut found = files.files_below(directory);
+            found.shuffle(&mut kernel.random);
+            found.into_iter().find_map(|(path, inode)| {
+                Some((path, files.file(inode).ok()?.damage(&mut kernel.random)?))
+            })
         })
     }
 

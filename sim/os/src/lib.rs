@@ -32,7 +32,7 @@ mod host;
 mod kernel;
 mod network;
 
-pub use api::{DiskImage, LinkFaultGuard, Machine, Process, elapsed, end_run, trace};
+pub use api::{DiskImage, LinkFaultGuard, Machine, PlannedCrash, Process, elapsed, end_run, trace};
 pub use disk::{Crash, SyncTime};
 pub use host::{Options, Report, run};
 pub use kernel::Exit;

@@ -91,11 +91,11 @@ mod simulated {
 
     pub(super) fn a_planned_crash_comes_between_two_disk_operations() {
         let machine = Machine::new("crashes", 1.0);
-        machine.plan_crash(Crash::Kill, 3);
+        let crash = machine.plan_crash(Crash::Kill, 3);
         let writes = start(machine, || {
             (0..10).for_each(|number| drop(File::create(format!("/{number}")).unwrap()));
         });
-        assert_eq!(wait(writes), Exit::Killed);
+        assert_eq!((wait(writes), crash.has_happened()), (Exit::Killed, true));
         expect_success(start(machine, || assert_eq!(fs::read_dir("/").unwrap().count(), 3)));
     }
 

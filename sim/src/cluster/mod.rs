@@ -1,5 +1,6 @@
 //! The machines of a run, and the member on each of them.
 
+mod end;
 mod process;
 mod supervisor;
 
@@ -12,6 +13,7 @@ use os::{Crash, DiskImage, Machine, Process};
 
 use crate::ledger::Ledger;
 use crate::plan::{MachinePlan, Plan};
+pub use end::End;
 pub use process::DATA_DIR;
 use process::{CLIENT_PORT, MemberOptions, PEER_PORT};
 
@@ -38,6 +40,8 @@ pub struct Node {
     options: RefCell<MemberOptions>,
     /// All processes so far. Only the last one may run.
     processes: RefCell<Vec<Process>>,
+    /// The last process that has received SIGTERM.
+    terminated: Cell<Option<Process>>,
     /// Number of the processes whose end the supervisor has checked.
     checked: Cell<usize>,
     /// Number of [`DownGuard`]s.
@@ -140,6 +144,7 @@ impl Node {
             plan,
             options: RefCell::new(options),
             processes: RefCell::default(),
+            terminated: Cell::new(None),
             checked: Cell::new(0),
             held_down: Cell::new(0),
         };
@@ -163,6 +168,14 @@ impl Node {
     /// Returns the process that runs.
     pub fn process(&self) -> Option<Process> {
         self.processes.borrow().last().copied().filter(|process| process.exit().is_none())
+    }
+
+    /// Sends SIGTERM.
+    pub fn terminate(&self) {
+        if let Some(process) = self.process() {
+            self.terminated.set(Some(process));
+            process.terminate();
+        }
     }
 
     pub fn hold_down(&self) -> DownGuard<'_> {

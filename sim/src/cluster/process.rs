@@ -27,6 +27,7 @@ impl MemberOptions {
             format!("--listen-peer-urls=http://0.0.0.0:{PEER_PORT}"),
             format!("--log-level={}", if is_verbose { "debug" } else { "info" }),
             format!("--heartbeat-interval={}", settings.heartbeat_millis),
+            format!("--election-timeout={}", 1000.max(5 * settings.heartbeat_millis)),
             format!("--pre-vote={}", settings.pre_vote),
             format!("--snapshot-count={}", settings.snapshot_entries),
             "--log-retention-bytes=0".to_owned(),

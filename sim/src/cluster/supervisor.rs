@@ -3,30 +3,45 @@
 
 use std::time::Duration;
 
-use harness::EXIT_PERMANENT;
+use anyhow::{Result, bail};
 use os::{Exit, Process};
 
-use super::{Cluster, Damage, Membership, Node};
+use super::{Cluster, End, Membership, Node};
 
 /// Interval at which processes that have ended are started again.
 const RESTART_INTERVAL: Duration = Duration::from_millis(250);
-/// Text of ENOSPC.
-const DISK_FULL: &str = "No space left on device";
-/// Part of the path of sled's source files, in the message of a panic.
-const ENGINE_SOURCE: &str = "/sled-";
-/// Number of lines at the end of a log in which the cause of an exit stands.
-const LAST_LINES: usize = 12;
+/// Part of the log lines that openraft writes with a function's name.
+const OPENRAFT_ERROR: &str = " ERROR openraft";
+/// Start of the errors of a new member that reaches no other, or only one that lags.
+const NO_MEMBER_LIST: &str = "kvd: --initial-cluster";
 
 impl Cluster {
     /// Runs until the run ends.
     pub async fn supervise(&self) -> ! {
         loop {
-            self.nodes.iter().for_each(|node| self.look_after(node));
+            self.nodes.iter().for_each(|node| self.check_and_restart(node));
             tokio::time::sleep(RESTART_INTERVAL).await;
         }
     }
 
-    fn look_after(&self, node: &Node) {
+    /// Checks that openraft has logged no error in a process that continued. An operator can do
+    /// nothing about such a line.
+    pub fn check_logs(&self) -> Result<()> {
+        for node in self.nodes.iter() {
+            for process in node.processes.borrow().iter() {
+                let has_failed =
+                    !matches!(process.exit(), None | Some(Exit::Killed | Exit::Code(0)));
+                let output = if has_failed { String::new() } else { process.output() };
+                let is_unexpected = |line: &&str| line.contains(OPENRAFT_ERROR);
+                if let Some(line) = output.lines().find(is_unexpected) {
+                    bail!("a member logs an error and continues: {}: {line}", node.name);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_and_restart(&self, node: &Node) {
         if node.process().is_some() {
             return;
         }
@@ -43,33 +58,26 @@ impl Cluster {
 
 impl Node {
     fn check_exit(&self, process: Process) -> Result<(), String> {
-        let exit = process.exit().expect("the process has ended");
-        let (membership, damage) = (self.membership.get(), self.damage.get());
-        let output = process.output();
-        let last_lines: Vec<&str> = output.lines().rev().take(LAST_LINES).collect();
-        let says = |text| last_lines.iter().any(|line| line.contains(text));
+        let (end, membership) = (End::of(process), self.membership.get());
         let is_removed = matches!(membership, Membership::Leaving | Membership::Outside);
-        let has_cause = match exit {
-            Exit::Killed | Exit::Code(0) => true,
-            Exit::Code(code) if code == EXIT_PERMANENT && is_removed => true,
-            Exit::Code(code) if code == EXIT_PERMANENT && damage == Damage::LostData => {
-                self.membership.set(Membership::Failed);
-                true
+        let is_caused_by_disk = end.is_caused_by_full_disk() || end.is_caused_by(self.damage.get());
+        let has_cause = match end.exit {
+            Exit::Killed => true,
+            Exit::Code(0) => self.terminated.get() == Some(process),
+            Exit::Code(1) if membership == Membership::Joining => {
+                end.says(NO_MEMBER_LIST) || end.has_no_data() || is_caused_by_disk
             }
-            // A new member exits if it cannot reach the others.
-            Exit::Code(1) => {
-                says(DISK_FULL) || damage != Damage::None || membership == Membership::Joining
-            }
-            Exit::Code(_) => false,
-            // sled panics on some kinds of damage, and on a full disk.
-            Exit::Aborted => says(ENGINE_SOURCE) && (damage != Damage::None || says(DISK_FULL)),
+            // A removed member exits with this code after any error.
+            _ if is_removed && end.is_permanent() => true,
+            _ => is_caused_by_disk,
         };
-        if has_cause {
-            return Ok(());
+        if !has_cause {
+            return Err(format!("a member ends by itself: {} {end}", self.name));
         }
-        let is_cause =
-            |line: &&&str| ["kvd: ", " ERROR ", "panicked"].iter().any(|it| line.contains(*it));
-        let cause = last_lines.iter().find(is_cause).unwrap_or(&"");
-        Err(format!("a member ends by itself: {} {exit}: {cause}", self.name))
+        let needs_replacement = end.is_permanent() || end.has_no_data();
+        if membership == Membership::Member && needs_replacement {
+            self.membership.set(Membership::Failed);
+        }
+        Ok(())
     }
 }

@@ -27,6 +27,9 @@ Examples:
 
 Exit code 0: no fault was found. 1: a seed has shown a fault. 2: the run could not be made.";
 
+/// The options that run more than one seed.
+const SEARCHES: [&str; 4] = ["seeds", "minutes", "named", "mutants"];
+
 /// Run whole clusters of kvd with faults in a deterministic simulation, and check them
 #[derive(Debug, Parser)]
 #[command(name = "kvsim", version, max_term_width = 100, after_help = EXAMPLES)]
@@ -42,19 +45,19 @@ struct Cli {
     #[arg(long, group = "what", value_parser = clap::value_parser!(u32).range(1..))]
     minutes: Option<u32>,
     /// Run the seeds of sim/seeds.txt
-    #[arg(long, group = "what")]
+    #[arg(long, group = "what", conflicts_with = "bug")]
     named: bool,
     /// Plant each known bug, and count the seeds until it is found; needs the feature `mutants`
     #[arg(long, group = "what")]
     mutants: bool,
     /// Inject only the faults with these numbers; 0 for none
-    #[arg(long, requires = "seed", value_name = "NUMBERS", value_delimiter = ',')]
+    #[arg(long, conflicts_with_all = SEARCHES, value_name = "NUMBERS", value_delimiter = ',')]
     only: Option<Vec<usize>>,
     /// Trace the debug logs and each applied entry; the run stays the same
-    #[arg(short, long, requires = "seed")]
+    #[arg(short, long, conflicts_with_all = SEARCHES)]
     verbose: bool,
     /// Print only the last line of a replay
-    #[arg(short, long, requires = "seed", conflicts_with = "verbose")]
+    #[arg(short, long, conflicts_with_all = SEARCHES, conflicts_with = "verbose")]
     quiet: bool,
     /// First seed [default: a random one, or 1 with --mutants]
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seed", "named"])]
@@ -66,7 +69,7 @@ struct Cli {
     #[arg(short, long, value_name = "COUNT")]
     jobs: Option<NonZeroUsize>,
     /// Run the seed in this process, with its environment: for a debugger or a profiler
-    #[arg(long, requires = "seed", conflicts_with = "bug")]
+    #[arg(long, conflicts_with_all = SEARCHES, conflicts_with = "bug")]
     in_process: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::child::Case;
 use super::{print, search};
@@ -23,6 +23,7 @@ fn seeds() -> Result<Vec<(u64, &'static str)>> {
 /// Returns true if no seed shows a fault.
 pub fn run(jobs: usize) -> Result<bool> {
     let (seeds, mut are_ok) = (seeds()?, true);
+    ensure!(!seeds.is_empty(), "sim/seeds.txt has no seed");
     let cases = seeds.iter().map(|(seed, _)| Case { seed: *seed, only: None, bug: None });
     search::run_all(cases, jobs, |case, verdict| {
         let names = seeds.iter().filter(|(seed, _)| *seed == case.seed);

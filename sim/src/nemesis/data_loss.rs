@@ -7,24 +7,29 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::EXIT_PERMANENT;
-use os::{Crash, Exit, LinkFault};
+use os::{Crash, LinkFault};
 use tokio::time::{sleep, timeout};
 
-use super::{Nemesis, POLL_INTERVAL, RECOVERY_TIME, last_for, wait_ended};
-use crate::cluster::{DATA_DIR, Damage, Membership, Node};
+use super::{Nemesis, POLL_INTERVAL, RECOVERY_TIME, crash_after, last_for};
+use crate::cluster::{DATA_DIR, Damage, End, Membership, Node};
 use crate::plan::{DataLoss, FAULT_TIME};
 
+/// Parts of the log lines with which a copy stops.
+const COPY_ERRORS: [&str; 3] = ["is a copy", "was copied", "has been permanently removed"];
 /// Time in which a follower without its entries must stop, while the leader stays the same.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 /// Time after which the leader certainly has the acknowledgement of an entry that a follower without
 /// faults has applied.
 const ACKNOWLEDGEMENT_TIME: Duration = Duration::from_secs(1);
 
-pub fn damage_file(node: &Node, directory: &str) {
-    if let Some((path, offset)) = node.machine.damage_file(directory) {
-        os::trace(&format!("== a bit flips in {path} of {}, in byte {offset}", node.name));
-    }
+/// Flips a bit in a part of the data directory, if that has any data.
+pub fn damage_file(node: &Node, part: &str, damage: Damage) {
+    let Some((path, offset)) = node.machine.damage_file(&format!("{DATA_DIR}/member/{part}"))
+    else {
+        return os::trace(&format!("== no bit flips: {part} of {} has no data", node.name));
+    };
+    os::trace(&format!("== a bit flips in {path} of {}, in byte {offset}", node.name));
+    node.add_damage(damage);
 }
 
 impl Nemesis<'_> {
@@ -47,13 +52,10 @@ impl Nemesis<'_> {
                 machine.restore_disk(image);
             }
             DataLoss::TornSectors(operations) => {
-                machine.plan_crash(Crash::TornPowerCut, operations);
-                wait_ended(node, duration).await;
-                machine.crash(Crash::TornPowerCut);
+                crash_after(node, Crash::TornPowerCut, operations, duration).await;
             }
             DataLoss::DamagedByte => {
-                let directory = if rand::random() { "wal" } else { "snap" };
-                damage_file(node, &format!("{DATA_DIR}/member/{directory}"));
+                damage_file(node, if rand::random() { "wal" } else { "snap" }, Damage::LostData);
                 last_for(duration).await;
                 machine.crash(Crash::Kill);
             }
@@ -70,6 +72,7 @@ impl Nemesis<'_> {
         sleep(ACKNOWLEDGEMENT_TIME).await;
         let is_follower = leader.is_some_and(|(_, leader)| leader != place);
         if !is_follower || node.membership.get() == Membership::Failed {
+            os::trace("== the fault is skipped: the member is no follower");
             return Ok(());
         }
         let down = node.hold_down();
@@ -98,20 +101,22 @@ impl Nemesis<'_> {
         let unchanged = self.membership.lock().await;
         let original = &self.cluster.nodes[place];
         self.catch_up(None).await;
+        let damage = original.damage.get();
         let copy = self.cluster.copy(place, original.machine.disk_image());
         self.catch_up(None).await;
         let _cut = (!reaches_original)
             .then(|| copy.machine.add_link_fault(original.machine, LinkFault::Cut));
         drop(unchanged);
-        let mut process = copy.start(&self.cluster.ledger);
+        let process = copy.start(&self.cluster.ledger);
         let deadline = os::elapsed().max(FAULT_TIME) + 2 * RECOVERY_TIME;
-        while process.exit() != Some(Exit::Code(EXIT_PERMANENT)) {
+        while process.exit().is_none() {
             ensure!(os::elapsed() < deadline, "a copy of a member continues: {}", original.name);
-            if process.exit().is_some() {
-                process = copy.start(&self.cluster.ledger);
-            }
             sleep(5 * POLL_INTERVAL).await;
         }
+        // The original may have been damaged before, or replaced meanwhile.
+        let end = End::of(process);
+        let has_cause = end.is_permanent() && COPY_ERRORS.iter().any(|text| end.says(text));
+        ensure!(has_cause || end.is_caused_by(damage), "a copy ends for another cause: it {end}");
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use rand::Rng;
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, DATA_DIR, Damage, Node};
+use crate::cluster::{Cluster, Damage, Node};
 use crate::plan::{FAULT_TIME, Fault, Links, PlannedFault, REDUNDANT_MEMBERS, Target};
 
 /// Time in which a cluster with a majority and without other faults must commit a write.
@@ -35,17 +35,18 @@ async fn last_for(duration: Duration) {
     sleep(duration.min(FAULT_TIME.saturating_sub(os::elapsed()))).await;
 }
 
-/// Waits until the process of a member has ended, at most for the duration of a fault.
-async fn wait_ended(node: &Node, duration: Duration) {
-    let ended = async {
-        while node.process().is_some() {
+/// Crashes a machine after some operations of its disk, or else after `latest`.
+async fn crash_after(node: &Node, kind: Crash, operations: u32, latest: Duration) {
+    let planned = node.machine.plan_crash(kind, operations);
+    let happened = async {
+        while !planned.has_happened() {
             sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
         biased;
-        () = ended => {}
-        () = last_for(duration) => {}
+        () = happened => {}
+        () = last_for(latest) => node.machine.crash(kind),
     }
 }
 
@@ -72,6 +73,7 @@ impl<'a> Nemesis<'a> {
             false => (Some(self.active.read().await), None),
         };
         if os::elapsed() >= FAULT_TIME {
+            os::trace(&format!("== fault {} is skipped: its time has passed", planned.number));
             return Ok(());
         }
         let places = match planned.target {
@@ -110,8 +112,9 @@ impl<'a> Nemesis<'a> {
                 node.machine.limit_free_space(None);
             }
             Fault::DamageEngine => {
-                node.add_damage(Damage::Engine);
-                data_loss::damage_file(node, &format!("{DATA_DIR}/member/db"));
+                data_loss::damage_file(node, "db", Damage::Engine);
+                last_for(duration).await;
+                node.machine.crash(Crash::Kill);
             }
             Fault::ClockJump(seconds) => {
                 let wall = node.machine.wall_clock().as_secs().saturating_add_signed(seconds);
@@ -170,6 +173,7 @@ impl<'a> Nemesis<'a> {
         self.catch_up(None).await;
         let has_majority = self.cluster.present_places().len() >= REDUNDANT_MEMBERS;
         let Some((term, leader)) = self.cluster.last_leader().filter(|_| has_majority) else {
+            os::trace("== the fault is skipped: the cluster has too few members");
             return Ok(());
         };
         let nodes = &self.cluster.nodes;
@@ -191,29 +195,20 @@ impl<'a> Nemesis<'a> {
     }
 }
 
-/// A planned crash may also hit the next process, while it recovers from an earlier one.
+/// A planned crash may also hit a later process, while it recovers from another crash. The member may
+/// start again before the crash is noticed, and stays up then.
 async fn crash(node: &Node, kind: Crash, operations: Option<u32>, duration: Duration) {
-    if let Some(operations) = operations {
-        node.machine.plan_crash(kind, operations);
-        let crashed = async {
-            while node.machine.has_planned_crash() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = crashed => {}
-            () = last_for(FAULT_TIME) => {}
-        }
+    match operations {
+        Some(operations) => crash_after(node, kind, operations, FAULT_TIME).await,
+        None => node.machine.crash(kind),
     }
     let _down = node.hold_down();
-    node.machine.crash(kind);
     last_for(duration).await;
 }
 
 async fn stop(node: &Node, duration: Duration) {
     let _down = node.hold_down();
-    node.process().into_iter().for_each(os::Process::terminate);
+    node.terminate();
     last_for(duration).await;
 }
 

@@ -97,7 +97,8 @@ pub trait Members: Sized {
 
     /// Returns the leader when all members that run and are not paused agree on it.
     async fn leader(&self) -> Result<usize> {
-        self.leader_of(&self.running_places()).await
+        let agreed = async || agreed_leader(self, &self.running_places()).await;
+        self.wait("they agree on a leader", agreed).await
     }
 
     /// Returns the leader of some members, when they agree that it is one of them.

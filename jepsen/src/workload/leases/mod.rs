@@ -66,7 +66,6 @@ impl Workload for LockWorkload {
 
     fn start(clients: &mut ClientPool<LockHistory>, seed: u64) -> Self {
         let context = clients.context().clone();
-        clients.start(0, Reconnect::ToNextMember, LogFiller);
         for member in clients.members() {
             for office in ELECTIONS {
                 let mut history = context.history();
@@ -82,6 +81,10 @@ impl Workload for LockWorkload {
             clients.start(client_id as usize, Reconnect::ToNextMember, client);
         }
         Self
+    }
+
+    fn fill_log(clients: &mut ClientPool<LockHistory>) {
+        clients.start(0, Reconnect::ToNextMember, LogFiller);
     }
 
     async fn check(self, cluster: &impl Members, context: &LockContext) -> Result<Vec<String>> {

@@ -9,13 +9,13 @@ use crate::host::{Argument, with_kernel};
 use crate::kernel::{CallResult, Descriptor, Errno, Kernel, Source};
 
 pub fn call(number: c_long, [a, mut b, c, d, ..]: Arguments) -> Option<CallResult> {
-    let descriptor = a.descriptor();
+    let descriptor = a.unsigned();
     Some(match number {
         libc::SYS_read | libc::SYS_recvfrom => read(descriptor, b.slice_mut(c.size())),
         libc::SYS_write | libc::SYS_sendto => write(descriptor, b.slice(c.size())),
         libc::SYS_writev => {
             let mut bytes = Vec::new();
-            for (buffer, length) in b.buffers(c.descriptor()) {
+            for (buffer, length) in b.buffers(c.unsigned()) {
                 bytes.extend_from_slice(buffer.slice(length));
             }
             write(descriptor, &bytes)
@@ -32,8 +32,8 @@ pub fn call(number: c_long, [a, mut b, c, d, ..]: Arguments) -> Option<CallResul
             kernel.polls.epolls.push(Default::default());
             Ok(kernel.add_descriptor(Descriptor::Epoll(kernel.polls.epolls.len() - 1)))
         }),
-        libc::SYS_epoll_ctl => change_epoll(descriptor, b.int(), c.descriptor(), d),
-        libc::SYS_epoll_wait => wait_for_events(descriptor, b.slice_mut(c.descriptor()), d.int()),
+        libc::SYS_epoll_ctl => change_epoll(descriptor, b.int(), c.unsigned(), d),
+        libc::SYS_epoll_wait => wait_for_events(descriptor, b.slice_mut(c.unsigned()), d.int()),
         _ => return None,
     })
 }

@@ -20,7 +20,7 @@ const STALLED_ONE_IN: u32 = 100;
 const ENTRY_HEAD_BYTES: usize = 19;
 
 pub fn call(number: c_long, [a, mut b, c, d, ..]: Arguments) -> Option<CallResult> {
-    let file = with_kernel(|kernel| kernel.open_file(a.descriptor()));
+    let file = with_kernel(|kernel| kernel.open_file(a.unsigned()));
     Some(match number {
         libc::SYS_pread64 => file.and_then(|it| read(&it, Some(d.size()), b.slice_mut(c.size()))),
         libc::SYS_pwrite64 => file.and_then(|it| write(&it, Some(d.size()), b.slice(c.size()))),
@@ -44,7 +44,7 @@ pub fn call(number: c_long, [a, mut b, c, d, ..]: Arguments) -> Option<CallResul
             0
         }),
         libc::SYS_flock => file.and_then(|it| with_kernel(|kernel| kernel.lock_file(&it))),
-        libc::SYS_getdents64 => file.and_then(|it| list(&it, b.slice_mut(c.descriptor()))),
+        libc::SYS_getdents64 => file.and_then(|it| list(&it, b.slice_mut(c.unsigned()))),
         // The standard library reads and writes then.
         libc::SYS_copy_file_range | libc::SYS_sendfile => Err(Errno(libc::ENOSYS)),
         _ => return None,

@@ -14,7 +14,7 @@ struct Path(Argument, Argument);
 
 pub fn call(number: c_long, [a, b, c, d, e, _]: Arguments) -> Option<CallResult> {
     let path = |text| Path(Argument::WORKING_DIRECTORY, text);
-    let open_inode = || with_kernel(|kernel| Ok(kernel.open_file(a.descriptor())?.inode));
+    let open_inode = || with_kernel(|kernel| Ok(kernel.open_file(a.unsigned())?.inode));
     Some(match number {
         libc::SYS_open => open(path(a), b.int()),
         libc::SYS_openat => open(Path(a, b), c.int()),
@@ -22,8 +22,8 @@ pub fn call(number: c_long, [a, b, c, d, e, _]: Arguments) -> Option<CallResult>
         libc::SYS_unlink => remove(path(a), false),
         libc::SYS_rmdir => remove(path(a), true),
         libc::SYS_unlinkat => remove(Path(a, b), c.int() == libc::AT_REMOVEDIR),
-        libc::SYS_rename => rename(path(a), path(b), Argument::ZERO),
-        libc::SYS_renameat2 => rename(Path(a, b), Path(c, d), e),
+        libc::SYS_rename => rename(path(a), path(b), 0),
+        libc::SYS_renameat2 => rename(Path(a, b), Path(c, d), e.int()),
         libc::SYS_linkat => link(Path(a, b), Path(c, d)),
         libc::SYS_access => path(a).find().map(|_| 0),
         libc::SYS_readlink => path(a).find().and(Err(Errno(libc::EINVAL))),
@@ -40,7 +40,7 @@ impl Path {
     fn start(self) -> CallResult<InodeId> {
         match self.0.int() {
             libc::AT_FDCWD => Ok(ROOT),
-            _ => with_kernel(|kernel| Ok(kernel.open_file(self.0.descriptor())?.inode)),
+            _ => with_kernel(|kernel| Ok(kernel.open_file(self.0.unsigned())?.inode)),
         }
     }
 
@@ -71,7 +71,7 @@ fn open(path: Path, flags: i32) -> CallResult {
         }
         Err(Errno(libc::ENOENT)) if has(libc::O_CREAT) => {
             let name = path.name()?;
-            change(|disk| disk.files.create_file(name))?
+            change(|disk| disk.create(name, false))?
         }
         found => found?,
     };
@@ -84,7 +84,7 @@ fn open(path: Path, flags: i32) -> CallResult {
 
 fn create_directory(path: Path) -> CallResult {
     let name = path.name()?;
-    change(|disk| disk.files.create_directory(name)).map(|_| 0)
+    change(|disk| disk.create(name, true)).map(|_| 0)
 }
 
 fn remove(path: Path, is_directory: bool) -> CallResult {
@@ -92,8 +92,8 @@ fn remove(path: Path, is_directory: bool) -> CallResult {
     change(|disk| disk.files.remove(name, is_directory))
 }
 
-fn rename(from: Path, to: Path, flags: Argument) -> CallResult {
-    let mode = match flags.int().cast_unsigned() {
+fn rename(from: Path, to: Path, flags: i32) -> CallResult {
+    let mode = match flags.cast_unsigned() {
         libc::RENAME_EXCHANGE => Rename::Exchange,
         libc::RENAME_NOREPLACE => Rename::NoReplace,
         _ => Rename::Replace,

@@ -11,7 +11,7 @@ use crate::network::SocketId;
 
 pub fn call(number: c_long, [a, b, c, d, e, _]: Arguments) -> Option<CallResult> {
     let on_socket = |call: &dyn Fn(&mut Kernel, SocketId) -> CallResult| {
-        with_kernel(|kernel| kernel.socket(a.descriptor()).and_then(|id| call(kernel, id)))
+        with_kernel(|kernel| kernel.socket(a.unsigned()).and_then(|id| call(kernel, id)))
     };
     Some(match number {
         libc::SYS_socket if a.int() != libc::AF_INET => Err(Errno(libc::EAFNOSUPPORT)),

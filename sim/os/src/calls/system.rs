@@ -19,16 +19,16 @@ pub fn call(number: c_long, [mut a, b, mut c, d, ..]: Arguments) -> Option<CallR
             with_kernel(|kernel| kernel.fill_random(a.slice_mut(b.size())));
             Ok(b.size())
         }
-        libc::SYS_write if a.descriptor() <= 2 => {
+        libc::SYS_write if a.unsigned() <= 2 => {
             with_kernel(|kernel| kernel.write_output(b.slice(c.size())));
             Ok(c.size())
         }
-        libc::SYS_fcntl => control(a.descriptor(), b.int()),
+        libc::SYS_fcntl => control(a.unsigned(), b.int()),
         libc::SYS_getpid => Ok(PROCESS_ID),
         libc::SYS_gettid => Ok(PROCESS_ID + with_kernel(|kernel| kernel.scheduler.running)),
         libc::SYS_getuid | libc::SYS_geteuid | libc::SYS_getgid | libc::SYS_getegid => Ok(0),
         libc::SYS_sched_getaffinity => {
-            let mask = c.slice_mut::<u8>(b.descriptor());
+            let mask = c.slice_mut::<u8>(b.unsigned());
             mask.fill(0);
             mask[0] = (1 << PROCESSORS) - 1;
             Ok(mask.len())

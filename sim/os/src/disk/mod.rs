@@ -9,7 +9,7 @@ mod names;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rand::Rng;
@@ -69,8 +69,10 @@ pub struct Disk {
     pub capacity: usize,
     /// True if syncs succeed and make nothing durable.
     pub ignores_syncs: bool,
-    /// A crash, and the number of changes and syncs before it.
-    pub planned_crash: Option<(Crash, u32)>,
+    /// Number of changes and syncs so far.
+    pub operations: u64,
+    /// Crashes by the number of the operation before which they happen.
+    pub planned_crashes: BTreeMap<u64, Crash>,
 }
 
 impl Default for Disk {
@@ -80,7 +82,8 @@ impl Default for Disk {
             sync_time: Duration::ZERO..=Duration::ZERO,
             capacity: DISK_BYTES,
             ignores_syncs: false,
-            planned_crash: None,
+            operations: 0,
+            planned_crashes: BTreeMap::new(),
         }
     }
 }
@@ -170,10 +173,26 @@ impl Disk {
         }
     }
 
-    /// Counts a change or a sync. Returns the planned crash if it is due before it.
+    /// Plans a crash after at least this many operations. Returns its key in `planned_crashes`.
+    pub fn plan_crash(&mut self, crash: Crash, operations: u32) -> u64 {
+        let mut keys = self.operations + u64::from(operations)..;
+        let key = keys.find(|key| !self.planned_crashes.contains_key(key)).expect("one is free");
+        self.planned_crashes.insert(key, crash);
+        key
+    }
+
+    /// Counts a change or a sync. Returns the crash that is planned before it.
     pub fn count_operation(&mut self) -> Option<Crash> {
-        let (crash, left) = self.planned_crash?;
-        self.planned_crash = left.checked_sub(1).map(|left| (crash, left));
-        (left == 0).then_some(crash)
+        self.operations += 1;
+        self.planned_crashes.remove(&(self.operations - 1))
+    }
+
+    /// Creates a file or a directory, which takes a block.
+    pub fn create(&mut self, name: Name, is_directory: bool) -> CallResult<InodeId> {
+        match (self.files.get(&name), is_directory) {
+            (Err(_), _) if self.free_bytes() == 0 => Err(Errno(libc::ENOSPC)),
+            (_, true) => self.files.create_directory(name),
+            (_, false) => self.files.create_file(name),
+        }
     }
 }

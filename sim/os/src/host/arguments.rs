@@ -28,12 +28,12 @@ plain!(libc::stat, libc::statx, libc::statfs, libc::sysinfo);
 ///
 /// As the kernel does, the simulation takes the meaning of each argument from the number of the
 /// call. Unlike the kernel, it does not check addresses: the code that makes a call has promised, in
-/// an unsafe block, that they are valid until the call returns.
+/// an unsafe block, that they are valid until the call returns. So the functions that access memory
+/// are sound only for the arguments that the call's manual page describes as such pointers.
 #[derive(Clone, Copy)]
 pub struct Argument(usize);
 
 impl Argument {
-    pub const ZERO: Self = Self(0);
     pub const WORKING_DIRECTORY: Self = Self(libc::AT_FDCWD as usize);
 
     /// # Safety
@@ -51,7 +51,8 @@ impl Argument {
         self.0 as i32
     }
 
-    pub fn descriptor(self) -> usize {
+    /// An `unsigned int`, or a file descriptor.
+    pub fn unsigned(self) -> usize {
         self.0 as u32 as usize
     }
 

@@ -4,13 +4,14 @@
 //! |---|---|---|
 //! | system calls | a seccomp filter turns each into a signal, whose handler simulates it | `trap` |
 //! | speed, and calls that are no system calls | functions that replace those of the C library | `symbols` |
-//! | threads | coroutines, each with its own thread-local storage | `thread` |
+//! | threads | coroutines, each with its own thread-local storage | `thread`, `locals` |
 //! | statics of its own | a copy of the program's writable data, which is put in place for its turns | `statics` |
 //!
 //! The simulation's own code runs with the statics of any process in place. So it uses none: no
 //! `HashMap`, no `println!`.
 
 mod arguments;
+mod locals;
 mod statics;
 mod symbols;
 mod thread;
@@ -36,7 +37,8 @@ pub struct Options {
 
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Hash of the time and result of all system calls, and of all bytes on disks and connections.
+    /// Hash of the time and result of the calls on threads, files and sockets, and of all bytes that
+    /// they wrote.
     pub hash: u64,
     pub simulated: Duration,
     pub turns: u64,

@@ -55,7 +55,19 @@ system_calls! {
     pread64(file, buffer, length, offset) => libc::SYS_pread64;
     pwrite64(file, buffer, length, offset) => libc::SYS_pwrite64;
     fdatasync(file) => libc::SYS_fdatasync;
+    fsync(file) => libc::SYS_fsync;
+    close(descriptor) => libc::SYS_close;
+    statx(directory, path, flags, mask, result) => libc::SYS_statx;
+    lseek64(file, distance, origin) => libc::SYS_lseek;
+    ftruncate64(file, length) => libc::SYS_ftruncate;
+    epoll_ctl(epoll, operation, descriptor, event) => libc::SYS_epoll_ctl;
     sched_yield() => libc::SYS_sched_yield;
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open64(path: usize, flags: usize, mode: usize) -> isize {
+    // SAFETY: the function has the contract of the call.
+    unsafe { call(libc::SYS_openat, &[libc::AT_FDCWD as usize, path, flags, mode]) }
 }
 
 /// Rust calls `futex` through this. Arguments that the caller has not passed are never used.

@@ -139,6 +139,9 @@ pub fn install() -> io::Result<()> {
     let has_failed = unsafe {
         // With more arenas, `malloc` makes system calls for each thread while it holds a lock.
         libc::mallopt(libc::M_ARENA_MAX, 1);
+        // A run is short, so memory that it frees is kept for it.
+        libc::mallopt(libc::M_TRIM_THRESHOLD, i32::MAX);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 32 << 20);
         set_handler(libc::SIGSYS, handle as *const ())?;
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_usize, 0_usize, 0_usize, 0_usize) != 0
             || libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) != 0

@@ -50,7 +50,7 @@ pub struct Kernel {
     pub scheduler: Scheduler,
     pub polls: Polls,
     pub network: Network,
-    /// Hash of the time and result of all calls, and of all bytes that they wrote.
+    /// See [`Report::hash`](crate::Report::hash).
     pub hash: u64,
     /// Lines that the host has not printed yet. `None` if there is no trace.
     pub trace: Option<String>,

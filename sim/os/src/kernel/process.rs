@@ -83,7 +83,6 @@ impl Kernel {
 
     /// Ends the processes of a machine. A power cut also loses its connections and unsynced writes.
     pub fn crash(&mut self, machine: MachineId, crash: Crash) {
-        self.machines[machine].disk.planned_crash = None;
         if crash != Crash::Kill {
             self.trace(machine, "-- the power is cut");
             self.machines[machine].is_on = false;

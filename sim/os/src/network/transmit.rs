@@ -123,7 +123,7 @@ impl Kernel {
         }
     }
 
-    /// Removes the sockets of a machine without a word to their peers.
+    /// Removes the sockets of a machine and sends nothing to their peers.
     pub fn lose_sockets(&mut self, machine: MachineId) {
         for id in 0..self.network.sockets.len() {
             if self.network.sockets[id].machine == machine {
