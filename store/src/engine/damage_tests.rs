@@ -236,6 +236,25 @@ fn an_interrupted_first_opening_is_no_damage() {
 }
 
 #[test]
+fn a_log_that_decays_between_two_checkpoints_is_detected() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = dir.path().join("db");
+    let engine = SledEngine::open(&db, SledOptions::default()).unwrap();
+    let checkpoint = |key: &'static str| {
+        engine.apply(WriteBatch::from_iter([(Bytes::from(key), Bytes::from("value"))]))?;
+        engine.flush()?;
+        engine.maintain()
+    };
+    checkpoint("first").unwrap();
+    let log = db.join("metadata/log_0000000000000001");
+    let mut bytes = std::fs::read(&log).unwrap();
+    bytes[8] ^= 1;
+    std::fs::write(&log, bytes).unwrap();
+    let error = checkpoint("second").unwrap_err().to_string();
+    assert!(error.contains("log_0000000000000001"), "{error}");
+}
+
+#[test]
 fn an_engine_stays_closed_after_an_error() {
     let victim = EngineFixture::new(true);
     let db = victim.dir.path().join("db");

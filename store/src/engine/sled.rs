@@ -579,9 +579,10 @@ fn wait_for_readers<T>(mut source: Arc<T>) -> T {
 }
 
 impl Handles {
-    /// Opens files that have been checked. On return, everything in them and all new files are
-    /// durable.
+    /// Checks and opens the files. On return, everything in them and all new files are durable.
     fn open_durably(dir: &Path, options: &SledOptions) -> Result<Self, OpenError> {
+        // They may have decayed since the last opening, and sled would silently drop rows then.
+        integrity::EngineFiles::find(dir, LEAF_ROWS as u64)?;
         let is_new = integrity::is_new(dir)?;
         match is_new {
             true => integrity::prepare_new(dir)?,
