@@ -8,7 +8,7 @@ use anyhow::Context;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::vote::leader_id_std::CommittedLeaderId;
-use openraft::{Config, Raft, SnapshotPolicy};
+use openraft::{Config, Raft, RaftState, SnapshotPolicy};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::corruption::{self, CorruptionCheckOptions};
@@ -48,6 +48,17 @@ use crate::telemetry::metrics::METRICS;
 use crate::versions::Versions;
 
 pub type RaftNode = Raft<Types, StateMachine>;
+
+/// Reads openraft's state after it has processed all earlier calls. Returns `None` if it has stopped.
+/// The future may be dropped, for which openraft's own function logs an error.
+pub async fn read_state<T: Send + 'static>(
+    raft: &RaftNode,
+    read: impl FnOnce(&RaftState<Types>) -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, result) = oneshot::channel();
+    raft.external_request(move |state| drop(sender.send(read(state)))).await.ok()?;
+    result.await.ok()
+}
 
 /// Parameters of [`start`].
 pub struct Start {
@@ -96,6 +107,7 @@ pub struct RaftContext {
     pub current: Arc<StoreHandle>,
     pub versions: Arc<Versions>,
     pub reachable_peers: Arc<ReachablePeers>,
+    pub incarnations: Arc<Incarnations>,
     pub admission: Arc<AdmissionControl>,
     pub liveness: Arc<LeaderLiveness>,
     pub elections: Arc<Elections>,
@@ -120,6 +132,7 @@ impl RaftContext {
             current: start.store_handle.clone(),
             versions: start.pages.versions.clone(),
             reachable_peers: Arc::default(),
+            incarnations: Arc::default(),
             admission: start.admission.clone(),
             liveness: Arc::new(LeaderLiveness::new(start.election_timeout)),
             elections: Arc::new(elections),
@@ -171,11 +184,10 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let book = Arc::new(AddressBook::new(current.clone(), start.connector));
     let timeouts = ConnectionTimeouts::new(start.election_timeout, start.peer_timeouts);
     let pool = PeerPool::new(me, book.clone(), timeouts, start.moved_to);
-    let incarnations = Arc::new(Incarnations::new(start.election_timeout / 2));
     let network = PeerNetwork {
         pool: pool.clone(),
         elections: context.elections.clone(),
-        incarnations: incarnations.clone(),
+        incarnations: context.incarnations.clone(),
         snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), current),
         log: log.clone(),
         purge: purge.clone(),
@@ -189,7 +201,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let (leases, lease_requests) = start.lease_calls;
     lease::task::start(consensus, start.lessor, leases.clone(), lease_requests);
     let log_check = LogCheck::new(log.clone(), context.current.clone());
-    let peers = PeerChecks { log_check, incarnations, book };
+    let peers = PeerChecks { log_check, book };
     let service = PeerService::new(&raft, &context, &pool, me, start.snapshots, leases, peers);
     let services = PeerServices::new(service, start.pages);
     let peer_server_task =

@@ -24,7 +24,7 @@ use proto::peer;
 use proto::peer::peer_client::PeerClient;
 use store::mutants::{Bug, injected};
 
-use super::core::RaftNode;
+use super::core::{RaftNode, read_state};
 use super::peer_channel::PeerChannel;
 use super::peer_pool::with_timeout;
 use super::types::Types;
@@ -157,7 +157,7 @@ impl Elections {
         tokio::spawn(async move {
             // openraft has to process the granted pre-vote first.
             tokio::time::sleep(interval).await;
-            let answers = raft.with_raft_state(|_| ());
+            let answers = read_state(&raft, |_| ());
             tokio::pin!(answers);
             while tokio::time::timeout(interval, &mut answers).await.is_err()
                 && Instant::now() < end

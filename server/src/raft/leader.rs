@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{Fatal, RaftError};
+use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use store::mutants::{Bug, injected};
 use tokio::sync::Notify;
 
-use super::core::RaftNode;
+use super::core::{RaftNode, read_state};
 use super::types::Types;
 
 /// Passes a heartbeat or entries to openraft and returns its answer. A heartbeat that openraft will
@@ -32,7 +32,7 @@ pub async fn append_entries(
     let (leader, previous) = (request.vote, request.prev_log_id);
     // openraft processes these two calls in this order. It answers a refusal at once.
     let answered = raft.append_entries(request);
-    let follows = raft.with_raft_state(move |state| {
+    let follows = read_state(raft, move |state| {
         let has_previous =
             |id| state.local_committed() >= Some(&id) || state.log_ids.get(id.index) == Some(id);
         *state.vote_ref() == leader && previous.is_none_or(has_previous)
@@ -42,16 +42,12 @@ pub async fn append_entries(
         biased;
         answer = &mut answered => return answer,
         follows = follows => {
-            if follows.map_err(fatal)? {
+            if follows == Some(true) {
                 return Ok(AppendEntriesResponse::Success);
             }
         }
     }
     answered.await
-}
-
-fn fatal(fatal: Fatal<Types>) -> RaftError<Types> {
-    RaftError::Fatal(fatal)
 }
 
 /// Last contact with the leader. A leader that has been silent for one election timeout counts as

@@ -242,7 +242,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         peer.set_lost_data(false);
         if self.channel_kind == PeerChannelKind::Heartbeat {
             peer.round_trips.record(began.elapsed());
-            self.incarnations.record_running(self.connection.to, answer.incarnation);
+            self.incarnations.record_answer(self.connection.to, answer.incarnation, began);
         }
         wire::to_appended(answer).map_err(malformed)
     }

@@ -3,7 +3,7 @@
 //!
 //! Heartbeats show only the leader which members answer, and followers get no messages from learners
 //! and other followers. The answers have the etcd version of each member, which decides the version
-//! of the cluster.
+//! of the cluster, and the [incarnation](super::incarnation) of its process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -93,9 +93,11 @@ fn log_first_answer(member: &Member) {
 async fn probe(context: &RaftContext, pool: &PeerPool, id: u64) -> Result<String, String> {
     let mut connection = pool.to(id, PeerChannelKind::Heartbeat);
     let request = LeasesRequest { identity: Some(connection.identity()), questions: Vec::new() };
-    let call = connection.client.ask_leases(request);
+    let (called, call) = (Instant::now(), connection.client.ask_leases(request));
     let answer = with_timeout(context.election_timeout, call).await;
-    let version = answer.map_err(|error| error.to_string())?.etcd_version;
+    let answer = answer.map_err(|error| error.to_string())?;
+    context.incarnations.record_answer(id, answer.incarnation, called);
+    let version = answer.etcd_version;
     Ok(if version.is_empty() { versions::DEFAULT_PEER_VERSION.to_owned() } else { version })
 }
 

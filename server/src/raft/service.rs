@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::core::{RaftContext, RaftNode};
 use super::forward;
-use super::incarnation::{COPIED_DATA_DIR, Incarnations};
+use super::incarnation::COPIED_DATA_DIR;
 use super::install::Installer;
 use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
@@ -56,7 +56,6 @@ pub struct PeerService {
 #[derive(Clone)]
 pub struct PeerChecks {
     pub log_check: LogCheck,
-    pub incarnations: Arc<Incarnations>,
     pub book: Arc<AddressBook>,
 }
 
@@ -153,7 +152,8 @@ impl PeerService {
         if ![0, identity.from_log].contains(&store.log_id_of(identity.from)) {
             return Err(Status::permission_denied(LOST_LOG));
         }
-        if self.peers.incarnations.is_copy(identity.from, identity.incarnation) {
+        let now = Instant::now().into_std();
+        if self.context.incarnations.is_copy(identity.from, identity.incarnation, now) {
             let member = format!("{:x}", identity.from);
             tracing::warn!(
                 member,
@@ -239,7 +239,6 @@ impl peer_server::Peer for PeerService {
 
     async fn append(&self, request: Request<peer::AppendRequest>) -> Answer<peer::AppendResponse> {
         let (head, _, mut message) = request.into_parts();
-        let incarnation = message.identity.as_ref().map_or(0, |identity| identity.incarnation);
         let from = self.check(message.identity.take())?;
         self.peers.book.update_moved_urls(from, &head);
         self.peers
@@ -252,7 +251,6 @@ impl peer_server::Peer for PeerService {
         let response = append_entries(&self.raft, request).await.map_err(stopped)?;
         if !matches!(response, openraft::raft::AppendEntriesResponse::HigherVote(_)) {
             self.context.liveness.record_message(vote.leader_id.term);
-            self.peers.incarnations.record_running(from, incarnation);
         }
         let mut response = wire::appended(&response);
         response.incarnation = self.me.incarnation;
@@ -386,7 +384,8 @@ impl peer_server::Peer for PeerService {
         let timeout = self.context.election_timeout;
         let answers = lease::task::answer(&self.leases, questions, timeout).await;
         let etcd_version = self.context.versions.server.clone();
-        Ok(Response::new(peer::LeasesResponse { answers, etcd_version }))
+        let incarnation = self.me.incarnation;
+        Ok(Response::new(peer::LeasesResponse { answers, etcd_version, incarnation }))
     }
 
     async fn hash(&self, request: Request<peer::HashRequest>) -> Answer<peer::HashResponse> {
