@@ -110,7 +110,7 @@ pub fn open(
     let reason = if !paths.has_engine() {
         None
     } else if attempts.exhausted()? {
-        Some("opening it failed repeatedly".to_owned())
+        Some("it failed in an earlier run, or opening it failed repeatedly".to_owned())
     } else {
         match try_open(paths, options)? {
             Ok(store) if rebuild::is_continued_by_log(store.applied(), purged) => {
