@@ -4,6 +4,7 @@
 mod data_loss;
 mod operator;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -28,6 +29,8 @@ pub struct Nemesis<'a> {
     active: RwLock<()>,
     /// Held while the membership changes, and while it must not.
     membership: Mutex<()>,
+    /// Time until which a sync may last that began on a slow disk.
+    slow_syncs_end: Cell<Duration>,
 }
 
 /// Sleeps for the duration of a fault.
@@ -52,7 +55,8 @@ async fn crash_after(node: &Node, kind: Crash, operations: u32, latest: Duration
 
 impl<'a> Nemesis<'a> {
     pub fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, active: RwLock::new(()), membership: Mutex::new(()) }
+        let (active, membership, slow_syncs_end) = Default::default();
+        Self { cluster, active, membership, slow_syncs_end }
     }
 
     /// Returns when all faults are undone.
@@ -72,6 +76,9 @@ impl<'a> Nemesis<'a> {
             true => (None, Some(self.active.write().await)),
             false => (Some(self.active.read().await), None),
         };
+        if is_alone && os::elapsed() < self.slow_syncs_end.get() {
+            last_for(self.slow_syncs_end.get().saturating_sub(os::elapsed())).await;
+        }
         if os::elapsed() >= FAULT_TIME {
             os::trace(&format!("== fault {} is skipped: its time has passed", planned.number));
             return Ok(());
@@ -105,6 +112,7 @@ impl<'a> Nemesis<'a> {
                 node.machine.set_sync_time(most / 4..=most);
                 last_for(duration).await;
                 node.reset_sync_time();
+                self.slow_syncs_end.update(|end| end.max(os::elapsed() + most));
             }
             Fault::FullDisk(free) => {
                 node.machine.limit_free_space(Some(free));
