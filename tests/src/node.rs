@@ -20,6 +20,14 @@ const STOP_WITHIN: Duration = Duration::from_secs(20);
 pub const EXIT_PERMANENT: i32 = 78;
 /// Interval between two checks of a process that starts or ends.
 const POLL_EVERY: Duration = Duration::from_millis(10);
+/// Number of lines of a log in an error message.
+const TAIL_LINES: usize = 20;
+
+/// Returns the end of a log, for error messages.
+pub(crate) fn last_lines(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+}
 
 /// Options of a server. `NodeOptions::new(target)` is a single member with etcd's defaults.
 #[derive(Clone, Debug)]
@@ -360,11 +368,9 @@ impl Node {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Last 20 lines of the log, for error messages.
+    /// Last lines of the log, for error messages.
     pub fn log_tail(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(20)..].join("\n")
+        last_lines(&self.log())
     }
 
     /// Keeps the temporary directory, for debugging, and returns its path.

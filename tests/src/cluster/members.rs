@@ -3,13 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, Member, MemberAddRequest, MemberListRequest,
     MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
 };
 
 use crate::Client;
+use crate::node::last_lines;
 
 /// Time limit of every wait. Far longer than needed, because test machines may be busy.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,8 +20,6 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit of one poll, which may send several requests.
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Number of lines of each log in an error message.
-const TAIL_LINES: usize = 20;
 /// etcd's error for the promotion of a member that has a vote.
 const PROMOTED: &str = "etcdserver: can only promote a learner member";
 
@@ -59,12 +58,7 @@ pub trait Members: Sized {
 
     /// Last lines of all logs, for error messages.
     fn log_tails(&self) -> String {
-        let tail = |place| {
-            let log = self.log(place);
-            let lines: Vec<&str> = log.lines().collect();
-            let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
-            format!("-- n{}\n{tail}", place + 1)
-        };
+        let tail = |place| format!("-- n{}\n{}", place + 1, last_lines(&self.log(place)));
         self.places().map(tail).collect::<Vec<_>>().join("\n")
     }
 
@@ -123,7 +117,8 @@ pub trait Members: Sized {
     /// # Errors
     /// If they still differ after [`WAIT_TIMEOUT`]. The error has the revision and hash of each.
     async fn wait_converged(&self) -> Result<i64> {
-        let places = self.running_places();
+        let running = async || Some(self.running_places()).filter(|places| !places.is_empty());
+        let places = self.wait("a member runs", running).await?;
         let mut seen = Vec::new();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
@@ -131,9 +126,8 @@ pub trait Members: Sized {
             for place in &places {
                 seen.push(hash_position(self, *place).await);
             }
-            let first = seen.first().context("no member is running")?;
-            if let Some((revision, ..)) = *first
-                && seen.iter().all(|position| position == first)
+            if let Some((revision, ..)) = seen[0]
+                && seen.iter().all(|position| *position == seen[0])
             {
                 return Ok(revision);
             }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use rand::rngs::StdRng;
@@ -26,6 +26,8 @@ const EARLY_SERVING_MESSAGES: [&str; 2] =
     ["requests wait for it", "serializable reads may return stale data"];
 /// Limits the problems in a message. Thousands may have one cause.
 const SHOWN_MAX: usize = 12;
+/// Pause after a member has failed to return the history.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A broken guarantee, as opposed to a test that could not run.
 #[derive(Debug)]
@@ -205,8 +207,10 @@ impl<C: Members> ClusterTrial<C> {
                 // If a call was applied after the fence, another fence is needed.
                 Ok(()) if is_ended(round) || Instant::now() > deadline => return Ok(()),
                 Ok(()) => {}
-                // There may be no leader or a new one: try again.
-                Err(error) if is_failure(&error) && Instant::now() < deadline => {}
+                // There may be no leader or a new one, or the member restarts.
+                Err(error) if is_failure(&error) && Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
                 Err(error) => {
                     let what = anyhow!("member {} does not answer correctly", place + 1);
                     bail!(Violation::of(error.context(what)));
@@ -267,6 +271,14 @@ fn kind_of_read(read: &Read) -> &'static str {
 mod tests {
     use super::*;
     use crate::history::model::synthetic_history;
+
+    #[tokio::test]
+    async fn a_refused_connection_is_a_failed_call_and_no_violation() {
+        let endpoint = format!("http://127.0.0.1:{}", crate::free_port());
+        let (mut round, mut rng) = (Round::default(), StdRng::seed_from_u64(1));
+        let inspected = inspect(&endpoint, &mut round, &SharedState::default(), &mut rng).await;
+        assert!(is_failure(&inspected.unwrap_err()));
+    }
 
     #[test]
     fn every_call_is_counted_once() {

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use crate::Client;
 use crate::history::client_pool::SharedState;
 use crate::history::data::{ALL_KEYS, FENCE, Operation, Outcome, Round, Value, Write};
-use crate::history::wire::{self, Query, WatchUpdate, Watcher};
+use crate::history::wire::{self, Failure, Query, WatchUpdate, Watcher};
 
 /// Time limit to read the history of a round.
 const REPLAY_WITHIN: Duration = Duration::from_secs(60);
@@ -27,7 +27,8 @@ pub async fn inspect(
     shared_state: &SharedState,
     rng: &mut StdRng,
 ) -> Result<()> {
-    let mut client = Client::connect(endpoint).await?;
+    let client = Client::connect(endpoint).await;
+    let mut client = client.map_err(|error| Failure::no_response(&format!("{error:#}")))?;
     write_fence(&mut client, round, shared_state).await.context("the first write")?;
     let replay = replay(&mut client, round);
     match tokio::time::timeout(REPLAY_WITHIN, replay).await {
@@ -131,13 +132,26 @@ async fn read_past(client: &mut Client, round: &mut Round, rng: &mut StdRng) -> 
         limit: 1,
         floor: 0,
     };
-    ensure!(wire::read(client, beyond).await.is_err(), "a revision of the future can be read");
+    expect_refusal(client, beyond, Failure::is_future, "a revision of the future").await?;
     if round.compacted > 1 {
         let before = Query { at: Some(round.compacted - 1), ..beyond };
-        let refused = wire::read(client, before).await.err();
-        ensure!(refused.is_some_and(|why| why.is_compacted()), "a compacted revision can be read");
+        expect_refusal(client, before, Failure::is_compacted, "a compacted revision").await?;
     }
     Ok(())
+}
+
+/// Any other error is a failed call, which says nothing about the revision.
+async fn expect_refusal(
+    client: &mut Client,
+    query: Query,
+    is_expected: fn(&Failure) -> bool,
+    what: &str,
+) -> Result<()> {
+    match wire::read(client, query).await {
+        Ok(_) => bail!("{what} can be read"),
+        Err(failure) if is_expected(&failure) => Ok(()),
+        Err(failure) => Err(failure.into()),
+    }
 }
 
 async fn read_all(

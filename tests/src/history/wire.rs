@@ -66,6 +66,10 @@ impl Failure {
         self.code == Some(Code::ResourceExhausted) && self.message == NO_SPACE
     }
 
+    pub fn is_future(&self) -> bool {
+        self.code == Some(Code::OutOfRange) && self.message.contains("is a future revision")
+    }
+
     pub fn is_compacted(&self) -> bool {
         self.code == Some(Code::OutOfRange) && self.message.contains("has been compacted")
     }

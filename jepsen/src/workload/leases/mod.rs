@@ -119,10 +119,10 @@ impl Workload for LockWorkload {
 /// Ends the counters of a round. No client holds a lock at this point, so an increment that was not
 /// applied yet never will be.
 async fn finish_counters(cluster: &impl Members, context: &LockContext) -> Result<()> {
-    let mut client = cluster.any_client().await?;
     let counting = context.history().counting.clone();
     for (lock, count) in counting {
-        let (after, _) = read_count(&mut client, lock).await?;
+        let read = async || read_count(&mut cluster.any_client().await.ok()?, lock).await.ok();
+        let (after, _) = cluster.wait("a read of a counter", read).await?;
         let mut history = context.history();
         history.counts.push((lock, CounterHistory { after, ..count }));
         let next = CounterHistory { before: after, ..CounterHistory::default() };
