@@ -1,5 +1,6 @@
-//! The workloads of `kvjepsen` with their checkers, which `kvsim` runs as well, and the export of
-//! histories.
+//! The parts of `kvjepsen` that `kvsim` uses as well: the workloads with their checkers, the export
+//! of histories, and the reduction of faults.
 
 pub mod export;
+pub mod shrink;
 pub mod workload;

@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use kvjepsen::shrink::remove_unneeded;
 
 use crate::fault::{ClusterCapabilities, ScheduledFault, load_steps, save_steps};
 use crate::print::progress;
@@ -38,7 +39,7 @@ pub(crate) struct Shrink {
 
 impl Shrink {
     pub(crate) fn run(&self) -> Result<String> {
-        let mut steps = load_steps(&self.schedule, ClusterCapabilities::ANY)?;
+        let steps = load_steps(&self.schedule, ClusterCapabilities::ANY)?;
         let before = steps.len();
         let small = PathBuf::from(format!("{}.small", self.schedule.display()));
         save_steps(&small, &steps)?;
@@ -48,18 +49,13 @@ impl Shrink {
             "{} causes no failure: try again with more --tries",
             self.schedule.display()
         );
-        // Starts with the last faults, which may have come after the violation.
-        for place in (0..before).rev() {
-            let mut fewer = steps.clone();
-            let left_out = fewer.remove(place);
-            save_steps(&small, &fewer)?;
-            let is_needed = !self.finds_violation(&small)?;
-            let verdict = if is_needed { "it takes" } else { "without" };
-            progress(&format!("{verdict} {:?}", left_out.fault));
-            if !is_needed {
-                steps = fewer;
-            }
-        }
+        let steps = remove_unneeded(steps, |fewer, left_out| {
+            save_steps(&small, fewer)?;
+            let fails = self.finds_violation(&small)?;
+            let verdict = if fails { "not needed" } else { "needed" };
+            progress(&format!("{verdict}: {:?}", left_out.fault));
+            Ok(fails)
+        })?;
         save_steps(&small, &steps)?;
         Ok(format!(
             "{} of {before} faults are enough: {}, in {}",

@@ -1,6 +1,7 @@
 //! Finds the injected faults that a finding needs.
 
 use anyhow::Result;
+use kvjepsen::shrink::remove_unneeded;
 
 use super::child::{Case, Verdict};
 use crate::run::Trace;
@@ -22,13 +23,7 @@ fn minimize(
 ) -> Result<Vec<usize>> {
     loop {
         let before = kept.len();
-        // The last faults may have come after the finding.
-        for index in (0..before).rev() {
-            let fewer = [&kept[..index], &kept[index + 1..]].concat();
-            if fails(&fewer)? {
-                kept = fewer;
-            }
-        }
+        kept = remove_unneeded(kept, |fewer, _| fails(fewer))?;
         if kept.len() == before {
             return Ok(kept);
         }
