@@ -121,6 +121,11 @@ impl Machine {
         self.with_disk(|disk| disk.sync_time = time);
     }
 
+    /// Returns the time until the disk has completed the operations that have begun.
+    pub fn disk_busy_for(self) -> Duration {
+        with_kernel(|kernel| kernel.machines[self.0].disk.busy_until.saturating_sub(kernel.now))
+    }
+
     /// Fills the disk until only this many bytes are free. `None` frees the space again.
     pub fn limit_free_space(self, bytes: Option<usize>) {
         self.with_disk(|disk| {

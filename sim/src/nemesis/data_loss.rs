@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use os::{Crash, LinkFault};
 use tokio::time::{sleep, timeout};
 
-use super::{Nemesis, POLL_INTERVAL, RECOVERY_TIME, crash_after, last_for};
+use super::{Nemesis, RECOVERY_TIME, crash_after, last_for, until};
 use crate::cluster::{DATA_DIR, Damage, End, Membership, Node};
 use crate::plan::{DataLoss, FAULT_TIME};
 
@@ -81,11 +81,7 @@ impl Nemesis<'_> {
         node.machine.restore_disk(image);
         self.catch_up(Some(place)).await;
         drop(down);
-        let has_failed = async {
-            while node.membership.get() != Membership::Failed {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
+        let has_failed = until(|| node.membership.get() == Membership::Failed);
         ensure!(
             timeout(DETECTION_TIME, has_failed).await.is_ok()
                 || self.cluster.last_leader() != leader,
@@ -108,11 +104,9 @@ impl Nemesis<'_> {
             .then(|| copy.machine.add_link_fault(original.machine, LinkFault::Cut));
         drop(unchanged);
         let process = copy.start(&self.cluster.ledger);
-        let deadline = os::elapsed().max(FAULT_TIME) + 2 * RECOVERY_TIME;
-        while process.exit().is_none() {
-            ensure!(os::elapsed() < deadline, "a copy of a member continues: {}", original.name);
-            sleep(5 * POLL_INTERVAL).await;
-        }
+        let limit = FAULT_TIME.saturating_sub(os::elapsed()) + 2 * RECOVERY_TIME;
+        let has_ended = timeout(limit, until(|| process.exit().is_some())).await.is_ok();
+        ensure!(has_ended, "a copy of a member continues: {}", original.name);
         // The original may have been damaged before, or replaced meanwhile.
         let end = End::of(process);
         let has_cause = end.is_permanent() && COPY_ERRORS.iter().any(|text| end.says(text));

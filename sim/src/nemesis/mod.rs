@@ -4,7 +4,6 @@
 mod data_loss;
 mod operator;
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -29,8 +28,6 @@ pub struct Nemesis<'a> {
     active: RwLock<()>,
     /// Held while the membership changes, and while it must not.
     membership: Mutex<()>,
-    /// Time until which a sync may last that began on a slow disk.
-    slow_syncs_end: Cell<Duration>,
 }
 
 /// Sleeps for the duration of a fault.
@@ -38,25 +35,26 @@ async fn last_for(duration: Duration) {
     sleep(duration.min(FAULT_TIME.saturating_sub(os::elapsed()))).await;
 }
 
+/// Returns when the condition holds.
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Crashes a machine after some operations of its disk, or else after `latest`.
 async fn crash_after(node: &Node, kind: Crash, operations: u32, latest: Duration) {
     let planned = node.machine.plan_crash(kind, operations);
-    let happened = async {
-        while !planned.has_happened() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
     tokio::select! {
         biased;
-        () = happened => {}
+        () = until(|| planned.has_happened()) => {}
         () = last_for(latest) => node.machine.crash(kind),
     }
 }
 
 impl<'a> Nemesis<'a> {
     pub fn new(cluster: &'a Cluster) -> Self {
-        let (active, membership, slow_syncs_end) = Default::default();
-        Self { cluster, active, membership, slow_syncs_end }
+        Self { cluster, active: RwLock::default(), membership: Mutex::default() }
     }
 
     /// Returns when all faults are undone.
@@ -76,8 +74,10 @@ impl<'a> Nemesis<'a> {
             true => (None, Some(self.active.write().await)),
             false => (Some(self.active.read().await), None),
         };
-        if is_alone && os::elapsed() < self.slow_syncs_end.get() {
-            last_for(self.slow_syncs_end.get().saturating_sub(os::elapsed())).await;
+        if is_alone {
+            // A sync that began on a slow disk outlasts its fault.
+            let busy = self.cluster.nodes.iter().map(|node| node.machine.disk_busy_for());
+            last_for(busy.max().unwrap_or_default()).await;
         }
         if os::elapsed() >= FAULT_TIME {
             os::trace(&format!("== fault {} is skipped: its time has passed", planned.number));
@@ -112,7 +112,6 @@ impl<'a> Nemesis<'a> {
                 node.machine.set_sync_time(most / 4..=most);
                 last_for(duration).await;
                 node.reset_sync_time();
-                self.slow_syncs_end.update(|end| end.max(os::elapsed() + most));
             }
             Fault::FullDisk(free) => {
                 node.machine.limit_free_space(Some(free));
@@ -189,11 +188,7 @@ impl<'a> Nemesis<'a> {
         let _down = nodes[leader].hold_down();
         nodes[leader].machine.crash(Crash::Kill);
         // The clients may send more than such disks take, so no single write has a time limit.
-        let committed = async {
-            while self.cluster.ledger.last_applied().term <= term {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
+        let committed = until(|| self.cluster.ledger.last_applied().term > term);
         ensure!(
             timeout(RECOVERY_TIME, committed).await.is_ok(),
             "no leader commits an entry within {RECOVERY_TIME:?}, with syncs of {sync_time:?}"

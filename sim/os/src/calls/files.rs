@@ -77,7 +77,10 @@ fn crash_if_due() {
 fn wait_for_disk() {
     wait(|kernel| {
         let time = kernel.machine().disk.sync_time.clone();
-        Some(kernel.now + kernel.random.random_range(time))
+        let end = kernel.now + kernel.random.random_range(time);
+        let disk = &mut kernel.machine().disk;
+        disk.busy_until = disk.busy_until.max(end);
+        Some(end)
     });
 }
 

@@ -65,6 +65,8 @@ impl Default for FileSystem {
 pub struct Disk {
     pub files: FileSystem,
     pub sync_time: SyncTime,
+    /// Time at which all operations that have begun are complete.
+    pub busy_until: Duration,
     /// Bytes that the files may take. Files of other programs take the rest of the disk.
     pub capacity: usize,
     /// True if syncs succeed and make nothing durable.
@@ -80,6 +82,7 @@ impl Default for Disk {
         Self {
             files: FileSystem::default(),
             sync_time: Duration::ZERO..=Duration::ZERO,
+            busy_until: Duration::ZERO,
             capacity: DISK_BYTES,
             ignores_syncs: false,
             operations: 0,
