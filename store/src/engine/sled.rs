@@ -258,7 +258,7 @@ impl Engine for SledEngine {
         rewrite::swap_directories(&dir, &copy_dir)
             .map_err(|error| Fatal::io("rename", &dir, error))?;
         let opened = shared.read_files().and_then(|rows| Ok((open_values(&dir, &rows)?, rows)));
-        let (values, rows) = opened.map_err(|error| shared.fail("open", error.to_string()))?;
+        let (values, rows) = opened.map_err(|error| shared.fail("open", error))?;
         *shared.values.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(values);
         shared.replace_source(Source::Files(Arc::new(rows)));
         shared.record_flush();
@@ -289,7 +289,7 @@ impl Reader for SledReader {
             return shared.read_values(|files| files.get(key));
         }
         match shared.source()? {
-            Source::Files(rows) => rows.get(key).map_err(|fatal| shared.read_failed("read", fatal)),
+            Source::Files(rows) => rows.get(key).map_err(|fatal| shared.read_failed(fatal)),
             Source::Sled(handles) => {
                 let value = shared.with_tree(&handles, "read", |tree| tree.get(key))?;
                 Ok(value.map(|value| Bytes::copy_from_slice(&value)))
@@ -319,7 +319,7 @@ impl Reader for SledReader {
             };
             let step = match shared.source()? {
                 Source::Files(rows) => {
-                    rows.scan_step(start, end).map_err(|fatal| shared.read_failed("scan", fatal))
+                    rows.scan_step(start, end).map_err(|fatal| shared.read_failed(fatal))
                 }
                 Source::Sled(handles) => {
                     shared.with_tree(&handles, "scan", |tree| scan_step(tree, start, end))
@@ -376,7 +376,7 @@ impl Shared {
 
     fn read_values<T>(&self, read: impl FnOnce(&ValueFiles) -> io::Result<T>) -> Result<T, Fatal> {
         self.check_poison()?;
-        let failed = |source| self.read_failed("read", Fatal::io("read", self.dir(), source));
+        let failed = |source| self.read_failed(Fatal::io("read", self.dir(), source));
         read(&self.values()).map_err(failed)
     }
 
@@ -386,7 +386,7 @@ impl Shared {
         change: impl FnOnce(&ValueFiles, &Path) -> io::Result<T>,
     ) -> Result<T, Fatal> {
         self.check_poison()?;
-        change(&self.values(), &self.dir()).map_err(|error| self.fail(operation, error.to_string()))
+        change(&self.values(), &self.dir()).map_err(|error| self.fail(operation, error))
     }
 
     /// Makes all rows durable: first the value files, then sled's rows, which name them.
@@ -456,7 +456,7 @@ impl Shared {
             return Ok(());
         }
         let opened = Handles::open_durably(&self.dir(), &self.options);
-        let handles = opened.map_err(|error| self.fail("open", error.to_string()))?;
+        let handles = opened.map_err(|error| self.fail("open", error))?;
         self.replace_source(Source::Sled(Arc::new(handles)));
         self.record_flush();
         Ok(())
@@ -468,7 +468,7 @@ impl Shared {
         if !self.is_open()? {
             return Ok(());
         }
-        let rows = self.read_files().map_err(|error| self.fail("close", error.to_string()))?;
+        let rows = self.read_files().map_err(|error| self.fail("close", error))?;
         let closed = self.replace_source(Source::Files(Arc::new(rows)));
         if let Err(failed) = self.source() {
             // A reader has met an error, after which closing sled could block forever.
@@ -518,7 +518,7 @@ impl Shared {
         let tree = handles.take();
         let result = work(&tree);
         if let Err(error) = &result {
-            let fatal = self.fail(operation, error.to_string());
+            let fatal = self.fail(operation, error);
             if is_damage(error) {
                 self.mark_damaged(&error.to_string());
             }
@@ -530,19 +530,27 @@ impl Shared {
         result.map_err(|error| Fatal::Engine(error.to_string()))
     }
 
-    /// Handles the error of a read without sled in the same way.
-    fn read_failed(&self, operation: &str, error: Fatal) -> Fatal {
-        if !matches!(&error, Fatal::Io { source, .. } if !is_damage(source)) {
-            self.mark_damaged(&error.to_string());
+    /// Handles the error of a read without sled in the same way. That error names its file.
+    fn read_failed(&self, error: Fatal) -> Fatal {
+        let is_damaged = !matches!(&error, Fatal::Io { source, .. } if !is_damage(source));
+        let text = match error {
+            Fatal::Engine(text) => text,
+            other => other.to_string(),
+        };
+        if is_damaged {
+            self.mark_damaged(&text);
         }
-        self.fail(operation, error.to_string())
+        self.poison_with(text)
     }
 
-    fn fail(&self, operation: &str, error: String) -> Fatal {
-        let fatal = Fatal::Engine(format!("{operation} {}: {error}", self.dir().display()));
+    fn fail(&self, operation: &str, error: impl std::fmt::Display) -> Fatal {
+        self.poison_with(format!("{operation} {}: {error}", self.dir().display()))
+    }
+
+    fn poison_with(&self, text: String) -> Fatal {
         // Keeps the first error; later ones are its consequences.
-        let _ = self.poison.set(error);
-        fatal
+        let _ = self.poison.set(text.clone());
+        Fatal::Engine(text)
     }
 
     /// Makes the next start rebuild the engine, which would otherwise fail at the same row again.
