@@ -192,12 +192,8 @@ impl Tables {
 
         let subject = |alarm: &AlarmMember| {
             let id = alarm.member_id;
-            let of = |tables: &Self| title_of(&tables.members, id);
             // The member may have been removed meanwhile.
-            Subject {
-                id,
-                title: Some(of(now)).filter(|title| !title.is_empty()).unwrap_or(of(self)),
-            }
+            Subject { id, title: title_of(now.members.iter().chain(&self.members), id) }
         };
         let raised = now.alarms.iter().filter(|alarm| !self.alarms.contains(alarm));
         events.extend(raised.map(|alarm| Event::Raised(alarm.alarm(), subject(alarm))));

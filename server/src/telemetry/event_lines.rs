@@ -11,9 +11,10 @@ pub fn title(member: &Member) -> String {
     if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
 }
 
-/// Returns the title of the member with this ID. Empty if it is not in the list.
-pub fn title_of(members: &[Member], id: u64) -> String {
-    members.iter().find(|member| member.id == id).map(title).unwrap_or_default()
+/// Returns the title of the member with this ID, or else the ID. A new member may not have it in
+/// its list yet.
+pub fn title_of<'a>(members: impl IntoIterator<Item = &'a Member>, id: u64) -> String {
+    members.into_iter().find(|member| member.id == id).map_or_else(|| hex(id), title)
 }
 
 /// Formats an ID as commands expect it.
