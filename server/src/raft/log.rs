@@ -115,8 +115,11 @@ impl Log {
     /// Converts an openraft range to positions counted from 1, and limits it to existing entries.
     fn clamp(&self, range: impl RangeBounds<u64>) -> (u64, u64) {
         let (first, end) = positions(range);
-        let purged = self.wal.purged().map_or(0, |id| id.index);
-        (first.max(purged + 1), end.min(self.last().index + 1))
+        (first.max(self.purged_index() + 1), end.min(self.last().index + 1))
+    }
+
+    fn purged_index(&self) -> u64 {
+        self.wal.purged().map_or(0, |id| id.index)
     }
 
     /// Like `clamp`, for readers that take the result for the whole range. Fails if the start of
@@ -189,18 +192,16 @@ impl RaftLogReader<Types> for Log {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let (first, end) = match self.clamp_unpurged(start..end) {
-            Ok(range) => range,
-            Err(error) => {
+        let (first, end) = positions(start..end);
+        match self.read_beside(first, end, limits::APPEND_BYTES_MAX).await {
+            // Checked after the read, because the log may be purged during it.
+            Err(error) if first <= self.purged_index() => {
                 tracing::warn!(%error, "no entries are sent to a follower");
                 tokio::time::sleep(limits::PURGED_READ_PAUSE).await;
-                return Ok(Vec::new());
+                Ok(Vec::new())
             }
-        };
-        if first >= end {
-            return Ok(Vec::new());
+            read => read,
         }
-        self.read_beside(first, end, limits::APPEND_BYTES_MAX).await
     }
 
     /// Reads lazily, so that the replay of a long log holds one group of entries in memory at a

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::errors::ErrorSource;
@@ -211,6 +212,32 @@ fn purged_entries_are_unreadable_and_committed_ones_are_kept() {
         assert_eq!(log.last(), id(9));
         log.truncate_after(types::openraft_log_id(id(7))).await.expect("removed");
         assert_eq!(log.last(), id(7));
+    });
+    wal.close();
+}
+
+#[test]
+fn a_purge_during_a_read_for_a_follower_is_no_error() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = WalOptions::new(|fatal: store::Fatal| panic!("{fatal}"));
+    let (wal, _) = Wal::open(Arc::new(RealDisk), folder.path(), options).expect("a log");
+    let payload = types::encode_payload(&openraft::EntryPayload::Blank);
+    let id = |index| store::LogId { term: 1, index };
+    wal.append((1..=9).map(|index| (id(index), payload.clone())).collect(), Box::new(|_| {}));
+    assert!(wal.wait_flushed(9));
+    wal.evict(9);
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().max_blocking_threads(1).build().expect("a runtime");
+    let mut log = Log::new(wal.clone(), None, None);
+    runtime.block_on(async {
+        // The read from the disk waits for the only thread.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let mut read = std::pin::pin!(log.limited_get_log_entries(0, 9));
+        assert!((&mut read).now_or_never().is_none());
+        wal.purge(id(4));
+        drop(release);
+        assert!(read.await.expect("no entries").is_empty());
     });
     wal.close();
 }
