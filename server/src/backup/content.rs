@@ -126,8 +126,52 @@ impl Write for Hasher {
 mod tests {
     use std::fs::File;
     use std::io::BufReader;
+    use std::ops::ControlFlow;
+    use std::path::Path;
+
+    use store::snapshot::{self, Change, Source, State};
+    use store::{Fatal, Revision};
 
     use super::*;
+
+    fn open(path: &Path) -> SnapshotReader {
+        let file = File::open(path).unwrap();
+        let bytes = file.metadata().unwrap().len();
+        SnapshotReader { file: BufReader::new(file), bytes, path: path.to_owned() }
+    }
+
+    /// A history with this row at revision 2.
+    struct OneRow<'a>(&'a [u8]);
+
+    impl Source for OneRow<'_> {
+        fn state(&self) -> State {
+            State::default()
+        }
+
+        fn changes(
+            &self,
+            visit: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>,
+        ) -> Result<(), Fatal> {
+            let revision = Revision { main: 2, sub: 0 };
+            let _ = visit(Change { revision, tombstone: false, value: self.0 });
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_snapshot_with_a_right_checksum_and_a_bad_row_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let content = |row: &[u8]| {
+            let path = dir.path().join("snapshot.db");
+            snapshot::save(&OneRow(row), &path, &mut |_| ControlFlow::Continue(())).unwrap();
+            Content::new(open(&path), None)
+        };
+        let row = KeyValue { key: "a".into(), mod_revision: 2, ..KeyValue::default() };
+        let row = row.encode_to_vec();
+        assert_eq!(content(&row).unwrap().revision, 2);
+        let error = content(&row[..row.len() - 1]).err().expect("the row is cut");
+        assert_eq!(error.to_string(), "revision 2.0");
+    }
 
     /// Returns content that ends with its hash, as a snapshot file does, and its copy.
     fn copied(recipients: Option<Recipients>) -> (Content, Vec<u8>) {
@@ -135,9 +179,7 @@ mod tests {
         let checksum: Sha256 = digest::digest(&SHA256, &image).as_ref().try_into().unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, [&image[..], &checksum].concat()).unwrap();
-        let (path, bytes) = (file.path().to_owned(), 200_032);
-        let source =
-            SnapshotReader { file: BufReader::new(File::open(&path).unwrap()), bytes, path };
+        let source = open(file.path());
         let encryption = recipients.as_ref().map(Encryption::new);
         let mut content = Content { source, checksum, revision: 1, encryption };
         let mut copy = Vec::new();
