@@ -15,17 +15,13 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// Returns the cryptography provider ring, with support for signing and verifying on this curve.
-#[must_use]
-#[expect(deprecated, reason = "post-quantum key exchange needs aws-lc-rs instead of ring")]
-pub fn provider() -> CryptoProvider {
-    let ring = ring::default_provider();
+/// Returns a provider that also signs and verifies on this curve.
+pub(crate) fn add_to(provider: CryptoProvider) -> CryptoProvider {
+    let algorithms = with_p521_algorithm(provider.signature_verification_algorithms);
     CryptoProvider {
-        signature_verification_algorithms: with_p521_algorithm(
-            ring.signature_verification_algorithms,
-        ),
+        signature_verification_algorithms: algorithms,
         key_provider: &P521KeyProvider,
-        ..ring
+        ..provider
     }
 }
 

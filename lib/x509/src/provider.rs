@@ -1,0 +1,118 @@
+//! The cryptography of all TLS connections.
+
+use rustls::SupportedCipherSuite;
+use rustls::crypto::{CryptoProvider, ring};
+
+use crate::key_exchange::X25519MlKem768;
+use crate::p521;
+
+/// Returns the provider ring, with the curve P-521 and a post-quantum key exchange.
+#[must_use]
+#[expect(deprecated, reason = "it lacks a post-quantum key exchange, which is added here")]
+pub fn provider() -> CryptoProvider {
+    let mut provider = p521::add_to(ring::default_provider());
+    provider.kx_groups.insert(0, &X25519MlKem768);
+    if !has_aes_instructions() {
+        prefer_chacha20(&mut provider.cipher_suites);
+    }
+    provider
+}
+
+/// False on Raspberry Pi 3 and 4. ChaCha20 is faster than AES without these instructions, so a server
+/// on such a processor should choose the cipher suite by its own order.
+#[must_use]
+pub fn has_aes_instructions() -> bool {
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(target_arch = "x86_64")]
+    return std::arch::is_x86_feature_detected!("aes");
+    // ring computes AES in software on all others.
+    #[cfg(not(any(target_arch = "aarch64", target_arch = "x86_64")))]
+    return false;
+}
+
+fn prefer_chacha20(suites: &mut [SupportedCipherSuite]) {
+    suites.sort_by_key(|suite| !suite.suite().as_str().is_some_and(|it| it.contains("CHACHA20")));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rustls::pki_types::PrivatePkcs8KeyDer;
+    use rustls::{
+        CipherSuite, ClientConfig, ClientConnection, Connection, HandshakeKind, NamedGroup,
+        RootCertStore, ServerConfig, ServerConnection, SupportedProtocolVersion, version,
+    };
+
+    use super::*;
+
+    /// The provider of a release without the post-quantum key exchange.
+    fn classic() -> CryptoProvider {
+        let mut classic = provider();
+        classic.kx_groups.remove(0);
+        classic
+    }
+
+    fn send(from: &mut Connection, to: &mut Connection) {
+        let mut bytes = Vec::new();
+        while from.write_tls(&mut bytes).unwrap() > 0 {}
+        let mut unread = &bytes[..];
+        while !unread.is_empty() {
+            to.read_tls(&mut unread).unwrap();
+            to.process_new_packets().unwrap();
+        }
+    }
+
+    fn handshake(
+        client: CryptoProvider,
+        server: CryptoProvider,
+        version: &'static SupportedProtocolVersion,
+    ) -> (NamedGroup, HandshakeKind) {
+        let own = rcgen::generate_simple_self_signed(["kvd".to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        let mut roots = RootCertStore::empty();
+        roots.add(own.cert.der().clone()).unwrap();
+        let server = ServerConfig::builder_with_provider(Arc::new(server));
+        let server = server.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
+        let server = server.with_single_cert(vec![own.cert.der().clone()], key.into()).unwrap();
+        let client = ClientConfig::builder_with_provider(Arc::new(client));
+        let client = client.with_safe_default_protocol_versions().unwrap();
+        let client = Arc::new(client.with_root_certificates(roots).with_no_client_auth());
+        let mut client = ClientConnection::new(client, "kvd".try_into().unwrap()).unwrap().into();
+        let mut server = ServerConnection::new(Arc::new(server)).unwrap().into();
+        for _ in 0..3 {
+            send(&mut client, &mut server);
+            send(&mut server, &mut client);
+        }
+        assert!(!client.is_handshaking() && !server.is_handshaking());
+        (client.negotiated_key_exchange_group().unwrap().name(), client.handshake_kind().unwrap())
+    }
+
+    #[test]
+    fn the_key_exchange_is_post_quantum_and_takes_one_round_trip() {
+        let agreed = handshake(provider(), provider(), &version::TLS13);
+        assert_eq!(agreed, (NamedGroup::X25519MLKEM768, HandshakeKind::Full));
+    }
+
+    #[test]
+    fn chacha20_can_come_first_in_both_versions_of_tls() {
+        let mut suites = ring::ALL_CIPHER_SUITES.to_vec();
+        prefer_chacha20(&mut suites);
+        let first = |version| suites.iter().find(|it| it.version() == version).unwrap().suite();
+        assert_eq!(first(&version::TLS13), CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
+        let expected = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
+        assert_eq!(first(&version::TLS12), expected);
+    }
+
+    #[test]
+    fn a_peer_without_ml_kem_gets_another_key_exchange() {
+        for (client, server, version) in [
+            (provider(), classic(), &version::TLS13),
+            (classic(), provider(), &version::TLS13),
+            (provider(), provider(), &version::TLS12),
+        ] {
+            assert_ne!(handshake(client, server, version).0, NamedGroup::X25519MLKEM768);
+        }
+    }
+}
