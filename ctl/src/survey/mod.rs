@@ -14,10 +14,7 @@ mod probe;
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use health::{
-    Diagnosis, LAG_ENTRIES, LAG_TIME, Member, MemberAnswer, Survey, UnreachableEndpoint,
-    without_scheme,
-};
+use health::{Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme};
 use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
@@ -96,7 +93,7 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
         .unmatched_endpoints
         .extend(seen.answers.into_iter().map(|answer| non_member(answer, cluster)));
     survey.unmatched_endpoints.sort_by_key(|stray| position(&options.endpoints, &stray.endpoint));
-    recheck_lag(options, &mut survey.members).await;
+    survey.mark_lagging(|_, endpoint| applied_index(options.for_endpoint(&endpoint))).await;
     Ok(survey)
 }
 
@@ -233,30 +230,7 @@ fn other_member(answer: MemberAnswer) -> UnreachableEndpoint {
     UnreachableEndpoint { endpoint: answer.endpoint, cause }
 }
 
-/// Requests the status of members that seem to lag again after `LAG_TIME`: under load, all members
-/// are behind for a moment.
-async fn recheck_lag(options: &Options, members: &mut [Member]) {
-    let answers = || members.iter().filter_map(|member| member.answer.as_ref().ok());
-    let newest = answers().map(|answer| answer.status.raft_applied_index).max().unwrap_or(0);
-    let is_behind =
-        |answer: &&MemberAnswer| answer.status.raft_applied_index + LAG_ENTRIES < newest;
-    let behind: Vec<String> =
-        answers().filter(is_behind).map(|answer| answer.endpoint.clone()).collect();
-    if behind.is_empty() {
-        return;
-    }
-    tokio::time::sleep(LAG_TIME).await;
-    let ask = |endpoint: String| {
-        let options = options.for_endpoint(&endpoint);
-        async move {
-            let session = Session::reach(options.clone()).await.ok()?;
-            let status = status(&session, &options).await.ok()?.ok()?;
-            (status.raft_applied_index < newest).then_some(endpoint)
-        }
-    };
-    let lagging: Vec<String> =
-        join_ordered(behind.into_iter().map(ask)).await.into_iter().flatten().collect();
-    for answer in members.iter_mut().filter_map(|member| member.answer.as_mut().ok()) {
-        answer.is_lagging = lagging.contains(&answer.endpoint);
-    }
+async fn applied_index(options: Options) -> Option<u64> {
+    let session = Session::reach(options.clone()).await.ok()?;
+    Some(status(&session, &options).await.ok()?.ok()?.raft_applied_index)
 }

@@ -16,6 +16,5 @@ pub use findings::{Finding, Severity, State, Topic};
 pub use metrics::{Backups, Disk, MemberMetrics, Wear};
 pub use summary::{COLUMNS, Column};
 pub use survey::{
-    ClockOffset, Diagnosis, LAG_ENTRIES, LAG_TIME, Member, MemberAnswer, Survey,
-    UnreachableEndpoint, without_scheme,
+    ClockOffset, Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
 };

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 use transport::Certificate;
 
 use crate::MemberMetrics;
 
 /// Number of unapplied entries above which a member is checked for lag.
-pub const LAG_ENTRIES: u64 = 100;
+const LAG_ENTRIES: u64 = 100;
 /// Time in which a member must apply what the others had applied before, or it lags.
-pub const LAG_TIME: Duration = Duration::from_secs(1);
+const LAG_TIME: Duration = Duration::from_secs(1);
 
 /// Collected data about a cluster.
 #[derive(Debug, Default)]
@@ -128,6 +129,25 @@ impl Survey {
     /// Returns the highest applied index of all members.
     pub fn applied(&self) -> u64 {
         self.answers().map(|answer| answer.status.raft_applied_index).max().unwrap_or(0)
+    }
+
+    /// Marks the members that are behind and have not caught up after `LAG_TIME`. Under load, all
+    /// members are behind for a moment. `applied_now` requests a member's applied index again, by its
+    /// ID and its endpoint.
+    pub async fn mark_lagging<F>(&mut self, applied_now: impl Fn(u64, String) -> F)
+    where
+        F: Future<Output = Option<u64>>,
+    {
+        let (newest, applied_now) = (self.applied(), &applied_now);
+        let checks = self.members.iter_mut().map(|member| async move {
+            let Ok(answer) = &mut member.answer else { return };
+            if answer.status.raft_applied_index + LAG_ENTRIES < newest {
+                tokio::time::sleep(LAG_TIME).await;
+                let applied = applied_now(member.id, answer.endpoint.clone()).await;
+                answer.is_lagging = applied.is_some_and(|applied| applied < newest);
+            }
+        });
+        join_all(checks).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use futures_util::future::{join_all, select_ok};
-use health::{Diagnosis, LAG_ENTRIES, LAG_TIME, MemberAnswer, Survey, UnreachableEndpoint};
+use health::{Diagnosis, MemberAnswer, Survey, UnreachableEndpoint};
 use http::{Request, StatusCode};
 use store::mvcc::Member;
 
@@ -70,7 +70,7 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         let Member { id, name, is_learner, peer_urls, .. } = member.clone();
         survey.members.push(health::Member { id, name, is_learner, peer_urls, answer });
     }
-    recheck_lag(monitor, &members, &mut survey).await;
+    survey.mark_lagging(|id, _| applied_index(monitor, &members, id)).await;
     ClusterSurvey {
         health: survey,
         at: Instant::now(),
@@ -84,19 +84,10 @@ fn unreachable(member: &Member, reason: String) -> UnreachableEndpoint {
     UnreachableEndpoint { endpoint: member.peer_urls.join(","), cause }
 }
 
-/// Under load, all members are behind for a moment. A member lags if it has not caught up later.
-async fn recheck_lag(monitor: &Monitor, members: &[Member], survey: &mut Survey) {
-    let newest = survey.applied();
-    let checks = members.iter().zip(&mut survey.members).map(async |(member, surveyed)| {
-        let Ok(answer) = &mut surveyed.answer else { return };
-        if answer.status.raft_applied_index + LAG_ENTRIES < newest {
-            tokio::time::sleep(LAG_TIME).await;
-            if let Response::Report(later) = ask(monitor, member).await {
-                answer.is_lagging = later.0.status.raft_applied_index < newest;
-            }
-        }
-    });
-    join_all(checks).await;
+async fn applied_index(monitor: &Monitor, members: &[Member], id: u64) -> Option<u64> {
+    let member = members.iter().find(|member| member.id == id)?;
+    let Response::Report(report) = ask(monitor, member).await else { return None };
+    Some(report.0.status.raft_applied_index)
 }
 
 async fn ask(monitor: &Monitor, member: &Member) -> Response {
