@@ -124,21 +124,12 @@ impl Write for Hasher {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-    use std::io::BufReader;
     use std::ops::ControlFlow;
-    use std::path::Path;
 
     use store::snapshot::{self, Change, Source, State};
     use store::{Fatal, Revision};
 
     use super::*;
-
-    fn open(path: &Path) -> SnapshotReader {
-        let file = File::open(path).unwrap();
-        let bytes = file.metadata().unwrap().len();
-        SnapshotReader { file: BufReader::new(file), bytes, path: path.to_owned() }
-    }
 
     /// A history with this row at revision 2.
     struct OneRow<'a>(&'a [u8]);
@@ -164,7 +155,7 @@ mod tests {
         let content = |row: &[u8]| {
             let path = dir.path().join("snapshot.db");
             snapshot::save(&OneRow(row), &path, &mut |_| ControlFlow::Continue(())).unwrap();
-            Content::new(open(&path), None)
+            Content::new(SnapshotReader::open(&path).unwrap(), None)
         };
         let row = KeyValue { key: "a".into(), mod_revision: 2, ..KeyValue::default() };
         let row = row.encode_to_vec();
@@ -179,7 +170,7 @@ mod tests {
         let checksum: Sha256 = digest::digest(&SHA256, &image).as_ref().try_into().unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, [&image[..], &checksum].concat()).unwrap();
-        let source = open(file.path());
+        let source = SnapshotReader::open(file.path()).unwrap();
         let encryption = recipients.as_ref().map(Encryption::new);
         let mut content = Content { source, checksum, revision: 1, encryption };
         let mut copy = Vec::new();

@@ -60,6 +60,14 @@ pub struct SnapshotReader {
     pub path: PathBuf,
 }
 
+impl SnapshotReader {
+    pub fn open(path: &Path) -> std::io::Result<Self> {
+        let file = File::open(path)?;
+        let bytes = file.metadata()?.len();
+        Ok(Self { file: BufReader::with_capacity(1 << 18, file), bytes, path: path.to_owned() })
+    }
+}
+
 /// Result of checking a file that may be damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairOutcome {
@@ -248,8 +256,11 @@ impl Snapshots {
     /// Called when the state of that file is in use. openraft must not get an older file.
     pub fn installed(&self, path: PathBuf, store: &Store) {
         let (applied, membership) = (store.applied(), store.membership());
-        let files = vec![SnapshotInfo { path, applied, membership }];
-        *self.lock() = State { files, ..State::default() };
+        let installed = SnapshotInfo { path, applied, membership };
+        let mut state = self.lock();
+        // A request to openraft for the prepared file may be under way.
+        let prepared = state.prepared.take().map(|_| installed.clone());
+        *state = State { files: vec![installed], prepared, ..State::default() };
         tracing::info!(index = applied.index, "snapshot installed");
     }
 
@@ -261,7 +272,9 @@ impl Snapshots {
     ) -> Result<(), Fatal> {
         let _one = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         installation.finish(before)?;
-        let purgeable = snapshot::prune(&self.places.snap, self.kept_files, Path::new(""))?;
+        // Newer files may have been accepted meanwhile, which are not installed yet.
+        let in_use = self.lock().files.first().map(|it| it.path.clone()).unwrap_or_default();
+        let purgeable = snapshot::prune(&self.places.snap, self.kept_files, &in_use)?;
         self.lock().purgeable = purgeable;
         Ok(())
     }
@@ -271,21 +284,20 @@ impl Snapshots {
     pub fn open_current(&self, store: &Arc<Store>) -> Result<Option<SnapshotReader>, Fatal> {
         let _asking = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let applied = store.applied();
-        let written = match self.newest(applied).filter(|newest| newest.applied == applied) {
-            Some(newest) => Some(newest),
-            None => self.write_if_room(store)?,
-        };
-        let Some(written) = written else { return Ok(None) };
-        let open = |path: &Path| {
-            let file = File::open(path)?;
-            let bytes = file.metadata()?.len();
-            Ok(SnapshotReader {
-                file: BufReader::with_capacity(1 << 18, file),
-                bytes,
-                path: path.to_owned(),
-            })
-        };
-        open(&written.path).map(Some).map_err(|error| Fatal::io("open", &written.path, error))
+        let mut current = self.newest(applied).filter(|newest| newest.applied == applied);
+        loop {
+            if let Some(SnapshotInfo { path, .. }) = current {
+                match SnapshotReader::open(&path) {
+                    // Another thread has removed it as one of the older files.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    opened => return opened.map(Some).map_err(|it| Fatal::io("open", path, it)),
+                }
+            }
+            current = self.write_if_room(store)?;
+            if current.is_none() {
+                return Ok(None);
+            }
+        }
     }
 
     /// Creates a file without a name, if the disk has twice this much space. For one caller at a time.
@@ -447,6 +459,44 @@ mod tests {
         assert!(!member.snapshots.prepare(&member.store).unwrap());
         assert_eq!(member.files(), 2);
         assert!(member.snapshots.newest(member.store.applied()).unwrap().path.exists());
+    }
+
+    #[test]
+    fn a_current_file_that_was_removed_is_written_again() {
+        let member = Member::new(0);
+        member.put();
+        let open = || member.snapshots.open_current(&member.store).unwrap().unwrap();
+        std::fs::remove_file(open().path).unwrap();
+        assert!(open().path.exists());
+    }
+
+    #[test]
+    fn openraft_gets_the_installed_file_in_place_of_a_prepared_one() {
+        let member = Member::new(0);
+        member.put();
+        assert!(member.snapshots.prepare(&member.store).unwrap());
+        member.put();
+        let received = member.data_dir.path().join("received.db");
+        member.snapshots.installed(received.clone(), &member.store);
+        assert_eq!(member.snapshots.build(&member.store).unwrap().path, received);
+    }
+
+    #[test]
+    fn the_installed_file_stays_beside_newer_ones_that_wait() {
+        let member = Member::new(0);
+        let receive = || {
+            member.put();
+            let path = member.snapshots.incoming_path(7, 0);
+            let source = member.store.snapshot_source();
+            snapshot::save(&source, &path, &mut |_| ControlFlow::Continue(())).unwrap();
+            member.snapshots.accept(&path, |_| Ok(())).unwrap().path
+        };
+        let first = receive();
+        let installation = member.snapshots.prepare_installation(&first).unwrap();
+        member.snapshots.installed(first.clone(), &member.store);
+        let newer = [receive(), receive()];
+        member.snapshots.finish_installation(installation, &member.store).unwrap();
+        assert!(first.exists() && newer.iter().all(|path| path.exists()));
     }
 
     #[test]
