@@ -140,7 +140,8 @@ async fn read_past(client: &mut Client, round: &mut Round, rng: &mut StdRng) -> 
     Ok(())
 }
 
-/// Any other error is a failed call, which says nothing about the revision.
+/// Another refusal is a violation. Any other error is a failed call, which says nothing about the
+/// revision.
 async fn expect_refusal(
     client: &mut Client,
     query: Query,
@@ -150,6 +151,9 @@ async fn expect_refusal(
     match wire::read(client, query).await {
         Ok(_) => bail!("{what} can be read"),
         Err(failure) if is_expected(&failure) => Ok(()),
+        Err(failure) if failure.is_refusal() && !failure.is_busy() => {
+            bail!("a read of {what} is refused with another error: {failure}")
+        }
         Err(failure) => Err(failure.into()),
     }
 }
