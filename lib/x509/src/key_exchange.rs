@@ -1,8 +1,9 @@
 //! The key exchange `X25519MLKEM768` for rustls, whose provider ring has no post-quantum one. It
 //! combines ring's X25519 with the crate `ml-kem`.
 //!
-//! Go's TLS, and therefore etcd's clients, send a key share for it in their first message. Without
-//! it, rustls asks them for one on P-384, which costs a round trip and most of a handshake's CPU time.
+//! Clients that are built with Go 1.24 or later send a key share for it in their first message.
+//! Without it, rustls asks them for one on P-384, which costs a round trip and most of a handshake's
+//! CPU time.
 //!
 //! In both key shares and in the secret, the part of ML-KEM comes first and that of X25519 last.
 

@@ -26,7 +26,7 @@ pub fn has_aes_instructions() -> bool {
     return std::arch::is_aarch64_feature_detected!("aes");
     #[cfg(target_arch = "x86_64")]
     return std::arch::is_x86_feature_detected!("aes");
-    // ring computes AES in software on all others.
+    // ring computes AES in software on all other 64-bit processors.
     #[cfg(not(any(target_arch = "aarch64", target_arch = "x86_64")))]
     return false;
 }

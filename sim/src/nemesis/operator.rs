@@ -56,8 +56,8 @@ impl Nemesis<'_> {
         }
     }
 
-    /// Repeats a request at random members until it succeeds. The changes of [`Members`] retry at one
-    /// member only, which may be cut off.
+    /// Repeats a request at random members until it succeeds. The membership requests of [`Members`]
+    /// retry at one member only, which may be cut off.
     async fn repeat<T>(
         &self,
         except: Option<usize>,

@@ -131,7 +131,7 @@ fn certificates(path: &Path) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_file_iter(path).unwrap().map(Result::unwrap).collect()
 }
 
-#[expect(deprecated, reason = "post-quantum key exchange needs aws-lc-rs instead of ring")]
+#[expect(deprecated, reason = "clients without a post-quantum key exchange must work, too")]
 fn provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
