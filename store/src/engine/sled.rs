@@ -597,8 +597,10 @@ impl Handles {
             false => integrity::prepare(dir)?,
         }
         let handles = Self::open(dir, options)?;
-        if is_new {
-            integrity::complete_first_opening(dir)?;
+        if is_new && let Err(error) = integrity::complete_first_opening(dir) {
+            // Closing sled would flush, and abort the process without a message if that fails, too.
+            std::mem::forget(handles);
+            return Err(error);
         }
         Ok(handles)
     }
