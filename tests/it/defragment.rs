@@ -2,11 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Client, Node, Target};
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, PutRequest,
     RangeRequest, StatusRequest,
 };
+use rustix::io::Errno;
 
 const KEYS: usize = 400;
 const VALUE_BYTES: usize = 64 << 10;
@@ -77,4 +79,24 @@ async fn space_is_freed_while_the_member_serves_requests() {
         node.start_again().unwrap();
         client = Client::connect(&node.endpoint()).await.unwrap();
     }
+}
+
+/// The first write of each thread fails: that of the engine's first opening, and any of sled.
+#[tokio::test]
+async fn a_full_disk_at_the_first_opening_of_the_engine_is_reported() {
+    if !FaultyDisk::is_possible() {
+        return;
+    }
+    let mut node = Node::start_one(Target::Kvd).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    let revision = put(&mut client, key(0), 10).await;
+    let before = hash(&mut client, revision).await;
+    let disk = FaultyDisk::of(&node, DiskFault::FailsToWrite(Errno::NOSPC)).unwrap();
+    client.maintenance.defragment(DefragmentRequest {}).await.unwrap_err();
+    assert!(node.log().contains("No space left on device"), "{}", node.log_tail());
+    drop(disk);
+    node.kill().unwrap();
+    node.start_again().unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    assert_eq!(hash(&mut client, revision).await, before);
 }
