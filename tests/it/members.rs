@@ -3,13 +3,13 @@
 mod new_cluster;
 mod old_data;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use harness::machine_faults::{DiskFault, FaultyDisk};
+use harness::machine_faults::{DiskFault, FaultyDisk, StalledSync};
 use harness::{Cluster, ClusterOptions, EXIT_PERMANENT, Members, Target, free_port};
 use proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
+    MemberRemoveResponse, MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
 };
 use tonic::{Code, Request, Status};
 
@@ -59,6 +59,21 @@ async fn transfer_leadership(cluster: &Cluster, place: usize) {
         false => cluster.move_leader(place).await.ok(),
     };
     cluster.wait("it takes the leadership", lead).await.unwrap();
+}
+
+/// Asks a member to remove itself, and returns the first answer that is not "unhealthy cluster".
+async fn remove_itself(
+    cluster: &Cluster,
+    place: usize,
+    id: u64,
+) -> Result<MemberRemoveResponse, Status> {
+    let mut client = cluster.client(place).await.unwrap();
+    let remove = async || match client.cluster.member_remove(MemberRemoveRequest { id }).await {
+        // The leader has not confirmed the connections to its followers yet.
+        Err(status) if status.message() == "etcdserver: unhealthy cluster" => None,
+        answered => Some(answered),
+    };
+    Ok(cluster.wait("an answer", remove).await.unwrap()?.into_inner())
 }
 
 /// Waits until a member ends by itself with this exit code, and returns the end of its log.
@@ -164,17 +179,12 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
 async fn a_member_that_removes_itself_answers_before_it_stops() {
     for (members, leads) in [(3, false), (3, true), (2, true)] {
         let mut cluster = cluster(members);
-        put(&cluster, 0, "1").await;
         let leader = cluster.leader().await.unwrap();
+        // After this put, the leader's member table shows that all members have started.
+        put(&cluster, leader, "1").await;
         let place = if leads { leader } else { (leader + 1) % members };
         let id = cluster.id(place).await.unwrap();
-        let mut client = cluster.client(place).await.unwrap();
-        let remove = async || match client.cluster.member_remove(MemberRemoveRequest { id }).await {
-            // The leader has not confirmed the connections to its followers yet.
-            Err(status) if status.message() == "etcdserver: unhealthy cluster" => None,
-            answered => Some(answered),
-        };
-        let removed = cluster.wait("an answer", remove).await.unwrap().unwrap().into_inner();
+        let removed = remove_itself(&cluster, place, id).await.unwrap();
         assert_eq!(removed.members.len(), members - 1);
         assert!(removed.members.iter().all(|member| member.id != id));
         let said = log_of_ended(&mut cluster, place, EXIT_PERMANENT);
@@ -182,6 +192,43 @@ async fn a_member_that_removes_itself_answers_before_it_stops() {
         assert!(said.contains("kvctl member add"), "{said}");
         put(&cluster, (place + 1) % members, "2").await;
     }
+}
+
+/// The next leader commits the removal, and sends no entries to the removed member.
+#[tokio::test]
+async fn a_leader_that_is_replaced_while_it_removes_itself_answers_before_it_stops() {
+    if !FaultyDisk::is_possible() {
+        return;
+    }
+    let mut cluster = cluster(3);
+    let leader = cluster.leader().await.unwrap();
+    put(&cluster, leader, "1").await;
+    cluster.wait_converged().await.unwrap();
+    let (id, follower) = (cluster.id(leader).await.unwrap(), (leader + 1) % 3);
+    let sync = StalledSync::of(cluster.node(follower), "kvd-log", 1).unwrap();
+    let replace_leader = async {
+        let is_replicated = async || sync.has_begun().then_some(());
+        cluster.wait("the follower has the entry", is_replicated).await.unwrap();
+        cluster.cut_off(leader);
+        drop(sync);
+        let is_removed =
+            async || (cluster.members_at(follower).await.ok()?.len() == 2).then_some(());
+        cluster.wait("the removal is committed", is_removed).await.unwrap();
+        // The acknowledgement of the first follower stays blocked.
+        cluster.reconnect((leader + 2) % 3);
+        Instant::now()
+    };
+    let began = Instant::now();
+    let (answer, reconnected) = tokio::join!(remove_itself(&cluster, leader, id), replace_leader);
+    // On a busy machine, the election may take much of the request's time limit of 7 s.
+    let is_late = reconnected - began > Duration::from_secs(3);
+    match answer {
+        Ok(removed) => assert_eq!(removed.members.len(), 2),
+        Err(status) => {
+            assert!(is_late && status.message().contains("request timed out"), "{status}")
+        }
+    }
+    log_of_ended(&mut cluster, leader, EXIT_PERMANENT);
 }
 
 /// The remaining member refuses at once, instead of waiting for a leader, also while it still leads.

@@ -16,6 +16,7 @@ use crate::config::{Url, ids};
 use crate::raft::requests::Admin;
 use crate::raft::{Change, types::Node};
 use crate::replica::Replica;
+use crate::stop;
 use crate::telemetry::metrics::METRICS;
 
 pub struct Cluster {
@@ -52,6 +53,20 @@ impl Cluster {
 
     async fn change(&self, change: Change) -> Result<(), Status> {
         self.replica.administer(Admin::Change(change)).await.map_err(status::admin_failed)
+    }
+
+    /// Removes this member, and returns the others.
+    ///
+    /// The other members do not respond to a removed member. So if the leader changes, or its answer
+    /// is late, their refusal is the only sign that the removal is committed.
+    async fn remove_this_member(&self) -> Result<Vec<Member>, Status> {
+        let id = self.identity.member_id;
+        tokio::select! {
+            biased;
+            () = stop::wait_removed() => {}
+            removed = self.change(Change::Remove { id }) => removed?,
+        }
+        Ok(self.members().into_iter().filter(|member| member.id != id).collect())
     }
 
     /// Returns the members, linearizably.
@@ -120,11 +135,11 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let id = request.into_inner().id;
-        self.change(Change::Remove { id }).await?;
-        let members = match id == self.identity.member_id {
-            // The other members do not respond to a removed member.
-            true => self.members().into_iter().filter(|member| member.id != id).collect(),
-            false => self.linearizable_members().await?,
+        let members = if id == self.identity.member_id {
+            self.remove_this_member().await?
+        } else {
+            self.change(Change::Remove { id }).await?;
+            self.linearizable_members().await?
         };
         Ok(Response::new(MemberRemoveResponse { header: self.header(), members }))
     }

@@ -74,8 +74,11 @@ const ERRORS: [ChangeError; 8] = [
     ChangeError::Unhealthy,
 ];
 
-/// Code of the answer if the receiver is not the leader, or lost its leadership during the change.
+/// Code of the answer if the receiver is not the leader. Members read unknown codes as this one.
 const NOT_LEADER_CODE: u32 = 100;
+/// Code of the answer if the receiver lost its leadership during the change, or stops. The next
+/// leader may commit the entry.
+const UNKNOWN_OUTCOME_CODE: u32 = 101;
 
 /// Maximum number of entries that a member may lack to get its vote after it was added to a single
 /// voter, or to get the leadership.
@@ -87,6 +90,7 @@ pub fn refusal_code(error: AdminError) -> u32 {
             let position = ERRORS.iter().position(|error| *error == why);
             position.map_or(NOT_LEADER_CODE, |position| position as u32 + 1)
         }
+        AdminError::Unavailable(_) => UNKNOWN_OUTCOME_CODE,
         _ => NOT_LEADER_CODE,
     }
 }
@@ -155,7 +159,10 @@ pub async fn change(
             };
             let call = connection.client.change_members(request);
             match with_timeout(limits::REQUEST_TIMEOUT_BASE, call).await {
-                Ok(answer) => from_code(answer.refusal),
+                Ok(answer) => {
+                    unsure |= answer.refusal == UNKNOWN_OUTCOME_CODE;
+                    from_code(answer.refusal)
+                }
                 Err(error) => {
                     unsure |= !matches!(error, CallError::NotSent(_));
                     Err(AdminError::NotLeader)
