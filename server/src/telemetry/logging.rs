@@ -8,6 +8,7 @@
 //! kvd's own crates log at the configured level. Libraries log at `warn` at most (`info` when
 //! debugging), because their other lines are about the library and not about the member.
 
+mod engine_errors;
 mod journal;
 mod outputs;
 mod rotation;
@@ -44,6 +45,7 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
         .event_format(Format { json: config.format == LogFormat::Json })
         .with_ansi(colour && config.format == LogFormat::Console)
         .with_writer(outputs);
+    engine_errors::forward();
     tracing_subscriber::registry()
         .with(filter(config.level))
         .with(layer)
@@ -75,8 +77,6 @@ fn filter(level: LogLevel) -> Targets {
         .with_default(libraries)
         .with_targets(targets)
         .with_target(OPENRAFT_TARGET, consensus)
-        // The engine warns that it cannot run a program. It returns its errors as well.
-        .with_target(store::engine::LOG_TARGET, LevelFilter::ERROR)
 }
 
 /// True from the shutdown of consensus on, when openraft logs every task that it aborts as an error.
@@ -288,6 +288,18 @@ mod tests {
                 "  WARN but its warnings",
             ]
         );
+    }
+
+    #[test]
+    fn of_the_lines_of_the_crate_log_only_the_errors_of_the_engine_are_written() {
+        engine_errors::forward();
+        let lines = logged(false, LogLevel::Debug, || {
+            log::error!(target: store::engine::LOG_TARGET, "cannot flush");
+            log::warn!(target: store::engine::LOG_TARGET, "cannot run sync");
+            log::error!(target: "rustls::conn", "a client has sent an alert");
+        });
+        let after_time: Vec<&str> = lines.iter().map(|l| l.split_once('Z').unwrap().1).collect();
+        assert_eq!(after_time, [" ERROR the engine reports an error error=\"cannot flush\""]);
     }
 
     #[test]

@@ -596,16 +596,22 @@ impl Handles {
             true => integrity::prepare_new(dir)?,
             false => integrity::prepare(dir)?,
         }
-        let handles = Self::open(dir, options)?;
-        if is_new && let Err(error) = integrity::complete_first_opening(dir) {
-            // Closing sled would flush, and abort the process without a message if that fails, too.
-            std::mem::forget(handles);
-            return Err(error);
+        let db = Self::open(dir, options)?;
+        let opened =
+            db.open_tree(ROWS_TREE).map_err(|error| open_error(dir, error)).and_then(|tree| {
+                if is_new {
+                    integrity::complete_first_opening(dir)?;
+                }
+                Ok(Self { idle: Mutex::new(vec![tree]) })
+            });
+        if opened.is_err() {
+            // Closing sled would flush, and abort the process if that fails, too.
+            std::mem::forget(db);
         }
-        Ok(handles)
+        opened
     }
 
-    fn open(dir: &Path, options: &SledOptions) -> Result<Self, OpenError> {
+    fn open(dir: &Path, options: &SledOptions) -> Result<Db, OpenError> {
         let config = ::sled::Config::new()
             .path(dir)
             .cache_capacity_bytes(options.cache_bytes)
@@ -614,25 +620,15 @@ impl Handles {
         cap_threads();
         let mut attempts = 0;
         // A child process that another thread has just started holds the old lock until its exec.
-        let db: Db = loop {
+        loop {
             attempts += 1;
             match config.open() {
-                Ok(db) => break db,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && attempts < ATTEMPTS => {
                     std::thread::sleep(ATTEMPT_PAUSE);
                 }
-                Err(error) => return Err(open_error(dir, error)),
+                opened => return opened.map_err(|error| open_error(dir, error)),
             }
-        };
-        let tree = match db.open_tree(ROWS_TREE) {
-            Ok(tree) => tree,
-            Err(error) => {
-                // Closing it would flush, and end the process if the flush fails.
-                std::mem::forget(db);
-                return Err(open_error(dir, error));
-            }
-        };
-        Ok(Self { idle: Mutex::new(vec![tree]) })
+        }
     }
 
     fn take(&self) -> Tree {
