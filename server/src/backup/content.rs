@@ -56,7 +56,8 @@ impl Content {
         source: SnapshotReader,
         recipients: Option<&Recipients>,
     ) -> anyhow::Result<Content> {
-        let snapshot = Snapshot::open(&source.path, Checksum::Verify)?;
+        let file = source.file.get_ref().try_clone()?;
+        let snapshot = Snapshot::from_file(file, &source.path, Checksum::Verify)?;
         let mut changes = snapshot.changes()?;
         while let Some(change) = changes.next()? {
             let row = KeyValue::decode(change.value);
@@ -155,11 +156,17 @@ mod tests {
         let content = |row: &[u8]| {
             let path = dir.path().join("snapshot.db");
             snapshot::save(&OneRow(row), &path, &mut |_| ControlFlow::Continue(())).unwrap();
-            Content::new(SnapshotReader::open(&path).unwrap(), None)
+            let source = SnapshotReader::open(&path).unwrap();
+            // A newer snapshot may replace the file at any time.
+            std::fs::remove_file(&path).unwrap();
+            Content::new(source, None)
         };
         let row = KeyValue { key: "a".into(), mod_revision: 2, ..KeyValue::default() };
         let row = row.encode_to_vec();
-        assert_eq!(content(&row).unwrap().revision, 2);
+        let (mut sound, mut copy) = (content(&row).unwrap(), Vec::new());
+        assert_eq!(sound.revision, 2);
+        sound.write_to(&mut copy).unwrap();
+        sound.check_copy(&mut &copy[..]).unwrap();
         let error = content(&row[..row.len() - 1]).err().expect("the row is cut");
         assert_eq!(error.to_string(), "revision 2.0");
     }

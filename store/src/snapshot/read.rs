@@ -1,6 +1,7 @@
 //! Reads a snapshot file of kvd or of etcd.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -38,7 +39,16 @@ impl Snapshot {
     /// # Errors
     /// [`Fatal::Damaged`] if the file is damaged or is no snapshot.
     pub fn open(path: &Path, checksum: Checksum) -> Result<Self, Fatal> {
-        let bolt = BoltImage::open(path)?;
+        Self::from_image(BoltImage::open(path)?, checksum)
+    }
+
+    /// As [`Self::open`], for a file that is open and may have been removed. `path` is used only in
+    /// errors. The file's offset does not change.
+    pub fn from_file(file: File, path: &Path, checksum: Checksum) -> Result<Self, Fatal> {
+        Self::from_image(BoltImage::from_file(file, path)?, checksum)
+    }
+
+    fn from_image(bolt: BoltImage, checksum: Checksum) -> Result<Self, Fatal> {
         if checksum == Checksum::Verify || checksum == Checksum::VerifyIfThere && bolt.has_sha() {
             bolt.verify_sha()?;
         }

@@ -1,7 +1,7 @@
 //! Reads an image of any page size, page by page. Trusts nothing: damage is an error, not a panic.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -52,8 +52,12 @@ const AGE_HEADER: &[u8; 18] = b"age-encryption.org";
 impl BoltImage {
     /// Opens a file and reads only its metas.
     pub(in crate::snapshot) fn open(path: &Path) -> Result<Self, Fatal> {
+        Self::from_file(File::open(path).map_err(|error| Fatal::io("open", path, error))?, path)
+    }
+
+    /// As [`Self::open`], for a file that is open. `path` is used only in errors.
+    pub(in crate::snapshot) fn from_file(file: File, path: &Path) -> Result<Self, Fatal> {
         let io = |source| Fatal::io("open", path, source);
-        let file = File::open(path).map_err(io)?;
         let bytes = file.metadata().map_err(io)?.len();
         let has_sha = bytes % 512 == SHA_BYTES;
         let image_bytes = if has_sha { bytes - SHA_BYTES } else { bytes };
@@ -385,13 +389,14 @@ impl Page {
 }
 
 /// Returns the meta in the page at `offset`; `None` if it is not valid.
-fn read_meta(mut file: &File, offset: u64) -> io::Result<Option<Meta>> {
-    let mut bytes = Vec::with_capacity(PAGE_HEADER_BYTES + META_BYTES);
-    file.seek(SeekFrom::Start(offset))?;
-    file.take((PAGE_HEADER_BYTES + META_BYTES) as u64).read_to_end(&mut bytes)?;
+fn read_meta(file: &File, offset: u64) -> io::Result<Option<Meta>> {
+    let mut bytes = [0; PAGE_HEADER_BYTES + META_BYTES];
+    match file.read_exact_at(&mut bytes, offset) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        read => read?,
+    }
     let is_meta = u16_at(&bytes, 8) == Some(META);
-    let meta = bytes.get(PAGE_HEADER_BYTES..).and_then(|meta| meta.first_chunk());
-    Ok(meta.filter(|_| is_meta).and_then(Meta::decode))
+    Ok(bytes.last_chunk().filter(|_| is_meta).and_then(Meta::decode))
 }
 
 fn damaged(path: &Path, offset: u64, what: String) -> Fatal {
