@@ -187,14 +187,26 @@ fn a_range_partly_in_the_log_cache_is_read_completely() {
     wal.close();
 }
 
-#[test]
-fn purged_entries_are_unreadable_and_committed_ones_are_kept() {
+fn id(index: u64) -> store::LogId {
+    store::LogId { term: 1, index }
+}
+
+/// Returns a log with this many synced entries, and its folder.
+fn log_with_blank_entries(count: u64) -> (TempDir, Wal) {
     let folder = tempfile::tempdir().expect("a folder");
     let options = WalOptions::new(|fatal: store::Fatal| panic!("{fatal}"));
     let (wal, _) = Wal::open(Arc::new(RealDisk), folder.path(), options).expect("a log");
     let payload = types::encode_payload(&openraft::EntryPayload::Blank);
-    let id = |index| store::LogId { term: 1, index };
-    wal.append((1..=9).map(|index| (id(index), payload.clone())).collect(), Box::new(|_| {}));
+    for index in 1..=count {
+        wal.append(vec![(id(index), payload.clone())], Box::new(|_| {}));
+    }
+    assert!(wal.wait_flushed(count));
+    (folder, wal)
+}
+
+#[test]
+fn purged_entries_are_unreadable_and_committed_ones_are_kept() {
+    let (_folder, wal) = log_with_blank_entries(9);
     wal.purge(id(4));
     wal.save_committed(id(7));
     let runtime =
@@ -218,13 +230,7 @@ fn purged_entries_are_unreadable_and_committed_ones_are_kept() {
 
 #[test]
 fn a_purge_during_a_read_for_a_follower_is_no_error() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let options = WalOptions::new(|fatal: store::Fatal| panic!("{fatal}"));
-    let (wal, _) = Wal::open(Arc::new(RealDisk), folder.path(), options).expect("a log");
-    let payload = types::encode_payload(&openraft::EntryPayload::Blank);
-    let id = |index| store::LogId { term: 1, index };
-    wal.append((1..=9).map(|index| (id(index), payload.clone())).collect(), Box::new(|_| {}));
-    assert!(wal.wait_flushed(9));
+    let (_folder, wal) = log_with_blank_entries(9);
     wal.evict(9);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().max_blocking_threads(1).build().expect("a runtime");
@@ -244,18 +250,18 @@ fn a_purge_during_a_read_for_a_follower_is_no_error() {
 
 #[test]
 fn an_invalid_membership_entry_is_reported_with_its_log_id() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let options = WalOptions::new(|fatal: store::Fatal| panic!("{fatal}"));
-    let (wal, _) = Wal::open(Arc::new(RealDisk), folder.path(), options).expect("a log");
+    let (_folder, wal) = log_with_blank_entries(0);
     // A configuration with voter 7, and no node.
     let payload = bytes::Bytes::from_static(b"\x02\x0a\x03\x0a\x01\x07");
-    wal.append(vec![(store::LogId { term: 1, index: 1 }, payload)], Box::new(|_| {}));
+    wal.append(vec![(id(1), payload)], Box::new(|_| {}));
     assert!(wal.wait_flushed(1));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let mut log = Log::new(wal.clone(), None, None);
     let error = runtime.block_on(log.try_get_log_entries(0..1)).expect_err("no entry");
-    let id = store::LogId { term: 1, index: 1 };
-    assert!(error.to_string().starts_with(&format!("log {id}: membership entry: ")), "{error}");
+    assert!(
+        error.to_string().starts_with(&format!("log {}: membership entry: ", id(1))),
+        "{error}"
+    );
     wal.close();
 }
 
