@@ -187,6 +187,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let network = PeerNetwork {
         pool: pool.clone(),
         elections: context.elections.clone(),
+        liveness: context.liveness.clone(),
         incarnations: context.incarnations.clone(),
         snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), current),
         log: log.clone(),
@@ -275,7 +276,9 @@ fn raft_config(start: &Start) -> anyhow::Result<Arc<Config>> {
         // On even without `--pre-vote`, because `Elections` delays campaigns at this step. Without
         // the flag, `network.rs` grants the pre-votes itself.
         enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(election * 14 / 10),
+        // openraft would withhold heartbeats after `max` without answers, so a stall that is shorter
+        // than the election timeout would cause an election. `LeaderLiveness` decides instead.
+        quorum_loss_probe_interval: None,
         ..Config::default()
     };
     Ok(Arc::new(config.validate().context("heartbeat interval and election timeout")?))

@@ -19,8 +19,8 @@ use super::types::Types;
 ///
 /// openraft answers a heartbeat only after all that the member received before is synced. On slow
 /// disks, the leader then gets no answers for longer than its lease. It accepts no writes, and
-/// sends no heartbeats until another leader is elected, which has the same problem. A heartbeat has
-/// no entries, and its answer says only that the member follows that leader and has the entry
+/// later sends no heartbeats, so another leader is elected, which has the same problem. A heartbeat
+/// has no entries, and its answer says only that the member follows that leader and has the entry
 /// before. Both are known before any sync.
 pub async fn append_entries(
     raft: &RaftNode,
@@ -50,6 +50,10 @@ pub async fn append_entries(
     answered.await
 }
 
+/// Number of election timeouts without answers from a quorum after which a leader withholds its
+/// heartbeats. etcd's leader steps down after one to two.
+const UNANSWERED_TIMEOUTS: u32 = 2;
+
 /// Last contact with the leader. A leader that has been silent for one election timeout counts as
 /// lost.
 pub struct LeaderLiveness {
@@ -57,13 +61,17 @@ pub struct LeaderLiveness {
     /// Term and time of the last message from a leader. While this member leads: its term, and the
     /// time at which it began to lead.
     heard: Mutex<Option<(u64, Instant)>>,
+    /// The last term in which this member led, and the time since which it has no answers from a
+    /// quorum in that term.
+    unanswered: Mutex<Option<(u64, Instant)>>,
     news: Notify,
 }
 
 impl LeaderLiveness {
     /// A leader that is silent for `timeout` counts as lost.
     pub fn new(timeout: Duration) -> LeaderLiveness {
-        LeaderLiveness { timeout, heard: Mutex::new(None), news: Notify::new() }
+        let (heard, unanswered) = Default::default();
+        LeaderLiveness { timeout, heard, unanswered, news: Notify::new() }
     }
 
     /// Records a message from the leader of this term.
@@ -86,15 +94,26 @@ impl LeaderLiveness {
         heard.is_some_and(|(of, at)| of == term && at.elapsed() < self.timeout)
     }
 
-    /// True if this member has led in this term for less than the timeout.
-    fn is_new(&self, term: u64) -> bool {
+    /// Returns the time at which this member began to lead in this term.
+    fn leads_since(&self, term: u64) -> Instant {
         let mut heard = self.heard.lock().expect("nothing panics while it is locked");
-        let (of, since) = *heard.get_or_insert((term, Instant::now()));
-        if of != term {
-            *heard = Some((term, Instant::now()));
-            return true;
-        }
-        since.elapsed() < self.timeout
+        heard.take_if(|(of, _)| *of != term);
+        heard.get_or_insert((term, Instant::now())).1
+    }
+
+    /// True if this member, the leader of `term`, must not send a heartbeat.
+    ///
+    /// If a leader can send but not receive, its heartbeats keep the followers from electing another
+    /// one. So it pauses them for longer than a follower waits, and then tries again for as long.
+    pub fn withholds_heartbeats(&self, term: u64, now: Instant) -> bool {
+        let unanswered = *self.unanswered.lock().expect("nothing panics while it is locked");
+        let Some((_, since)) = unanswered.filter(|(of, _)| *of == term) else { return false };
+        let period = UNANSWERED_TIMEOUTS * self.timeout;
+        (now.saturating_duration_since(since).as_nanos() / period.as_nanos()) % 2 == 1
+    }
+
+    fn record_quorum(&self, term: u64, at: Instant) {
+        *self.unanswered.lock().expect("nothing panics while it is locked") = Some((term, at));
     }
 
     /// Returns the leader, or 0 if there is none, and the term.
@@ -102,6 +121,8 @@ impl LeaderLiveness {
     /// openraft keeps naming a leader that is gone. So a follower must have received a message from
     /// the leader within the timeout. A leader must have received answers from a quorum, because
     /// otherwise another member may lead already.
+    ///
+    /// Records the answers for [`Self::withholds_heartbeats`], so it must be called at each tick.
     pub fn leader(&self, raft: &RaftNode) -> (u64, u64) {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -111,9 +132,12 @@ impl LeaderLiveness {
             true => {
                 let alone = metrics.membership_config.voter_ids().eq([leader])
                     || injected(Bug::LeaderReadsWithoutQuorum);
-                let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
                 // A new leader has just had the votes of a quorum.
-                alone || self.is_new(term) || acked.is_some_and(|since| since < self.timeout)
+                let (began, now) = (self.leads_since(term), Instant::now());
+                let acked = metrics.last_quorum_acked.and_then(|at| now.checked_sub(at.elapsed()));
+                let answered = if alone { now } else { acked.map_or(began, |at| at.max(began)) };
+                self.record_quorum(term, answered);
+                answered.elapsed() < self.timeout
             }
             false => self.has_recent_message(term),
         };
@@ -159,6 +183,19 @@ impl SlowLeaderDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_leader_without_answers_sends_and_withholds_heartbeats_in_turn() {
+        let (second, answered) = (Duration::from_secs(1), Instant::now());
+        let liveness = LeaderLiveness::new(second);
+        assert!(!liveness.withholds_heartbeats(3, answered + 2 * second));
+        liveness.record_quorum(3, answered);
+        let withholds =
+            |term, seconds| liveness.withholds_heartbeats(term, answered + seconds * second);
+        let withheld: Vec<u32> = (0..10).filter(|seconds| withholds(3, *seconds)).collect();
+        assert_eq!(withheld, [2, 3, 6, 7]);
+        assert!(!withholds(4, 2), "each term begins with heartbeats");
+    }
 
     #[test]
     fn a_leader_that_mostly_lags_behind_commits_is_slow() {

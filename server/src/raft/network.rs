@@ -23,6 +23,7 @@ use tokio_stream::{Stream, StreamExt as _};
 
 use super::elections::Elections;
 use super::incarnation::Incarnations;
+use super::leader::LeaderLiveness;
 use super::log::Log;
 use super::log_check::{Acknowledged, LOST_DATA};
 use super::peer_pool::{
@@ -41,6 +42,7 @@ use crate::telemetry::metrics::{self, METRICS};
 pub struct PeerNetwork {
     pub pool: PeerPool,
     pub elections: Arc<Elections>,
+    pub liveness: Arc<LeaderLiveness>,
     pub incarnations: Arc<Incarnations>,
     pub snapshot_provider: snapshot_transfer::SnapshotProvider,
     pub log: Log,
@@ -59,6 +61,7 @@ impl PeerNetwork {
             peer: METRICS.raft.peer(id),
             vote: self.pool.to(id, PeerChannelKind::Heartbeat),
             elections: self.elections.clone(),
+            liveness: self.liveness.clone(),
             incarnations: self.incarnations.clone(),
             snapshot_provider: self.snapshot_provider.clone(),
             log: self.log.clone(),
@@ -76,6 +79,7 @@ pub struct PeerLink {
     /// For votes, which are few, small and urgent.
     vote: PeerConnection,
     elections: Arc<Elections>,
+    liveness: Arc<LeaderLiveness>,
     incarnations: Arc<Incarnations>,
     snapshot_provider: snapshot_transfer::SnapshotProvider,
     log: Log,
@@ -211,6 +215,10 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        if self.liveness.withholds_heartbeats(request.vote.leader_id.term, Instant::now()) {
+            let what = AnyError::error("no quorum answers this leader");
+            return Err(RPCError::Unreachable(Unreachable::new(&what)));
+        }
         let acknowledged = committed(&self.connection.acknowledged, &request);
         let request = wire::append(self.connection.identity(), &request, acknowledged);
         let (began, peer, mut client) = (Instant::now(), self.peer, self.connection.client.clone());

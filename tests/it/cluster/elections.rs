@@ -1,5 +1,5 @@
-//! Elections after a start, and among members whose disks need longer for a sync than the election
-//! timeout.
+//! Elections after a start, after a pause of the leader, and among members whose disks need longer
+//! for a sync than the election timeout.
 
 use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
@@ -49,4 +49,22 @@ async fn without_tick_advance_a_restarted_cluster_waits_a_whole_election_timeout
     cluster.start_all().unwrap();
     cluster.leader().await.unwrap();
     assert!(start.elapsed() >= Duration::from_secs(5), "a leader after {:?}", start.elapsed());
+}
+
+/// The pause is longer than the lease of openraft's leader, which is 0.7 election timeouts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_paused_for_less_than_an_election_timeout_stays_the_leader() {
+    let options = ClusterOptions::new(Target::from_env().unwrap(), 3);
+    let mut cluster = Cluster::start_with(options.arg("--election-timeout=5000")).unwrap();
+    let leader = cluster.leader().await.unwrap();
+    put(&cluster, leader, "a", "1").await;
+    let term = cluster.term(leader).await.unwrap();
+    let paused = Instant::now();
+    cluster.pause(leader).unwrap();
+    tokio::time::sleep(Duration::from_millis(3600)).await;
+    cluster.resume(leader).unwrap();
+    // A busy machine may make the pause so long that an election is right.
+    let is_short = paused.elapsed() < Duration::from_secs(4);
+    put(&cluster, leader, "a", "2").await;
+    assert!(cluster.term(leader).await.unwrap() == term || !is_short, "{}", cluster.log_tails());
 }
