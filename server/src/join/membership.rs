@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Request;
 use proto::internal::{MemberUpdate, command::Op};
@@ -92,20 +93,25 @@ pub(super) async fn finish_join(
 /// True if the member responds at one of its peer URLs. The kernel also accepts connections for a process
 /// that hangs.
 async fn responds(member: &Member, connector: &Connector) -> bool {
-    for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let page = peer_request::fetch(connector, &url, Request::get("/version"));
-        if let Ok(Ok(_)) = tokio::time::timeout(limits::REPORT_TIMEOUT, page).await {
-            return true;
-        }
-    }
-    false
+    let fetch = async |url: Url| {
+        peer_request::fetch(connector, &url, Request::get("/version")).await.is_ok()
+    };
+    succeeds_at_any_url(member, limits::REPORT_TIMEOUT, fetch).await
 }
 
 /// True if the member accepts connections at one of its peer URLs.
 pub(super) async fn is_listening(member: &Member) -> bool {
+    let connect = async |url: Url| TcpStream::connect((url.host(), url.port())).await.is_ok();
+    succeeds_at_any_url(member, limits::BOOTSTRAP_TIMEOUT, connect).await
+}
+
+async fn succeeds_at_any_url<F: Future<Output = bool>>(
+    member: &Member,
+    timeout: Duration,
+    call: impl Fn(Url) -> F,
+) -> bool {
     for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let connect = TcpStream::connect((url.host(), url.port()));
-        if let Ok(Ok(_)) = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, connect).await {
+        if tokio::time::timeout(timeout, call(url)).await == Ok(true) {
             return true;
         }
     }
