@@ -1,7 +1,8 @@
-//! Writes of single sectors.
+//! Writes of sectors with direct I/O, for the log.
 //!
 //! The kernel writes a file in pages of 4 KiB, so a change of a few bytes costs a whole page. Direct I/O
-//! writes only the sectors that changed. A small write to the log then takes a quarter of the bytes.
+//! writes only the sectors that changed. A small write then takes a quarter of the bytes. A large write
+//! takes less CPU time, and no page cache for data that is rarely read.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,8 +14,8 @@ use rustix::fs::OFlags;
 
 /// Alignment in memory that direct I/O needs on all disks with sectors of 512 bytes.
 const ALIGNMENT: usize = 512;
-/// Longest write. The pages at both ends hardly matter for longer ones.
-const BYTES_MAX: usize = 32 << 10;
+/// Bytes of one system call. A longer write is copied to the buffer in pieces.
+const PIECE_BYTES_MAX: usize = 1 << 20;
 
 /// Writer for one file. It opens the file a second time, because direct I/O is a property of the open
 /// file, and reads are to use the page cache.
@@ -36,29 +37,27 @@ enum State {
 }
 
 impl SectorWriter {
-    /// Returns false if nothing was written, and the bytes have to be written in another way.
-    pub(super) fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<bool> {
-        if bytes.len() > BYTES_MAX {
-            return Ok(false);
-        }
+    /// Returns false if not all bytes were written. They have to be written in another way then.
+    pub(super) fn write(&self, file: &File, bytes: &[u8], mut offset: u64) -> io::Result<bool> {
         let mut state = self.state();
         if matches!(*state, State::Unopened) {
-            let buffer = vec![0; BYTES_MAX + ALIGNMENT];
-            *state = open(file).map_or(State::Closed, |direct| State::Open { direct, buffer });
+            let opened = |direct| State::Open { direct, buffer: Vec::new() };
+            *state = open(file).map_or(State::Closed, opened);
         }
         let State::Open { direct, buffer } = &mut *state else { return Ok(false) };
-        let start = buffer.as_ptr().align_offset(ALIGNMENT);
-        let aligned = &mut buffer[start..start + bytes.len()];
-        aligned.copy_from_slice(bytes);
-        match direct.write_at(aligned, offset) {
-            Ok(count) => Ok(count == bytes.len()),
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                *state = State::Closed;
-                Ok(false)
+        for piece in bytes.chunks(PIECE_BYTES_MAX) {
+            match direct.write_at(aligned_copy(piece, buffer), offset) {
+                Ok(count) if count == piece.len() => offset += count as u64,
+                Ok(_) => return Ok(false),
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                    *state = State::Closed;
+                    return Ok(false);
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
+                Err(error) => return Err(error),
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(false),
-            Err(error) => Err(error),
         }
+        Ok(true)
     }
 
     /// Frees the second file descriptor and the buffer.
@@ -69,6 +68,16 @@ impl SectorWriter {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("nothing panics while it is held")
     }
+}
+
+/// Copies the bytes to an address in `buffer` that direct I/O accepts.
+fn aligned_copy<'b>(bytes: &[u8], buffer: &'b mut Vec<u8>) -> &'b [u8] {
+    buffer.clear();
+    buffer.reserve(ALIGNMENT + bytes.len());
+    let start = buffer.as_ptr().align_offset(ALIGNMENT);
+    buffer.resize(start, 0);
+    buffer.extend_from_slice(bytes);
+    &buffer[start..]
 }
 
 /// Opens the same file for direct I/O, whatever its name is by then.
@@ -103,10 +112,17 @@ mod tests {
     }
 
     #[test]
-    fn long_writes_are_left_to_the_page_cache() {
+    fn a_long_write_is_complete() {
+        let bytes: Vec<u8> = (0..2 * PIECE_BYTES_MAX + 512).map(|n| (n % 251) as u8).collect();
         let file = tempfile::tempfile().unwrap();
-        let written = SectorWriter::default().write(&file, &vec![1; BYTES_MAX + 512], 0);
-        assert!(!written.unwrap());
+        file.set_len(4 << 20).unwrap();
+        let writer = SectorWriter::default();
+        // False on a file system without direct I/O, and on a disk with larger sectors.
+        let is_supported = writer.write(&file, &[1; 512], 512).unwrap();
+        assert_eq!(writer.write(&file, &bytes, 1024).unwrap(), is_supported);
+        let mut read = vec![0; bytes.len()];
+        file.read_exact_at(&mut read, 1024).unwrap();
+        assert_eq!(read == bytes, is_supported);
     }
 
     #[test]
