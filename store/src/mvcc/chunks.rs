@@ -8,8 +8,12 @@ const CHUNK: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Chunks<T> {
-    /// Each chunk has exactly `CHUNK` entries.
-    full: VecDeque<Vec<T>>,
+    /// Each chunk has exactly `CHUNK` entries. `None` if there is no such chunk.
+    #[expect(
+        clippy::box_collection,
+        reason = "each key with history has a queue, and few need this"
+    )]
+    full: Option<Box<VecDeque<Vec<T>>>>,
     /// Fewer than `CHUNK` entries. Its capacity doubles from one on, because most queues stay tiny.
     tail: Vec<T>,
     /// Entries that were removed from the front and still occupy their place. Below `CHUNK`.
@@ -18,13 +22,18 @@ pub(super) struct Chunks<T> {
 
 impl<T> Default for Chunks<T> {
     fn default() -> Self {
-        Self { full: VecDeque::new(), tail: Vec::new(), head: 0 }
+        Self { full: None, tail: Vec::new(), head: 0 }
     }
 }
 
 impl<T> Chunks<T> {
+    /// Number of places in the full chunks.
+    fn full_places(&self) -> usize {
+        self.full.as_ref().map_or(0, |full| full.len() * CHUNK)
+    }
+
     pub(super) fn len(&self) -> usize {
-        self.full.len() * CHUNK + self.tail.len() - self.head
+        self.full_places() + self.tail.len() - self.head
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -33,18 +42,17 @@ impl<T> Chunks<T> {
 
     pub(super) fn get(&self, position: usize) -> Option<&T> {
         let place = position + self.head;
-        match self.full.get(place / CHUNK) {
-            Some(chunk) => chunk.get(place % CHUNK),
-            None => self.tail.get(place - self.full.len() * CHUNK),
+        match place.checked_sub(self.full_places()) {
+            Some(in_tail) => self.tail.get(in_tail),
+            None => self.full.as_ref()?[place / CHUNK].get(place % CHUNK),
         }
     }
 
     pub(super) fn get_mut(&mut self, position: usize) -> Option<&mut T> {
         let place = position + self.head;
-        let in_tail = place.wrapping_sub(self.full.len() * CHUNK);
-        match self.full.get_mut(place / CHUNK) {
-            Some(chunk) => chunk.get_mut(place % CHUNK),
-            None => self.tail.get_mut(in_tail),
+        match place.checked_sub(self.full_places()) {
+            Some(in_tail) => self.tail.get_mut(in_tail),
+            None => self.full.as_mut()?[place / CHUNK].get_mut(place % CHUNK),
         }
     }
 
@@ -58,12 +66,12 @@ impl<T> Chunks<T> {
 
     pub(super) fn push(&mut self, entry: T) {
         if self.tail.len() == self.tail.capacity() {
-            let more = if self.full.is_empty() { self.tail.len().max(1) } else { CHUNK };
+            let more = if self.full.is_none() { self.tail.len().max(1) } else { CHUNK };
             self.tail.reserve_exact(more);
         }
         self.tail.push(entry);
         if self.tail.len() == CHUNK {
-            self.full.push_back(std::mem::take(&mut self.tail));
+            self.full.get_or_insert_default().push_back(std::mem::take(&mut self.tail));
         }
     }
 
@@ -95,16 +103,18 @@ impl<T: Default> Chunks<T> {
     pub(super) fn pop_front(&mut self) -> Option<T> {
         let entry = std::mem::take(self.get_mut(0)?);
         self.head += 1;
-        if self.full.is_empty() {
-            if self.head == self.tail.len() {
-                *self = Self::default();
-            } else if self.head * 2 > self.tail.len() {
+        match &mut self.full {
+            None if self.head == self.tail.len() => *self = Self::default(),
+            None if self.head * 2 > self.tail.len() => {
                 self.tail.drain(..self.head);
                 self.head = 0;
             }
-        } else if self.head == CHUNK {
-            self.full.pop_front();
-            self.head = 0;
+            Some(full) if self.head == CHUNK => {
+                full.pop_front();
+                self.full.take_if(|full| full.is_empty());
+                self.head = 0;
+            }
+            _ => {}
         }
         Some(entry)
     }

@@ -9,12 +9,11 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::super::integrity::{damaged, io_error};
 use super::super::{OpenError, StepLimit};
+use super::revision_list::{RevisionList, SUB_BITS};
 use super::row_io::{CRC_BYTES, RowPlace};
 use crate::Revision;
 use crate::disk::{DiskFile, read_full_at, write_all_at};
 
-/// Bits of a packed position that have the sub-revision.
-const SUB_BITS: u32 = 30;
 /// Marks a removed row, in the number that has its length.
 const REMOVED: u32 = 1 << 31;
 /// Length of the footer u32, CRC-32 of the footer u32.
@@ -28,14 +27,15 @@ pub(super) struct Seal {
     pub(super) footer_crc: u32,
 }
 
-/// A value file with the positions of its rows in memory: 16 bytes for each.
+/// A value file with the positions of its rows in memory: 8 or 16 bytes for each.
 pub(super) struct ValueFile {
     pub(super) number: u32,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Lowest revision that the file can have. Packed positions count from its main revision.
+    /// Lowest revision that the file can have. Packed revisions count from its main revision.
     first: Revision,
     /// In order of revision.
     rows: Vec<Row>,
+    revisions: RevisionList,
     /// End of the last row in the file.
     row_bytes: u32,
     /// Bytes of the rows that are not removed.
@@ -46,8 +46,6 @@ pub(super) struct ValueFile {
 
 #[derive(Clone, Copy)]
 struct Row {
-    /// The distance of the main revision from the file's first one, then the sub-revision.
-    revision: u64,
     start: u32,
     /// Length with the CRC, and [`REMOVED`].
     bytes: u32,
@@ -55,7 +53,8 @@ struct Row {
 
 impl ValueFile {
     pub(super) fn new(number: u32, file: Arc<dyn DiskFile>, first: Revision) -> Self {
-        Self { number, file, first, rows: Vec::new(), row_bytes: 0, live_bytes: 0, seal: None }
+        let (rows, revisions) = (Vec::new(), RevisionList::new());
+        Self { number, file, first, rows, revisions, row_bytes: 0, live_bytes: 0, seal: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -76,7 +75,7 @@ impl ValueFile {
     }
 
     pub(super) fn revision(&self, row: usize) -> Revision {
-        let packed = self.rows[row].revision;
+        let packed = self.revisions.get(row);
         let sub = packed & ((1 << SUB_BITS) - 1);
         Revision::new(self.first.main + (packed >> SUB_BITS) as i64, sub as i64)
     }
@@ -105,21 +104,12 @@ impl ValueFile {
         };
         // A sub-revision that no row can have leads to the next main revision.
         let sub = at.sub.clamp(0, 1 << SUB_BITS) as u64;
-        let packed = (main << SUB_BITS).saturating_add(sub);
-        self.rows.partition_point(|row| row.revision < packed)
+        self.revisions.position((main << SUB_BITS).saturating_add(sub))
     }
 
     /// Position of the row of exactly this revision, unless it is removed.
     pub(super) fn find(&self, at: Revision) -> Option<usize> {
-        let packed = self.pack(at)?;
-        // In most files each revision has one row, whose position is thus known. A search would read
-        // memory in many places.
-        let guess = (packed >> SUB_BITS) as usize;
-        let row = match self.rows.get(guess) {
-            Some(found) if found.revision == packed => guess,
-            _ => self.rows.binary_search_by_key(&packed, |row| row.revision).ok()?,
-        };
-        (!self.is_removed(row)).then_some(row)
+        self.revisions.find(self.pack(at)?).filter(|row| !self.is_removed(*row))
     }
 
     /// Records rows that were written behind the others, at `starts`.
@@ -130,9 +120,8 @@ impl ValueFile {
         self.rows.reserve_exact(bodies.len());
         for ((at, body), start) in bodies.iter().zip(starts) {
             let bytes = (body.len() + CRC_BYTES) as u32;
-            let revision = self.pack(*at).expect("the writer begins a new file before");
-            assert!(self.rows.last().is_none_or(|it| it.revision < revision), "revisions ascend");
-            self.rows.push(Row { revision, start: *start, bytes });
+            self.revisions.push(self.pack(*at).expect("the writer begins a new file before"));
+            self.rows.push(Row { start: *start, bytes });
             self.row_bytes += bytes;
             self.live_bytes += u64::from(bytes);
         }
@@ -150,12 +139,13 @@ impl ValueFile {
         let rows = self.position(from);
         (rows..self.len()).for_each(|row| self.remove(row));
         self.rows.truncate(rows);
+        self.revisions.truncate(rows);
     }
 
     /// Bytes that the positions of the rows take in memory.
     #[cfg(test)]
     pub(super) fn memory_bytes(&self) -> usize {
-        self.rows.capacity() * size_of::<Row>()
+        self.rows.capacity() * size_of::<Row>() + self.revisions.memory_bytes()
     }
 
     /// Writes the footer and makes the file durable.
@@ -165,12 +155,13 @@ impl ValueFile {
         encode_varint(self.first.sub as u64, &mut footer);
         encode_varint(self.len() as u64, &mut footer);
         let mut before = 0;
-        for row in &self.rows {
-            encode_varint((row.revision >> SUB_BITS) - (before >> SUB_BITS), &mut footer);
-            encode_varint(row.revision & ((1 << SUB_BITS) - 1), &mut footer);
+        for (position, row) in self.rows.iter().enumerate() {
+            let revision = self.revisions.get(position);
+            encode_varint((revision >> SUB_BITS) - (before >> SUB_BITS), &mut footer);
+            encode_varint(revision & ((1 << SUB_BITS) - 1), &mut footer);
             encode_varint(u64::from(row.start), &mut footer);
             encode_varint(u64::from(row.bytes & !REMOVED), &mut footer);
-            before = row.revision;
+            before = revision;
         }
         let footer_crc = crc32fast::hash(&footer);
         footer.put_u32_le(u32::try_from(footer.len()).map_err(io::Error::other)?);
@@ -185,6 +176,7 @@ impl ValueFile {
     pub(super) fn set_sealed(&mut self, seal: Seal) {
         self.seal = Some(seal);
         self.rows.shrink_to_fit();
+        self.revisions.shrink_to_fit();
     }
 
     /// Reads the footer of a complete file.
@@ -219,9 +211,10 @@ impl ValueFile {
         let malformed = || damaged(path, "is malformed");
         let row_bytes = u32::try_from(row_bytes).ok().filter(|bytes| bytes & REMOVED == 0);
         let row_bytes = row_bytes.ok_or_else(malformed)?;
-        let (first, rows) = decode_footer(&footer, row_bytes).ok_or_else(malformed)?;
+        let Footer { first, rows, revisions } =
+            decode_footer(&footer, row_bytes).ok_or_else(malformed)?;
         let live_bytes = rows.iter().map(|row| u64::from(row.bytes)).sum();
-        Ok(Self { number, file, first, rows, row_bytes, live_bytes, seal: Some(seal) })
+        Ok(Self { number, file, first, rows, revisions, row_bytes, live_bytes, seal: Some(seal) })
     }
 
     /// Returns the place of one row.
@@ -252,23 +245,31 @@ impl ValueFile {
     }
 }
 
-/// Returns the first revision and the rows. `None` if the footer is malformed.
-fn decode_footer(mut footer: &[u8], row_bytes: u32) -> Option<(Revision, Vec<Row>)> {
+struct Footer {
+    first: Revision,
+    rows: Vec<Row>,
+    revisions: RevisionList,
+}
+
+/// `None` if the footer is malformed.
+fn decode_footer(mut footer: &[u8], row_bytes: u32) -> Option<Footer> {
     let count_max = footer.len();
     let mut number = |max: u64| decode_varint(&mut footer).ok().filter(|number| *number <= max);
     let first = Revision::new(number(i64::MAX as u64)? as i64, number(i64::MAX as u64)? as i64);
     let count = number(count_max as u64)? as usize;
-    let mut rows: Vec<Row> = Vec::with_capacity(count);
+    let (mut rows, mut revisions) = (Vec::with_capacity(count), RevisionList::new());
     let mut main = 0;
     for _ in 0..count {
         main += number((u64::MAX >> SUB_BITS) - main)?;
         let revision = main << SUB_BITS | number((1 << SUB_BITS) - 1)?;
         let start = number(row_bytes.into())? as u32;
         let bytes = number((row_bytes - start).into())? as u32;
-        if rows.last().is_some_and(|last| last.revision >= revision) {
+        if !revisions.is_before(revision) {
             return None;
         }
-        rows.push(Row { revision, start, bytes });
+        revisions.push(revision);
+        rows.push(Row { start, bytes });
     }
-    Some((first, rows))
+    revisions.shrink_to_fit();
+    Some(Footer { first, rows, revisions })
 }

@@ -21,6 +21,7 @@
 
 mod file;
 mod merge;
+mod revision_list;
 mod row_io;
 
 #[cfg(test)]

@@ -252,16 +252,18 @@ fn many_small_files_become_one_and_removed_rows_free_their_space() {
 }
 
 #[test]
-fn a_row_takes_16_bytes_of_memory() {
-    let mut subject = Subject::new();
-    let rows = |from: i64| (from..from + 5000).map(|n| (Revision::new(n, 0), Bytes::from("v")));
-    for from in [1, 5001, 10_001] {
-        subject.append(Revision::new(from, 0), rows(from).collect());
-        subject.flush();
+fn a_row_takes_16_bytes_of_memory_and_8_if_revisions_are_consecutive() {
+    for (step, bytes) in [(2, 16), (1, 8)] {
+        let mut subject = Subject::new();
+        let row = |n: i64| (Revision::new(n * step, 0), Bytes::from("v"));
+        for from in [1, 5001, 10_001] {
+            subject.append(row(from).0, (from..from + 5000).map(row).collect());
+            subject.flush();
+        }
+        assert_eq!(subject.files.memory_bytes(), 15_000 * bytes);
+        subject.restart(1);
+        assert_eq!(subject.files.memory_bytes(), 15_000 * bytes);
     }
-    assert_eq!(subject.files.memory_bytes(), 15_000 * 16);
-    subject.restart(1);
-    assert_eq!(subject.files.memory_bytes(), 15_000 * 16);
 }
 
 #[test]
