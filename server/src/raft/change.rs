@@ -456,3 +456,22 @@ async fn transfer(
         Err(_) => Err(AdminError::TransferTimeout),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The codes are sent between members of different versions.
+    #[test]
+    fn a_member_that_forwards_a_change_can_tell_all_answers_apart() {
+        assert_eq!(from_code(0), Ok(()));
+        for refusal in ERRORS.map(AdminError::Refused) {
+            assert_eq!(from_code(refusal_code(refusal)), Err(refusal));
+        }
+        let unknown = AdminError::Unavailable(Unavailable::LeaderFailed);
+        let codes = [AdminError::NotLeader, unknown].map(refusal_code);
+        assert_eq!(codes, [100, 101]);
+        // The member tries again after both.
+        assert_eq!(codes.map(from_code), [Err(AdminError::NotLeader); 2]);
+    }
+}

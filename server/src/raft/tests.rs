@@ -168,18 +168,9 @@ fn the_storage_passes_the_test_suite_of_openraft() {
 
 #[test]
 fn a_range_partly_in_the_log_cache_is_read_completely() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let options = WalOptions {
-        cache_bytes: 100, // entries of one byte
-        ..WalOptions::new(|fatal: store::Fatal| panic!("{fatal}"))
-    };
-    let (wal, _) = Wal::open(Arc::new(RealDisk), folder.path(), options).expect("a log");
-    let payload = types::encode_payload(&openraft::EntryPayload::Blank);
-    for index in 1..=200 {
-        let entry = (store::LogId { term: 1, index }, payload.clone());
-        wal.append(vec![entry], Box::new(|result| result.expect("written")));
-        assert!(wal.wait_flushed(index));
-    }
+    let (_folder, wal) = log_with_blank_entries(200);
+    wal.evict(100);
+    assert!(!wal.is_in_memory(11) && wal.is_in_memory(190));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let mut log = Log::new(wal.clone(), None, None);
     let read = runtime.block_on(log.try_get_log_entries(10..190)).expect("entries");
