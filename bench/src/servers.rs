@@ -75,6 +75,8 @@ impl<'a> ServerProgram<'a> {
     ) -> Result<T> {
         ensure!(options.members > 0, "a cluster needs a member; give --members 1 or more");
         let dir = tempfile::Builder::new().prefix("kvbench-").tempdir_in(self.parent)?;
+        // Otherwise this run waits while the disk frees the deleted files of the last one.
+        rustix::fs::syncfs(File::open(dir.path())?)?;
         let mut cluster = ClusterOptions::new(self.target, options.members);
         // Peers connect to each other directly, not through the test harness.
         cluster.links = false;
