@@ -12,6 +12,7 @@ mod members;
 mod membership;
 mod proxies;
 mod snapshots;
+mod socket_owner;
 mod tun_network;
 
 use std::path::PathBuf;

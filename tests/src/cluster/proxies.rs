@@ -1,9 +1,7 @@
 //! TCP proxies between members. They hold the bytes of a direction that is cut, and lose none.
 //!
 //! Each member advertises the address of its proxy as its peer URL and listens elsewhere. To cut A
-//! from B, but not B from A, a proxy must find out which member connected. It looks up the inode of
-//! the client's socket in `/proc/net/tcp`, and the process that has this socket in
-//! `/proc/<pid>/fd`.
+//! from B, but not B from A, a proxy must [find out](socket_owner) which member connected.
 //!
 //! A cut stops one direction of every connection, whichever end opened it, and closes none. To a
 //! member this looks like a pulled cable. After healing, the held bytes arrive late, like TCP
@@ -11,11 +9,9 @@
 //!
 //! HTTP/2 frames are parsed, to change single ones on their way between two members.
 
-use std::collections::HashMap;
-use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +19,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::links::{Direction, NetworkFault, NetworkPaths};
+use super::socket_owner::{self, has_socket};
 use crate::free_port;
 
 /// Attempts to find the client's process. It may connect before [`Proxies::set_process`] was
@@ -36,21 +33,11 @@ pub(super) struct Proxies {
     ways: Arc<NetworkPaths>,
     /// Process IDs of the members, by place.
     processes: Mutex<Vec<Option<u32>>>,
-    /// Latest contents of `/proc/net/tcp`. The file is long on a busy machine, and members that are
-    /// refused or cut off reconnect often. All lookups that wait share one read.
-    sockets: tokio::sync::Mutex<Option<Sockets>>,
-}
-
-struct Sockets {
-    read_at: Instant,
-    /// Inode of each socket, by local and remote port.
-    inodes: HashMap<(u16, u16), u64>,
 }
 
 impl Proxies {
     pub(super) fn new(ways: Arc<NetworkPaths>) -> Arc<Self> {
-        let (processes, sockets) = Default::default();
-        Arc::new(Self { ways, processes, sockets })
+        Arc::new(Self { ways, processes: Mutex::default() })
     }
 
     /// Opens the proxy of the member at `place`, which listens on port `listens`; returns the
@@ -106,13 +93,16 @@ impl Proxies {
     }
 
     async fn connecting_member(&self, dialler: &TcpStream) -> Option<usize> {
-        let ports = (dialler.peer_addr().ok()?.port(), dialler.local_addr().ok()?.port());
-        let socket = format!("socket:[{}]", self.inode(ports).await?);
+        let (Ok(SocketAddr::V4(client)), Ok(SocketAddr::V4(proxy))) =
+            (dialler.peer_addr(), dialler.local_addr())
+        else {
+            return None;
+        };
+        let inode = socket_owner::inode(client, proxy).expect("a query of sock_diag")?;
         for _ in 0..LOOKUP_ATTEMPTS_MAX {
             let processes = self.processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let socket = socket.clone();
             let place = tokio::task::spawn_blocking(move || {
-                let has = |pid: &Option<u32>| pid.is_some_and(|pid| has_socket(pid, &socket));
+                let has = |pid: &Option<u32>| pid.is_some_and(|pid| has_socket(pid, inode));
                 processes.iter().position(has)
             });
             if let Some(place) = place.await.ok()? {
@@ -121,18 +111,6 @@ impl Proxies {
             tokio::time::sleep(LOOKUP_EVERY).await;
         }
         None
-    }
-
-    /// Returns the inode of the client's socket of an open connection.
-    async fn inode(&self, ports: (u16, u16)) -> Option<u64> {
-        let asked = Instant::now();
-        let mut sockets = self.sockets.lock().await;
-        if sockets.as_ref().is_none_or(|sockets| sockets.read_at < asked) {
-            let looked = Instant::now();
-            let inodes = tokio::task::spawn_blocking(inodes).await.ok()?;
-            *sockets = Some(Sockets { read_at: looked, inodes });
-        }
-        sockets.as_ref()?.inodes.get(&ports).copied()
     }
 }
 
@@ -165,27 +143,6 @@ async fn copy_bytes(
         }
         writer.write_all(&buffer[..bytes]).await.ok()?;
     }
-}
-
-/// Inodes of all TCP sockets of this machine, by local and remote port.
-fn inodes() -> HashMap<(u16, u16), u64> {
-    let table = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-    let port = |address: &str| u16::from_str_radix(address.rsplit(':').next()?, 16).ok();
-    let parse = |line: &str| {
-        let mut fields = line.split_whitespace().skip(1);
-        let (here, there) = (port(fields.next()?)?, port(fields.next()?)?);
-        // A closed connection has the inode 0.
-        let inode = fields.nth(6)?.parse().ok().filter(|inode| *inode != 0)?;
-        Some(((here, there), inode))
-    };
-    table.lines().filter_map(parse).collect()
-}
-
-fn has_socket(pid: u32, socket: &str) -> bool {
-    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    files
-        .flatten()
-        .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket))
 }
 
 /// Length of the connection preface, which the client sends before its first frame.
