@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::symlink;
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use harness::machine_faults::FaultyDisk;
 use harness::{Cluster, Members, Node};
+use rustix::fs::OFlags;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -20,10 +22,14 @@ use crate::image::{self, Image};
 /// Size of a disk in MiB: enough for a member with small limits, and for etcd's preallocated log.
 pub(crate) const IMAGE_MIB: u64 = 384;
 /// More than an inode can hold inline.
-const PROBE: &[u8] = &[7; 64 << 10];
+static PROBE: Aligned = Aligned([7; 8 << 10]);
 const PROBES_MAX: usize = 5;
 /// Time limit for all threads of a process to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
+
+/// Bytes at an address that direct I/O accepts.
+#[repr(align(4096))]
+struct Aligned([u8; 8 << 10]);
 
 /// Disks of the members, by member index.
 #[derive(Debug)]
@@ -104,7 +110,7 @@ pub(crate) fn kill(cluster: &mut Cluster, place: usize, disk: Option<FaultyDisk>
 }
 
 /// Checks that a copy of this disk is what a power cut leaves: it has the bytes that were flushed,
-/// and lacks those that were only written.
+/// and lacks those that were only written, even with direct I/O.
 pub(crate) fn verify_power_cut(image: &Image, dir: &Path) -> Result<()> {
     for _ in 0..PROBES_MAX {
         if lacks_unflushed(image, dir)? {
@@ -118,12 +124,14 @@ pub(crate) fn verify_power_cut(image: &Image, dir: &Path) -> Result<()> {
 /// moment.
 fn lacks_unflushed(image: &Image, dir: &Path) -> Result<bool> {
     let (flushed, written) = (image.mount().join("flushed"), image.mount().join("written"));
-    fs::write(&flushed, PROBE)?;
-    File::open(&flushed)?.sync_all()?;
-    fs::write(&written, PROBE)?;
+    fs::write(&flushed, PROBE.0)?;
+    fs::write(&written, PROBE.0.map(|_| 0))?;
+    image.sync()?;
+    let direct = OFlags::DIRECT.bits().cast_signed();
+    File::options().write(true).custom_flags(direct).open(&written)?.write_all(&PROBE.0)?;
     image.copy_device(&dir.join("proof.img"))?;
     let copy = Image::attach(dir, "proof")?;
-    let in_copy = |name: &str| fs::read(copy.mount().join(name)).is_ok_and(|it| it == PROBE);
+    let in_copy = |name: &str| fs::read(copy.mount().join(name)).is_ok_and(|it| it == PROBE.0);
     ensure!(
         in_copy("flushed"),
         "a copy of the disk lacks flushed data, so it does not match a power cut"

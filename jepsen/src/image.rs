@@ -1,5 +1,12 @@
 //! Small ext4 file system in a file, behind a loop device: a disk that a test can copy, fill and
 //! count the writes of.
+//!
+//! The disk has a volatile write cache, as an SD card may have. It is made of two loop devices:
+//! ```text
+//! ext4 -> upper device -> page cache of the lower device -> lower device -> image file
+//! ```
+//! A write reaches the file when the upper device is flushed, or when the kernel writes the cache back.
+//! With one device, a direct write would be in the file at once, and a missing sync would lose nothing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
@@ -21,9 +28,13 @@ const SECTOR_BYTES: u64 = 512;
 pub(crate) struct Image {
     file: PathBuf,
     mount: PathBuf,
-    /// The loop device's name, e.g. `loop0`.
-    device: String,
+    upper: LoopDevice,
+    lower: LoopDevice,
 }
+
+/// The path of a loop device.
+#[derive(Debug)]
+struct LoopDevice(String);
 
 /// Counters of a block device since its creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +68,27 @@ pub(crate) fn check_support() -> Result<()> {
     Ok(())
 }
 
+impl LoopDevice {
+    fn attach(file: &Path) -> Result<Self> {
+        let path = run(Command::new("losetup").args(["--find", "--show"]).arg(file))?;
+        Ok(Self(path.trim().to_owned()))
+    }
+
+    /// Frees the device when its last user closes it, or at once if it has none.
+    fn free_after_use(&self) -> Result<()> {
+        run(Command::new("losetup").args(["--detach", &self.0])).map(drop)
+    }
+
+    fn counters(&self) -> Result<DeviceCounters> {
+        let path = format!("/sys/block/{}/stat", self.0.trim_start_matches("/dev/"));
+        let stat = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
+        let numbers: Vec<u64> = stat.split_whitespace().map_while(|n| n.parse().ok()).collect();
+        ensure!(numbers.len() > 8, "{path} has {} numbers", numbers.len());
+        let bytes_written = numbers[6] * SECTOR_BYTES;
+        Ok(DeviceCounters { writes: numbers[4], bytes_written, in_flight: numbers[8] })
+    }
+}
+
 impl Image {
     /// Creates an empty file system and mounts it at `<dir>/<name>`.
     pub(crate) fn create(dir: &Path, name: &str, mib: u64) -> Result<Self> {
@@ -72,14 +104,14 @@ impl Image {
     pub(crate) fn attach(dir: &Path, name: &str) -> Result<Self> {
         let (file, mount) = (dir.join(format!("{name}.img")), dir.join(name));
         fs::create_dir_all(&mount)?;
-        let device = run(Command::new("losetup").args(["--find", "--show"]).arg(&file))?;
-        let device = device.trim();
-        let mounted = run(Command::new("mount").args(["-t", "ext4", device]).arg(&mount));
-        // Frees the device when it is unmounted, or at once if it was not mounted.
-        run(Command::new("losetup").args(["--detach", device]))?;
+        let lower = LoopDevice::attach(&file)?;
+        let upper = LoopDevice::attach(Path::new(&lower.0));
+        lower.free_after_use()?;
+        let upper = upper?;
+        let mounted = run(Command::new("mount").args(["-t", "ext4", &upper.0]).arg(&mount));
+        upper.free_after_use()?;
         mounted?;
-        let device = device.trim_start_matches("/dev/").to_owned();
-        Ok(Self { file, mount, device })
+        Ok(Self { file, mount, upper, lower })
     }
 
     pub(crate) fn mount(&self) -> &Path {
@@ -88,12 +120,7 @@ impl Image {
 
     /// Returns the counters of the device. Writes that are only in the page cache do not count.
     pub(crate) fn counters(&self) -> Result<DeviceCounters> {
-        let path = format!("/sys/block/{}/stat", self.device);
-        let stat = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-        let numbers: Vec<u64> = stat.split_whitespace().map_while(|n| n.parse().ok()).collect();
-        ensure!(numbers.len() > 8, "{path} has {} numbers", numbers.len());
-        let bytes_written = numbers[6] * SECTOR_BYTES;
-        Ok(DeviceCounters { writes: numbers[4], bytes_written, in_flight: numbers[8] })
+        self.upper.counters()
     }
 
     /// Writes all that the file system has cached to the device.
@@ -107,18 +134,18 @@ impl Image {
         Ok(stat.f_bavail * stat.f_frsize)
     }
 
-    /// Copies the content of the device at one moment to `to`, without a sync of the file system.
-    /// Starts again if the device was written to meanwhile, which ends soon if only the kernel
+    /// Copies what a power cut leaves at one moment to `to`, without a sync of the file system.
+    /// Starts again if the file was written to meanwhile, which ends soon if only the kernel
     /// writes. Returns the number of attempts.
     pub(crate) fn copy_device(&self, to: &Path) -> Result<u32> {
         for attempt in 1..=ATTEMPTS_MAX {
-            let before = self.counters()?;
+            let before = self.lower.counters()?;
             copy_sparse(&self.file, to)?;
-            if before.in_flight == 0 && self.counters()? == before {
+            if before.in_flight == 0 && self.lower.counters()? == before {
                 return Ok(attempt);
             }
         }
-        bail!("{} changes constantly, so it cannot be copied", self.device)
+        bail!("{} changes constantly, so it cannot be copied", self.file.display())
     }
 
     /// Unmounts the image and deletes its file.

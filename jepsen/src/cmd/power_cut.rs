@@ -5,20 +5,15 @@
 //! old member and its file system are discarded.
 //!
 //! This is equivalent to a power cut. What a program writes stays in the page cache of the mounted
-//! file system until it is synced or the kernel writes it back. Only then does the loop device get
-//! it and write it to the image file. So the copy lacks exactly what was not flushed, the journal
-//! of the file system is as it was, and mounting the copy recovers it as after a real power cut.
+//! file system, or in the [cache of the disk](crate::image), until it is synced or the kernel writes
+//! it back. Only then does it reach the image file. So the copy lacks what was not flushed, the
+//! journal of the file system is as it was, and mounting the copy recovers it as after a real power
+//! cut.
 //!
-//! The copy is read through the page cache of the *image file*, which belongs to the outer file
-//! system: what is there has reached the device and counts as written. The inner file system must
-//! not be synced, so it is neither frozen nor unmounted before the copy. The kernel may write back
-//! at any time; a copy during which the device was written to is repeated, because it does not show
-//! a single moment. Each run first proves that this works on its machine: of two files, a copy must
-//! have only the flushed one.
-//!
-//! The loop device has no cache of its own that a power cut could lose: what it received and was
-//! not yet asked to flush is in the copy. So the test finds a server that never flushes, but not one
-//! that relies on the order of two flushes.
+//! The file system must not be synced, so it is neither frozen nor unmounted before the copy. The
+//! kernel may write back at any time; a copy during which the file was written to is repeated,
+//! because it does not show a single moment. Each run first proves that this works on its machine:
+//! of two files, a copy must have only the flushed one.
 
 use std::collections::BTreeMap;
 use std::fs;
