@@ -35,7 +35,7 @@ pub async fn keep_collecting_free_memory() {
     }
 }
 
-/// The part of the maintenance thread.
+/// Decides when the maintenance thread returns free memory.
 pub struct MemoryRelease {
     last: Instant,
 }

@@ -73,7 +73,7 @@ impl SectorWriter {
 /// Copies the bytes to an address in `buffer` that direct I/O accepts.
 fn aligned_copy<'b>(bytes: &[u8], buffer: &'b mut Vec<u8>) -> &'b [u8] {
     buffer.clear();
-    buffer.reserve(ALIGNMENT + bytes.len());
+    buffer.reserve_exact(ALIGNMENT + bytes.len());
     let start = buffer.as_ptr().align_offset(ALIGNMENT);
     buffer.resize(start, 0);
     buffer.extend_from_slice(bytes);

@@ -3,7 +3,7 @@
 //!
 //! # Path of a record
 //! [`Wal::append`] puts entries into the cache, where they can be read at once, and into the queue.
-//! The thread `kvd-log` takes the whole queue, lays it out over sectors, writes it with one call,
+//! The thread `kvd-log` takes the whole queue, lays it out over sectors, writes it as a whole,
 //! syncs once, and calls the completions, newest first. There is no timer: under load the queue
 //! fills while the disk works. The first error ends the log: nothing is written or synced after a
 //! failure. The thread `kvd-log-prep` makes the next segment once a sixteenth of the current one is

@@ -83,7 +83,7 @@ pub const FLUSH_BUCKETS_US: [u64; 19] = [
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
-    /// Write calls.
+    /// Writes of a group, or of a part of it.
     pub writes: u64,
     /// `fdatasync` calls of the writer.
     pub flushes: u64,

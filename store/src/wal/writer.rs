@@ -1,4 +1,4 @@
-//! The thread `kvd-log`: takes everything queued, writes it with one call, syncs once, and calls
+//! The thread `kvd-log`: takes everything queued, writes it as a whole, syncs once, and calls
 //! the completions, newest first. It stops at the first error.
 
 use std::sync::{Arc, PoisonError};
