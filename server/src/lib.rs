@@ -64,7 +64,6 @@ mod stop;
 mod remedy;
 mod versions;
 
-pub use allocator::set_memory_release_delay;
 pub use process::command::{Report as ConfigReport, run as config_command};
 pub use process::run;
 pub use process::setup::run as setup_command;

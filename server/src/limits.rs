@@ -42,13 +42,8 @@ pub const ROW_OVERHEAD_BYTES: usize = 256;
 pub const DELAYED_BYTES_PER_SECOND: usize = 1 << 20;
 pub const BULK_DELAY_MAX: Duration = Duration::from_secs(3);
 
-/// Interval at which each runtime collects its memory that other threads have freed.
-pub const MEMORY_COLLECT_INTERVAL: Duration = Duration::from_secs(2);
-/// Time after a checkpoint, and interval, at which the maintenance thread returns free memory to the
-/// kernel.
-pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after which the allocator returns free memory if the maintenance thread has not.
-pub const MEMORY_RELEASE_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Interval at which each runtime returns free memory to the kernel.
+pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which a connection polls its calls, after which other connections have their turn.
 pub const CONNECTION_TURN: Duration = Duration::from_micros(500);

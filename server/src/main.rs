@@ -52,15 +52,8 @@ fn disable_sync_program() {
     unsafe { std::env::set_var("PATH", "/dev/null") };
 }
 
-#[expect(unsafe_code, reason = "the options of the allocator have no lock")]
-fn configure_allocator() {
-    // SAFETY: no other thread exists yet.
-    unsafe { server::set_memory_release_delay() };
-}
-
 fn run(config: Config) -> anyhow::Result<()> {
     disable_sync_program();
-    configure_allocator();
     logging::init(&config.log).map_err(anyhow::Error::msg)?;
     for note in &config.notes {
         tracing::info!("{note}");

@@ -12,7 +12,7 @@ use store::Fatal;
 use store::wal::Wal;
 use tokio::sync::watch;
 
-use crate::allocator::MemoryRelease;
+use crate::allocator::release_free_memory;
 use crate::config::{LogGrowth, Retention};
 use crate::limits;
 use crate::replica::ReplicaContext;
@@ -58,7 +58,7 @@ impl MaintenanceThread {
             ..Default::default()
         };
         let (mut pause, mut last_checkpoint) = (limits::MAINTENANCE_INTERVAL, Instant::now());
-        let (mut next_batch, mut memory_release) = (Instant::now(), MemoryRelease::new());
+        let mut next_batch = Instant::now();
         self.check_disk_space();
         while signals.wait(pause) {
             self.check_disk_space();
@@ -77,7 +77,7 @@ impl MaintenanceThread {
             self.shared.current.on_maintenance_done();
             self.snapshot(&mut snapshots);
             self.purge();
-            memory_release.run(last_checkpoint);
+            release_free_memory();
         }
         self.checkpoint()?;
         self.store().finish_checkpoints()
