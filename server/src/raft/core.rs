@@ -28,7 +28,7 @@ use super::service::{PeerChecks, PeerService};
 use super::snapshot_transfer::SnapshotProvider;
 use super::state_machine::StateMachine;
 use super::types::{Node, Proposal, ProposalCallback, ProposalResponder, Types};
-use super::{change, peer_server, probe};
+use super::{change, log_cache, peer_server, probe};
 use crate::config::{CampaignOptions, PeerTimeouts};
 use crate::consensus::RaftStatus;
 use crate::lease::{self, Lessor, PendingLeaseRequest};
@@ -209,6 +209,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         peer_server::open(services, start.peers, start.peer_options, stop.clone());
     corruption::start(&raft, &context, &pool, start.checks);
     probe::start(&context, &pool);
+    log_cache::start(&raft, log.clone());
     bootstrap(&raft, me.member_id, founders).await?;
 
     let (retry_tx, retries) = mpsc::unbounded_channel();
@@ -419,17 +420,7 @@ impl RaftDriver {
         self.refresh_leader().await?;
         self.promote_next();
         self.transfer_if_disk_is_slow();
-        self.evict_entries();
         Ok(())
-    }
-
-    /// Frees the memory of the entries that are applied and, at a leader, that all members have.
-    fn evict_entries(&self) {
-        let metrics = self.raft.data_metrics();
-        let metrics = metrics.borrow_watched();
-        let replicated = metrics.replication.iter().flat_map(BTreeMap::values);
-        let done = replicated.fold(metrics.last_applied, |done, id| done.min(*id));
-        self.log.evict(done.map_or(0, |id| id.index + 1));
     }
 
     /// Returns an error, which ends the process, if openraft has stopped. Also drops forwarded

@@ -33,6 +33,7 @@ mod install;
 mod leader;
 mod lease_consensus;
 mod log;
+mod log_cache;
 mod log_check;
 mod network;
 mod peer_channel;

@@ -1,0 +1,25 @@
+//! Removes entries from the log's cache as soon as they are not needed. The allocator then uses the
+//! same memory for the next entries, which is still in the processor's cache.
+
+use std::collections::BTreeMap;
+
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::core::RaftNode;
+use super::log::Log;
+
+/// Starts a task that frees the entries that are applied and, at a leader, that all members have. It
+/// ends with openraft.
+pub fn start(raft: &RaftNode, log: Log) {
+    let mut metrics = raft.data_metrics();
+    tokio::spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let done = {
+                let metrics = metrics.borrow_and_update();
+                let replicated = metrics.replication.iter().flat_map(BTreeMap::values);
+                replicated.fold(metrics.last_applied, |done, id| done.min(*id))
+            };
+            log.evict(done.map_or(0, |id| id.index + 1));
+        }
+    });
+}
