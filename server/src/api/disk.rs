@@ -1,4 +1,6 @@
-//! Reads rows that are not in memory, on separate threads, because an SD card may take seconds.
+//! Reads rows that are not in memory, on separate threads.
+
+use std::sync::LazyLock;
 
 use store::ReadError;
 use store::mvcc::Step;
@@ -7,8 +9,9 @@ use tonic::Status;
 
 use super::status;
 use crate::limits;
+use crate::storage::disk_threads::DiskThreads;
 
-static READS: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
+static READS: LazyLock<DiskThreads> = LazyLock::new(|| DiskThreads::new(limits::DISK_READS_MAX));
 static SCANS: Semaphore = Semaphore::const_new(limits::HASHES_MAX);
 
 /// Runs one step of a read on a thread that may wait for the disk. Returns the read and the result.
@@ -20,14 +23,11 @@ where
     R: Send + 'static,
     T: Send + 'static,
 {
-    let place = READS.acquire().await.expect("the semaphore is never closed");
     let work = move || {
-        // Held until the read ends, even if the client has given up.
-        let _place = place;
         let result = step(&mut read);
         (read, result)
     };
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = READS.clone().run(work).await;
     let (read, result) = done.map_err(|error| Status::internal(error.to_string()))?;
     Ok((read, result.map_err(status::read_failed)?))
 }
