@@ -8,7 +8,12 @@ use std::time::Instant;
 use harness::http::HttpRequest;
 use harness::machine_faults::{FaultyDisk, StalledReads, StalledSync};
 use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
-use proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 
 /// Number of syncs of etcd's first start. A start of kvd must not need more, and a restart neither.
 const SYNCS_TO_START_MAX: usize = 24;
@@ -124,13 +129,10 @@ async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
 /// Threads that consensus and all connections share.
 const SHARED_THREADS: [&str; 3] = ["kvd", "kvd-grpc", "kvd-raft"];
 
-/// Each client waits only for the rows that it reads, or that its write returns.
-#[tokio::test]
-async fn only_requests_that_read_a_row_wait_for_the_disk() {
-    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
-        return;
-    }
-    let mut node = start(member_without_caches());
+/// Starts a member whose keys "read" (revision 2) and "written" are on the disk only. Also returns the
+/// files with their values.
+async fn member_with_values_on_disk() -> (Node, Vec<PathBuf>) {
+    let mut node = start(member_without_caches().arg("--grpc-threads=1"));
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     put(&mut client, "read", RECENT_BYTES / 2).await;
     put(&mut client, "written", RECENT_BYTES / 2).await;
@@ -143,8 +145,30 @@ async fn only_requests_that_read_a_row_wait_for_the_disk() {
     assert_eq!(node.stop().unwrap().code(), Some(0), "{}", node.log());
     node.start_again().unwrap_or_else(|error| panic!("{error:#}"));
     let values = std::fs::read_dir(node.member_dir().join("db/values")).unwrap();
-    let values: Vec<PathBuf> = values.map(|entry| entry.unwrap().path()).collect();
+    let values = values.map(|entry| entry.unwrap().path()).collect();
+    (node, values)
+}
 
+/// Returns when a thread waits for the disk, and checks that it is not a shared one.
+async fn check_waiting_thread(reads: &StalledReads) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let thread = loop {
+        if let Some(thread) = reads.waiting_thread() {
+            break thread;
+        }
+        assert!(Instant::now() < deadline, "nothing was read");
+        tokio::task::yield_now().await;
+    };
+    assert!(!SHARED_THREADS.contains(&&thread[..]), "{thread} waits for the disk");
+}
+
+/// Each client waits only for the rows that it reads, or that its write returns.
+#[tokio::test]
+async fn only_requests_that_read_a_row_wait_for_the_disk() {
+    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+        return;
+    }
+    let (node, values) = member_with_values_on_disk().await;
     for writes in [false, true] {
         let mut waiting = Client::connect(&node.endpoint()).await.unwrap();
         let mut others = Client::connect(&node.endpoint()).await.unwrap();
@@ -157,15 +181,7 @@ async fn only_requests_that_read_a_row_wait_for_the_disk() {
             let range = RangeRequest { key: "read".into(), ..Default::default() };
             waiting.kv.range(range).await.unwrap().into_inner().kvs.pop()
         });
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        let thread = loop {
-            if let Some(thread) = reads.waiting_thread() {
-                break thread;
-            }
-            assert!(Instant::now() < deadline && !answer.is_finished(), "nothing was read");
-            tokio::task::yield_now().await;
-        };
-        assert!(!SHARED_THREADS.contains(&&thread[..]), "{thread} waits for the disk");
+        check_waiting_thread(&reads).await;
         let range = RangeRequest { key: "none".into(), serializable: true, ..Default::default() };
         others.kv.range(range).await.unwrap();
         assert_eq!(HttpRequest::get(&node.endpoint(), "/livez").send().unwrap().status, 200);
@@ -178,5 +194,45 @@ async fn only_requests_that_read_a_row_wait_for_the_disk() {
         drop(reads);
         let row = answer.await.unwrap().unwrap();
         assert_eq!(row.parse().unwrap().value.len(), RECENT_BYTES / 2);
+    }
+}
+
+/// The value of an old revision, and the value before a new change.
+#[tokio::test]
+async fn only_watchers_wait_for_the_values_that_they_read_from_the_disk() {
+    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+        return;
+    }
+    let (node, values) = member_with_values_on_disk().await;
+    let watcher = |key: &str| WatchCreateRequest { key: key.into(), ..Default::default() };
+    for create in [
+        WatchCreateRequest { start_revision: 2, ..watcher("read") },
+        WatchCreateRequest { prev_kv: true, ..watcher("written") },
+    ] {
+        let mut client = Client::connect(&node.endpoint()).await.unwrap();
+        let reads = StalledReads::of(&node, &values).unwrap();
+        let (requests, stream) = mpsc::unbounded_channel();
+        let send = |request| requests.send(WatchRequest { request_union: Some(request) }).unwrap();
+        send(RequestUnion::CreateRequest(create.clone()));
+        let responses = client.watch.watch(UnboundedReceiverStream::new(stream));
+        let mut responses = responses.await.unwrap().into_inner();
+        let mut next = async || {
+            let next = tokio::time::timeout(WAIT_TIMEOUT, responses.message()).await;
+            next.expect("the stream does not wait for the disk").unwrap().unwrap()
+        };
+        assert!(next().await.created);
+        if create.prev_kv {
+            put(&mut client, "written", 10).await;
+        }
+        check_waiting_thread(&reads).await;
+        send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        send(RequestUnion::CreateRequest(watcher("other")));
+        assert!(next().await.created);
+        put(&mut client, "small", 10).await;
+
+        drop(reads);
+        let event = next().await.events.pop().expect("the event comes before the progress");
+        let row = if create.prev_kv { event.prev_kv } else { event.kv };
+        assert_eq!(row.unwrap().parse().unwrap().value.len(), RECENT_BYTES / 2);
     }
 }

@@ -9,7 +9,7 @@ use proto::etcdserverpb::{
     RangeRequest, TxnRequest,
 };
 use proto::internal::{Command, command::Op};
-use store::engine::{Engine, MemoryEngine};
+use store::engine::{Blocking, Engine, MemoryEngine};
 use store::mvcc::{ApplyInput, HistoryLimits, KeySpan, Step, Store, StoreOptions, check};
 use store::{LogId, ReadError};
 
@@ -172,7 +172,8 @@ impl Machine {
         let (revision, sizes, hash) = (self.store.revision(), self.store.sizes(), self.hash());
         let limits = HistoryLimits { revisions: 100, bytes: 1 << 20 };
         let everything = KeySpan::Range { start: b"", end: None };
-        let _ = self.store.history(self.store.compacted().max(0) + 1, limits, everything);
+        let from = self.store.compacted().max(0) + 1;
+        let _ = self.store.history(from, limits, everything, Blocking::Allowed);
         self.run_maintenance();
         assert_eq!(self.hash(), hash);
         self.store = open(&self.engine);

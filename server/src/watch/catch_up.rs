@@ -1,20 +1,26 @@
 //! Catching up: steps through the ring and the store's history for one lagging watcher.
 //!
-//! The lane's lock is not held while reading. Nothing else changes the watcher meanwhile: the
-//! lane's task skips lagging watchers, and the stream that reads also handles the requests.
+//! The lane's lock is not held while reading, and the lane's task skips lagging watchers. A step that
+//! would wait for the disk is done on another thread. The stream continues meanwhile, and its client
+//! may cancel the watcher.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 
+use futures_util::future::BoxFuture;
 use proto::etcdserverpb::WatchResponse;
+use store::engine::Blocking;
 use store::mutants::{Bug, injected};
-use store::mvcc::{HistoryLimits, RevisionEvents};
+use store::mvcc::{HistoryLimits, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Refusal};
+use tokio::task::JoinError;
 
-use super::hub::{Hub, Limits, Run};
+use super::hub::{HistorySource, Hub, Limits, Run};
 use super::lane::{Lane, LaneState};
+use super::previous::previous_row;
 use super::stream::Outgoing;
-use super::watcher::{Batch, Position, PreviousValue, WatchOptions};
+use super::watcher::{Batch, Position, WatchOptions};
 use crate::limits;
 
 /// Runs taken from the ring at a time, which bounds the time its lock is held.
@@ -26,30 +32,63 @@ pub(super) enum Step {
     Response(Outgoing),
     /// The watcher advanced, or caught up, with nothing to send.
     Advanced,
+    /// The step has to be done on another thread.
+    NeedsDisk(DiskStep),
     /// No lagging watcher of the stream can continue at present.
     Idle,
+}
+
+/// A step on a thread that may wait for the disk. Its watcher is not in the list of lagging ones.
+pub(super) struct DiskStep {
+    key: usize,
+    /// Identifies the watcher: after a cancellation, another one may have its key.
+    spec: Arc<WatchOptions>,
+    read: BoxFuture<'static, Result<Result<Reached, Failure>, JoinError>>,
 }
 
 impl Lane {
     /// Does one step for the first lagging watcher of a stream that can continue.
     pub(super) fn catch_up(&self, stream: usize) -> Step {
-        let (key, next, spec, mut batch, room) = {
+        let (key, read) = {
             let mut state = self.state();
             let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
-            let watcher = &mut state.watchers[key];
-            let batch = std::mem::take(&mut watcher.batch);
-            let spec = watcher.spec.clone();
-            let room = state.room(&batch);
-            (key, next, spec, batch, room)
+            let watcher = &state.watchers[key];
+            let (spec, room) = (watcher.spec.clone(), state.room(&watcher.batch));
+            (key, StepRead { next, spec, room, blocking: Blocking::Forbidden })
         };
-        let read = self.hub.read(next, &spec, &mut batch, room);
-        self.state().caught_up_to(key, batch, read)
+        match read.run(&self.hub) {
+            Err(Failure::WouldBlock) => {
+                let (hub, spec) = (self.hub.clone(), read.spec.clone());
+                let read = StepRead { blocking: Blocking::Allowed, ..read };
+                let read = Box::pin(self.hub.disk_threads.clone().run(move || read.run(&hub)));
+                Step::NeedsDisk(DiskStep { key, spec, read })
+            }
+            read => self.state().caught_up_to(key, read),
+        }
+    }
+
+    /// Returns the result of a step on another thread.
+    pub(super) fn poll_disk_step(&self, step: &mut DiskStep, cx: &mut Context<'_>) -> Poll<Step> {
+        let read = ready!(step.read.as_mut().poll(cx));
+        let mut state = self.state();
+        let exists =
+            state.watchers.get(step.key).is_some_and(|it| Arc::ptr_eq(&it.spec, &step.spec));
+        Poll::Ready(match read {
+            Ok(read) if exists => state.caught_up_to(step.key, read),
+            Ok(_) => Step::Advanced,
+            // The runtime stops.
+            Err(_) => {
+                state.close();
+                Step::Idle
+            }
+        })
     }
 }
 
 /// Reason why a step failed.
 enum Failure {
     Compacted,
+    WouldBlock,
     Fatal(Fatal),
 }
 
@@ -71,72 +110,72 @@ impl From<Fatal> for Failure {
     }
 }
 
-/// End of a step: all wanted events before `next` are in the batch. `published` is the newest
-/// published revision.
+/// End of a step: `batch` has the wanted events before `next`. `published` is the newest published
+/// revision.
 struct Reached {
+    batch: Batch,
     next: i64,
     published: i64,
 }
 
-impl Hub {
-    /// Does one step: adds the wanted events from revision `next` on to the batch.
-    fn read(
-        &self,
-        next: i64,
-        spec: &WatchOptions,
-        batch: &mut Batch,
-        room: HistoryLimits,
-    ) -> Result<Reached, Failure> {
-        if next < self.source.compacted() {
+/// The read of one step: the wanted events from revision `next` on.
+struct StepRead {
+    next: i64,
+    spec: Arc<WatchOptions>,
+    room: HistoryLimits,
+    blocking: Blocking,
+}
+
+impl StepRead {
+    fn run(&self, hub: &Hub) -> Result<Reached, Failure> {
+        let (source, keys) = (&*hub.source, self.spec.span.keys());
+        if self.next < source.compacted() {
             return Err(Failure::Compacted);
         }
         // Revisions that changed other keys are skipped. The store has all that was published before
         // it is asked.
-        let published = self.ring().last();
-        let changed = self.source.next_change(next, spec.span.keys())?;
+        let (mut batch, published) = (Batch::default(), hub.ring().last());
+        let changed = source.next_change(self.next, keys)?;
         if changed > published {
-            return Ok(Reached { next: next.max(published + 1), published });
+            return Ok(Reached { batch, next: self.next.max(published + 1), published });
         }
-        let next = changed;
         let (runs, published) = {
-            let ring = self.ring();
-            (ring.since(next, STEP_RUNS), ring.last())
+            let ring = hub.ring();
+            (ring.since(changed, STEP_RUNS), ring.last())
         };
         let next = match runs {
-            Some(runs) => self.read_runs(&runs, next, room, spec, batch)?,
+            Some(runs) => self.read_runs(source, &runs, changed, &mut batch)?,
             None => {
-                let history = self.source.history(next, room, spec.span.keys())?;
+                let history = source.history(changed, self.room, keys, self.blocking)?;
+                let history = history.ok_or(Failure::WouldBlock)?;
                 let skipped = usize::from(injected(Bug::SkipsRevisionCatchingUp));
                 for revision in history.events.iter().skip(skipped) {
                     // What is not published yet will come through the ring.
                     if revision.main <= published {
-                        self.add(revision, spec, batch)?;
+                        self.add(source, revision, &mut batch)?;
                     }
                 }
                 history.next.min(published + 1)
             }
         };
-        Ok(Reached { next, published })
+        Ok(Reached { batch, next, published })
     }
 
     /// Adds the wanted events of these runs to the batch. Returns the revision after the last one
     /// read.
     fn read_runs(
         &self,
+        source: &dyn HistorySource,
         runs: &[(usize, Run)],
         mut next: i64,
-        room: HistoryLimits,
-        spec: &WatchOptions,
         batch: &mut Batch,
     ) -> Result<i64, Failure> {
-        let (revisions_max, bytes_max) =
-            (batch.revisions + room.revisions, batch.bytes + room.bytes);
         for revision in runs.iter().flat_map(|(_, run)| run.iter()) {
-            if batch.revisions >= revisions_max || batch.bytes >= bytes_max {
+            if batch.revisions >= self.room.revisions || batch.bytes >= self.room.bytes {
                 break;
             }
             if revision.main >= next {
-                self.add(revision, spec, batch)?;
+                self.add(source, revision, batch)?;
                 next = revision.main + 1;
             }
         }
@@ -145,16 +184,23 @@ impl Hub {
 
     fn add(
         &self,
-        revision: &Arc<RevisionEvents>,
-        spec: &WatchOptions,
+        source: &dyn HistorySource,
+        revision: &RevisionEvents,
         batch: &mut Batch,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), Failure> {
+        let WatchOptions { span, prev_kv, .. } = &*self.spec;
         for change in &revision.events {
-            if spec.wants(change.kind) && spec.span.contains(change.key()) {
-                let mut previous = PreviousValue::new(&*self.source, revision, change);
-                let prev_kv = if spec.prev_kv { previous.get()? } else { None };
-                batch.push(revision.main, change, prev_kv);
+            if !self.spec.wants(change.kind) || !span.contains(change.key()) {
+                continue;
             }
+            let previous = prev_kv.then(|| previous_row(change, revision.main, source.compacted()));
+            let previous =
+                match previous.flatten().map(|at| source.row(at, self.blocking)).transpose()? {
+                    Some(RowRead::Found(row)) => Some(row),
+                    Some(RowRead::WouldBlock) => return Err(Failure::WouldBlock),
+                    Some(RowRead::Absent) | None => None,
+                };
+            batch.push(revision.main, change, previous);
         }
         Ok(())
     }
@@ -196,10 +242,11 @@ impl LaneState {
 
     /// Stores the result of a step. Sends the batch if it is complete, or if the watcher has caught
     /// up.
-    fn caught_up_to(&mut self, key: usize, batch: Batch, read: Result<Reached, Failure>) -> Step {
+    fn caught_up_to(&mut self, key: usize, read: Result<Reached, Failure>) -> Step {
         let reached = match read {
             Ok(reached) => reached,
             Err(Failure::Compacted) => return Step::Response(self.cancel_compacted(key)),
+            Err(Failure::WouldBlock) => unreachable!("such a step is repeated on another thread"),
             Err(Failure::Fatal(fatal)) => {
                 self.hub.fail(fatal);
                 self.close();
@@ -207,6 +254,8 @@ impl LaneState {
             }
         };
         let caught_up = reached.next > reached.published;
+        let mut batch = std::mem::take(&mut self.watchers[key].batch);
+        batch.append(reached.batch);
         let complete = self.is_complete(&batch);
         let watcher = &mut self.watchers[key];
         let Position::Lagging { next, after } = &mut watcher.place else {

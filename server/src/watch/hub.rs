@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
-use proto::EncodedKeyValue;
-use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents};
+use store::engine::Blocking;
+use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Revision};
 use tokio::sync::Notify;
 
 use super::held::HeldRuns;
 use super::lane::Lane;
+use crate::limits;
+use crate::storage::disk_threads::DiskThreads;
 use crate::storage::store_handle::StoreHandle;
 
 /// Limits for the memory and the work of watches. The defaults suit a small machine.
@@ -83,6 +85,8 @@ pub struct Stats {
 pub struct Hub {
     pub(super) source: Arc<dyn HistorySource>,
     pub(super) limits: Limits,
+    /// For the reads of lagging watchers.
+    pub(super) disk_threads: DiskThreads,
     /// Locked before `ring`.
     held: Mutex<HeldRuns>,
     ring: Mutex<Ring>,
@@ -114,7 +118,8 @@ impl Hub {
     ) -> Arc<Self> {
         let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
         let (held, signals, closed) = Default::default();
-        Arc::new(Self { source, limits, held, ring, signals, closed, on_fatal })
+        let disk_threads = DiskThreads::new(limits::WATCH_DISK_READS_MAX);
+        Arc::new(Self { source, limits, disk_threads, held, ring, signals, closed, on_fatal })
     }
 
     /// Publishes a run of applied revisions, in ascending order and each once. Called by the raft
@@ -232,16 +237,16 @@ pub trait HistorySource: Send + Sync + 'static {
     fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<i64, ReadError>;
     /// Returns the changes of the span from revision `from` on, one step of them. A step goes further
     /// than `from` if there was anything to read. Refused if `from` is below the compacted revision.
+    /// `None` if that would wait for the disk and `blocking` forbids it.
     fn history(
         &self,
         from: i64,
         limits: HistoryLimits,
         span: KeySpan<'_>,
-    ) -> Result<History, ReadError>;
-    /// The key-value written at a revision, unless it was compacted away.
-    fn row(&self, at: Revision) -> Result<Option<EncodedKeyValue>, Fatal>;
-    /// True if `row` would wait for the disk.
-    fn row_would_block(&self, at: Revision) -> bool;
+        blocking: Blocking,
+    ) -> Result<Option<History>, ReadError>;
+    /// The key-value written at a revision.
+    fn row(&self, at: Revision, blocking: Blocking) -> Result<RowRead, Fatal>;
 }
 
 impl HistorySource for StoreHandle {
@@ -262,16 +267,13 @@ impl HistorySource for StoreHandle {
         from: i64,
         limits: HistoryLimits,
         span: KeySpan<'_>,
-    ) -> Result<History, ReadError> {
-        self.load().history(from, limits, span)
+        blocking: Blocking,
+    ) -> Result<Option<History>, ReadError> {
+        self.load().history(from, limits, span, blocking)
     }
 
-    fn row(&self, at: Revision) -> Result<Option<EncodedKeyValue>, Fatal> {
-        self.load().row(at)
-    }
-
-    fn row_would_block(&self, at: Revision) -> bool {
-        self.load().row_would_block(at)
+    fn row(&self, at: Revision, blocking: Blocking) -> Result<RowRead, Fatal> {
+        self.load().row(at, blocking)
     }
 }
 

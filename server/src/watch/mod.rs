@@ -25,17 +25,14 @@
 //! - A progress response with revision R is behind all events up to R in the stream's queue.
 //! - The ring's lock, which the raft thread takes, is never held while matching, reading or
 //!   waiting.
-//!
-//! # Caveats
-//! - Steps through history read the engine on the runtime of the stream. They are bounded
-//!   ([`Limits`]), but on a cold disk a step takes as long as reading its pages. The values before
-//!   new changes are read on another thread.
+//! - No runtime waits for the disk. Rows that are not in memory are read on other threads.
 
 mod catch_up;
 mod held;
 mod hub;
 mod index;
 mod lane;
+mod previous;
 mod stream;
 mod watcher;
 

@@ -10,7 +10,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::catch_up::Step;
+use super::catch_up::{DiskStep, Step};
 use super::hub::Limits;
 use super::lane::Lane;
 use super::watcher::Batch;
@@ -26,6 +26,8 @@ pub struct Subscription {
     stream: usize,
     /// Timer of progress responses. Set once a watcher has asked for them.
     ticks: Option<Ticks>,
+    /// The step of a lagging watcher that waits for the disk. The other lagging watchers wait for it.
+    disk_step: Option<DiskStep>,
     /// When the last response was returned, and its number of events. Until the next one is polled,
     /// it waits for the connection.
     sending: Option<(std::time::Instant, usize)>,
@@ -38,7 +40,7 @@ struct Ticks {
 
 impl Subscription {
     pub(super) fn new(lane: Arc<Lane>, stream: usize) -> Self {
-        Self { lane, stream, ticks: None, sending: None }
+        Self { lane, stream, ticks: None, disk_step: None, sending: None }
     }
 
     /// True if requests should be taken from the client. False while it leaves responses unread.
@@ -81,21 +83,16 @@ impl Subscription {
         self.lane.state().sent(self.stream);
         self.poll_ticks(context);
         for _ in 0..STEPS_MAX {
-            {
-                let mut state = self.lane.state();
-                if state.closed {
-                    return Poll::Ready(None);
-                }
-                let stream = &mut state.streams[self.stream];
-                if let Some(outgoing) = stream.take() {
-                    return Poll::Ready(Some(outgoing));
-                }
-            }
-            match self.lane.catch_up(self.stream) {
+            match self.step(context) {
                 Step::Response(outgoing) => return Poll::Ready(Some(outgoing)),
                 Step::Advanced => {}
+                Step::NeedsDisk(step) => self.disk_step = Some(step),
                 Step::Idle => {
-                    let stream = &mut self.lane.state().streams[self.stream];
+                    let mut state = self.lane.state();
+                    if state.closed {
+                        return Poll::Ready(None);
+                    }
+                    let stream = &mut state.streams[self.stream];
                     if stream.is_empty() {
                         stream.wait(context.waker());
                         return Poll::Pending;
@@ -105,6 +102,25 @@ impl Subscription {
         }
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Ends a step that has waited for the disk, takes a response from the queue, or begins a step.
+    fn step(&mut self, context: &mut Context<'_>) -> Step {
+        if self.lane.state().closed {
+            return Step::Idle;
+        }
+        if let Some(waiting) = &mut self.disk_step
+            && let Poll::Ready(step) = self.lane.poll_disk_step(waiting, context)
+        {
+            self.disk_step = None;
+            return step;
+        }
+        let queued = self.lane.state().streams[self.stream].take();
+        match queued {
+            Some(outgoing) => Step::Response(outgoing),
+            None if self.disk_step.is_some() => Step::Idle,
+            None => self.lane.catch_up(self.stream),
+        }
     }
 
     #[cfg(test)]

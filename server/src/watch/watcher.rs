@@ -10,11 +10,9 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
-use store::Fatal;
 use store::mutants::{Bug, injected};
-use store::mvcc::{ChangeEvent, RevisionEvents};
+use store::mvcc::ChangeEvent;
 
-use super::hub::HistorySource;
 use super::index::Span;
 use super::lane::LaneState;
 use super::stream::Outgoing;
@@ -37,7 +35,7 @@ impl LaneState {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(stream, create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(stream, cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.progress_of_all(stream),
+            Some(RequestUnion::ProgressRequest(_)) => self.request_progress(stream),
             None => {}
         }
     }
@@ -121,9 +119,24 @@ impl LaneState {
         self.push(stream, Outgoing::control(current, response));
     }
 
+    /// Answers a request for the progress once all revisions that are published by then are matched.
+    /// That is at once, unless the lane waits for the disk.
+    fn request_progress(&mut self, stream: usize) {
+        self.progress_requests.insert((self.hub.ring().last(), stream));
+        self.drain();
+    }
+
+    pub(super) fn answer_progress_requests(&mut self) {
+        while let Some(&(published, stream)) = self.progress_requests.first()
+            && (published <= self.cursor || self.index.is_empty())
+        {
+            self.progress_requests.pop_first();
+            self.progress_of_all(stream);
+        }
+    }
+
     /// Sends the revision for all watchers of a stream, if all are synced and have started.
     fn progress_of_all(&mut self, stream: usize) {
-        self.drain();
         let mut watchers = self.streams[stream].watchers.values().peekable();
         if watchers.peek().is_some() && watchers.all(|key| self.is_current(*key)) {
             self.push_progress(stream, NO_WATCHER);
@@ -261,38 +274,16 @@ impl Batch {
             prev_kv,
         });
     }
-}
 
-/// The value before a change, read when the first watcher wants it and then shared.
-pub(super) struct PreviousValue<'a> {
-    source: &'a dyn HistorySource,
-    revision: i64,
-    change: &'a ChangeEvent,
-    read: Option<Option<EncodedKeyValue>>,
-}
-
-impl<'a> PreviousValue<'a> {
-    pub(super) fn new(
-        source: &'a dyn HistorySource,
-        revision: &RevisionEvents,
-        change: &'a ChangeEvent,
-    ) -> Self {
-        Self { source, revision: revision.main, change, read: None }
-    }
-
-    /// Returns what a read at the revision before the change would: nothing if that revision is
-    /// compacted, even while the row still exists.
-    pub(super) fn get(&mut self) -> Result<Option<EncodedKeyValue>, Fatal> {
-        if let Some(read) = &self.read {
-            return Ok(read.clone());
+    /// Adds the events of later revisions.
+    pub(super) fn append(&mut self, mut later: Self) {
+        if self.events.is_empty() {
+            *self = later;
+        } else if !later.events.is_empty() {
+            self.events.append(&mut later.events);
+            self.bytes += later.bytes;
+            self.revisions += later.revisions;
+            self.last = later.last;
         }
-        let read = match self.change.previous {
-            Some(at) if !self.change.create && self.revision > self.source.compacted() => {
-                self.source.row(at)?
-            }
-            _ => None,
-        };
-        self.read = Some(read.clone());
-        Ok(read)
     }
 }

@@ -17,17 +17,6 @@ use crate::engine::Blocking;
 pub const DELETED_KEYS_MAX: usize = 2048;
 
 impl Store {
-    /// True if [`Store::row`] would wait for the disk.
-    pub fn row_would_block(&self, at: Revision) -> bool {
-        {
-            let state = self.state();
-            if at.main > state.engine_revision || state.row(at).is_some() {
-                return false;
-            }
-        }
-        self.cached(at).is_none() && self.read_would_block(at)
-    }
-
     /// True if [`Store::read`] would wait for the disk. Otherwise the row is in the cache afterwards,
     /// if it fits.
     fn read_would_block(&self, at: Revision) -> bool {

@@ -49,6 +49,9 @@ pub struct History {
     pub current: i64,
 }
 
+/// Wanted revisions, and the first revision that was not examined.
+type HistoryStep = (Vec<Arc<RevisionEvents>>, i64);
+
 impl Store {
     /// Returns the first revision from `from` on that may have changed a key of the span. It is
     /// above the current revision if there is none.
@@ -65,6 +68,7 @@ impl Store {
     }
 
     /// Returns the revisions from `from` on that changed a key of the span, within the limits.
+    /// `None` if that would wait for the disk and `blocking` forbids it.
     ///
     /// # Errors
     /// [`Refusal::Compacted`] when `from` is below the compaction watermark.
@@ -73,7 +77,8 @@ impl Store {
         from: i64,
         limits: HistoryLimits,
         span: KeySpan<'_>,
-    ) -> Result<History, ReadError> {
+        blocking: Blocking,
+    ) -> Result<Option<History>, ReadError> {
         let mut history = History { events: Vec::new(), next: from.max(1), current: 0 };
         let mut room = limits;
         let _pin = {
@@ -83,8 +88,11 @@ impl Store {
             }
             self.pin(state.compacted)
         };
-        for _ in 0..STEPS_MAX {
-            let (revisions, next) = self.history_step(history.next, room, span)?;
+        for step in 0..STEPS_MAX {
+            let Some((revisions, next)) = self.history_step(history.next, room, span, blocking)?
+            else {
+                return Ok((step > 0).then_some(history));
+            };
             history.next = next;
             for events in revisions {
                 if room.is_used_up() {
@@ -100,22 +108,22 @@ impl Store {
                 break;
             }
         }
-        Ok(history)
+        Ok(Some(history))
     }
 
-    /// Returns wanted revisions from `from` on, either from RAM or from the engine, and the first
-    /// revision that was not examined.
+    /// Reads from `from` on, either from RAM or from the engine. `None` as in [`Store::history`].
     fn history_step(
         &self,
         from: i64,
         room: HistoryLimits,
         span: KeySpan<'_>,
-    ) -> Result<(Vec<Arc<RevisionEvents>>, i64), Fatal> {
+        blocking: Blocking,
+    ) -> Result<Option<HistoryStep>, Fatal> {
         let count = room.revisions.min(STEP_REVISIONS);
         let state = self.state();
         let below_ram = state.revision_below_ram();
         if from > below_ram {
-            return Ok(from_ram(&state, from, count, span));
+            return Ok(Some(from_ram(&state, from, count, span)));
         }
         let changes = span.changes(&state.index, from..below_ram + 1, count);
         drop(state);
@@ -123,12 +131,15 @@ impl Store {
             Some(mut changes) => {
                 changes.keep_bytes(room.bytes);
                 let revisions: Vec<_> = changes.records.iter().map(Record::revision).collect();
-                let rows = rows::read_versions(&*self.reader, &revisions, Blocking::Allowed)?;
-                (rows.expect("it may wait for the disk").collect(), changes.end)
+                let rows = rows::read_versions(&*self.reader, &revisions, blocking)?;
+                let Some(rows) = rows else { return Ok(None) };
+                (rows.collect(), changes.end)
             }
+            // A scan cannot tell if it would wait.
+            None if blocking == Blocking::Forbidden => return Ok(None),
             None => self.scan_engine(from, below_ram, span)?,
         };
-        Ok((self.events_of(rows), next))
+        Ok(Some((self.events_of(rows), next)))
     }
 
     /// Reads wanted rows from the engine, from revision `from` up to `upto`. Also returns the first
@@ -196,13 +207,7 @@ fn event(row: StoredRow, previous: Option<Revision>) -> ChangeEvent {
     ChangeEvent { kind, kv, previous, create }
 }
 
-/// Returns wanted revisions from RAM, and the first revision that was not examined.
-fn from_ram(
-    state: &State,
-    from: i64,
-    count: usize,
-    span: KeySpan<'_>,
-) -> (Vec<Arc<RevisionEvents>>, i64) {
+fn from_ram(state: &State, from: i64, count: usize, span: KeySpan<'_>) -> HistoryStep {
     let end = from.max(state.history_end() + 1);
     if let Some(Changes { mut records, end, .. }) = span.changes(&state.index, from..end, count) {
         records.dedup_by_key(|record| record.main);

@@ -90,7 +90,7 @@ pub(crate) use rows::{KEY_REST_ROWS, KEY_ROWS, VALUE_ROWS, VersionBatch};
 pub use scan::{SnapshotSource, SnapshotSourceRows, StoredRow};
 pub use slot::row_bytes;
 pub use span::KeySpan;
-pub use store::{Sizes, Step, Store, StoreOptions};
+pub use store::{RowRead, Sizes, Step, Store, StoreOptions};
 pub use stream::RangeStream;
 pub use usage::{UsageRead, level_end, prefix_range};
 

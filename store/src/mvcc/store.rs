@@ -15,7 +15,7 @@ use super::slot::Slot;
 use super::state::State;
 use super::state_lock::{StateLock, StateWriteGuard};
 use super::{auth, rows};
-use crate::engine::{Blocking, Engine, EngineStats, Reader};
+use crate::engine::{Blocking, Engine, EngineStats, Reader, ValueRead};
 use crate::{Fatal, LogId, Revision};
 
 #[derive(Clone, Debug)]
@@ -176,26 +176,29 @@ impl Store {
         self.state.used_bytes()
     }
 
-    /// Returns the row written at `at`. `None` if there never was one, or if it was removed after a
-    /// compaction. A row that is dropped but not removed yet may be returned.
-    pub fn row(&self, at: Revision) -> Result<Option<EncodedKeyValue>, Fatal> {
+    /// Returns the row written at `at`. A row that is dropped but not removed yet may be returned.
+    pub fn row(&self, at: Revision, blocking: Blocking) -> Result<RowRead, Fatal> {
         {
             let state = self.state();
             if let Some(row) = state.row(at) {
-                return Ok(Some(row.kv.clone()));
+                return Ok(RowRead::Found(row.kv.clone()));
             }
             if at.main > state.engine_revision {
-                return Ok(None);
+                return Ok(RowRead::Absent);
             }
         }
         if let Some(row) = self.cached(at) {
-            return Ok(Some(row));
+            return Ok(RowRead::Found(row));
         }
-        let read = rows::read_version(&*self.reader, at)?;
-        if read.is_none() && at.main > self.compacted() {
-            return Err(missing_row_error(at));
+        match self.reader.get_values(&[at], blocking)? {
+            ValueRead::Found(mut rows) => {
+                let row = rows::decode_value_row(at, rows.pop().expect("one row was read"));
+                Ok(RowRead::Found(self.add_to_cache(row)))
+            }
+            ValueRead::Missing(_) if at.main > self.compacted() => Err(missing_row_error(at)),
+            ValueRead::Missing(_) => Ok(RowRead::Absent),
+            ValueRead::WouldBlock => Ok(RowRead::WouldBlock),
         }
-        Ok(read.map(|row| self.add_to_cache(row)))
     }
 
     pub(super) fn state(&self) -> RwLockReadGuard<'_, State> {
@@ -279,6 +282,15 @@ impl Store {
             None => self.read(at).map(Some),
         }
     }
+}
+
+/// Result of [`Store::row`].
+#[derive(Debug)]
+pub enum RowRead {
+    Found(EncodedKeyValue),
+    /// There never was such a row, or it was removed after a compaction.
+    Absent,
+    WouldBlock,
 }
 
 pub(super) fn missing_row_error(at: Revision) -> Fatal {

@@ -20,6 +20,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::Event;
 use store::mvcc::ChangeEvent;
+use tokio::runtime::{Builder, Runtime};
 
 use self::model::{Change, Model};
 use crate::watch::watcher::WatchOptions;
@@ -49,6 +50,8 @@ enum Op {
     Compact(Index),
     /// Polls the lane's task, if it was woken.
     Advance,
+    /// The reads that wait for the disk end.
+    FinishReads,
     Open,
     Create(Index, WatchCreateRequest, Start),
     Cancel(Index, i64),
@@ -109,6 +112,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => Just(Op::Jump),
         2 => any::<Index>().prop_map(Op::Compact),
         8 => Just(Op::Advance),
+        5 => Just(Op::FinishReads),
         2 => Just(Op::Open),
         6 => (stream(), create(), start()).prop_map(|(at, create, start)| Op::Create(at, create, start)),
         2 => (stream(), 0..5i64).prop_map(|(at, id)| Op::Cancel(at, id)),
@@ -123,9 +127,9 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
     #[test]
     fn every_watcher_receives_exactly_its_events(ops in prop::collection::vec(op(), 1..150)) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let _context = runtime.enter();
         let mut world = World::new();
+        let runtime = world.runtime.handle().clone();
+        let _context = runtime.enter();
         ops.into_iter().for_each(|op| world.run(op));
         world.finish();
     }
@@ -151,6 +155,8 @@ impl Woken {
 }
 
 struct World {
+    /// Runs only the reads from the disk.
+    runtime: Runtime,
     model: Arc<Model>,
     hub: Arc<Hub>,
     lane: Arc<Lane>,
@@ -167,7 +173,9 @@ impl World {
         let lane = hub.lane();
         let task = Box::pin(lane.clone().run());
         let clients = Vec::new();
-        Self { model, hub, lane, task, task_woken: Woken::new(), clients, published: 1 }
+        let runtime = Builder::new_current_thread().enable_time().max_blocking_threads(1).build();
+        let runtime = runtime.unwrap();
+        Self { runtime, model, hub, lane, task, task_woken: Woken::new(), clients, published: 1 }
     }
 
     fn run(&mut self, op: Op) {
@@ -186,6 +194,7 @@ impl World {
                 }
             }
             Op::Advance => self.advance(),
+            Op::FinishReads => self.finish_reads(),
             Op::Open => self.clients.push(Client::new(&self.lane)),
             Op::Create(at, mut request, start) => {
                 let revision = self.model.revision();
@@ -234,6 +243,17 @@ impl World {
         }
     }
 
+    fn finish_reads(&self) {
+        self.runtime.block_on(async {
+            // The only thread takes its work in order.
+            tokio::task::spawn_blocking(|| {}).await.unwrap();
+            while self.runtime.metrics().num_alive_tasks() > 0 {
+                tokio::task::spawn_blocking(|| {}).await.unwrap();
+                tokio::task::yield_now().await;
+            }
+        });
+    }
+
     /// All clients read everything, and must then have received all their events.
     fn finish(&mut self) {
         self.publish();
@@ -268,11 +288,13 @@ impl World {
     }
 
     fn settle(&mut self) {
-        while self.is_any_task_woken() || self.lane.state().is_behind() {
+        self.finish_reads();
+        while self.is_any_task_woken() {
             self.advance();
             for client in &mut self.clients {
                 client.read(&self.model, usize::MAX);
             }
+            self.finish_reads();
         }
     }
 
@@ -479,7 +501,7 @@ impl Expected {
             assert_eq!(event.r#type, change.kind as i32);
             assert_eq!(event.kv.as_ref(), Some(&change.kv));
             let previous = change.previous.filter(|_| self.spec.prev_kv);
-            let previous = previous.map(|at| model.row(at).unwrap().unwrap());
+            let previous = previous.map(|at| model.stored_row(at));
             // The value may have been read before it was compacted.
             if event.prev_kv.is_some() || main > model.compacted() {
                 assert_eq!(event.prev_kv, previous, "{self:?} at {main}");
@@ -492,6 +514,8 @@ impl Expected {
 #[test]
 fn closing_a_stream_removes_its_lagging_watchers() {
     let mut world = World::new();
+    let runtime = world.runtime.handle().clone();
+    let _context = runtime.enter();
     let all = WatchCreateRequest { key: "a".into(), range_end: "\0".into(), ..Default::default() };
     world.run(Op::Open);
     world.run(Op::Open);
@@ -520,6 +544,28 @@ fn closing_a_stream_removes_its_lagging_watchers() {
     // The other stream has lost no events.
     world.clients.push(stays);
     world.finish();
+}
+
+#[test]
+fn a_progress_request_waits_for_values_from_the_disk() {
+    let mut world = World::new();
+    let runtime = world.runtime.handle().clone();
+    let _context = runtime.enter();
+    let put = |value: &str| vec![("a".to_owned(), Some(value.to_owned()))];
+    world.run(Op::Apply(vec![put("at 2"), put("at 3, on the disk")]));
+    world.run(Op::Publish);
+    let mut client = Client::new(&world.lane);
+    let request = WatchCreateRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+    client.create(&world.model, request);
+    world.run(Op::Apply(vec![put("at 4")]));
+    world.run(Op::Publish);
+    client.progress();
+    client.read(&world.model, usize::MAX);
+    assert_eq!((client.watchers[&0].next, client.progress_revision), (4, None));
+
+    world.clients.push(client);
+    world.settle();
+    assert_eq!(world.clients[0].progress_revision, Some(4));
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, ThreadId};
 
 use proto::mvccpb::event::EventType;
 use proto::{EncodedKeyValue, KeyValue};
-use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents};
+use store::engine::Blocking;
+use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Refusal, Revision};
 
 use crate::watch::HistorySource;
@@ -13,9 +15,16 @@ use crate::watch::HistorySource;
 /// A change to make: `None` deletes.
 pub(crate) type Change = (String, Option<String>);
 
-#[derive(Default)]
 pub(crate) struct Model {
     state: Mutex<State>,
+    /// The thread of the runtime, which must not wait for the disk.
+    runtime: ThreadId,
+}
+
+impl Default for Model {
+    fn default() -> Self {
+        Self { state: Mutex::default(), runtime: thread::current().id() }
+    }
 }
 
 #[derive(Default)]
@@ -57,6 +66,17 @@ impl Model {
 
     pub(crate) fn all(&self) -> Vec<Arc<RevisionEvents>> {
         self.state().revisions.clone()
+    }
+
+    pub(crate) fn stored_row(&self, at: Revision) -> EncodedKeyValue {
+        self.state().rows[&at].clone()
+    }
+
+    /// True if a read at this revision has to be repeated on another thread. Every third one is on the disk.
+    fn would_block(&self, main: i64, blocking: Blocking) -> bool {
+        let is_allowed = blocking == Blocking::Allowed;
+        assert!(!is_allowed || thread::current().id() != self.runtime, "the runtime must not wait");
+        !is_allowed && main % 3 == 0
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -122,7 +142,11 @@ impl HistorySource for Model {
         from: i64,
         limits: HistoryLimits,
         span: KeySpan<'_>,
-    ) -> Result<History, ReadError> {
+        blocking: Blocking,
+    ) -> Result<Option<History>, ReadError> {
+        if self.would_block(from, blocking) {
+            return Ok(None);
+        }
         let state = self.state();
         if from < state.compacted.unwrap_or(-1) {
             return Err(Refusal::Compacted.into());
@@ -143,15 +167,13 @@ impl HistorySource for Model {
                 break;
             }
         }
-        Ok(History { events, next, current: state.revisions.len() as i64 + 1 })
+        Ok(Some(History { events, next, current: state.revisions.len() as i64 + 1 }))
     }
 
-    fn row(&self, at: Revision) -> Result<Option<EncodedKeyValue>, Fatal> {
-        Ok(self.state().rows.get(&at).cloned())
-    }
-
-    /// True for some revisions, so that reads from the disk are tested, too.
-    fn row_would_block(&self, at: Revision) -> bool {
-        at.main % 3 == 0
+    fn row(&self, at: Revision, blocking: Blocking) -> Result<RowRead, Fatal> {
+        Ok(match self.would_block(at.main, blocking) {
+            true => RowRead::WouldBlock,
+            false => RowRead::Found(self.stored_row(at)),
+        })
     }
 }

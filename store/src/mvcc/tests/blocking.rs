@@ -17,7 +17,7 @@ use crate::engine::{
     Blocking, Engine, EngineStats, MemoryEngine, Reader, ValueRead, Visit, WriteBatch,
 };
 use crate::mvcc::blocking::DELETED_KEYS_MAX;
-use crate::mvcc::{Step, Store, StoreOptions};
+use crate::mvcc::{HistoryLimits, KeySpan, RowRead, Step, Store, StoreOptions};
 use crate::{Fatal, ReadError, Revision};
 
 type Range<'r> = (std::ops::Bound<&'r [u8]>, std::ops::Bound<&'r [u8]>);
@@ -152,6 +152,27 @@ fn non_blocking_steps_do_not_read_from_the_engine() {
         let (response, blocked) = read_in_turns(read, &engine, TxnRead::try_step, TxnRead::step);
         assert_eq!((response, blocked > 0), (expected, needs_disk));
     }
+}
+
+#[test]
+fn non_blocking_reads_for_watchers_do_not_read_from_the_engine() {
+    let (store, engine) = cold_store();
+    let before = engine.reads.load(Ordering::Relaxed);
+    let limits = HistoryLimits { revisions: 1000, bytes: 1 << 20 };
+    let revisions = |from, span, blocking| {
+        store.history(from, limits, span, blocking).unwrap().map(|history| history.events.len())
+    };
+    let (all, recent) = (KeySpan::of(b"a", b"z"), store.revision());
+    assert_eq!(revisions(2, KeySpan::Key(b"cold07"), Blocking::Forbidden), None);
+    assert_eq!(revisions(2, all, Blocking::Forbidden), None);
+    assert_eq!(revisions(recent, all, Blocking::Forbidden), Some(1));
+    let row = |main, blocking| store.row(Revision::new(main, 0), blocking).unwrap();
+    assert!(matches!(row(2, Blocking::Forbidden), RowRead::WouldBlock));
+    assert!(matches!(row(recent, Blocking::Forbidden), RowRead::Found(_)));
+    assert_eq!(engine.reads.load(Ordering::Relaxed), before, "the engine was read");
+
+    assert_eq!(revisions(2, all, Blocking::Allowed), Some(101));
+    assert!(matches!(row(2, Blocking::Allowed), RowRead::Found(_)));
 }
 
 fn compare(key: &str, target: CompareTarget, target_union: TargetUnion) -> Compare {

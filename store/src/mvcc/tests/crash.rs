@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Harness;
 use crate::Fatal;
-use crate::engine::{Engine, EngineStats, MemoryEngine, Reader, WriteBatch};
+use crate::engine::{Blocking, Engine, EngineStats, MemoryEngine, Reader, WriteBatch};
 use crate::mvcc::key_row::tests::versions_in;
 use crate::mvcc::{Store, StoreOptions};
 
@@ -240,7 +240,8 @@ fn damaged_rows_are_reported_when_they_are_read() {
             // Values are not read when a store is opened. The engine checks them.
             damaged.delete_many(&[key]).unwrap();
             let opened = open().unwrap();
-            assert!(matches!(opened.row(crate::Revision::new(2, 0)), Err(Fatal::Engine(_))));
+            let row = opened.row(crate::Revision::new(2, 0), Blocking::Allowed);
+            assert!(matches!(row, Err(Fatal::Engine(_))));
             continue;
         }
         let mut batch = WriteBatch::default();

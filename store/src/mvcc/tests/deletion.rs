@@ -4,6 +4,7 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::internal::{Command, command::Op};
 
 use super::Harness;
+use crate::engine::Blocking;
 use crate::mvcc::{HistoryLimits, KeySpan, Step};
 
 /// Returns a store whose keys `b0` to `b9` are deleted at revision 13, by range or with their lease.
@@ -80,7 +81,7 @@ fn the_history_ends_before_an_unfinished_deletion() {
     harness.put(b"a", b"2");
     let limits = HistoryLimits { revisions: 100, bytes: 1 << 20 };
     for span in [KeySpan::Key(b"b0"), KeySpan::Key(b"a"), KeySpan::of(b"a", b"z")] {
-        let history = harness.store.history(2, limits, span).unwrap();
+        let history = harness.store.history(2, limits, span, Blocking::Allowed).unwrap().unwrap();
         assert_eq!((history.next, history.current), (13, 12), "{span:?}");
         assert!(history.events.iter().all(|events| events.main < 13), "{span:?}");
     }

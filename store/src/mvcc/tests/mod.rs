@@ -25,7 +25,7 @@ use super::{
     ApplyInput, ApplyResult, ChangeEvent, DeferredDeletion, HistoryLimits, KeySpan, Lease,
     Response, RevisionEvents, Step, Store, StoreOptions, StoredRow,
 };
-use crate::engine::{Engine, MemoryEngine};
+use crate::engine::{Blocking, Engine, MemoryEngine};
 use crate::{LogId, ReadError, Refusal};
 
 /// A store, the commands applied to it, and a model with the same commands.
@@ -202,7 +202,8 @@ impl Harness {
         let mut next = from;
         let mut seen = Vec::new();
         while next <= self.model.revision {
-            let history = self.store.history(next, limits, span).unwrap();
+            let history =
+                self.store.history(next, limits, span, Blocking::Allowed).unwrap().unwrap();
             assert!(history.next > next && history.events.len() <= 3);
             if let Some(first) = history.events.first() {
                 assert!(self.store.next_change(next, span).unwrap() <= first.main);
