@@ -102,12 +102,14 @@ impl<'a> ServerProgram<'a> {
     /// copied is cached in larger pieces. More of it then counts as memory of its process, whether it
     /// is used or not (2 MB for kvd).
     pub(crate) fn evict_from_page_cache(&self) -> Result<()> {
-        let file =
-            File::open(self.program).with_context(|| format!("open {}", self.program.display()))?;
-        file.sync_all()?;
-        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
-        Ok(())
+        evict(self.program).with_context(|| format!("evict {}", self.program.display()))
     }
+}
+
+fn evict(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    file.sync_all()?;
+    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
 /// Running members. CPU time and memory are the sums of all of them.
@@ -191,13 +193,22 @@ impl Servers<'_> {
     /// Reads the leader's files, so that the page cache has them. Some virtual machines empty it although
     /// there is free memory, and reads of a large store would then measure the disk.
     pub(crate) fn load_into_page_cache(&self) -> Result<()> {
+        self.for_data_files(|path| io::copy(&mut File::open(path)?, &mut io::sink()).map(drop))
+    }
+
+    /// Removes the leader's files from the page cache. Pages that etcd has mapped stay there.
+    pub(crate) fn evict_from_page_cache(&self) -> Result<()> {
+        self.for_data_files(evict)
+    }
+
+    fn for_data_files(&self, act: impl Fn(&Path) -> io::Result<()>) -> Result<()> {
         let member = self.cluster.node(self.leader).member_dir();
         // The values of kvd, and the database of etcd.
         let values = std::fs::read_dir(member.join("db/values")).into_iter().flatten().flatten();
         for path in values.map(|file| file.path()).chain([member.join("snap/db")]) {
-            match File::open(&path) {
+            match act(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => drop(io::copy(&mut file?, &mut io::sink())?),
+                result => result?,
             }
         }
         Ok(())

@@ -204,6 +204,7 @@ async fn only_watchers_wait_for_the_values_that_they_read_from_the_disk() {
         return;
     }
     let (node, values) = member_with_values_on_disk().await;
+    const WAITS: &str = "the stream must not wait for the disk";
     let watcher = |key: &str| WatchCreateRequest { key: key.into(), ..Default::default() };
     for create in [
         WatchCreateRequest { start_revision: 2, ..watcher("read") },
@@ -215,10 +216,11 @@ async fn only_watchers_wait_for_the_values_that_they_read_from_the_disk() {
         let send = |request| requests.send(WatchRequest { request_union: Some(request) }).unwrap();
         send(RequestUnion::CreateRequest(create.clone()));
         let responses = client.watch.watch(UnboundedReceiverStream::new(stream));
-        let mut responses = responses.await.unwrap().into_inner();
+        let responses = tokio::time::timeout(WAIT_TIMEOUT, responses).await;
+        let mut responses = responses.expect(WAITS).unwrap().into_inner();
         let mut next = async || {
             let next = tokio::time::timeout(WAIT_TIMEOUT, responses.message()).await;
-            next.expect("the stream does not wait for the disk").unwrap().unwrap()
+            next.expect(WAITS).unwrap().unwrap()
         };
         assert!(next().await.created);
         if create.prev_kv {

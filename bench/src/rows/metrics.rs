@@ -135,6 +135,9 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::less(Row::Resume, "prefix-cpu", "server CPU", Seconds),
     Metric::less(Row::Resume, "prefix-wait-max", "longest wait of other clients", Micros)
         .budget(50_000.0),
+    Metric::less(Row::Resume, "cold-time", "1000 watchers of keys, without page cache", Seconds),
+    Metric::less(Row::Resume, "cold-wait-max", "longest wait of other clients", Micros)
+        .budget(50_000.0),
     Metric::more(Row::SlowDisk, "rate-1", "fsync + 20 ms: put, 1 client", PerSecond).budget(45.0),
     Metric::more(Row::SlowDisk, "rate-100", "put, 100 clients", PerSecond).budget(3000.0),
     Metric::less(Row::SlowDisk, "read-p99", "p99 of a read meanwhile", Micros).budget(5000.0),

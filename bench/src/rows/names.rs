@@ -34,7 +34,7 @@ pub(crate) enum Row {
     Kubernetes,
     /// 100 watchers of every put: as many puts as possible, then 500 per second
     Watch,
-    /// 1000 watchers of keys, then of prefixes, start 100,000 revisions back
+    /// 1000 watchers of keys, then of prefixes, start 100,000 revisions back; then without page cache
     Resume,
     /// Every fsync takes 20 ms longer: puts, and reads at the same time
     SlowDisk,

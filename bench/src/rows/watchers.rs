@@ -100,6 +100,8 @@ pub(super) fn resume(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
     let history = History::write(servers, size)?;
     let keys = history.resume(RESUMING_WATCHERS, WatchedKeys::One, servers, size)?;
     let prefixes = history.resume(RESUMING_WATCHERS, WatchedKeys::Prefix, servers, size)?;
+    servers.evict_from_page_cache()?;
+    let cold = history.resume(RESUMING_WATCHERS, WatchedKeys::One, servers, size)?;
     Ok(vec![
         ("time", keys.seconds),
         ("cpu", keys.cpu_seconds),
@@ -107,5 +109,7 @@ pub(super) fn resume(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
         ("prefix-time", prefixes.seconds),
         ("prefix-cpu", prefixes.cpu_seconds),
         ("prefix-wait-max", prefixes.other_clients.latencies().max),
+        ("cold-time", cold.seconds),
+        ("cold-wait-max", cold.other_clients.latencies().max),
     ])
 }
