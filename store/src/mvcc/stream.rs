@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::compact::Pin;
 use super::range::RangeWork;
 use super::store::{Step, Store};
 use super::write::header;
@@ -20,7 +19,7 @@ pub struct RangeStream {
     /// The part of the range that is not read yet, at a fixed revision.
     rest: Option<RangeRequest>,
     /// The chunk in progress.
-    work: Option<(RangeRequest, RangeWork, Pin)>,
+    work: Option<(RangeRequest, RangeWork)>,
     current: i64,
     /// Number of keys in the next chunk.
     chunk_keys: i64,
@@ -85,14 +84,22 @@ impl RangeStream {
             (None, Some(rest)) => self.begin(rest, bytes)?,
             (None, None) => return Ok(Some(Step::Done(None))),
         };
-        let (request, mut work, pin) = work;
+        let (request, mut work) = work;
+        // Only for this step: the client decides when the next one follows, and compactions would wait.
+        let _pin = {
+            let state = self.store.state();
+            if request.revision < state.compacted {
+                return Err(Refusal::Compacted.into());
+            }
+            self.store.pin(request.revision)
+        };
         let step = work.step_if(&self.store, blocking)?;
         Ok(match step {
             Some(Step::Done(response)) => {
                 Some(Step::Done(Some(self.chunk(request, response, bytes))))
             }
             unfinished => {
-                self.work = Some((request, work, pin));
+                self.work = Some((request, work));
                 unfinished.map(|_| Step::More)
             }
         })
@@ -107,13 +114,12 @@ impl RangeStream {
         &self,
         mut request: RangeRequest,
         bytes: usize,
-    ) -> Result<(RangeRequest, RangeWork, Pin), ReadError> {
+    ) -> Result<(RangeRequest, RangeWork), ReadError> {
         request.limit = self.chunk_keys.min(self.left());
         let state = self.store.state();
         let work =
             RangeWork::begin_chunk(&state, &request, (state.revision, state.compacted), bytes)?;
-        let pin = self.store.pin(request.revision);
-        Ok((request, work, pin))
+        Ok((request, work))
     }
 
     /// Completes a chunk: adapts the size of the next one, and sets where that begins.

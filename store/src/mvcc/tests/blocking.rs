@@ -7,8 +7,8 @@ use bytes::Bytes;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use proto::internal::{Command, command::Op};
 
@@ -18,7 +18,7 @@ use crate::engine::{
 };
 use crate::mvcc::blocking::DELETED_KEYS_MAX;
 use crate::mvcc::{HistoryLimits, KeySpan, RowRead, Step, Store, StoreOptions};
-use crate::{Fatal, ReadError, Revision};
+use crate::{Fatal, ReadError, Refusal, Revision};
 
 type Range<'r> = (std::ops::Bound<&'r [u8]>, std::ops::Bound<&'r [u8]>);
 
@@ -173,6 +173,19 @@ fn non_blocking_reads_for_watchers_do_not_read_from_the_engine() {
 
     assert_eq!(revisions(2, all, Blocking::Allowed), Some(101));
     assert!(matches!(row(2, Blocking::Allowed), RowRead::Found(_)));
+}
+
+#[test]
+fn a_streamed_range_that_is_not_continued_does_not_block_compactions() {
+    let (store, _) = cold_store();
+    let mut stream = store.range_stream(&range_of("a", "z")).unwrap();
+    while stream.try_step(1 << 20).unwrap().is_some() {}
+    apply_next(&store, &put("cold00", false));
+    let compaction = CompactionRequest { revision: store.revision(), physical: true };
+    apply_next(&store, &Command::from(Op::Compaction(compaction))).outcome.unwrap();
+    while store.compact_step().unwrap() {}
+    assert_eq!(store.sizes().history_bytes, 0);
+    assert!(matches!(stream.step(1 << 20), Err(ReadError::Refused(Refusal::Compacted))));
 }
 
 fn compare(key: &str, target: CompareTarget, target_union: TargetUnion) -> Compare {
