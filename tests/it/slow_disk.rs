@@ -230,11 +230,13 @@ async fn only_watchers_wait_for_the_values_that_they_read_from_the_disk() {
         send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         send(RequestUnion::CreateRequest(watcher("other")));
         assert!(next().await.created);
-        put(&mut client, "small", 10).await;
+        put(&mut client, "other", 10).await;
+        assert_eq!(next().await.events.len(), 1, "the other watcher does not wait");
 
         drop(reads);
         let event = next().await.events.pop().expect("the event comes before the progress");
         let row = if create.prev_kv { event.prev_kv } else { event.kv };
         assert_eq!(row.unwrap().parse().unwrap().value.len(), RECENT_BYTES / 2);
+        assert_eq!(next().await.watch_id, -1, "the progress of all watchers");
     }
 }

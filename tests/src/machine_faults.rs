@@ -8,7 +8,6 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustix::fs::{Advice, fadvise};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -111,22 +110,19 @@ impl Drop for FaultyDisk {
     }
 }
 
-/// Blocks reads of some files from the disk, but not from the page cache. Dropping it ends this.
+/// Blocks reads of some files, and refuses those that must not wait for the disk. Dropping it ends this.
 #[derive(Debug)]
 pub struct StalledReads(FaultyDisk);
 
 impl StalledReads {
-    /// Removes the files from the page cache first.
-    ///
     /// # Errors
     /// If the server does not run, or `strace` cannot attach to it.
     pub fn of(node: &Node, files: &[PathBuf]) -> Result<Self> {
         let server = node.pid().context("the server runs")?;
-        let mut flags = vec!["-e", "trace=pread64", "-e", "inject=pread64:delay_enter=3600000000"];
+        let blocks = format!("inject=pread64:{HANG}");
+        let mut flags =
+            vec!["-e", "trace=pread64,preadv2", "-e", &blocks, "-e", "inject=preadv2:error=EAGAIN"];
         for path in files {
-            let file = fs::File::open(path)?;
-            file.sync_all()?;
-            fadvise(&file, 0, None, Advice::DontNeed)?;
             flags.extend(["-P", path.to_str().context("the path is text")?]);
         }
         FaultyDisk::attach_to_all(server, &flags).map(Self)

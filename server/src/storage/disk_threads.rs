@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 
-/// A limited number of such threads. Reads get them in the order of their arrival.
+/// A limited number of threads that may wait for the disk. Reads get them in the order of arrival.
 #[derive(Clone)]
 pub struct DiskThreads(Arc<Semaphore>);
 
@@ -20,7 +20,7 @@ impl DiskThreads {
         self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        // A task of its own waits for the permit. A stream is not polled while its client does not read,
+        // A separate task waits for the permit. A stream is not polled while its client does not read,
         // so it would keep a permit without using it.
         let mut task = JoinSet::new();
         task.spawn(async move {

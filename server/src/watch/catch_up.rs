@@ -16,11 +16,10 @@ use store::mvcc::{HistoryLimits, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Refusal};
 use tokio::task::JoinError;
 
-use super::hub::{HistorySource, Hub, Limits, Run};
+use super::hub::{HistorySource, Hub, Limits};
 use super::lane::{Lane, LaneState};
-use super::previous::previous_row;
-use super::stream::Outgoing;
-use super::watcher::{Batch, Position, WatchOptions};
+use super::stream::{Outgoing, Stream};
+use super::watcher::{Batch, Position, WatchOptions, read_previous};
 use crate::limits;
 
 /// Runs taken from the ring at a time, which bounds the time its lock is held.
@@ -40,6 +39,7 @@ pub(super) enum Step {
 
 /// A step on a thread that may wait for the disk. Its watcher is not in the list of lagging ones.
 pub(super) struct DiskStep {
+    stream: usize,
     key: usize,
     /// Identifies the watcher: after a cancellation, another one may have its key.
     spec: Arc<WatchOptions>,
@@ -51,36 +51,39 @@ impl Lane {
     pub(super) fn catch_up(&self, stream: usize) -> Step {
         let (key, read) = {
             let mut state = self.state();
-            let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
+            let Some((key, next)) = state.next_lagging(stream) else {
+                return state.answer_waiting_progress(stream);
+            };
             let watcher = &state.watchers[key];
             let (spec, room) = (watcher.spec.clone(), state.room(&watcher.batch));
             (key, StepRead { next, spec, room, blocking: Blocking::Forbidden })
         };
         match read.run(&self.hub) {
             Err(Failure::WouldBlock) => {
+                self.state().set_reading(stream, read.room.bytes);
                 let (hub, spec) = (self.hub.clone(), read.spec.clone());
                 let read = StepRead { blocking: Blocking::Allowed, ..read };
                 let read = Box::pin(self.hub.disk_threads.clone().run(move || read.run(&hub)));
-                Step::NeedsDisk(DiskStep { key, spec, read })
+                Step::NeedsDisk(DiskStep { stream, key, spec, read })
             }
             read => self.state().caught_up_to(key, read),
         }
     }
 
-    /// Returns the result of a step on another thread.
+    /// Returns the result of a step on another thread. The step ends at once if its watcher is canceled.
     pub(super) fn poll_disk_step(&self, step: &mut DiskStep, cx: &mut Context<'_>) -> Poll<Step> {
-        let read = ready!(step.read.as_mut().poll(cx));
         let mut state = self.state();
-        let exists =
-            state.watchers.get(step.key).is_some_and(|it| Arc::ptr_eq(&it.spec, &step.spec));
+        let watcher = state.watchers.get(step.key).filter(|it| Arc::ptr_eq(&it.spec, &step.spec));
+        let read = if watcher.is_some() { Some(ready!(step.read.as_mut().poll(cx))) } else { None };
+        state.set_reading(step.stream, 0);
         Poll::Ready(match read {
-            Ok(read) if exists => state.caught_up_to(step.key, read),
-            Ok(_) => Step::Advanced,
+            Some(Ok(read)) => state.caught_up_to(step.key, read),
             // The runtime stops.
-            Err(_) => {
+            Some(Err(_)) => {
                 state.close();
                 Step::Idle
             }
+            None => Step::Advanced,
         })
     }
 }
@@ -144,42 +147,42 @@ impl StepRead {
             (ring.since(changed, STEP_RUNS), ring.last())
         };
         let next = match runs {
-            Some(runs) => self.read_runs(source, &runs, changed, &mut batch)?,
+            Some(runs) => {
+                let revisions = runs.iter().flat_map(|(_, run)| run.iter());
+                let end =
+                    runs.last().and_then(|(_, run)| run.last()).map_or(changed, |it| it.main + 1);
+                self.add_all(source, revisions.filter(|it| it.main >= changed), &mut batch)?
+                    .unwrap_or(end)
+            }
             None => {
                 let history = source.history(changed, self.room, keys, self.blocking)?;
                 let history = history.ok_or(Failure::WouldBlock)?;
                 let skipped = usize::from(injected(Bug::SkipsRevisionCatchingUp));
-                for revision in history.events.iter().skip(skipped) {
-                    // What is not published yet will come through the ring.
-                    if revision.main <= published {
-                        self.add(source, revision, &mut batch)?;
-                    }
-                }
-                history.next.min(published + 1)
+                // What is not published yet will come through the ring.
+                let revisions =
+                    history.events.iter().skip(skipped).filter(|it| it.main <= published);
+                self.add_all(source, revisions, &mut batch)?
+                    .unwrap_or(history.next.min(published + 1))
             }
         };
         Ok(Reached { batch, next, published })
     }
 
-    /// Adds the wanted events of these runs to the batch. Returns the revision after the last one
-    /// read.
-    fn read_runs(
+    /// Adds the wanted events of these revisions to the batch. Returns the first revision for which it
+    /// has no room.
+    fn add_all<'r>(
         &self,
         source: &dyn HistorySource,
-        runs: &[(usize, Run)],
-        mut next: i64,
+        revisions: impl Iterator<Item = &'r Arc<RevisionEvents>>,
         batch: &mut Batch,
-    ) -> Result<i64, Failure> {
-        for revision in runs.iter().flat_map(|(_, run)| run.iter()) {
+    ) -> Result<Option<i64>, Failure> {
+        for revision in revisions {
             if batch.revisions >= self.room.revisions || batch.bytes >= self.room.bytes {
-                break;
+                return Ok(Some(revision.main));
             }
-            if revision.main >= next {
-                self.add(source, revision, batch)?;
-                next = revision.main + 1;
-            }
+            self.add(source, revision, batch)?;
         }
-        Ok(next)
+        Ok(None)
     }
 
     fn add(
@@ -193,13 +196,12 @@ impl StepRead {
             if !self.spec.wants(change.kind) || !span.contains(change.key()) {
                 continue;
             }
-            let previous = prev_kv.then(|| previous_row(change, revision.main, source.compacted()));
-            let previous =
-                match previous.flatten().map(|at| source.row(at, self.blocking)).transpose()? {
-                    Some(RowRead::Found(row)) => Some(row),
-                    Some(RowRead::WouldBlock) => return Err(Failure::WouldBlock),
-                    Some(RowRead::Absent) | None => None,
-                };
+            let read = || read_previous(source, revision.main, change, self.blocking);
+            let previous = match prev_kv.then(read).transpose()? {
+                Some(RowRead::Found(row)) => Some(row),
+                Some(RowRead::WouldBlock) => return Err(Failure::WouldBlock),
+                Some(RowRead::Absent) | None => None,
+            };
             batch.push(revision.main, change, previous);
         }
         Ok(())
@@ -207,6 +209,12 @@ impl StepRead {
 }
 
 impl LaneState {
+    /// Counts the bytes that a stream's step on another thread may return towards those that the lane holds.
+    fn set_reading(&mut self, stream: usize, bytes: usize) {
+        let before = std::mem::replace(&mut self.streams[stream].reading, bytes);
+        self.held = self.held + bytes - before;
+    }
+
     /// Limits for what one step may add to a batch.
     fn room(&self, batch: &Batch) -> HistoryLimits {
         let Limits { batch_revisions, step_revisions, step_bytes, .. } = self.hub.limits;
@@ -238,6 +246,16 @@ impl LaneState {
             }
         }
         None
+    }
+
+    /// Answers a request for the progress that has waited, if it can.
+    fn answer_waiting_progress(&mut self, stream: usize) -> Step {
+        let Stream { progress_requested, lagging, .. } = &self.streams[stream];
+        if !progress_requested || !lagging.is_empty() || self.is_full(stream) {
+            return Step::Idle;
+        }
+        self.progress_of_all(stream);
+        Step::Advanced
     }
 
     /// Stores the result of a step. Sends the batch if it is complete, or if the watcher has caught

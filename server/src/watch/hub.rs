@@ -85,7 +85,7 @@ pub struct Stats {
 pub struct Hub {
     pub(super) source: Arc<dyn HistorySource>,
     pub(super) limits: Limits,
-    /// For the reads of lagging watchers.
+    /// Threads that read from the disk for lagging watchers.
     pub(super) disk_threads: DiskThreads,
     /// Locked before `ring`.
     held: Mutex<HeldRuns>,

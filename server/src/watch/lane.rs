@@ -4,19 +4,18 @@
 //! The task and the streams run on the thread of that runtime, so the lane's lock is never
 //! contended.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use slab::Slab;
-use store::Revision;
+use store::Fatal;
 use store::engine::Blocking;
+use store::mvcc::RowRead;
 
-use super::hub::{Hub, LaneSignal, Run};
+use super::hub::{HistorySource, Hub, LaneSignal, Run};
 use super::index::Index;
-use super::previous::{PreviousRows, previous_row};
 use super::stream::{Outgoing, Stream, Subscription};
-use super::watcher::{Position, Watcher};
+use super::watcher::{Position, Watcher, read_previous};
 
 /// Runs matched before other tasks of the runtime can run.
 const MATCH_RUNS: usize = 16;
@@ -42,22 +41,7 @@ pub(super) struct LaneState {
     pub(super) held: usize,
     /// Synced watchers whose batch is not empty. Only while a run is matched.
     watchers_with_batch: Vec<usize>,
-    /// The values that the changes of the next run have replaced.
-    previous_rows: PreviousRows,
-    /// True while the lane's task reads more of them from the disk.
-    is_reading: bool,
-    /// Requests for the progress that wait for the cursor: the revision that it must reach, and the stream.
-    pub(super) progress_requests: BTreeSet<(i64, usize)>,
     pub(super) closed: bool,
-}
-
-/// What follows a step of matching.
-enum Next {
-    /// Nothing until the next run is published.
-    Wait,
-    Match,
-    /// The next run needs these rows, which are not in memory.
-    Read(Vec<Revision>),
 }
 
 impl Lane {
@@ -71,9 +55,6 @@ impl Lane {
             streams: Slab::new(),
             held: 0,
             watchers_with_batch: Vec::new(),
-            previous_rows: PreviousRows::default(),
-            is_reading: false,
-            progress_requests: BTreeSet::new(),
             closed: false,
         });
         Self { hub, signal, state }
@@ -86,31 +67,12 @@ impl Lane {
             if self.hub.is_closed() {
                 return self.state().close();
             }
-            let next = self.state().advance();
-            match next {
-                Next::Wait => self.signal.wake.notified().await,
-                Next::Match => tokio::task::yield_now().await,
-                Next::Read(rows) => self.read_previous(rows).await,
+            let more = self.state().advance();
+            if more {
+                tokio::task::yield_now().await;
+            } else {
+                self.signal.wake.notified().await;
             }
-        }
-    }
-
-    /// Reads rows for the next run, on a thread that may wait for the disk.
-    async fn read_previous(&self, rows: Vec<Revision>) {
-        self.state().is_reading = true;
-        let source = self.hub.source.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let mut read = PreviousRows::default();
-            read.read(&*source, rows, Blocking::Allowed).map(|_| read)
-        });
-        let read = read.await;
-        let mut state = self.state();
-        state.is_reading = false;
-        match read {
-            Ok(Ok(rows)) => state.previous_rows.append(rows),
-            Ok(Err(fatal)) => self.hub.fail(fatal),
-            // The runtime stops.
-            Err(_) => self.hub.close(),
         }
     }
 
@@ -127,24 +89,16 @@ impl Lane {
 }
 
 impl LaneState {
-    /// Matches what is published for the synced watchers, as far as that needs no read from the disk.
-    /// The lane's task does the rest.
+    /// Matches everything that is published for the synced watchers.
     pub(super) fn drain(&mut self) {
-        while !self.is_reading && matches!(self.advance(), Next::Match) {}
-        self.answer_progress_requests();
+        while self.advance() {}
     }
 
-    /// Matches the next runs for the synced watchers.
-    fn advance(&mut self) -> Next {
-        let next = if self.index.is_empty() { Next::Wait } else { self.match_runs() };
-        if !matches!(next, Next::Read(_)) {
-            self.previous_rows = PreviousRows::default();
+    /// Matches the next runs for the synced watchers. Returns true if there are more.
+    fn advance(&mut self) -> bool {
+        if self.index.is_empty() {
+            return false;
         }
-        self.answer_progress_requests();
-        next
-    }
-
-    fn match_runs(&mut self) -> Next {
         let (runs, last) = {
             let ring = self.hub.ring();
             (ring.since(self.cursor + 1, MATCH_RUNS), ring.last())
@@ -153,77 +107,68 @@ impl LaneState {
             // The ring has displaced runs that this runtime has not matched yet. The store still
             // has them.
             self.fall_behind();
-            return Next::Wait;
+            return false;
         };
-        let compacted = self.hub.source.compacted();
+        let source = self.hub.source.clone();
         for (_, run) in runs {
-            let wanted = self.wanted_previous(&run, compacted);
-            match self.previous_rows.read(&*self.hub.source, wanted, Blocking::Forbidden) {
-                Ok(on_disk) if on_disk.is_empty() => self.match_run(&run, compacted),
-                Ok(on_disk) => return Next::Read(on_disk),
-                Err(fatal) => {
-                    self.hub.fail(fatal);
-                    self.close();
-                    return Next::Wait;
-                }
+            if let Err(fatal) = self.match_run(&run, &*source) {
+                self.hub.fail(fatal);
+                self.close();
+                return false;
             }
             // Sent after each run: a client that waits for one write before it makes the next gets
             // two responses.
             self.send_touched();
         }
-        if self.cursor < last { Next::Match } else { Next::Wait }
-    }
-
-    /// The rows that the changes of a run have replaced, if a synced watcher wants them.
-    fn wanted_previous(&self, run: &Run, compacted: i64) -> Vec<Revision> {
-        let revisions = run.iter().filter(|revision| revision.main > self.cursor);
-        let changes = revisions.flat_map(|it| it.events.iter().map(|change| (it.main, change)));
-        let wanted = changes.filter_map(|(main, change)| {
-            let at = previous_row(change, main, compacted)?;
-            let mut is_wanted = false;
-            self.index.wanting(change.key(), |key| is_wanted |= self.watchers[key].spec.prev_kv);
-            is_wanted.then_some(at)
-        });
-        wanted.collect()
+        self.cursor < last
     }
 
     /// Adds a run's events to the batches of the synced watchers that want them.
-    fn match_run(&mut self, run: &Run, compacted: i64) {
-        let previous_rows = std::mem::take(&mut self.previous_rows);
+    fn match_run(&mut self, run: &Run, source: &dyn HistorySource) -> Result<(), Fatal> {
         let Self { index, watchers, watchers_with_batch: touched, cursor, .. } = self;
         for revision in run.iter().filter(|revision| revision.main > *cursor) {
             for change in &revision.events {
-                let previous = previous_row(change, revision.main, compacted);
+                // Read for the first watcher that wants it.
+                let mut previous = None;
                 index.wanting(change.key(), |key| {
                     let watcher = &mut watchers[key];
                     let Position::Synced { from } = watcher.place else {
                         unreachable!("the index holds synced watchers only");
                     };
-                    if revision.main < from || !watcher.spec.wants(change.kind) {
+                    let Watcher { spec, batch, .. } = watcher;
+                    if revision.main < from || !spec.wants(change.kind) || batch.needs_disk {
                         return;
                     }
-                    if watcher.batch.events.is_empty() {
+                    if batch.events.is_empty() {
                         touched.push(key);
                     }
-                    let previous = previous.filter(|_| watcher.spec.prev_kv);
-                    let prev_kv = previous.and_then(|at| previous_rows.get(at));
-                    watcher.batch.push(revision.main, change, prev_kv);
+                    let read = || read_previous(source, revision.main, change, Blocking::Forbidden);
+                    let previous = spec.prev_kv.then(|| &*previous.get_or_insert_with(read));
+                    batch.needs_disk = matches!(previous, Some(Ok(RowRead::WouldBlock)));
+                    let prev_kv = match previous {
+                        Some(Ok(RowRead::Found(row))) => Some(row.clone()),
+                        _ => None,
+                    };
+                    batch.push(revision.main, change, prev_kv);
                 });
+                previous.transpose()?;
             }
         }
         self.cursor = run.last().expect("a run is never empty").main;
+        Ok(())
     }
 
-    /// Queues the batches of synced watchers. A watcher whose stream has a full queue becomes
-    /// lagging.
+    /// Queues the batches of synced watchers. A watcher becomes lagging if its stream has a full queue,
+    /// or if a previous value is on the disk.
     fn send_touched(&mut self) {
         for key in std::mem::take(&mut self.watchers_with_batch) {
             let watcher = &mut self.watchers[key];
             let batch = std::mem::take(&mut watcher.batch);
             let stream = &mut self.streams[watcher.stream];
-            if stream.is_full(&self.hub.limits, self.held) {
+            if batch.needs_disk || stream.is_full(&self.hub.limits, self.held) {
                 let after = stream.mark();
                 stream.lagging.push_back(key);
+                stream.wake();
                 watcher.place = Position::Lagging { next: batch.first, after };
                 self.index.remove(&watcher.spec.span, key);
                 self.signal.lagging.fetch_add(1, Ordering::Relaxed);
@@ -293,7 +238,6 @@ impl LaneState {
     pub(super) fn remove_stream(&mut self, stream: usize) {
         // All at once: searching the list for each of them takes quadratic time.
         self.streams[stream].lagging.clear();
-        self.progress_requests.retain(|(_, other)| *other != stream);
         for key in self.streams[stream].watchers.values().copied().collect::<Vec<_>>() {
             self.remove_watcher(key);
         }

@@ -10,11 +10,10 @@
 //! A run is the revisions that were applied together. The raft thread adds one pointer for it to
 //! the ring. A lane matches the run once for all its streams, on the runtime of these streams. A
 //! **synced** watcher is in the lane's index: everything up to the lane's cursor is in its stream's
-//! queue. A **lagging** watcher is not: it starts in the past, or its reader is slow and the queue
-//! is full. It stores the next revision that it needs, and the stream reads that from the ring or
-//! the store when its reader takes responses.
-//! So nothing is read, and no memory held, for a reader that does not read; what a stream holds is
-//! bounded by its queue and one batch.
+//! queue. A **lagging** watcher is not: it starts in the past, its reader is slow and the queue
+//! is full, or it wants a previous value that is on the disk. It stores the next revision that it needs,
+//! and the stream reads that from the ring or the store when its reader takes responses. So a reader
+//! that does not read costs no more than its queue and one batch.
 //!
 //! # Invariants
 //! - A watcher's events reach its stream in revision order, each once: a lagging watcher resumes at
@@ -32,7 +31,6 @@ mod held;
 mod hub;
 mod index;
 mod lane;
-mod previous;
 mod stream;
 mod watcher;
 

@@ -45,8 +45,7 @@ impl Subscription {
 
     /// True if requests should be taken from the client. False while it leaves responses unread.
     pub fn has_room(&self) -> bool {
-        let state = self.lane.state();
-        !state.streams[self.stream].is_full(&self.lane.hub.limits, state.held)
+        !self.lane.state().is_full(self.stream)
     }
 
     pub fn handle(&mut self, request: WatchRequest) {
@@ -188,6 +187,10 @@ pub(super) struct Stream {
     pub(super) next_id: i64,
     /// Lagging watchers, in the order in which they continue.
     pub(super) lagging: VecDeque<usize>,
+    /// True if a request for the progress waits for lagging watchers or for room in the queue.
+    pub(super) progress_requested: bool,
+    /// Bytes that the step on another thread may return.
+    pub(super) reading: usize,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,
     /// Bytes of the response that was taken last. Until the next one is polled, it waits for the
@@ -220,7 +223,7 @@ impl Stream {
 
     /// Bytes that this stream adds to what the lane holds.
     pub(super) fn held(&self) -> usize {
-        self.queue_bytes + self.sending
+        self.queue_bytes + self.sending + self.reading
     }
 
     /// Records a response that is sent without having been in the queue. Returns its bytes.

@@ -10,9 +10,12 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
+use store::Fatal;
+use store::engine::Blocking;
 use store::mutants::{Bug, injected};
-use store::mvcc::ChangeEvent;
+use store::mvcc::{ChangeEvent, RowRead};
 
+use super::hub::HistorySource;
 use super::index::Span;
 use super::lane::LaneState;
 use super::stream::Outgoing;
@@ -35,7 +38,7 @@ impl LaneState {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(stream, create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(stream, cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.request_progress(stream),
+            Some(RequestUnion::ProgressRequest(_)) => self.progress_of_all(stream),
             None => {}
         }
     }
@@ -119,28 +122,22 @@ impl LaneState {
         self.push(stream, Outgoing::control(current, response));
     }
 
-    /// Answers a request for the progress once all revisions that are published by then are matched.
-    /// That is at once, unless the lane waits for the disk.
-    fn request_progress(&mut self, stream: usize) {
-        self.progress_requests.insert((self.hub.ring().last(), stream));
+    /// Sends the revision for all watchers of a stream, if all have started. The request waits while a
+    /// watcher is lagging or the queue is full; all requests that wait get one response.
+    pub(super) fn progress_of_all(&mut self, stream: usize) {
         self.drain();
-    }
-
-    pub(super) fn answer_progress_requests(&mut self) {
-        while let Some(&(published, stream)) = self.progress_requests.first()
-            && (published <= self.cursor || self.index.is_empty())
-        {
-            self.progress_requests.pop_first();
-            self.progress_of_all(stream);
-        }
-    }
-
-    /// Sends the revision for all watchers of a stream, if all are synced and have started.
-    fn progress_of_all(&mut self, stream: usize) {
         let mut watchers = self.streams[stream].watchers.values().peekable();
+        let is_lagging =
+            |key: &usize| matches!(self.watchers[*key].place, Position::Lagging { .. });
+        let must_wait = watchers.clone().any(is_lagging) || self.is_full(stream);
         if watchers.peek().is_some() && watchers.all(|key| self.is_current(*key)) {
             self.push_progress(stream, NO_WATCHER);
         }
+        self.streams[stream].progress_requested = must_wait;
+    }
+
+    pub(super) fn is_full(&self, stream: usize) -> bool {
+        self.streams[stream].is_full(&self.hub.limits, self.held)
     }
 
     /// Sends the revision to the watchers of a stream that asked for progress and had no events
@@ -166,7 +163,7 @@ impl LaneState {
     /// Queues the cursor's revision behind all events up to it: they are in the queue already, or
     /// were taken from it. Does nothing if the queue is full.
     fn push_progress(&mut self, stream: usize, watch_id: i64) {
-        if !self.streams[stream].is_full(&self.hub.limits, self.held) {
+        if !self.is_full(stream) {
             let response = WatchResponse { watch_id, ..Default::default() };
             let ahead = i64::from(injected(Bug::ProgressAheadOfEvents));
             self.push(stream, Outgoing::control(self.cursor + ahead, response));
@@ -250,6 +247,8 @@ pub(super) struct Batch {
     pub(super) revisions: usize,
     pub(super) first: i64,
     pub(super) last: i64,
+    /// True if the previous value of the last event is on the disk. Such a batch is not sent.
+    pub(super) needs_disk: bool,
 }
 
 impl Batch {
@@ -285,5 +284,19 @@ impl Batch {
             self.revisions += later.revisions;
             self.last = later.last;
         }
+    }
+}
+
+/// Returns what a read at the revision before a change would: nothing if that revision is compacted,
+/// even while the row still exists.
+pub(super) fn read_previous(
+    source: &dyn HistorySource,
+    revision: i64,
+    change: &ChangeEvent,
+    blocking: Blocking,
+) -> Result<RowRead, Fatal> {
+    match change.previous {
+        Some(at) if !change.create && revision > source.compacted() => source.row(at, blocking),
+        _ => Ok(RowRead::Absent),
     }
 }

@@ -135,7 +135,7 @@ impl Store {
                 let Some(rows) = rows else { return Ok(None) };
                 (rows.collect(), changes.end)
             }
-            // A scan cannot tell if it would wait.
+            // A scan has no non-blocking mode.
             None if blocking == Blocking::Forbidden => return Ok(None),
             None => self.scan_engine(from, below_ram, span)?,
         };

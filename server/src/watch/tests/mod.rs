@@ -50,7 +50,7 @@ enum Op {
     Compact(Index),
     /// Polls the lane's task, if it was woken.
     Advance,
-    /// The reads that wait for the disk end.
+    /// Completes the pending reads from the disk.
     FinishReads,
     Open,
     Create(Index, WatchCreateRequest, Start),
@@ -155,7 +155,7 @@ impl Woken {
 }
 
 struct World {
-    /// Runs only the reads from the disk.
+    /// Runs only the tasks that read from the disk, and only in [`World::finish_reads`].
     runtime: Runtime,
     model: Arc<Model>,
     hub: Arc<Hub>,
@@ -173,7 +173,7 @@ impl World {
         let lane = hub.lane();
         let task = Box::pin(lane.clone().run());
         let clients = Vec::new();
-        let runtime = Builder::new_current_thread().enable_time().max_blocking_threads(1).build();
+        let runtime = Builder::new_current_thread().enable_time().build();
         let runtime = runtime.unwrap();
         Self { runtime, model, hub, lane, task, task_woken: Woken::new(), clients, published: 1 }
     }
@@ -245,10 +245,7 @@ impl World {
 
     fn finish_reads(&self) {
         self.runtime.block_on(async {
-            // The only thread takes its work in order.
-            tokio::task::spawn_blocking(|| {}).await.unwrap();
             while self.runtime.metrics().num_alive_tasks() > 0 {
-                tokio::task::spawn_blocking(|| {}).await.unwrap();
                 tokio::task::yield_now().await;
             }
         });
@@ -547,7 +544,7 @@ fn closing_a_stream_removes_its_lagging_watchers() {
 }
 
 #[test]
-fn a_progress_request_waits_for_values_from_the_disk() {
+fn only_its_watcher_and_the_progress_wait_for_a_previous_value_on_the_disk() {
     let mut world = World::new();
     let runtime = world.runtime.handle().clone();
     let _context = runtime.enter();
@@ -560,12 +557,17 @@ fn a_progress_request_waits_for_values_from_the_disk() {
     world.run(Op::Apply(vec![put("at 4")]));
     world.run(Op::Publish);
     client.progress();
+    client.create(&world.model, WatchCreateRequest { key: "b".into(), ..Default::default() });
+    world.run(Op::Apply(vec![vec![("b".into(), Some("at 5".into()))]]));
+    world.run(Op::Publish);
+    world.advance();
     client.read(&world.model, usize::MAX);
     assert_eq!((client.watchers[&0].next, client.progress_revision), (4, None));
+    assert_eq!(client.watchers[&1].next, 6, "the other watcher does not wait");
 
     world.clients.push(client);
     world.settle();
-    assert_eq!(world.clients[0].progress_revision, Some(4));
+    assert_eq!(world.clients[0].progress_revision, Some(5));
 }
 
 #[test]
