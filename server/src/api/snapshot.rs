@@ -4,7 +4,6 @@
 //! is read from the store, because writing it would take an SD card much longer. Compactions remove no
 //! rows meanwhile. So if one waits for a slow client, the rest goes through a temporary file.
 
-use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use std::time::Instant;
 
 use proto::etcdserverpb::SnapshotResponse;
 use store::Fatal;
+use store::disk::SyncingWriter;
 use store::mvcc::Store;
 use store::snapshot::SnapshotStream;
 use tokio::runtime::Handle;
@@ -28,8 +28,6 @@ const BLOB_BYTES: usize = 32 << 10;
 const BLOBS_AHEAD: usize = 16;
 /// Size of the SHA-256 that follows the image.
 const CHECKSUM_BYTES: usize = 32;
-/// Blobs after which a temporary file is synced, so that a sync of the log does not wait for more.
-const SYNC_BLOBS: u64 = 128;
 
 /// Reading the store takes about 15 MiB. Further clients get a file.
 static STORE_READERS: Semaphore = Semaphore::const_new(1);
@@ -48,8 +46,7 @@ impl SnapshotData {
         if store.used_bytes() > limits::SNAPSHOT_FILE_FOR_CLIENT_BYTES_MAX
             && let Ok(_permit) = STORE_READERS.try_acquire()
         {
-            let (deadline, rest, rest_blobs) = Default::default();
-            let reader = StoreReader { store, snapshots, deadline, rest, rest_blobs, _permit };
+            let reader = StoreReader { store, snapshots, deadline: None, rest: None, _permit };
             return Ok(Self::Store(reader));
         }
         let file = snapshots.open_current(&store).unwrap_or_else(|it| crate::stop::fatal(&it));
@@ -128,8 +125,7 @@ pub(super) struct StoreReader {
     snapshots: Arc<Snapshots>,
     /// Set once a compaction waits. After it, the blobs go into `rest`.
     deadline: Option<Instant>,
-    rest: Option<File>,
-    rest_blobs: u64,
+    rest: Option<SyncingWriter>,
     _permit: SemaphorePermit<'static>,
 }
 
@@ -149,7 +145,9 @@ impl StoreReader {
         }));
         sent?;
         let checksum = io::Cursor::new(checksum.expect("only an error ends the stream"));
-        let Some(mut rest) = self.rest else { return Ok(Box::new(checksum)) };
+        let Some(mut rest) = self.rest.map(SyncingWriter::into_file) else {
+            return Ok(Box::new(checksum));
+        };
         rest.rewind()?;
         Ok(Box::new(rest.chain(checksum)))
     }
@@ -169,14 +167,13 @@ impl StoreReader {
                 self.deadline = Some(Instant::now() + limits::SNAPSHOT_READER_GRACE);
             }
             if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                self.rest = Some(self.snapshots.temporary_file(sender.remaining_bytes)?);
+                let file = self.snapshots.temporary_file(sender.remaining_bytes)?;
+                self.rest = Some(SyncingWriter::new(file));
             } else if sender.wait_for_room()? {
                 return sender.send_blob(blob.to_vec());
             }
         };
-        rest.write_all(blob)?;
-        self.rest_blobs += 1;
-        if self.rest_blobs.is_multiple_of(SYNC_BLOBS) { rest.sync_data() } else { Ok(()) }
+        rest.write_all(blob)
     }
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::alias::{SnapshotOf, VoteOf};
 use proto::peer::{SnapshotHead, SnapshotPiece, snapshot_piece::Piece};
+use store::disk::SyncingWriter;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -117,9 +118,12 @@ async fn stream(
 ) -> Result<Option<VoteOf<Types>>, SendSnapshotError> {
     let unreadable =
         |error: &dyn std::fmt::Display| SendSnapshotError::Unreadable(error.to_string());
-    let path = snapshot.snapshot.path;
-    let file = File::open(&path).map_err(|error| unreadable(&error))?;
-    let bytes = file.metadata().map_err(|error| unreadable(&error))?.len();
+    let open = move || {
+        let file = File::open(snapshot.snapshot.path)?;
+        io::Result::Ok((file.metadata()?.len(), file))
+    };
+    let opened = tokio::task::spawn_blocking(open).await.map_err(|error| unreadable(&error))?;
+    let (bytes, file) = opened.map_err(|error| unreadable(&error))?;
     let head = SnapshotHead {
         identity: Some(connection.identity()),
         vote: Some(wire::vote(&vote)),
@@ -178,7 +182,7 @@ fn read(mut file: File, pieces: &mpsc::Sender<SnapshotPiece>) -> io::Result<()> 
 
 /// A file that is being received. Dropping it removes the file unless it is complete.
 struct IncomingFile {
-    file: File,
+    file: SyncingWriter,
     path: PathBuf,
     received: u64,
     is_complete: bool,
@@ -227,7 +231,8 @@ pub async fn receive(
     };
     let path = path.to_owned();
     let create = move || {
-        File::create(&path).map(|file| IncomingFile { file, path, received: 0, is_complete: false })
+        let file = SyncingWriter::new(File::create(&path)?);
+        Ok(IncomingFile { file, path, received: 0, is_complete: false })
     };
     let created = tokio::task::spawn_blocking(create).await;
     let mut unfinished =
@@ -252,7 +257,7 @@ pub async fn receive(
         return Err(Status::data_loss("the snapshot file has another length than announced"));
     }
     let synced =
-        tokio::task::spawn_blocking(move || unfinished.file.sync_all().map(|()| unfinished));
+        tokio::task::spawn_blocking(move || unfinished.file.file().sync_all().map(|()| unfinished));
     // If the sender gives up during the sync, this future is dropped, and the file is removed
     // because nothing would use it.
     let mut whole =

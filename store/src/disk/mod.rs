@@ -15,9 +15,11 @@ use rustix::io::{ReadWriteFlags, preadv2};
 
 mod sector_writer;
 mod simulated;
+mod syncing_writer;
 
 use sector_writer::SectorWriter;
 pub use simulated::{Call, Event, Failure, SimulatedDisk};
+pub use syncing_writer::{SyncingWriter, UNSYNCED_BYTES_MAX};
 
 /// Files by path. Names are durable only after `sync_dir`.
 pub trait Disk: Send + Sync + 'static {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::disk::{Disk, DiskFile, write_all_at};
+use crate::disk::{Disk, DiskFile, UNSYNCED_BYTES_MAX, write_all_at};
 
 use super::sector::{SECTOR, SegmentKey, capacity, u32_at, u64_at};
 
@@ -13,9 +13,6 @@ use super::sector::{SECTOR, SegmentKey, capacity, u32_at, u64_at};
 pub(super) const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"kvdlog\r\n";
 const CRC: usize = SECTOR - 4;
-/// Bytes after which a new file is synced while it is filled with zeroes. One large sync would
-/// stall the syncs of the log.
-const FILL_BYTES: u64 = 1 << 20;
 /// Source of zeroes for new files. Small and static: an idle process would keep the memory of an
 /// allocated buffer.
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
@@ -130,7 +127,7 @@ pub(super) fn recycled_name(sequence: u32) -> String {
 pub(super) enum Fill {
     /// Written, so that later syncs have no metadata to write.
     AtOnce,
-    /// The same, with a sync after each [`FILL_BYTES`].
+    /// The same, with a sync after each [`UNSYNCED_BYTES_MAX`].
     InSteps,
     /// Only allocated, if the file system can. A sync of new blocks then writes metadata, too.
     Allocated,
@@ -193,7 +190,7 @@ fn zero_filled(
         let count = ZEROES.len().min((bytes - offset) as usize);
         write_all_at(&*file, &ZEROES[..count], offset)?;
         offset += count as u64;
-        if fill != Fill::AtOnce && offset.is_multiple_of(FILL_BYTES) && offset < bytes {
+        if fill != Fill::AtOnce && offset.is_multiple_of(UNSYNCED_BYTES_MAX) && offset < bytes {
             file.sync()?;
         }
     }

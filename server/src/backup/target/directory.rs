@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use rustix::fs::{Advice, fadvise, statvfs};
+use store::disk::SyncingWriter;
 use text::humanize_bytes;
 
 use super::{Target, mounts};
@@ -14,8 +15,6 @@ use crate::backup::content::Content;
 use crate::backup::files::{self, BackupFile};
 use crate::telemetry::metrics::METRICS;
 
-/// Bytes after which the copy is synced, so that it fills neither the memory nor the queue of a disk.
-const SYNC_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 1 << 18;
 
 pub struct Directory {
@@ -106,27 +105,20 @@ impl Target for Directory {
 /// Returns the size of the new file.
 fn write(content: &mut Content, path: &Path) -> io::Result<u64> {
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let mut writer = SyncingWriter { file, unsynced_bytes: 0 };
+    let mut writer = CountingWriter(SyncingWriter::new(file));
     content.write_to(&mut writer)?;
-    writer.file.sync_data()?;
+    let file = writer.0.into_file();
+    file.sync_data()?;
     // The check then reads the disk, and not the kernel's cache.
-    fadvise(&writer.file, 0, None, Advice::DontNeed)?;
-    Ok(writer.file.metadata()?.len())
+    fadvise(&file, 0, None, Advice::DontNeed)?;
+    Ok(file.metadata()?.len())
 }
 
-struct SyncingWriter {
-    file: File,
-    unsynced_bytes: usize,
-}
+struct CountingWriter(SyncingWriter);
 
-impl Write for SyncingWriter {
+impl Write for CountingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unsynced_bytes >= SYNC_BYTES {
-            self.file.sync_data()?;
-            self.unsynced_bytes = 0;
-        }
-        let written = self.file.write(bytes)?;
-        self.unsynced_bytes += written;
+        let written = self.0.write(bytes)?;
         METRICS.disk.backup_bytes.add(written as u64);
         Ok(written)
     }

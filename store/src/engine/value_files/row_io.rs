@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 
 use crate::Revision;
-use crate::disk::{DiskFile, read_full_at, write_all_at};
+use crate::disk::{DiskFile, UNSYNCED_BYTES_MAX, read_full_at, write_all_at};
 use crate::engine::Blocking;
 use crate::key_order::{key_in, sorted_positions};
 use crate::prefetch::prefetch;
@@ -18,8 +18,6 @@ pub(super) const CRC_BYTES: usize = 4;
 const GAP_BYTES_MAX: u32 = 4096;
 /// Bytes of a read or write after which no further row is added. They fit into a processor's cache.
 const CALL_BYTES: u32 = 256 << 10;
-/// A file is synced after this many bytes, so that a sync of the log does not wait for more.
-const SYNC_BYTES: u32 = 4 << 20;
 /// Distance at which rows are loaded before they are written. In the order of their keys, they are in
 /// random places of the memory.
 const PREFETCH_ROWS: usize = 4;
@@ -64,7 +62,7 @@ pub(super) fn write_rows(
 fn write(file: &dyn DiskFile, bytes: &[u8], start: u32) -> io::Result<u32> {
     write_all_at(file, bytes, start.into())?;
     let end = start + bytes.len() as u32;
-    if end / SYNC_BYTES > start / SYNC_BYTES {
+    if u64::from(end) / UNSYNCED_BYTES_MAX > u64::from(start) / UNSYNCED_BYTES_MAX {
         file.sync()?;
     }
     Ok(end)

@@ -8,15 +8,13 @@ use std::os::unix::fs::FileExt;
 use super::{
     BRANCH, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, META, Meta, PAGE_HEADER_BYTES, SUB_BUCKET,
 };
+use crate::disk::UNSYNCED_BYTES_MAX;
 
 const PAGE_BYTES: usize = 4096;
 /// Minimum number of elements of a branch page, as in bbolt. If they do not fit, the page gets
 /// overflow pages.
 const BRANCH_ELEMENTS_MIN: usize = 2;
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Bytes after which the file is synced. Otherwise they would accumulate in memory, and a sync of
-/// the log would wait for all of them.
-const SYNC_BYTES: u64 = 16 << 20;
 
 /// Writes all pages of an image but the first two. Buckets must come in the order of their names.
 pub(in crate::snapshot) struct Writer<'o> {
@@ -317,7 +315,7 @@ impl Write for ImageFile {
     fn write(&mut self, pages: &[u8]) -> io::Result<usize> {
         self.file.write_all_at(pages, self.position)?;
         self.position += pages.len() as u64;
-        if self.position - self.synced >= SYNC_BYTES {
+        if self.position - self.synced >= UNSYNCED_BYTES_MAX {
             self.flush()?;
         }
         Ok(pages.len())
