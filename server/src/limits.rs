@@ -298,8 +298,8 @@ pub const NAME_BYTES_MAX: usize = 32 << 10;
 /// Client reads that wait for the disk at the same time, each on its own thread. More reads wait for these.
 pub const DISK_READS_MAX: usize = 16;
 
-/// Reads of lagging watchers that wait for the disk at the same time. They have threads of their own, so
-/// that the reads of other clients do not wait behind those of thousands of watchers.
+/// Reads of history for watchers that wait for the disk at the same time, and the same for previous values
+/// of new changes. Each kind has its own threads, so that no other read waits behind thousands of watchers.
 pub const WATCH_DISK_READS_MAX: usize = 4;
 
 /// Hashes of the data that are computed for clients at the same time, with about 10 MiB each. More wait.

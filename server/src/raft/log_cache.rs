@@ -1,5 +1,5 @@
-//! Removes entries from the log's cache as soon as they are not needed. Their memory is still in the
-//! processor's cache when the allocator uses it for the next entries.
+//! Removes entries from the log's cache as soon as they are not needed. Then their memory is still in
+//! the processor's cache when the allocator uses it for the next entries.
 
 use std::collections::BTreeMap;
 

@@ -16,10 +16,10 @@ use store::mvcc::{HistoryLimits, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Refusal};
 use tokio::task::JoinError;
 
-use super::hub::{HistorySource, Hub, Limits};
+use super::hub::{HistorySource, Hub, Limits, Run};
 use super::lane::{Lane, LaneState};
-use super::stream::{Outgoing, Stream};
-use super::watcher::{Batch, Position, WatchOptions, read_previous};
+use super::stream::Outgoing;
+use super::watcher::{Batch, Position, WatchOptions, Watcher, read_previous};
 use crate::limits;
 
 /// Runs taken from the ring at a time, which bounds the time its lock is held.
@@ -49,21 +49,25 @@ pub(super) struct DiskStep {
 impl Lane {
     /// Does one step for the first lagging watcher of a stream that can continue.
     pub(super) fn catch_up(&self, stream: usize) -> Step {
-        let (key, read) = {
+        let (key, read, batch_bytes) = {
             let mut state = self.state();
-            let Some((key, next)) = state.next_lagging(stream) else {
-                return state.answer_waiting_progress(stream);
-            };
-            let watcher = &state.watchers[key];
-            let (spec, room) = (watcher.spec.clone(), state.room(&watcher.batch));
-            (key, StepRead { next, spec, room, blocking: Blocking::Forbidden })
+            let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
+            let Watcher { spec, batch, follows_ring, .. } = &state.watchers[key];
+            let (spec, follows_ring, room) = (spec.clone(), *follows_ring, state.room(batch));
+            (
+                key,
+                StepRead { next, spec, follows_ring, room, blocking: Blocking::Forbidden },
+                batch.bytes,
+            )
         };
         match read.run(&self.hub) {
             Err(Failure::WouldBlock) => {
-                self.state().set_reading(stream, read.room.bytes);
+                self.state().set_reading(stream, batch_bytes + read.room.bytes);
                 let (hub, spec) = (self.hub.clone(), read.spec.clone());
+                let threads =
+                    if read.follows_ring { &hub.ring_threads } else { &hub.history_threads };
                 let read = StepRead { blocking: Blocking::Allowed, ..read };
-                let read = Box::pin(self.hub.disk_threads.clone().run(move || read.run(&hub)));
+                let read = Box::pin(threads.clone().run(move || read.run(&hub)));
                 Step::NeedsDisk(DiskStep { stream, key, spec, read })
             }
             read => self.state().caught_up_to(key, read),
@@ -125,64 +129,82 @@ struct Reached {
 struct StepRead {
     next: i64,
     spec: Arc<WatchOptions>,
+    follows_ring: bool,
     room: HistoryLimits,
     blocking: Blocking,
 }
 
 impl StepRead {
     fn run(&self, hub: &Hub) -> Result<Reached, Failure> {
-        let (source, keys) = (&*hub.source, self.spec.span.keys());
+        let source = &*hub.source;
+        let runs_since = |revision| {
+            let ring = hub.ring();
+            (ring.since(revision, STEP_RUNS), ring.last())
+        };
+        if self.follows_ring
+            && let (Some(runs), published) = runs_since(self.next)
+        {
+            return self.read_runs(source, &runs, self.next, published);
+        }
         if self.next < source.compacted() {
             return Err(Failure::Compacted);
         }
         // Revisions that changed other keys are skipped. The store has all that was published before
         // it is asked.
-        let (mut batch, published) = (Batch::default(), hub.ring().last());
-        let changed = source.next_change(self.next, keys)?;
+        let published = hub.ring().last();
+        let changed = source.next_change(self.next, self.spec.span.keys())?;
         if changed > published {
-            return Ok(Reached { batch, next: self.next.max(published + 1), published });
+            let next = self.next.max(published + 1);
+            return Ok(Reached { batch: Batch::default(), next, published });
         }
-        let (runs, published) = {
-            let ring = hub.ring();
-            (ring.since(changed, STEP_RUNS), ring.last())
-        };
-        let next = match runs {
-            Some(runs) => {
-                let revisions = runs.iter().flat_map(|(_, run)| run.iter());
-                let end =
-                    runs.last().and_then(|(_, run)| run.last()).map_or(changed, |it| it.main + 1);
-                self.add_all(source, revisions.filter(|it| it.main >= changed), &mut batch)?
-                    .unwrap_or(end)
-            }
-            None => {
-                let history = source.history(changed, self.room, keys, self.blocking)?;
-                let history = history.ok_or(Failure::WouldBlock)?;
-                let skipped = usize::from(injected(Bug::SkipsRevisionCatchingUp));
-                // What is not published yet will come through the ring.
-                let revisions =
-                    history.events.iter().skip(skipped).filter(|it| it.main <= published);
-                self.add_all(source, revisions, &mut batch)?
-                    .unwrap_or(history.next.min(published + 1))
-            }
-        };
-        Ok(Reached { batch, next, published })
+        match runs_since(changed) {
+            (Some(runs), published) => self.read_runs(source, &runs, changed, published),
+            (None, published) => self.read_history(source, changed, published),
+        }
     }
 
-    /// Adds the wanted events of these revisions to the batch. Returns the first revision for which it
-    /// has no room.
-    fn add_all<'r>(
+    fn read_runs(
+        &self,
+        source: &dyn HistorySource,
+        runs: &[(usize, Run)],
+        from: i64,
+        published: i64,
+    ) -> Result<Reached, Failure> {
+        let revisions = runs.iter().flat_map(|(_, run)| run.iter());
+        let end = revisions.clone().next_back().map_or(from, |last| last.main + 1);
+        let (batch, rest) = self.collect(source, revisions.filter(|it| it.main >= from))?;
+        Ok(Reached { batch, next: rest.unwrap_or(end), published })
+    }
+
+    fn read_history(
+        &self,
+        source: &dyn HistorySource,
+        from: i64,
+        published: i64,
+    ) -> Result<Reached, Failure> {
+        let history = source.history(from, self.room, self.spec.span.keys(), self.blocking)?;
+        let history = history.ok_or(Failure::WouldBlock)?;
+        let skipped = usize::from(injected(Bug::SkipsRevisionCatchingUp));
+        // What is not published yet will come through the ring.
+        let revisions = history.events.iter().skip(skipped).filter(|it| it.main <= published);
+        let (batch, rest) = self.collect(source, revisions)?;
+        Ok(Reached { batch, next: rest.unwrap_or(history.next.min(published + 1)), published })
+    }
+
+    /// Returns the wanted events of these revisions, and the first revision for which there is no room.
+    fn collect<'r>(
         &self,
         source: &dyn HistorySource,
         revisions: impl Iterator<Item = &'r Arc<RevisionEvents>>,
-        batch: &mut Batch,
-    ) -> Result<Option<i64>, Failure> {
+    ) -> Result<(Batch, Option<i64>), Failure> {
+        let mut batch = Batch::default();
         for revision in revisions {
             if batch.revisions >= self.room.revisions || batch.bytes >= self.room.bytes {
-                return Ok(Some(revision.main));
+                return Ok((batch, Some(revision.main)));
             }
-            self.add(source, revision, batch)?;
+            self.add(source, revision, &mut batch)?;
         }
-        Ok(None)
+        Ok((batch, None))
     }
 
     fn add(
@@ -209,7 +231,7 @@ impl StepRead {
 }
 
 impl LaneState {
-    /// Counts the bytes that a stream's step on another thread may return towards those that the lane holds.
+    /// Sets the bytes of a stream's step on another thread, which count towards those that the lane holds.
     fn set_reading(&mut self, stream: usize, bytes: usize) {
         let before = std::mem::replace(&mut self.streams[stream].reading, bytes);
         self.held = self.held + bytes - before;
@@ -246,16 +268,6 @@ impl LaneState {
             }
         }
         None
-    }
-
-    /// Answers a request for the progress that has waited, if it can.
-    fn answer_waiting_progress(&mut self, stream: usize) -> Step {
-        let Stream { progress_requested, lagging, .. } = &self.streams[stream];
-        if !progress_requested || !lagging.is_empty() || self.is_full(stream) {
-            return Step::Idle;
-        }
-        self.progress_of_all(stream);
-        Step::Advanced
     }
 
     /// Stores the result of a step. Sends the batch if it is complete, or if the watcher has caught

@@ -85,8 +85,9 @@ pub struct Stats {
 pub struct Hub {
     pub(super) source: Arc<dyn HistorySource>,
     pub(super) limits: Limits,
-    /// Threads that read from the disk for lagging watchers.
-    pub(super) disk_threads: DiskThreads,
+    /// Threads that read from the disk: for watchers that follow the ring, and for other lagging ones.
+    pub(super) ring_threads: DiskThreads,
+    pub(super) history_threads: DiskThreads,
     /// Locked before `ring`.
     held: Mutex<HeldRuns>,
     ring: Mutex<Ring>,
@@ -118,8 +119,19 @@ impl Hub {
     ) -> Arc<Self> {
         let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
         let (held, signals, closed) = Default::default();
-        let disk_threads = DiskThreads::new(limits::WATCH_DISK_READS_MAX);
-        Arc::new(Self { source, limits, disk_threads, held, ring, signals, closed, on_fatal })
+        let [ring_threads, history_threads] =
+            [limits::WATCH_DISK_READS_MAX; 2].map(DiskThreads::new);
+        Arc::new(Self {
+            source,
+            limits,
+            ring_threads,
+            history_threads,
+            held,
+            ring,
+            signals,
+            closed,
+            on_fatal,
+        })
     }
 
     /// Publishes a run of applied revisions, in ascending order and each once. Called by the raft

@@ -36,8 +36,8 @@ pub(super) struct LaneState {
     pub(super) cursor: i64,
     pub(super) watchers: Slab<Watcher>,
     pub(super) streams: Slab<Stream>,
-    /// Bytes in the queues of all streams, and of responses that were taken from them and are not
-    /// yet sent.
+    /// Bytes in the queues of all streams, of responses that were taken from them and are not yet sent,
+    /// and of the steps on other threads.
     pub(super) held: usize,
     /// Synced watchers whose batch is not empty. Only while a run is matched.
     watchers_with_batch: Vec<usize>,
@@ -170,6 +170,7 @@ impl LaneState {
                 stream.lagging.push_back(key);
                 stream.wake();
                 watcher.place = Position::Lagging { next: batch.first, after };
+                watcher.follows_ring = batch.needs_disk;
                 self.index.remove(&watcher.spec.span, key);
                 self.signal.lagging.fetch_add(1, Ordering::Relaxed);
                 continue;
@@ -208,6 +209,7 @@ impl LaneState {
         let stream = &mut self.streams[watcher.stream];
         if next > self.cursor {
             watcher.place = Position::Synced { from: next };
+            watcher.follows_ring = false;
             self.index.insert(&watcher.spec.span, key);
         } else {
             watcher.place = Position::Lagging { next, after: stream.mark() };

@@ -114,7 +114,13 @@ impl Subscription {
             self.disk_step = None;
             return step;
         }
-        let queued = self.lane.state().streams[self.stream].take();
+        let queued = {
+            let mut state = self.lane.state();
+            if self.disk_step.is_none() {
+                state.answer_waiting_progress(self.stream);
+            }
+            state.streams[self.stream].take()
+        };
         match queued {
             Some(outgoing) => Step::Response(outgoing),
             None if self.disk_step.is_some() => Step::Idle,
@@ -189,7 +195,7 @@ pub(super) struct Stream {
     pub(super) lagging: VecDeque<usize>,
     /// True if a request for the progress waits for lagging watchers or for room in the queue.
     pub(super) progress_requested: bool,
-    /// Bytes that the step on another thread may return.
+    /// Bytes that the watcher's batch may have after the step on another thread.
     pub(super) reading: usize,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,

@@ -18,7 +18,7 @@ use store::mvcc::{ChangeEvent, RowRead};
 use super::hub::HistorySource;
 use super::index::Span;
 use super::lane::LaneState;
-use super::stream::Outgoing;
+use super::stream::{Outgoing, Stream};
 use crate::limits;
 use crate::net::budget::{self, BudgetShare};
 
@@ -71,6 +71,7 @@ impl LaneState {
             spec: Arc::new(spec),
             place: Position::Synced { from: 0 },
             batch: Batch::default(),
+            follows_ring: false,
             had_events: false,
             reservation: claim,
         });
@@ -124,7 +125,7 @@ impl LaneState {
 
     /// Sends the revision for all watchers of a stream, if all have started. The request waits while a
     /// watcher is lagging or the queue is full; all requests that wait get one response.
-    pub(super) fn progress_of_all(&mut self, stream: usize) {
+    fn progress_of_all(&mut self, stream: usize) {
         self.drain();
         let mut watchers = self.streams[stream].watchers.values().peekable();
         let is_lagging =
@@ -134,6 +135,14 @@ impl LaneState {
             self.push_progress(stream, NO_WATCHER);
         }
         self.streams[stream].progress_requested = must_wait;
+    }
+
+    /// Answers a request for the progress that has waited, if it can. No step of the stream may be under way.
+    pub(super) fn answer_waiting_progress(&mut self, stream: usize) {
+        let Stream { progress_requested, lagging, .. } = &self.streams[stream];
+        if *progress_requested && lagging.is_empty() && !self.is_full(stream) {
+            self.progress_of_all(stream);
+        }
     }
 
     pub(super) fn is_full(&self, stream: usize) -> bool {
@@ -223,6 +232,9 @@ pub(super) struct Watcher {
     pub(super) spec: Arc<WatchOptions>,
     pub(super) place: Position,
     pub(super) batch: Batch,
+    /// True if it lags because of a previous value on the disk. It is treated as a synced watcher as far
+    /// as possible: it reads the ring even below a compaction, and does not wait behind reads of history.
+    pub(super) follows_ring: bool,
     /// True if it was sent events since the last progress tick.
     pub(super) had_events: bool,
     /// Memory reservation of the watcher.

@@ -1,10 +1,10 @@
-//! Writes large files beside the log.
+//! Writes large files without delaying the syncs of the log for long.
 
 use std::fs::File;
 use std::io::{self, Write};
 
-/// Bytes after which a file that is written beside the log is synced. A sync of the log waits for all
-/// that the disk has in its queue, and an SD card writes this much in about 50 ms.
+/// Bytes after which a large file is synced. A sync of the log waits for all that the disk has in its
+/// queue, and an SD card with 20 MB/s writes this much in 50 ms.
 pub const UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 
 /// Syncs its file after each [`UNSYNCED_BYTES_MAX`]. The caller syncs the rest, if it has to be durable.

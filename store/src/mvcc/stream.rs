@@ -85,7 +85,8 @@ impl RangeStream {
             (None, None) => return Ok(Some(Step::Done(None))),
         };
         let (request, mut work) = work;
-        // Only for this step: the client decides when the next one follows, and compactions would wait.
+        // The pin ends with this step. The client decides when the next one follows, and compactions
+        // would wait for that.
         let _pin = {
             let state = self.store.state();
             if request.revision < state.compacted {

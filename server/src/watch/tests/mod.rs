@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -21,8 +22,10 @@ use proto::etcdserverpb::{
 use proto::mvccpb::Event;
 use store::mvcc::ChangeEvent;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
 
 use self::model::{Change, Model};
+use crate::limits;
 use crate::watch::watcher::WatchOptions;
 use crate::watch::{HistorySource, Hub, Lane, Limits, Stats, Subscription};
 
@@ -37,7 +40,7 @@ const LIMITS: Limits = Limits {
     crowded_bytes: 400,
     step_revisions: 2,
     step_bytes: 300,
-    progress_interval: std::time::Duration::from_secs(3600),
+    progress_interval: Duration::from_secs(3600),
 };
 
 #[derive(Clone, Debug)]
@@ -127,11 +130,10 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
     #[test]
     fn every_watcher_receives_exactly_its_events(ops in prop::collection::vec(op(), 1..150)) {
-        let mut world = World::new();
-        let runtime = world.runtime.handle().clone();
-        let _context = runtime.enter();
-        ops.into_iter().for_each(|op| world.run(op));
-        world.finish();
+        World::test(|world| {
+            ops.into_iter().for_each(|op| world.run(op));
+            world.finish();
+        });
     }
 }
 
@@ -176,6 +178,20 @@ impl World {
         let runtime = Builder::new_current_thread().enable_time().build();
         let runtime = runtime.unwrap();
         Self { runtime, model, hub, lane, task, task_woken: Woken::new(), clients, published: 1 }
+    }
+
+    fn test(test: impl FnOnce(&mut Self)) {
+        let mut world = Self::new();
+        let runtime = world.runtime.handle().clone();
+        let _context = runtime.enter();
+        test(&mut world);
+    }
+
+    /// Applies, publishes and matches a put.
+    fn put(&mut self, key: &str) {
+        self.model.apply(&[(key.into(), Some("x".into()))]);
+        self.publish();
+        self.advance();
     }
 
     fn run(&mut self, op: Op) {
@@ -511,8 +527,6 @@ impl Expected {
 #[test]
 fn closing_a_stream_removes_its_lagging_watchers() {
     let mut world = World::new();
-    let runtime = world.runtime.handle().clone();
-    let _context = runtime.enter();
     let all = WatchCreateRequest { key: "a".into(), range_end: "\0".into(), ..Default::default() };
     world.run(Op::Open);
     world.run(Op::Open);
@@ -543,31 +557,82 @@ fn closing_a_stream_removes_its_lagging_watchers() {
     world.finish();
 }
 
-#[test]
-fn only_its_watcher_and_the_progress_wait_for_a_previous_value_on_the_disk() {
-    let mut world = World::new();
-    let runtime = world.runtime.handle().clone();
-    let _context = runtime.enter();
-    let put = |value: &str| vec![("a".to_owned(), Some(value.to_owned()))];
-    world.run(Op::Apply(vec![put("at 2"), put("at 3, on the disk")]));
-    world.run(Op::Publish);
+/// Returns a client whose watcher 0 lags, because the value before its event at revision 4 is on the disk.
+fn waiting_for_previous_value(world: &mut World) -> Client {
+    world.put("a");
+    world.put("a");
     let mut client = Client::new(&world.lane);
     let request = WatchCreateRequest { key: "a".into(), prev_kv: true, ..Default::default() };
     client.create(&world.model, request);
-    world.run(Op::Apply(vec![put("at 4")]));
-    world.run(Op::Publish);
-    client.progress();
-    client.create(&world.model, WatchCreateRequest { key: "b".into(), ..Default::default() });
-    world.run(Op::Apply(vec![vec![("b".into(), Some("at 5".into()))]]));
-    world.run(Op::Publish);
-    world.advance();
-    client.read(&world.model, usize::MAX);
-    assert_eq!((client.watchers[&0].next, client.progress_revision), (4, None));
-    assert_eq!(client.watchers[&1].next, 6, "the other watcher does not wait");
+    world.put("a");
+    assert_eq!(world.hub.stats().lagging, 1);
+    client
+}
 
-    world.clients.push(client);
-    world.settle();
-    assert_eq!(world.clients[0].progress_revision, Some(5));
+#[test]
+fn only_its_watcher_and_the_progress_wait_for_a_previous_value_on_the_disk() {
+    World::test(|world| {
+        let mut client = waiting_for_previous_value(world);
+        client.progress();
+        client.create(&world.model, WatchCreateRequest { key: "b".into(), ..Default::default() });
+        client.read(&world.model, usize::MAX);
+        world.put("b");
+        client.read(&world.model, usize::MAX);
+        assert_eq!((client.watchers[&0].next, client.progress_revision), (4, None));
+        assert_eq!(client.watchers[&1].next, 6, "the other watcher does not wait");
+
+        world.clients.push(client);
+        world.settle();
+        assert_eq!(world.clients[0].progress_revision, Some(5));
+    });
+}
+
+#[test]
+fn a_compaction_does_not_cancel_a_watcher_that_waits_for_a_previous_value() {
+    World::test(|world| {
+        let client = waiting_for_previous_value(world);
+        world.put("a");
+        world.put("a");
+        world.model.compact(6);
+        world.clients.push(client);
+        world.settle();
+        assert_eq!(world.clients[0].watchers.get(&0).map(|watcher| watcher.next), Some(7));
+    });
+}
+
+#[test]
+fn a_previous_value_is_read_while_all_threads_for_history_wait() {
+    World::test(|world| {
+        let (resume, stalled): (Vec<_>, Vec<_>) =
+            (0..limits::WATCH_DISK_READS_MAX).map(|_| std::sync::mpsc::channel::<()>()).unzip();
+        for stalled in stalled {
+            world.runtime.spawn(world.hub.history_threads.clone().run(move || stalled.recv()));
+        }
+        let mut client = waiting_for_previous_value(world);
+        let received = async {
+            while client.watchers.get(&0).is_none_or(|watcher| watcher.next == 4) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                client.read(&world.model, usize::MAX);
+            }
+        };
+        let received = world.runtime.block_on(timeout(Duration::from_secs(60), received));
+        drop(resume);
+        received.expect("the watcher does not wait for these threads");
+    });
+}
+
+#[test]
+fn a_request_for_the_progress_waits_for_room_in_the_queue() {
+    World::test(|world| {
+        let mut client = Client::new(&world.lane);
+        for _ in 0..LIMITS.queue_responses {
+            client
+                .create(&world.model, WatchCreateRequest { key: "a".into(), ..Default::default() });
+        }
+        client.progress();
+        client.read(&world.model, usize::MAX);
+        assert_eq!(client.progress_revision, Some(1));
+    });
 }
 
 #[test]
