@@ -75,7 +75,10 @@ impl Engine {
             epoll::add(&self.poll, connection.socket(), data, EventFlags::IN)?;
             self.connections.push(connection);
             self.connection_states.push((self.groups.len(), false));
+            self.dirty.push(place);
         }
+        // At a low rate, some connections get no call. Servers close those that have sent no preface.
+        self.flush()?;
         self.groups.push(Group::new(spec, first));
         Ok(self.groups.len() - 1)
     }
@@ -249,5 +252,26 @@ impl Engine {
             bail!("{failed} calls failed, {operations} succeeded");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::scenario::{Kind, Scenario};
+
+    #[test]
+    fn a_connection_sends_its_preface_before_its_first_call() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Endpoint { address: listener.local_addr().unwrap(), tls: None };
+        let mut engine = Engine::new(&server).unwrap();
+        engine.add(Scenario::new(Kind::Put).clients(1, 1).group()).unwrap();
+        drop(engine);
+        let mut received = Vec::new();
+        listener.accept().unwrap().0.read_to_end(&mut received).unwrap();
+        assert!(received.starts_with(b"PRI * HTTP/2.0"));
     }
 }
