@@ -8,9 +8,9 @@
 //! <data-dir>/member/db/       the engine, a cache of the two
 //! ```
 //! The first start moves the files of earlier releases to this place ([`layout`]). Other files in
-//! the data directory are left alone. Apart from `LOCK`, nothing is written to an existing directory before all checks have passed. A
-//! directory that is built from other data, such as a snapshot, is marked as unfinished until it is
-//! complete ([`DataDirBuilder`]).
+//! the data directory are left alone. Apart from `LOCK`, nothing is written to an existing
+//! directory before all checks have passed. A directory that is built from other data, such as a
+//! snapshot, is marked as unfinished until it is complete ([`DataDirBuilder`]).
 
 use std::fmt::Write as _;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -156,7 +156,7 @@ impl DataDirError {
     }
 
     /// Names the data directory instead of the folder in it that has `LOCK` and `VERSION`.
-    fn of_dir(self, path: &Path) -> Self {
+    fn with_data_dir(self, path: &Path) -> Self {
         let path = path.to_owned();
         match self {
             Self::Locked { pid, .. } => Self::Locked { path, pid },
@@ -235,7 +235,7 @@ impl DataDir {
             Err(DataDirError::NotAccessible { .. } | DataDirError::Io { .. }) => {
                 lock_without_pid(&folder)?
             }
-            lock => Some(lock.map_err(|error| error.of_dir(&path))?),
+            lock => Some(lock.map_err(|error| error.with_data_dir(&path))?),
         };
         let identity = Mutex::new(layout.read_version(&path)?.flatten());
         Ok(Self { path, layout, _lock: lock, identity })

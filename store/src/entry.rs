@@ -77,8 +77,8 @@ mod tests {
         assert_eq!(Entry::decode(&[&[FORWARDED][..], &[7; 16], &bytes].concat()), expected);
         assert_eq!(Entry::decode(&[BLANK]), Ok(Entry::Blank));
         assert_eq!(Entry::decode(&[MEMBERSHIP]), Ok(Entry::Membership(Default::default())));
-        for wrong in [&[][..], &[9], &[COMMAND, 1], &[FORWARDED, 0], &[MEMBERSHIP, 1]] {
-            assert!(Entry::decode(wrong).is_err(), "{wrong:?}");
+        for invalid in [&[][..], &[9], &[COMMAND, 1], &[FORWARDED, 0], &[MEMBERSHIP, 1]] {
+            assert!(Entry::decode(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -18,14 +18,14 @@ use crate::{Fatal, LogId};
 ///
 /// # Errors
 /// If the directory or the file cannot be read. A damaged file is left to [`open`](super::open).
-pub fn adopt_snapshot(places: &StatePaths, wal: &Wal, found: &Recovered) -> Result<(), Fatal> {
-    if found.vote.is_none() {
+pub fn adopt_snapshot(paths: &StatePaths, wal: &Wal, recovered: &Recovered) -> Result<(), Fatal> {
+    if recovered.vote.is_none() {
         return Ok(());
     }
-    let Some((applied, path)) = snapshot::list(&places.snap)?.into_iter().next() else {
+    let Some((applied, path)) = snapshot::list(&paths.snap)?.into_iter().next() else {
         return Ok(());
     };
-    if holds(wal, applied)? || !is_intact(&path, applied)? {
+    if log_contains(wal, applied)? || !is_intact(&path, applied)? {
         return Ok(());
     }
     let last = wal.last().unwrap_or_default();
@@ -41,13 +41,13 @@ pub fn adopt_snapshot(places: &StatePaths, wal: &Wal, found: &Recovered) -> Resu
 }
 
 /// True if the log has the entry, or had it before a purge.
-fn holds(wal: &Wal, id: LogId) -> Result<bool, Fatal> {
+fn log_contains(wal: &Wal, id: LogId) -> Result<bool, Fatal> {
     if wal.purged().is_some_and(|purged| purged.index >= id.index) {
         return Ok(true);
     }
     // An entry of a newer term is not a leftover. These files do not show what it is, so the log is
     // kept.
-    Ok(wal.log_id(id.index)?.is_some_and(|held| held.term >= id.term))
+    Ok(wal.log_id(id.index)?.is_some_and(|logged| logged.term >= id.term))
 }
 
 fn is_intact(path: &Path, applied: LogId) -> Result<bool, Fatal> {

@@ -39,8 +39,8 @@ pub fn init_from_source(
     options: &Options,
     progress: &mut dyn FnMut(InitProgress) -> ControlFlow<()>,
 ) -> Result<Option<Arc<Store>>, Fatal> {
-    let places = StatePaths::of(dir);
-    let path = places.snap.join(snapshot::file_name(INITIAL_LOG_ID));
+    let paths = StatePaths::of(dir);
+    let path = paths.snap.join(snapshot::file_name(INITIAL_LOG_ID));
     let mut save = |bytes| progress(InitProgress::Saved(bytes));
     if snapshot::save(data as &dyn Source, &path, &mut save)?.is_none() {
         return Ok(None);
@@ -51,8 +51,8 @@ pub fn init_from_source(
     }
     let written = Snapshot::open(&path, Checksum::Verify)?;
     let content = Some(EngineContent::Snapshot(&written));
-    rebuild::replace(&places, content, options, rebuild::REPLACED_EXTENSION)?;
-    let (store, _) = open(&places, Some(INITIAL_LOG_ID), options)?;
+    rebuild::replace(&paths, content, options, rebuild::REPLACED_EXTENSION)?;
+    let (store, _) = open(&paths, Some(INITIAL_LOG_ID), options)?;
     Ok(Some(store))
 }
 

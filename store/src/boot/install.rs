@@ -19,7 +19,7 @@ use crate::snapshot::Snapshot;
 
 /// An open state whose engine is not at its final path yet.
 pub struct Installation {
-    places: StatePaths,
+    paths: StatePaths,
     engine: Arc<SledEngine>,
     store: Arc<Store>,
 }
@@ -31,56 +31,56 @@ impl Installation {
     /// # Errors
     /// If there is not enough disk space, or if the file is damaged. The state in use is unchanged.
     pub fn prepare(
-        places: &StatePaths,
+        paths: &StatePaths,
         snapshot: &Snapshot,
         options: &Options,
     ) -> Result<Self, Fatal> {
-        rebuild::remove_leftovers(places)?;
-        let dir = rebuild::build(places, rebuild::EngineContent::Snapshot(snapshot), options)?;
+        rebuild::remove_leftovers(paths)?;
+        let dir = rebuild::build(paths, rebuild::EngineContent::Snapshot(snapshot), options)?;
         let (engine, store) = open_built(dir, options)?;
-        Ok(Self { places: places.clone(), engine, store })
+        Ok(Self { paths: paths.clone(), engine, store })
     }
 
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// Replaces the engine of `before` by the new one. `before` writes nothing from then on. Its
-    /// files take no disk space once nothing reads them.
-    pub fn finish(self, before: &Store) -> Result<(), Fatal> {
-        before.retire()?;
-        let Self { places, engine, store } = self;
+    /// Replaces the engine of `old_store` by the new one. `old_store` writes nothing from then on.
+    /// Its files take no disk space once nothing reads them.
+    pub fn finish(self, old_store: &Store) -> Result<(), Fatal> {
+        old_store.retire()?;
+        let Self { paths, engine, store } = self;
         store.without_checkpoint(|| {
-            rebuild::move_aside(&places, rebuild::REPLACED_EXTENSION)?;
-            engine.move_to(&places.db)?;
-            rebuild::sync_parent(&places.db)
+            rebuild::move_aside(&paths, rebuild::REPLACED_EXTENSION)?;
+            engine.move_to(&paths.db)?;
+            rebuild::sync_parent(&paths.db)
         })?;
-        rebuild::remove_leftovers(&places)
+        rebuild::remove_leftovers(&paths)
     }
 
     /// Removes the new state instead of using it.
     pub fn discard(self) -> Result<(), Fatal> {
         self.store.abandon();
-        rebuild::remove_leftovers(&self.places)
+        rebuild::remove_leftovers(&self.paths)
     }
 }
 
 /// Opens an engine that was just built.
 fn open_built(dir: PathBuf, options: &Options) -> Result<(Arc<SledEngine>, Arc<Store>), Fatal> {
-    let unfit = |what: &str| Fatal::Engine(format!("the new engine cannot be used: {what}"));
+    let unusable = |what: &str| Fatal::Engine(format!("the new engine cannot be used: {what}"));
     let progress: Arc<AtomicU64> = options.engine.progress.clone();
-    let copy = options.clone();
+    let thread_options = options.clone();
     let opened = run_with_watchdog(options.stall, &progress, move || {
-        let engine = Arc::new(SledEngine::open(&dir, copy.engine)?);
-        let store = Store::open(engine.clone(), copy.store)?;
+        let engine = Arc::new(SledEngine::open(&dir, thread_options.engine)?);
+        let store = Store::open(engine.clone(), thread_options.store)?;
         Ok((engine, store))
     });
     match opened {
         Ok(opened) => opened.map_err(|error: OpenError| match error {
             error @ OpenError::Io { .. } => error.into(),
-            error => unfit(&error.to_string()),
+            error => unusable(&error.to_string()),
         }),
-        Err(WatchdogError::Panicked) => Err(unfit("reading it panicked")),
-        Err(WatchdogError::Hung) => Err(unfit("reading it hangs")),
+        Err(WatchdogError::Panicked) => Err(unusable("reading it panicked")),
+        Err(WatchdogError::Hung) => Err(unusable("reading it hangs")),
     }
 }

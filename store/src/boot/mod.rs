@@ -148,48 +148,45 @@ pub fn open(
 /// # Errors
 /// If the engine is damaged, or there is no disk space for a second one. The engine is then
 /// unchanged.
-pub fn compact(places: &StatePaths, options: &Options) -> Result<bool, Fatal> {
-    rebuild::remove_leftovers(places)?;
-    let Some(store) = open_engine_read_only(&places.db, options.store.clone())? else {
+pub fn compact(paths: &StatePaths, options: &Options) -> Result<bool, Fatal> {
+    rebuild::remove_leftovers(paths)?;
+    let Some(store) = open_engine_read_only(&paths.db, options.store.clone())? else {
         return Ok(false);
     };
     let source = store.snapshot_source();
     let replaced = rebuild::replace(
-        places,
+        paths,
         Some(EngineContent::Store(&source)),
         options,
         rebuild::REPLACED_EXTENSION,
     );
     // Also removes the unfinished engine after a failure.
-    rebuild::remove_leftovers(places)?;
+    rebuild::remove_leftovers(paths)?;
     replaced.map(|()| true)
 }
 
 /// Makes the next start rebuild the engine, because it held invalid data. To be called before the
 /// process exits because of a [`Fatal::Engine`].
-pub fn mark_for_rebuild(places: &StatePaths) -> Result<(), Fatal> {
-    OpenAttempts::of(&places.db).exhaust()
+pub fn mark_for_rebuild(paths: &StatePaths) -> Result<(), Fatal> {
+    OpenAttempts::of(&paths.db).exhaust()
 }
 
 /// Opens an engine that was just built.
-fn try_new(places: &StatePaths, options: &Options) -> Result<Arc<Store>, Fatal> {
-    OpenAttempts::of(&places.db).end()?;
-    let unfit = |error| Fatal::Engine(format!("the new engine cannot be used: {error}"));
-    try_open(places, options)?.map_err(unfit)
+fn try_new(paths: &StatePaths, options: &Options) -> Result<Arc<Store>, Fatal> {
+    OpenAttempts::of(&paths.db).end()?;
+    let unusable = |error| Fatal::Engine(format!("the new engine cannot be used: {error}"));
+    try_open(paths, options)?.map_err(unusable)
 }
 
 /// Opens the engine and the store on it. `Ok(Err)` has the reason why the engine must be rebuilt.
-fn try_open(
-    places: &StatePaths,
-    options: &Options,
-) -> Result<Result<Arc<Store>, OpenError>, Fatal> {
-    let attempts = OpenAttempts::of(&places.db);
+fn try_open(paths: &StatePaths, options: &Options) -> Result<Result<Arc<Store>, OpenError>, Fatal> {
+    let attempts = OpenAttempts::of(&paths.db);
     attempts.begin()?;
     let progress = options.engine.progress.clone();
-    let (db, copy) = (places.db.clone(), options.clone());
+    let (db, thread_options) = (paths.db.clone(), options.clone());
     let opened = run_with_watchdog(options.stall, &progress, move || {
-        let engine = Arc::new(SledEngine::open(&db, copy.engine)?);
-        Store::open(engine.clone(), copy.store).inspect_err(|_| engine.abandon())
+        let engine = Arc::new(SledEngine::open(&db, thread_options.engine)?);
+        Store::open(engine.clone(), thread_options.store).inspect_err(|_| engine.abandon())
     });
     let opened = match opened {
         Ok(Err(error @ OpenError::Io { .. })) => {

@@ -21,10 +21,10 @@ pub(super) const REPLACED_EXTENSION: &str = "replaced";
 /// Returns the newest intact snapshot that the log continues. `None` if the log alone is
 /// sufficient.
 pub(super) fn choose_snapshot(
-    places: &StatePaths,
+    paths: &StatePaths,
     purged: Option<LogId>,
 ) -> Result<Option<(Snapshot, PathBuf)>, Fatal> {
-    for (applied, path) in snapshot::list(&places.snap)? {
+    for (applied, path) in snapshot::list(&paths.snap)? {
         if !is_continued_by_log(applied, purged) {
             break;
         }
@@ -49,7 +49,7 @@ pub(super) fn choose_snapshot(
     match purged {
         None => Ok(None),
         Some(purged) => Err(Fatal::Damaged {
-            path: places.snap.clone(),
+            path: paths.snap.clone(),
             offset: 0,
             what: format!("no intact snapshot reaches entry {purged}, where the log begins"),
             remedy: "Remove this member from its cluster, delete its data directory and add it \
@@ -73,14 +73,14 @@ pub(super) enum EngineContent<'a> {
 /// Replaces the engine by one with `content`, or removes it if there is none. The old engine gets
 /// the extension `aside`, and replaces an earlier one there.
 pub(super) fn replace(
-    places: &StatePaths,
+    paths: &StatePaths,
     content: Option<EngineContent<'_>>,
     options: &Options,
     aside: &str,
 ) -> Result<(), Fatal> {
-    let db = &places.db;
-    let built = content.map(|content| build(places, content, options)).transpose()?;
-    move_aside(places, aside)?;
+    let db = &paths.db;
+    let built = content.map(|content| build(paths, content, options)).transpose()?;
+    move_aside(paths, aside)?;
     if let Some(built) = built {
         std::fs::rename(&built, db).map_err(|error| Fatal::io("rename", &built, error))?;
     }
@@ -89,11 +89,11 @@ pub(super) fn replace(
 
 /// Builds an engine next to the current one, and returns its path.
 pub(super) fn build(
-    places: &StatePaths,
+    paths: &StatePaths,
     content: EngineContent<'_>,
     options: &Options,
 ) -> Result<PathBuf, Fatal> {
-    let building = places.db.with_extension(BUILDING_EXTENSION);
+    let building = paths.db.with_extension(BUILDING_EXTENSION);
     remove(&building)?;
     let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(&building, options.engine.clone())?);
     match content {
@@ -105,9 +105,9 @@ pub(super) fn build(
 
 /// Removes the engine from its path. The old engine gets the extension `aside`, and replaces an
 /// earlier one there.
-pub(super) fn move_aside(places: &StatePaths, aside: &str) -> Result<(), Fatal> {
-    let db = &places.db;
-    if places.has_engine() {
+pub(super) fn move_aside(paths: &StatePaths, aside: &str) -> Result<(), Fatal> {
+    let db = &paths.db;
+    if paths.has_engine() {
         let aside = db.with_extension(aside);
         remove(&aside)?;
         std::fs::rename(db, &aside).map_err(|source| Fatal::io("rename", db, source))?;
@@ -124,9 +124,9 @@ pub(super) fn sync_parent(db: &Path) -> Result<(), Fatal> {
 
 /// Removes directories that are not needed: an intact engine that was replaced, and an unfinished
 /// one.
-pub(super) fn remove_leftovers(places: &StatePaths) -> Result<(), Fatal> {
-    remove(&places.db.with_extension(REPLACED_EXTENSION))?;
-    remove(&places.db.with_extension(BUILDING_EXTENSION))
+pub(super) fn remove_leftovers(paths: &StatePaths) -> Result<(), Fatal> {
+    remove(&paths.db.with_extension(REPLACED_EXTENSION))?;
+    remove(&paths.db.with_extension(BUILDING_EXTENSION))
 }
 
 fn remove(dir: &Path) -> Result<(), Fatal> {

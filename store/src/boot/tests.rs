@@ -90,13 +90,13 @@ impl Member {
                 _ => {}
             }
         }
-        member.purged = snapshot::prune(&member.places().snap, 2, Path::new("")).unwrap();
+        member.purged = snapshot::prune(&member.paths().snap, 2, Path::new("")).unwrap();
         assert!(member.purged.is_some());
         let dump = dump(&store);
         (member, dump)
     }
 
-    fn places(&self) -> StatePaths {
+    fn paths(&self) -> StatePaths {
         StatePaths { db: self.dir.path().join("db"), snap: self.dir.path().join("snap") }
     }
 
@@ -116,7 +116,7 @@ impl Member {
 
     /// Opens the state and applies the rest of the log.
     fn open(&self) -> Result<(Arc<Store>, OpenReport), Fatal> {
-        let (store, report) = open(&self.places(), self.purged, &Self::options())?;
+        let (store, report) = open(&self.paths(), self.purged, &Self::options())?;
         for index in store.applied().index as usize..self.log.len() {
             assert!(
                 self.purged.is_none_or(|purged| purged.index <= index as u64),
@@ -140,7 +140,7 @@ impl Member {
 
     fn snapshot(&mut self, store: &Arc<Store>) {
         let source = store.snapshot_source();
-        let path = self.places().snap.join(snapshot::file_name(source.meta.applied));
+        let path = self.paths().snap.join(snapshot::file_name(source.meta.applied));
         snapshot::save(&source, &path, &mut |_| ControlFlow::Continue(())).unwrap().unwrap();
         self.files.push(path);
     }
@@ -156,7 +156,7 @@ impl Member {
 
     fn engine_files(&self) -> Vec<PathBuf> {
         let mut files = Vec::new();
-        collect(&self.places().db, &mut files);
+        collect(&self.paths().db, &mut files);
         files.retain(|file| std::fs::metadata(file).unwrap().len() > 0);
         files.sort();
         files
@@ -215,7 +215,7 @@ fn states_can_be_opened_read_only_and_compared() {
     let (member, before) = Member::with_history();
     let files = contents(member.dir.path());
     let options = StoreOptions::default;
-    let mut stores = vec![open_engine_read_only(&member.places().db, options()).unwrap().unwrap()];
+    let mut stores = vec![open_engine_read_only(&member.paths().db, options()).unwrap().unwrap()];
     for file in &member.files {
         stores.push(open_snapshot_read_only(file, Checksum::Verify, options()).unwrap());
     }
@@ -241,21 +241,21 @@ fn states_can_be_opened_read_only_and_compared() {
 #[test]
 fn a_compaction_rewrites_the_engine() {
     let (member, before) = Member::with_history();
-    assert!(compact(&member.places(), &Member::options()).unwrap());
+    assert!(compact(&member.paths(), &Member::options()).unwrap());
     let (store, report) = member.open().unwrap();
     assert_eq!((report, dump(&store)), (OpenReport::Opened, before));
     assert_eq!(member.names(), ["db", "snap"]);
 
     let copy = member.copy();
     drop((store, member));
-    std::fs::remove_dir_all(copy.places().db).unwrap();
-    assert!(!compact(&copy.places(), &Member::options()).unwrap());
+    std::fs::remove_dir_all(copy.paths().db).unwrap();
+    assert!(!compact(&copy.paths(), &Member::options()).unwrap());
 }
 
 #[test]
 fn a_missing_engine_is_rebuilt() {
     let (member, before) = Member::with_history();
-    std::fs::remove_dir_all(member.places().db).unwrap();
+    std::fs::remove_dir_all(member.paths().db).unwrap();
     let (store, report) = member.open().unwrap();
     assert_eq!(dump(&store), before);
     let OpenReport::Rebuilt { from, .. } = report else { panic!("{report:?}") };
@@ -268,9 +268,9 @@ fn a_missing_engine_is_rebuilt() {
 #[test]
 fn damage_to_any_file_loses_no_data() {
     let (original, before) = Member::with_history();
-    let check = |what: &str, harm: &dyn Fn(&Path), file: &Path| {
+    let check = |what: &str, damage: &dyn Fn(&Path), file: &Path| {
         let member = original.copy();
-        harm(&member.dir.path().join(file.strip_prefix(original.dir.path()).unwrap()));
+        damage(&member.dir.path().join(file.strip_prefix(original.dir.path()).unwrap()));
         let (store, report) = member.open().unwrap();
         let (after, report) = match try_dump(&store) {
             Ok(dump) => (dump, report),
@@ -307,14 +307,14 @@ fn damage_to_any_file_loses_no_data() {
 #[test]
 fn an_older_snapshot_is_used_if_the_newest_is_damaged() {
     let (member, before) = Member::with_history();
-    std::fs::remove_dir_all(member.places().db).unwrap();
+    std::fs::remove_dir_all(member.paths().db).unwrap();
     flip(&member.files[1], 9000);
     let (store, report) = member.open().unwrap();
     assert_eq!(dump(&store), before);
     let OpenReport::Rebuilt { from, .. } = report else { panic!("{report:?}") };
     assert_eq!(from.as_ref(), Some(&member.files[0]));
     // The damaged file does not count among the two that are kept.
-    assert_eq!(snapshot::list(&member.places().snap).unwrap().len(), 1);
+    assert_eq!(snapshot::list(&member.paths().snap).unwrap().len(), 1);
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn a_rebuild_without_a_snapshot_needs_the_whole_log() {
     }
     // The engine is intact, and sufficient.
     assert_eq!(dump(&member.copy().open().unwrap().0), before);
-    std::fs::remove_dir_all(member.places().db).unwrap();
+    std::fs::remove_dir_all(member.paths().db).unwrap();
     let error = member.open().err().unwrap();
     assert!(matches!(error, Fatal::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("Remove this member"), "{error}");
@@ -338,7 +338,7 @@ fn a_rebuild_without_a_snapshot_needs_the_whole_log() {
 fn an_engine_older_than_the_log_is_rebuilt() {
     let (mut member, before) = Member::with_history();
     let old = member.dir.path().join("old");
-    std::fs::rename(member.places().db, &old).unwrap();
+    std::fs::rename(member.paths().db, &old).unwrap();
     // An engine that was built from the log alone is empty until a checkpoint.
     member.purged = None;
     let files: Vec<PathBuf> = std::mem::take(&mut member.files);
@@ -349,7 +349,7 @@ fn an_engine_older_than_the_log_is_rebuilt() {
     for file in &files {
         std::fs::rename(file.with_extension("away"), file).unwrap();
     }
-    member.purged = Some(snapshot::list(&member.places().snap).unwrap()[1].0);
+    member.purged = Some(snapshot::list(&member.paths().snap).unwrap()[1].0);
     let (store, report) = member.open().unwrap();
     assert_eq!(dump(&store), before);
     let OpenReport::Rebuilt { reason, .. } = report else { panic!("{report:?}") };
@@ -375,7 +375,7 @@ fn an_engine_that_repeatedly_fails_to_open_is_rebuilt() {
 fn an_engine_marked_for_rebuild_is_rebuilt() {
     let (member, before) = Member::with_history();
     for _ in 0..2 {
-        mark_for_rebuild(&member.places()).unwrap();
+        mark_for_rebuild(&member.paths()).unwrap();
         let (store, report) = member.open().unwrap();
         assert!(matches!(report, OpenReport::Rebuilt { .. }), "{report:?}");
         assert_eq!(dump(&store), before);
@@ -385,7 +385,7 @@ fn an_engine_marked_for_rebuild_is_rebuilt() {
 
 fn install(member: &Member, before: &Store, snapshot: &Snapshot) -> Arc<Store> {
     let installation =
-        Installation::prepare(&member.places(), snapshot, &Member::options()).unwrap();
+        Installation::prepare(&member.paths(), snapshot, &Member::options()).unwrap();
     let store = installation.store().clone();
     installation.finish(before).unwrap();
     store
@@ -398,7 +398,7 @@ fn an_installed_snapshot_replaces_the_state() {
     let (store, _) = follower.open().unwrap();
     follower.put(&store, "stale", 1);
     store.checkpoint().unwrap();
-    let target = follower.places().snap.join(leader.files[1].file_name().unwrap());
+    let target = follower.paths().snap.join(leader.files[1].file_name().unwrap());
     std::fs::copy(&leader.files[1], &target).unwrap();
     let snapshot = Snapshot::open(&target, Checksum::Verify).unwrap();
     let installed = install(&follower, &store, &snapshot);
@@ -417,14 +417,14 @@ fn an_installed_snapshot_replaces_the_state() {
 #[test]
 fn installing_a_snapshot_keeps_a_damaged_engine() {
     let (mut member, before) = Member::with_history();
-    mark_for_rebuild(&member.places()).unwrap();
+    mark_for_rebuild(&member.paths()).unwrap();
     drop(member.open().unwrap());
     assert_eq!(member.names(), ["db", "db.damaged-1", "snap"]);
     let damaged = member.dir.path().join("db.damaged-1");
     std::fs::write(damaged.join("mark"), "").unwrap();
     let snapshot = Snapshot::open(&member.files[1], Checksum::Verify).unwrap();
     member.purged = Some(snapshot.state().applied);
-    let (store, _) = open(&member.places(), None, &Member::options()).unwrap();
+    let (store, _) = open(&member.paths(), None, &Member::options()).unwrap();
     install(&member, &store, &snapshot);
     assert_eq!(member.names(), ["db", "db.damaged-1", "snap"]);
     assert!(damaged.join("mark").exists());
@@ -466,7 +466,7 @@ fn snapshots_contain_members_and_membership() {
     let (members, expected) = (store.members(), store.membership());
     assert_eq!(members[0].name, "seven");
     drop(store);
-    std::fs::remove_dir_all(member.places().db).unwrap();
+    std::fs::remove_dir_all(member.paths().db).unwrap();
     member.purged = Some(id(2));
     let (store, _) = member.open().unwrap();
     assert_eq!((store.members(), store.membership()), (members, expected));

@@ -20,7 +20,7 @@ use super::{
 };
 
 pub(super) const MEMBER: &str = "member";
-/// Begin of the names that folders of etcd get.
+/// Prefix of the new name of etcd's folder `member`.
 pub(super) const ETCD_PREFIX: &str = "member.etcd-";
 /// Names of the log, the snapshot files and the engine.
 pub(super) const PARTS: [&str; 3] = ["wal", "snap", "db"];
@@ -50,7 +50,7 @@ impl Layout {
         self,
         path: &Path,
     ) -> Result<Option<Option<Identity>>, DataDirError> {
-        read_version(&self.folder(path)).map_err(|error| error.of_dir(path))
+        read_version(&self.folder(path)).map_err(|error| error.with_data_dir(path))
     }
 
     /// Returns the place of the log, the snapshot files or the engine. A start that was interrupted
@@ -59,7 +59,7 @@ impl Layout {
         let member = path.join(MEMBER);
         let moved = member.join(name);
         match self {
-            Self::Top if !is_kvds(&member) || !moved.exists() => path.join(name),
+            Self::Top if !is_created_by_kvd(&member) || !moved.exists() => path.join(name),
             _ => moved,
         }
     }
@@ -93,8 +93,8 @@ fn check_unversioned(path: &Path, member: &Path) -> Result<(), DataDirError> {
     if own.iter().any(|name| name == MEMBER) {
         let names = names(member)?;
         if let Some(found) = names.iter().find(|name| is_part(name)) {
-            let is_etcds = !is_kvds(member) || member.join("snap/db").is_file();
-            return Err(match is_etcds {
+            let is_created_by_etcd = !is_created_by_kvd(member) || member.join("snap/db").is_file();
+            return Err(match is_created_by_etcd {
                 true => DataDirError::Etcd { path: path.to_owned() },
                 false => {
                     DataDirError::MissingVersion { path: member.to_owned(), found: found.clone() }
@@ -109,14 +109,14 @@ fn check_unversioned(path: &Path, member: &Path) -> Result<(), DataDirError> {
 }
 
 /// True if kvd has created the folder `member`: etcd has no file `LOCK` there.
-fn is_kvds(member: &Path) -> bool {
+fn is_created_by_kvd(member: &Path) -> bool {
     member.join(LOCK).exists()
 }
 
 /// Fails if a process uses the directory, in either layout.
 pub(super) fn check_unused(path: &Path) -> Result<(), DataDirError> {
     lock_without_pid(path)?;
-    lock_without_pid(&path.join(MEMBER)).map(drop).map_err(|error| error.of_dir(path))
+    lock_without_pid(&path.join(MEMBER)).map(drop).map_err(|error| error.with_data_dir(path))
 }
 
 /// Creates and locks the folder `member`.
@@ -124,7 +124,7 @@ pub(super) fn lock_member(path: &Path) -> Result<Lock, DataDirError> {
     let member = path.join(MEMBER);
     let is_new = !member.exists();
     make_dir(&member)?;
-    let lock = lock(&member).map_err(|error| error.of_dir(path))?;
+    let lock = lock(&member).map_err(|error| error.with_data_dir(path))?;
     if is_new {
         sync(path)?;
     }
@@ -137,7 +137,7 @@ pub(super) fn move_to_member(path: &Path) -> Result<Lock, DataDirError> {
     let member = path.join(MEMBER);
     // Another process may have moved the files before this one had the lock.
     if read_version(path)?.is_some() {
-        if member.exists() && !is_kvds(&member) && !names(&member)?.is_empty() {
+        if member.exists() && !is_created_by_kvd(&member) && !names(&member)?.is_empty() {
             let aside = unused_name(path, ETCD_PREFIX);
             rename(&member, &aside)?;
             tracing::warn!(

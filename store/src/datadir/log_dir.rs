@@ -46,8 +46,8 @@ pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataD
     if target.as_ref().is_some_and(|target| is_folder_in(target, &wanted)) {
         return check(wal);
     }
-    let begun = !files(wal)?.is_empty();
-    if begun || target.is_some() {
+    let has_segments = !files(wal)?.is_empty();
+    if has_segments || target.is_some() {
         let is_linked = target.is_some();
         let log = target.unwrap_or_else(|| wal.to_owned());
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

@@ -64,7 +64,7 @@ pub enum Event {
 
 #[derive(Clone, Default)]
 pub struct SimulatedDisk {
-    world: Arc<Mutex<DiskState>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl SimulatedDisk {
@@ -74,43 +74,43 @@ impl SimulatedDisk {
 
     /// Makes the `nth` call of this kind fail, once. 0 is the next call.
     pub fn fail(&self, call: Call, nth: u64, failure: Failure) {
-        let mut world = self.world();
-        let at = world.counts.get(&call).copied().unwrap_or(0) + nth;
-        world.failures.push((call, at, failure));
+        let mut state = self.state();
+        let at = state.counts.get(&call).copied().unwrap_or(0) + nth;
+        state.failures.push((call, at, failure));
     }
 
     pub fn clear_failures(&self) {
-        self.world().failures.clear();
+        self.state().failures.clear();
     }
 
     /// Returns the number of calls of this kind.
     pub fn count(&self, call: Call) -> u64 {
-        self.world().counts.get(&call).copied().unwrap_or(0)
+        self.state().counts.get(&call).copied().unwrap_or(0)
     }
 
     /// Limits the total size of all files in bytes. Growing beyond it fails with ENOSPC.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.world().capacity_bytes = bytes;
+        self.state().capacity_bytes = bytes;
     }
 
     /// Records all events from this call on. The disk must be empty.
     pub fn record_events(&self) {
-        let mut world = self.world();
-        assert!(world.nodes.is_empty(), "events are recorded from an empty disk on");
-        world.events = Some(Vec::new());
+        let mut state = self.state();
+        assert!(state.nodes.is_empty(), "events are recorded from an empty disk on");
+        state.events = Some(Vec::new());
     }
 
     pub fn mark(&self, mark: u64) {
-        self.world().apply(Event::Mark(mark));
+        self.state().apply(Event::Mark(mark));
     }
 
     pub fn events(&self) -> Vec<Event> {
-        self.world().events.clone().unwrap_or_default()
+        self.state().events.clone().unwrap_or_default()
     }
 
     /// Applies an event of another disk to this one.
     pub fn replay(&self, event: &Event) {
-        self.world().apply(event.clone());
+        self.state().apply(event.clone());
     }
 
     /// Returns the disk after a power cut at this moment. The seed decides which unsynced writes
@@ -118,52 +118,52 @@ impl SimulatedDisk {
     /// not changed.
     pub fn power_cut(&self, seed: u64) -> Self {
         let mut random = Random(seed ^ 0x9E37_79B9_7F4A_7C15);
-        let world = self.world();
+        let state = self.state();
         // Some cuts keep nearly everything or nearly nothing, to test both extremes.
         let keep = [1, 8, 32, 56, 63][(random.next() % 5) as usize];
-        let mut names = world.durable_names.clone();
-        let kept = random.next() as usize % (world.unsynced_name_changes.len() + 1);
-        for renaming in &world.unsynced_name_changes[..kept] {
-            apply_name_change(&mut names, renaming);
+        let mut names = state.durable_names.clone();
+        let kept = random.next() as usize % (state.unsynced_name_changes.len() + 1);
+        for name_change in &state.unsynced_name_changes[..kept] {
+            apply_name_change(&mut names, name_change);
         }
         let mut nodes = BTreeMap::new();
         for id in names.values() {
-            let content = content_after_power_cut(&world.nodes[id], keep, &mut random);
+            let content = content_after_power_cut(&state.nodes[id], keep, &mut random);
             let node = Node { durable: content.clone(), content, pending: Vec::new() };
             nodes.insert(*id, node);
         }
-        Self::from_parts(nodes, names, world.next_node)
+        Self::from_parts(nodes, names, state.next_node)
     }
 
     /// Returns the disk after a kill of the process: everything written is there, but what was not
     /// synced is still not durable.
     pub fn process_killed(&self) -> Self {
-        let world = self.world();
-        let other = Self::from_parts(world.nodes.clone(), world.names.clone(), world.next_node);
-        other.world().durable_names = world.durable_names.clone();
-        other.world().unsynced_name_changes = world.unsynced_name_changes.clone();
+        let state = self.state();
+        let other = Self::from_parts(state.nodes.clone(), state.names.clone(), state.next_node);
+        other.state().durable_names = state.durable_names.clone();
+        other.state().unsynced_name_changes = state.unsynced_name_changes.clone();
         other
     }
 
     pub fn file(&self, path: &Path) -> Option<Vec<u8>> {
-        let world = self.world();
-        Some(world.nodes[world.names.get(path)?].content.clone())
+        let state = self.state();
+        Some(state.nodes[state.names.get(path)?].content.clone())
     }
 
     /// Replaces a file's contents durably, without an event.
     pub fn set_file(&self, path: &Path, content: Vec<u8>) {
-        let mut world = self.world();
-        let id = world.names.get(path).copied().unwrap_or(world.next_node);
-        world.next_node = world.next_node.max(id + 1);
-        world.names.insert(path.to_owned(), id);
-        world.durable_names.insert(path.to_owned(), id);
-        world.nodes.insert(id, Node { durable: content.clone(), content, pending: Vec::new() });
+        let mut state = self.state();
+        let id = state.names.get(path).copied().unwrap_or(state.next_node);
+        state.next_node = state.next_node.max(id + 1);
+        state.names.insert(path.to_owned(), id);
+        state.durable_names.insert(path.to_owned(), id);
+        state.nodes.insert(id, Node { durable: content.clone(), content, pending: Vec::new() });
     }
 
     pub fn delete_file(&self, path: &Path) {
-        let mut world = self.world();
-        world.names.remove(path);
-        world.durable_names.remove(path);
+        let mut state = self.state();
+        state.names.remove(path);
+        state.durable_names.remove(path);
     }
 
     /// Returns an independent disk with the same durable and visible contents.
@@ -177,12 +177,12 @@ impl SimulatedDisk {
         next_node: u64,
     ) -> Self {
         let durable_names = names.clone();
-        let world = DiskState { nodes, next_node, names, durable_names, ..DiskState::default() };
-        Self { world: Arc::new(Mutex::new(world)) }
+        let state = DiskState { nodes, next_node, names, durable_names, ..DiskState::default() };
+        Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn world(&self) -> MutexGuard<'_, DiskState> {
-        self.world.lock().expect("the simulated disk never panics while it is locked")
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().expect("the simulated disk never panics while it is locked")
     }
 }
 
@@ -192,74 +192,74 @@ impl Disk for SimulatedDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let world = self.world();
-        let inside = world.names.keys().filter(|path| path.parent() == Some(dir));
+        let state = self.state();
+        let inside = state.names.keys().filter(|path| path.parent() == Some(dir));
         Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut world = self.world();
-        world.enter_simple(Call::Create)?;
-        if world.names.contains_key(path) {
+        let mut state = self.state();
+        state.check_call(Call::Create)?;
+        if state.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let node = world.next_node;
-        world.apply(Event::Create { path: path.to_owned(), node });
-        Ok(Arc::new(SimulatedFile { world: Arc::clone(&self.world), node }))
+        let node = state.next_node;
+        state.apply(Event::Create { path: path.to_owned(), node });
+        Ok(Arc::new(SimulatedFile { state: Arc::clone(&self.state), node }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let node = *self.world().names.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arc::new(SimulatedFile { world: Arc::clone(&self.world), node }))
+        let node = *self.state().names.get(path).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Arc::new(SimulatedFile { state: Arc::clone(&self.state), node }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        world.enter_simple(Call::Rename)?;
-        if !world.names.contains_key(from) {
+        let mut state = self.state();
+        state.check_call(Call::Rename)?;
+        if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        world.apply(Event::Rename { from: from.to_owned(), to: to.to_owned() });
+        state.apply(Event::Rename { from: from.to_owned(), to: to.to_owned() });
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        world.enter_simple(Call::Remove)?;
-        if !world.names.contains_key(path) {
+        let mut state = self.state();
+        state.check_call(Call::Remove)?;
+        if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        world.apply(Event::Remove { path: path.to_owned() });
+        state.apply(Event::Remove { path: path.to_owned() });
         Ok(())
     }
 
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        world.enter_simple(Call::SyncDir)?;
-        world.apply(Event::SyncDir);
+        let mut state = self.state();
+        state.check_call(Call::SyncDir)?;
+        state.apply(Event::SyncDir);
         Ok(())
     }
 }
 
 struct SimulatedFile {
-    world: Arc<Mutex<DiskState>>,
+    state: Arc<Mutex<DiskState>>,
     node: u64,
 }
 
 impl SimulatedFile {
-    fn world(&self) -> MutexGuard<'_, DiskState> {
-        self.world.lock().expect("the simulated disk never panics while it is locked")
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().expect("the simulated disk never panics while it is locked")
     }
 }
 
 impl DiskFile for SimulatedFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.world().nodes[&self.node].content.len() as u64)
+        Ok(self.state().nodes[&self.node].content.len() as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let world = self.world();
-        let content = &world.nodes[&self.node].content;
+        let state = self.state();
+        let content = &state.nodes[&self.node].content;
         let rest = content.get(offset as usize..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
@@ -271,8 +271,8 @@ impl DiskFile for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        let mut world = self.world();
-        let failure = world.count_call(Call::Write);
+        let mut state = self.state();
+        let failure = state.count_call(Call::Write);
         if let Some(Failure::Error(errno)) = failure {
             return Err(io::Error::from_raw_os_error(errno));
         }
@@ -283,10 +283,10 @@ impl DiskFile for SimulatedFile {
             Some(_) => &bytes[..short_write_bytes(bytes.len())],
             None => bytes,
         };
-        let size = world.nodes[&self.node].content.len() as u64;
+        let size = state.nodes[&self.node].content.len() as u64;
         let growth = (offset + bytes.len() as u64).saturating_sub(size);
-        world.grow(growth)?;
-        world.apply(Event::Write { node: self.node, offset, bytes: bytes.to_vec() });
+        state.grow(growth)?;
+        state.apply(Event::Write { node: self.node, offset, bytes: bytes.to_vec() });
         match failure {
             Some(Failure::ShortThenError(errno)) => Err(io::Error::from_raw_os_error(errno)),
             _ => Ok(bytes.len()),
@@ -294,22 +294,22 @@ impl DiskFile for SimulatedFile {
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        let mut world = self.world();
-        let size = world.nodes[&self.node].content.len() as u64;
+        let mut state = self.state();
+        let size = state.nodes[&self.node].content.len() as u64;
         let growth = bytes.saturating_sub(size);
-        world.grow(growth)?;
+        state.grow(growth)?;
         let bytes = vec![0; growth as usize];
-        world.apply(Event::Write { node: self.node, offset: size, bytes });
+        state.apply(Event::Write { node: self.node, offset: size, bytes });
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut world = self.world();
-        let result = world.enter_simple(Call::Sync);
+        let mut state = self.state();
+        let result = state.check_call(Call::Sync);
         if result.is_ok() {
-            world.apply(Event::Sync { node: self.node });
+            state.apply(Event::Sync { node: self.node });
         } else {
-            let node = world.nodes.get_mut(&self.node).expect("an open file has a node");
+            let node = state.nodes.get_mut(&self.node).expect("an open file has a node");
             node.pending.clear();
         }
         result

@@ -42,7 +42,7 @@ pub(super) mod meta {
     pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
 }
 
-/// Version of the newest etcd that knows all that kvd writes, and only that.
+/// Version of etcd's storage format that the files have.
 pub(super) const STORAGE_VERSION: &str = "3.6.0";
 
 /// Encodes the key of a change: `main _ sub`, followed by a `t` for a tombstone. Returns the bytes
@@ -89,8 +89,8 @@ pub(super) fn conf_state(membership: &Membership) -> Vec<u8> {
         [outgoing, _, ..] => outgoing.ids.clone(),
         _ => Vec::new(),
     };
-    let votes = |id: &u64| membership.configs.iter().any(|set| set.ids.contains(id));
-    let learners = membership.nodes.iter().map(|node| node.id).filter(|id| !votes(id)).collect();
+    let is_voter = |id: &u64| membership.configs.iter().any(|set| set.ids.contains(id));
+    let learners = membership.nodes.iter().map(|node| node.id).filter(|id| !is_voter(id)).collect();
     let state = ConfState { voters, learners, voters_outgoing, auto_leave: false };
     serde_json::to_vec(&state).expect("numbers and a flag always encode")
 }

@@ -74,7 +74,7 @@ fn write(
     let mut file = file.finish(&image).map_err(io)?;
     file.sync_data().map_err(io)?;
 
-    // Compares the bytes that the disk returns with those that were written.
+    // Compares the file with the bytes that were written. The read may come from the page cache.
     let written = BoltImage::open(path)?;
     let (sha, crc) = written.digest()?;
     if crc != image.crc || written.image_bytes() != image.bytes {
@@ -101,9 +101,10 @@ pub(super) fn write_pages(
     let mut names: BTreeSet<&str> = buckets::EXPECTED.into();
     names.extend(state.tables.keys().map(String::as_str));
     let mut changes = 0;
-    let mut pace = ProgressReporter { progress, rows: 0, bytes: 0 };
+    let mut reporter = ProgressReporter { progress, rows: 0, bytes: 0 };
     for name in names {
-        let mut rows = Rows { bucket: writer.bucket(name.as_bytes()), path, pace: &mut pace };
+        let mut rows =
+            Rows { bucket: writer.bucket(name.as_bytes()), path, reporter: &mut reporter };
         let control = match name {
             buckets::KEY => write_changes(source, &mut rows, &mut changes)?,
             buckets::META => {
@@ -136,19 +137,19 @@ struct ProgressReporter<'a> {
 struct Rows<'a, 'b, 'o> {
     bucket: bolt::Bucket<'a, 'o>,
     path: &'a Path,
-    pace: &'a mut ProgressReporter<'b>,
+    reporter: &'a mut ProgressReporter<'b>,
 }
 
 impl Rows<'_, '_, '_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<ControlFlow<()>, Fatal> {
         self.bucket.put(key, value).map_err(|source| Fatal::io("write", self.path, source))?;
-        let (pace, bytes) = (&mut *self.pace, self.bucket.bytes_written());
-        pace.rows += 1;
-        if pace.rows < PROGRESS_ROWS && bytes - pace.bytes < PROGRESS_BYTES {
+        let (reporter, bytes) = (&mut *self.reporter, self.bucket.bytes_written());
+        reporter.rows += 1;
+        if reporter.rows < PROGRESS_ROWS && bytes - reporter.bytes < PROGRESS_BYTES {
             return Ok(ControlFlow::Continue(()));
         }
-        (pace.rows, pace.bytes) = (0, bytes);
-        Ok((pace.progress)(bytes))
+        (reporter.rows, reporter.bytes) = (0, bytes);
+        Ok((reporter.progress)(bytes))
     }
 
     fn put_all<K: AsRef<[u8]>, V: AsRef<[u8]>>(

@@ -66,8 +66,8 @@ pub struct WithNewMembership<'a> {
 }
 
 impl<'a> WithNewMembership<'a> {
-    pub fn new(source: &'a dyn Source, founders: &'a InitialMembers) -> Self {
-        Self { source, initial_members: founders }
+    pub fn new(source: &'a dyn Source, initial_members: &'a InitialMembers) -> Self {
+        Self { source, initial_members }
     }
 }
 

@@ -47,7 +47,8 @@ impl<'a> SnapshotStream<'a> {
         self,
         send: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<Option<Vec<u8>>, Fatal> {
-        // On a thread of its own: without instructions for it, it takes as long as all other work.
+        // The hash has a thread of its own: on a CPU without SHA instructions it takes as long as
+        // all other work.
         let (to_hash, pieces) = sync_channel(PIECES_AHEAD);
         let hash = move || {
             let mut sha = Context::new(&SHA256);

@@ -54,7 +54,7 @@ impl PositionIndex {
 
     /// Returns the position in the stream of the last point at or before an index, or of the first
     /// point if there is none.
-    pub(super) fn place(&self, index: u64, segment_bytes: u64) -> Option<u64> {
+    pub(super) fn position_of(&self, index: u64, segment_bytes: u64) -> Option<u64> {
         self.find(index)
             .or(self.points.front().copied())
             .map(|point| point.log_position(segment_bytes))

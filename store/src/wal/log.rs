@@ -80,13 +80,13 @@ impl Wal {
         let recovered = summary(&recovery);
         let writer = assemble(disk, dir, segment_bytes, options, recovery);
         let shared = Arc::clone(&writer.shared);
-        if writer.frames.position() > 0 {
+        if writer.sector_buffer.position() > 0 {
             // If the last segment has no records yet, only the earlier segments hold the state.
             shared.drop_purged(writer.state.purged);
         }
         let preparer = Arc::clone(&shared);
         let threads = vec![
-            spawn("kvd-log-prep", dir, move || preparer.reserve.run())?,
+            spawn("kvd-log-prep", dir, move || preparer.pool.run())?,
             spawn("kvd-log", dir, move || writer.run())?,
         ];
         let inner = Inner { shared, segment_bytes, threads: Mutex::new(threads) };
@@ -228,21 +228,21 @@ impl Wal {
 
     /// Random number that identifies this log.
     pub fn id(&self) -> u64 {
-        self.inner.shared.reserve.salt()
+        self.inner.shared.pool.salt()
     }
 
     /// Tries again to prepare the next segment after a failure. To be called when disk space may
     /// have been freed.
     pub fn retry_reserve(&self) {
-        self.inner.shared.reserve.retry();
+        self.inner.shared.pool.retry();
     }
 
     /// Prepares the next segment. Blocks until it exists and purged files are gone, or until it has
     /// failed. Returns true if the segment exists.
     pub fn wait_reserve(&self) -> bool {
-        self.inner.shared.reserve.prepare();
-        self.inner.shared.reserve.wait_idle();
-        self.inner.shared.reserve.ready()
+        self.inner.shared.pool.prepare();
+        self.inner.shared.pool.wait_idle();
+        self.inner.shared.pool.ready()
     }
 
     /// Writes and syncs everything queued, and ends the threads. Later writes are refused.
@@ -272,7 +272,7 @@ impl Inner {
         state.is_writer_idle = false;
         drop(state);
         self.shared.work_available.notify_one();
-        self.shared.reserve.stop();
+        self.shared.pool.stop();
         let threads =
             std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
@@ -353,7 +353,7 @@ fn assemble(
 ) -> Writer {
     let segment = Arc::clone(recovery.segments.back().expect("a log has a segment"));
     let replay = recovery.replay;
-    let reserve = SegmentPool::new(
+    let pool = SegmentPool::new(
         disk,
         dir.to_owned(),
         recovery.salt,
@@ -389,12 +389,12 @@ fn assemble(
         work_available: Condvar::new(),
         flushed: Condvar::new(),
         rewriting: Mutex::new(()),
-        reserve,
+        pool,
     };
     Writer {
         shared: Arc::new(shared),
         segment,
-        frames: SectorBuffer::resume(recovery.position, &recovery.tail),
+        sector_buffer: SectorBuffer::resume(recovery.position, &recovery.tail),
         state: replay.state,
         chain: replay.chain,
         segment_groups: 0,

@@ -48,16 +48,16 @@ pub(super) fn read(
     end: u64,
     bytes_max: usize,
 ) -> Result<Entries, Fatal> {
-    let place = match locate(shared, first, end, bytes_max)? {
+    let range = match locate(shared, first, end, bytes_max)? {
         Source::Memory(entries) => return Ok(entries),
-        Source::Disk(place) => place,
+        Source::Disk(range) => range,
     };
-    match read_segments(place.clone(), bytes_max) {
+    match read_segments(range.clone(), bytes_max) {
         Err(Fatal::Damaged { .. }) => {
             // The writer thread may have been rewriting the last sector. Read again while the lock
             // keeps it from writing.
             let _rewriting = shared.rewriting.lock().unwrap_or_else(PoisonError::into_inner);
-            read_segments(place, bytes_max)
+            read_segments(range, bytes_max)
         }
         other => other,
     }
@@ -92,12 +92,12 @@ fn locate(shared: &Shared, first: u64, end: u64, bytes_max: usize) -> Result<Sou
     }))
 }
 
-fn read_segments(place: SegmentRange, bytes_max: usize) -> Result<Entries, Fatal> {
+fn read_segments(range: SegmentRange, bytes_max: usize) -> Result<Entries, Fatal> {
     let mut entries = Vec::new();
     let mut bytes = 0;
-    let mut expected = place.index;
-    let mut offset = place.offset;
-    for segment in place.segments {
+    let mut expected = range.index;
+    let mut offset = range.offset;
+    for segment in range.segments {
         let mut scan = Scan::new(segment, offset, CHUNK);
         offset = 0;
         let path = scan.segment.path.clone();
@@ -113,14 +113,14 @@ fn read_segments(place: SegmentRange, bytes_max: usize) -> Result<Entries, Fatal
                         return Err(damaged(&path, file_offset(at), what));
                     }
                     expected += 1;
-                    if id.index >= place.first {
+                    if id.index >= range.first {
                         bytes += payload.len();
                         if bytes > bytes_max && !entries.is_empty() {
                             return Ok(entries);
                         }
                         entries.push((id, Bytes::copy_from_slice(payload)));
                     }
-                    if expected == place.end {
+                    if expected == range.end {
                         return Ok(entries);
                     }
                 }

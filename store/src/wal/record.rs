@@ -66,36 +66,44 @@ impl Record<'_> {
     }
 
     /// Appends the record and returns its checksum.
-    pub(super) fn put(&self, key: &SegmentKey, frames: &mut SectorBuffer) -> u32 {
+    pub(super) fn put(&self, key: &SegmentKey, sector_buffer: &mut SectorBuffer) -> u32 {
         match self {
             Record::Start { chain, state } => {
-                put(key, frames, KIND_START, &start_bytes(*chain, state), &[])
+                put(key, sector_buffer, KIND_START, &start_bytes(*chain, state), &[])
             }
             Record::Entry { id, payload } => {
-                put(key, frames, KIND_ENTRY, &log_id_bytes(*id), payload)
+                put(key, sector_buffer, KIND_ENTRY, &log_id_bytes(*id), payload)
             }
-            Record::Vote(vote) => put(key, frames, KIND_VOTE, vote, &[]),
-            Record::Truncate(id) => put(key, frames, KIND_TRUNCATE, &log_id_bytes(*id), &[]),
-            Record::Purge(id) => put(key, frames, KIND_PURGE, &log_id_bytes(*id), &[]),
-            Record::Committed(id) => put(key, frames, KIND_COMMITTED, &log_id_bytes(*id), &[]),
-            Record::Seal => put(key, frames, KIND_SEAL, &[], &[]),
+            Record::Vote(vote) => put(key, sector_buffer, KIND_VOTE, vote, &[]),
+            Record::Truncate(id) => put(key, sector_buffer, KIND_TRUNCATE, &log_id_bytes(*id), &[]),
+            Record::Purge(id) => put(key, sector_buffer, KIND_PURGE, &log_id_bytes(*id), &[]),
+            Record::Committed(id) => {
+                put(key, sector_buffer, KIND_COMMITTED, &log_id_bytes(*id), &[])
+            }
+            Record::Seal => put(key, sector_buffer, KIND_SEAL, &[], &[]),
         }
     }
 }
 
-fn put(key: &SegmentKey, frames: &mut SectorBuffer, kind: u8, front: &[u8], back: &[u8]) -> u32 {
+fn put(
+    key: &SegmentKey,
+    sector_buffer: &mut SectorBuffer,
+    kind: u8,
+    front: &[u8],
+    back: &[u8],
+) -> u32 {
     let mut header = [0; HEADER];
     header[4..8].copy_from_slice(&((front.len() + back.len()) as u32).to_le_bytes());
     header[8] = kind;
-    let mut hasher = key.hasher(frames.position());
+    let mut hasher = key.hasher(sector_buffer.position());
     hasher.update(&header[4..]);
     hasher.update(front);
     hasher.update(back);
     let crc = hasher.finalize();
     header[..4].copy_from_slice(&crc.to_le_bytes());
-    frames.put(&header);
-    frames.put(front);
-    frames.put(back);
+    sector_buffer.put(&header);
+    sector_buffer.put(front);
+    sector_buffer.put(back);
     crc
 }
 

@@ -58,7 +58,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result
     for (_, path) in before {
         disk.remove(&path).map_err(|error| Fatal::io("remove", path, error))?;
     }
-    recovery.recycled = sweep(disk, &temporaries, recovery.salt, segment_bytes)?;
+    recovery.recycled = keep_recycled_files(disk, &temporaries, recovery.salt, segment_bytes)?;
     Ok(recovery)
 }
 
@@ -115,33 +115,33 @@ fn read(disk: &dyn Disk, dir: &Path, run: Files) -> Result<Recovery, Fatal> {
     for (nth, (sequence, path)) in run.iter().enumerate() {
         let opened = open_segment(disk, *sequence, path, segments.back().map(|s| s.key.salt));
         let segment = Arc::new(opened?);
-        let ending = replay_segment(&mut replay, &segment)?;
+        let stream_end = replay_segment(&mut replay, &segment)?;
         segments.push_back(Arc::clone(&segment));
-        if ending.sealed {
+        if stream_end.sealed {
             if nth + 1 == count {
                 let missing = dir.join(name(sequence + 1));
                 let what = format!("it is missing, but {} was closed", path.display());
                 return Err(damaged(&missing, 0, what));
             }
-            sealed = Some(ending);
+            sealed = Some(stream_end);
             continue;
         }
         // No file is changed before all segments have been checked.
-        let spare = spare_after(disk, &run[nth + 1..], &segment, &ending)?;
-        let repair = repair::examine(&segment, &ending)?;
+        let spare = spare_after(disk, &run[nth + 1..], &segment, &stream_end)?;
+        let repair = repair::examine(&segment, &stream_end)?;
         replay.finish(&segments[0])?;
         if let (None, Some((_, path))) = (&spare, run.get(nth + 1)) {
             disk.remove(path).map_err(|error| Fatal::io("remove", path, error))?;
         }
-        if let (Some(before), 0) = (&sealed, ending.offset) {
+        if let (Some(before), 0) = (&sealed, stream_end.offset) {
             // The closing record is known to be durable only once the next segment has a record.
             let closed = &segments[segments.len() - 2];
             repair::make_durable(closed, before)?;
         }
-        let repaired = repair.carry_out()?;
+        let repaired = repair.apply()?;
         return Ok(Recovery {
             replay,
-            position: ending.offset,
+            position: stream_end.offset,
             tail: repaired.tail,
             salt: segment.key.salt,
             segments,
@@ -221,7 +221,7 @@ pub(super) fn spare_after(
     disk: &dyn Disk,
     rest: &[(u32, PathBuf)],
     segment: &Segment,
-    ending: &StreamEnd,
+    stream_end: &StreamEnd,
 ) -> Result<Option<Arc<Segment>>, Fatal> {
     let Some((sequence, path)) = rest.first() else { return Ok(None) };
     let spare = open_segment(disk, *sequence, path, Some(segment.key.salt));
@@ -238,7 +238,7 @@ pub(super) fn spare_after(
         Err(_) => return spare.map(|spare| Some(Arc::new(spare))),
     };
     if used || rest.len() > 1 {
-        let why = match ending.stop {
+        let why = match stream_end.stop {
             StreamEndReason::Bad => "a sector is damaged",
             StreamEndReason::Absent => "a sector is missing",
             StreamEndReason::Partial | StreamEndReason::EndOfFile => {
@@ -246,7 +246,7 @@ pub(super) fn spare_after(
             }
         };
         let what = format!("{why}, but {} continues the log", path.display());
-        return Err(damaged(&segment.path, file_offset(ending.readable_end), what));
+        return Err(damaged(&segment.path, file_offset(stream_end.readable_end), what));
     }
     Ok(spare.ok().map(Arc::new))
 }
@@ -262,7 +262,7 @@ fn holds_records(segment: &Segment) -> Result<bool, Fatal> {
 }
 
 /// Keeps files of purged segments of this log for reuse, and removes the rest.
-fn sweep(
+fn keep_recycled_files(
     disk: &dyn Disk,
     temporaries: &[PathBuf],
     salt: u64,

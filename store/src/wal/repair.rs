@@ -30,35 +30,35 @@ pub(super) struct RepairedEnd {
 /// A regular or a torn end of the log, with the sectors to clear.
 pub(super) struct Repair<'a> {
     segment: &'a Segment,
-    ending: &'a StreamEnd,
+    stream_end: &'a StreamEnd,
     trailing: TrailingSectors,
 }
 
 /// Checks the end of the segment in use. Changes nothing.
 pub(super) fn examine<'a>(
     segment: &'a Segment,
-    ending: &'a StreamEnd,
+    stream_end: &'a StreamEnd,
 ) -> Result<Repair<'a>, Fatal> {
-    let behind = read_trailing_sectors(segment, ending)?;
-    check_for_damage(segment, ending, &behind)?;
-    Ok(Repair { segment, ending, trailing: behind })
+    let trailing = read_trailing_sectors(segment, stream_end)?;
+    check_for_damage(segment, stream_end, &trailing)?;
+    Ok(Repair { segment, stream_end, trailing })
 }
 
 impl Repair<'_> {
     /// Removes the remains of a torn group and makes the rest durable. It can be interrupted and
     /// repeated, because `durable` never moves forward.
-    pub(super) fn carry_out(self) -> Result<RepairedEnd, Fatal> {
-        let Self { segment, ending, trailing: behind } = self;
-        for number in &behind.unwanted {
+    pub(super) fn apply(self) -> Result<RepairedEnd, Fatal> {
+        let Self { segment, stream_end, trailing } = self;
+        for number in &trailing.to_clear {
             let position = u64::from(*number) * SECTOR as u64;
             write_all_at(&*segment.file, &[0; SECTOR], position)
                 .map_err(|error| Fatal::io("write", &segment.path, error))?;
         }
-        let tail = make_durable(segment, ending)?;
-        let cut_bytes = u64::from(ending.readable_end - ending.offset) + behind.bytes;
+        let tail = make_durable(segment, stream_end)?;
+        let cut_bytes = u64::from(stream_end.readable_end - stream_end.offset) + trailing.bytes;
         if cut_bytes > 0 {
             tracing::warn!(
-                path = %segment.path.display(), offset = file_offset(ending.offset), cut_bytes,
+                path = %segment.path.display(), offset = file_offset(stream_end.offset), cut_bytes,
                 "truncated an unfinished write at the end of the log; it was not acknowledged"
             );
         }
@@ -68,25 +68,25 @@ impl Repair<'_> {
 
 fn check_for_damage(
     segment: &Segment,
-    ending: &StreamEnd,
-    behind: &TrailingSectors,
+    stream_end: &StreamEnd,
+    trailing: &TrailingSectors,
 ) -> Result<(), Fatal> {
-    let at = file_offset(ending.readable_end);
-    let durable = ending.durable.max(behind.durable);
-    if durable > ending.offset {
-        let place = file_offset(durable);
+    let at = file_offset(stream_end.readable_end);
+    let durable = stream_end.durable.max(trailing.durable);
+    if durable > stream_end.offset {
+        let durable_offset = file_offset(durable);
         let what = format!(
-            "synced records are missing: later sectors prove that everything before offset {place} was on disk"
+            "synced records are missing: later sectors prove that everything before offset {durable_offset} was on disk"
         );
         return Err(damaged(&segment.path, at, what));
     }
-    match ending.stop {
+    match stream_end.stop {
         StreamEndReason::Bad => {
             let what = "a sector is corrupt, and not by an interrupted write";
             Err(damaged(&segment.path, at, what))
         }
-        StreamEndReason::Partial if ending.readable_end > ending.offset => {
-            Err(damaged(&segment.path, file_offset(ending.offset), "a record ends too early"))
+        StreamEndReason::Partial if stream_end.readable_end > stream_end.offset => {
+            Err(damaged(&segment.path, file_offset(stream_end.offset), "a record ends too early"))
         }
         _ => Ok(()),
     }
@@ -98,30 +98,33 @@ struct TrailingSectors {
     /// Highest `durable` of these sectors.
     durable: u32,
     /// Numbers of the sectors that a later read could take for a part of the log.
-    unwanted: Vec<u32>,
-    /// Bytes of the stream in the sectors from `StreamEnd::end` on.
+    to_clear: Vec<u32>,
+    /// Bytes of the stream in the sectors from `StreamEnd::readable_end` on.
     bytes: u64,
 }
 
-fn read_trailing_sectors(segment: &Segment, ending: &StreamEnd) -> Result<TrailingSectors, Fatal> {
-    let mut behind = TrailingSectors::default();
-    let mut number = last_used_sector(ending.offset) + 1;
-    let stopped = sector_of(ending.readable_end);
+fn read_trailing_sectors(
+    segment: &Segment,
+    stream_end: &StreamEnd,
+) -> Result<TrailingSectors, Fatal> {
+    let mut trailing = TrailingSectors::default();
+    let mut number = last_used_sector(stream_end.offset) + 1;
+    let stopped = sector_of(stream_end.readable_end);
     let mut buffer = vec![0; CHUNK.min(segment.bytes as usize)];
     loop {
         let got = read_full_at(&*segment.file, &mut buffer, u64::from(number) * SECTOR as u64)
             .map_err(|error| Fatal::io("read", &segment.path, error))?;
         if got < SECTOR {
-            return Ok(behind);
+            return Ok(trailing);
         }
         for sector in buffer[..got].chunks_exact(SECTOR) {
             match segment.key.inspect(sector, number) {
                 SectorState::Absent => {}
-                SectorState::Bad => behind.unwanted.push(number),
+                SectorState::Bad => trailing.to_clear.push(number),
                 SectorState::Current { durable, fill } => {
-                    behind.durable = behind.durable.max(durable);
-                    behind.unwanted.push(number);
-                    behind.bytes += if number >= stopped { u64::from(fill) } else { 0 };
+                    trailing.durable = trailing.durable.max(durable);
+                    trailing.to_clear.push(number);
+                    trailing.bytes += if number >= stopped { u64::from(fill) } else { 0 };
                 }
             }
             number += 1;
@@ -139,21 +142,21 @@ fn last_used_sector(offset: u32) -> u32 {
 /// the previous process may have died between write and sync, or because of a failed sync, after
 /// which the kernel treats the pages as clean. Returns the stream's bytes in the last sector if
 /// that is not full.
-pub(super) fn make_durable(segment: &Segment, ending: &StreamEnd) -> Result<Vec<u8>, Fatal> {
-    let last = last_used_sector(ending.offset);
+pub(super) fn make_durable(segment: &Segment, stream_end: &StreamEnd) -> Result<Vec<u8>, Fatal> {
+    let last = last_used_sector(stream_end.offset);
     let mut tail = Vec::new();
     if last > 0 {
-        let first = sector_of(ending.durable).min(last);
+        let first = sector_of(stream_end.durable).min(last);
         let mut sectors = vec![0; (last - first + 1) as usize * SECTOR];
         let position = u64::from(first) * SECTOR as u64;
         read_full_at(&*segment.file, &mut sectors, position)
             .map_err(|error| Fatal::io("read", &segment.path, error))?;
-        let fill = ending.offset as usize % PAYLOAD;
+        let fill = stream_end.offset as usize % PAYLOAD;
         if fill > 0 {
             let begin = sectors.len() - SECTOR;
             let sector = &mut sectors[begin..];
             sector[fill..PAYLOAD].fill(0);
-            segment.key.stamp(sector, last, ending.durable, fill as u16);
+            segment.key.stamp(sector, last, stream_end.durable, fill as u16);
             tail.extend_from_slice(&sector[..fill]);
         }
         write_all_at(&*segment.file, &sectors, position)

@@ -52,7 +52,7 @@ pub enum ReadableRecord<'a> {
 type RecordVisitor<'a> = &'a mut dyn FnMut(ReadableRecord<'_>);
 
 /// Reads the log in `dir` after the entry `base`, as far as possible, and passes the records to
-/// `keep`. Changes nothing.
+/// `visit`. Changes nothing.
 pub fn read_damaged(
     disk: &dyn Disk,
     dir: &Path,
@@ -62,7 +62,7 @@ pub fn read_damaged(
     let names = disk.list(dir).map_err(|error| Fatal::io("list", dir, error))?;
     let files: BTreeMap<u32, PathBuf> =
         names.iter().filter_map(|name| Some((parse_name(name)?, dir.join(name)))).collect();
-    let mut found = SalvageReport { last: base, committed: base, ..SalvageReport::default() };
+    let mut report = SalvageReport { last: base, committed: base, ..SalvageReport::default() };
     // The newest segment that begins at `base` or before.
     let mut first = None;
     for (sequence, path) in files.iter().rev() {
@@ -71,8 +71,8 @@ pub fn read_damaged(
             Err(fatal) if is_damage(&fatal) => continue,
             Err(fatal) => return Err(fatal),
         };
-        found.id.get_or_insert(segment.key.salt);
-        let state = opening(&segment).filter(|state| state.last.index <= base.index);
+        report.id.get_or_insert(segment.key.salt);
+        let state = start_state(&segment).filter(|state| state.last.index <= base.index);
         first = state.map(|state| (*sequence, state));
         if first.is_some() {
             break;
@@ -80,47 +80,47 @@ pub fn read_damaged(
     }
     let Some((first, state)) = first else {
         let what = format!("no readable segment begins at entry {} or before", base.index);
-        found.damage = Some(damaged(dir, 0, what));
-        return Ok(found);
+        report.damage = Some(damaged(dir, 0, what));
+        return Ok(report);
     };
-    found.vote = state.vote.map(Bytes::from);
-    let mut walk = SalvageReader {
+    report.vote = state.vote.map(Bytes::from);
+    let mut reader = SalvageReader {
         disk,
         files: &files,
         base,
         last: state.last,
         is_position_unknown: false,
-        found,
-        keep: visit,
+        report,
+        visit,
     };
     for sequence in first.. {
         let path = dir.join(name(sequence));
         let segment = match files.get(&sequence) {
-            Some(path) => open_segment(disk, sequence, path, walk.found.id),
+            Some(path) => open_segment(disk, sequence, path, reader.report.id),
             None => Err(damaged(&path, 0, "it is missing")),
         };
-        match segment.and_then(|segment| walk.segment(&Arc::new(segment))) {
+        match segment.and_then(|segment| reader.segment(&Arc::new(segment))) {
             Ok(true) => {}
             Ok(false) => break,
             Err(fatal) if is_damage(&fatal) => {
-                walk.found.damage = Some(fatal);
+                reader.report.damage = Some(fatal);
                 break;
             }
             Err(fatal) => return Err(fatal),
         }
     }
-    let mut found = walk.found;
-    if walk.last.index > base.index {
-        found.last = walk.last;
-    } else if walk.last.index < base.index && found.damage.is_none() {
+    let mut report = reader.report;
+    if reader.last.index > base.index {
+        report.last = reader.last;
+    } else if reader.last.index < base.index && report.damage.is_none() {
         // No entry is applied durably before the log has it.
-        let what = format!("its end is lost: it has {}, and {base} was applied", walk.last);
-        found.damage = Some(damaged(dir, 0, what));
+        let what = format!("its end is lost: it has {}, and {base} was applied", reader.last);
+        report.damage = Some(damaged(dir, 0, what));
     }
-    if found.committed.index > found.last.index {
-        found.committed = found.last;
+    if report.committed.index > report.last.index {
+        report.committed = report.last;
     }
-    Ok(found)
+    Ok(report)
 }
 
 /// What a new log has before its first entry.
@@ -153,7 +153,7 @@ pub fn salvage(
         log.purge(base);
     }
     let mut unwritten = 0;
-    let readable = read_damaged(&**disk, dir, base, &mut |kept| match kept {
+    let report = read_damaged(&**disk, dir, base, &mut |record| match record {
         ReadableRecord::Truncate(index) => log.truncate_after(index),
         ReadableRecord::Entry(id, payload) => {
             unwritten += payload.len();
@@ -165,13 +165,13 @@ pub fn salvage(
         }
     })?;
     log.save_vote(vote, Box::new(|_| {}));
-    if readable.committed.index > 0 {
-        log.save_committed(readable.committed);
+    if report.committed.index > 0 {
+        log.save_committed(report.committed);
     }
     log.close();
     match failed.lock().unwrap_or_else(PoisonError::into_inner).take() {
         Some(fatal) => Err(fatal),
-        None => Ok(readable),
+        None => Ok(report),
     }
 }
 
@@ -193,7 +193,7 @@ fn is_media_error(error: &io::Error) -> bool {
 
 /// Returns the state with which a segment begins; `None` if it has no records or they cannot be
 /// read.
-fn opening(segment: &Arc<Segment>) -> Option<State> {
+fn start_state(segment: &Arc<Segment>) -> Option<State> {
     match Scan::new(segment.clone(), 0, CHUNK).next() {
         Ok(Some((decoded, _))) => match decoded.record {
             Record::Start { state, .. } => Some(*state),
@@ -232,8 +232,8 @@ struct SalvageReader<'a> {
     last: LogId,
     /// True after damage was skipped, until a record shows at which entry the log continues.
     is_position_unknown: bool,
-    found: SalvageReport,
-    keep: RecordVisitor<'a>,
+    report: SalvageReport,
+    visit: RecordVisitor<'a>,
 }
 
 impl SalvageReader<'_> {
@@ -244,7 +244,7 @@ impl SalvageReader<'_> {
         loop {
             let damage = match self.records(&mut scan) {
                 Err(fatal) if is_damage(&fatal) => fatal,
-                walked => return walked,
+                result => return result,
             };
             if self.last.index >= self.base.index {
                 return Err(damage);
@@ -264,20 +264,21 @@ impl SalvageReader<'_> {
             self.record(decoded.record)
                 .map_err(|what| damaged(&segment.path, file_offset(offset), what))?;
         }
-        let ending = StreamEnd {
+        let stream_end = StreamEnd {
             sealed: false,
             offset: scan.offset(),
             readable_end: scan.end(),
             stop: scan.stop().unwrap_or(StreamEndReason::EndOfFile),
             durable: scan.durable(),
         };
-        let behind = self.files.range(segment.sequence() + 1..);
-        let behind: Vec<_> = behind.map(|(sequence, path)| (*sequence, path.clone())).collect();
-        spare_after(self.disk, &behind, &segment, &ending)?;
-        repair::examine(&segment, &ending)?;
+        let later_segments = self.files.range(segment.sequence() + 1..);
+        let later_segments: Vec<_> =
+            later_segments.map(|(sequence, path)| (*sequence, path.clone())).collect();
+        spare_after(self.disk, &later_segments, &segment, &stream_end)?;
+        repair::examine(&segment, &stream_end)?;
         if self.is_position_unknown {
             let what = "an entry may be missing here, and no later entry shows whether one is";
-            return Err(damaged(&segment.path, file_offset(ending.offset), what));
+            return Err(damaged(&segment.path, file_offset(stream_end.offset), what));
         }
         Ok(false)
     }
@@ -310,11 +311,11 @@ impl SalvageReader<'_> {
                 return Err(format!("it continues after entry {}, not {}", state.last, self.last));
             }
             Record::Start { .. } | Record::Seal => {}
-            Record::Vote(vote) => self.found.vote = Some(Bytes::copy_from_slice(vote)),
-            Record::Committed(id) => self.found.committed = id.max(base),
+            Record::Vote(vote) => self.report.vote = Some(Bytes::copy_from_slice(vote)),
+            Record::Committed(id) => self.report.committed = id.max(base),
             Record::Truncate(id) => {
                 self.last = id;
-                (self.keep)(ReadableRecord::Truncate(id.index.max(base.index)));
+                (self.visit)(ReadableRecord::Truncate(id.index.max(base.index)));
             }
             Record::Purge(id) if id.index >= self.last.index && !self.is_position_unknown => {
                 // The entries in between came with a snapshot.
@@ -331,15 +332,15 @@ impl SalvageReader<'_> {
                 if id.index != self.last.index + 1 {
                     return Err(format!("entry {id} follows entry {}", self.last));
                 }
-                let is_other = id.index == base.index && id != base;
-                if is_other || id.index > base.index && id.term < base.term {
+                let conflicts_with_base = id.index == base.index && id != base;
+                if conflicts_with_base || id.index > base.index && id.term < base.term {
                     // No later entry belongs to the history of the base either.
                     self.last = base;
                     return Err(format!("entry {id} belongs to another history than {base}"));
                 }
                 self.last = id;
                 if id.index > base.index {
-                    (self.keep)(ReadableRecord::Entry(id, payload));
+                    (self.visit)(ReadableRecord::Entry(id, payload));
                 }
             }
         }

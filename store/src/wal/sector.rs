@@ -41,8 +41,8 @@ impl SegmentKey {
 
     /// Returns a hasher bound to a place in this segment: a sector number or an offset in the
     /// stream.
-    pub(super) fn hasher(&self, place: u32) -> Hasher {
-        Hasher::new_with_initial(self.seed ^ place)
+    pub(super) fn hasher(&self, position: u32) -> Hasher {
+        Hasher::new_with_initial(self.seed ^ position)
     }
 
     pub(super) fn stamp(&self, sector: &mut [u8], number: u32, durable: u32, fill: u16) {

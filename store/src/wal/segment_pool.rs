@@ -117,10 +117,14 @@ impl SegmentPool {
 
     /// Blocks until there is nothing to do, or the last attempt has failed.
     pub(super) fn wait_idle(&self) {
-        let works = |state: &mut State| {
+        let has_work = |state: &mut State| {
             !state.stop && (state.busy || state.lacks_spare() || !state.retired.is_empty())
         };
-        drop(self.changed.wait_while(self.lock(), works).expect("the reserve never panics locked"));
+        drop(
+            self.changed
+                .wait_while(self.lock(), has_work)
+                .expect("the reserve never panics locked"),
+        );
     }
 
     /// Returns the next segment, of at least `bytes_min`. Waits for it if it is being made, and
@@ -175,8 +179,8 @@ impl SegmentPool {
                 state.busy = false;
                 self.changed.notify_all();
                 let idle = |state: &mut State| {
-                    let content = !state.lacks_spare() || state.is_rolling_over;
-                    !state.stop && state.retired.is_empty() && content
+                    let needs_no_spare = !state.lacks_spare() || state.is_rolling_over;
+                    !state.stop && state.retired.is_empty() && needs_no_spare
                 };
                 drop(
                     self.changed.wait_while(state, idle).expect("the reserve never panics locked"),

@@ -52,7 +52,7 @@ pub(super) struct Shared {
     /// Held while sectors are written, so that a reader can tell a half-written sector from a
     /// damaged one.
     pub(super) rewriting: Mutex<()>,
-    pub(super) reserve: SegmentPool,
+    pub(super) pool: SegmentPool,
 }
 
 /// Invariants: `purged <= last`; `flushed <= last.index`; entries after `flushed` are in the cache.
@@ -105,7 +105,7 @@ impl Shared {
         self.state.lock().expect("a panic while the log is locked is a bug and ends the process")
     }
 
-    /// Hands segments that are not needed to the reserve.
+    /// Hands segments that are not needed to the segment pool.
     pub(super) fn drop_purged(&self, purged: LogId) {
         let mut retired = Vec::new();
         let mut state = self.lock();
@@ -118,7 +118,7 @@ impl Shared {
         }
         drop(state);
         if !retired.is_empty() {
-            self.reserve.retire(retired);
+            self.pool.retire(retired);
         }
     }
 }

@@ -48,7 +48,7 @@ impl Wal {
         let end = state.segments.back().map_or(0, |last| {
             u64::from(last.sequence()) * segment_bytes + u64::from(state.position)
         });
-        state.points.place(index, segment_bytes).map_or(0, |place| end.saturating_sub(place))
+        state.points.position_of(index, segment_bytes).map_or(0, |start| end.saturating_sub(start))
     }
 
     /// Bytes queued and not yet taken by the writer thread.
@@ -61,8 +61,8 @@ impl Wal {
     }
 
     pub fn remaining_space(&self) -> RemainingSpace {
-        let reserve = &self.inner.shared.reserve;
-        let (spare_ready, spare_failure) = (reserve.ready(), reserve.failure());
+        let pool = &self.inner.shared.pool;
+        let (spare_ready, spare_failure) = (pool.ready(), pool.failure());
         let state = self.lock();
         let bytes = state.segments.back().map_or(0, |segment| capacity(segment.bytes));
         let left = u64::from(bytes.saturating_sub(state.position));

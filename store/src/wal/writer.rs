@@ -29,7 +29,7 @@ const PREFETCH_ENTRIES: usize = 2;
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
     pub(super) segment: Arc<Segment>,
-    pub(super) frames: SectorBuffer,
+    pub(super) sector_buffer: SectorBuffer,
     /// State after the records written so far.
     pub(super) state: State,
     /// Checksum of the record that closed the previous segment.
@@ -47,7 +47,7 @@ pub(super) struct Writer {
 pub(super) struct WriteGroup {
     ops: Vec<WriteOp>,
     points: Vec<IndexPoint>,
-    maker: PointSampler,
+    point_sampler: PointSampler,
     /// True if segments may have become unnecessary.
     may_drop_segments: bool,
     record_bytes: u64,
@@ -60,11 +60,11 @@ pub(super) struct WriteGroup {
 
 impl WriteGroup {
     /// Continues where replay ended. The next entry may not follow the last one on disk.
-    pub(super) fn after(mut maker: PointSampler, position: u32) -> Self {
+    pub(super) fn after(mut point_sampler: PointSampler, position: u32) -> Self {
         if position == 0 {
-            maker.begin_segment();
+            point_sampler.begin_segment();
         }
-        Self { maker, ..Self::default() }
+        Self { point_sampler, ..Self::default() }
     }
 }
 
@@ -102,9 +102,9 @@ impl Writer {
     }
 
     fn write_group(&mut self, committed: Option<LogId>) -> Result<(), Fatal> {
-        self.frames.begin_group();
+        self.sector_buffer.begin_group();
         self.segment_groups += 1;
-        if self.frames.position() == 0 {
+        if self.sector_buffer.position() == 0 {
             self.begin_segment();
         }
         let ops = std::mem::take(&mut self.group.ops);
@@ -116,8 +116,8 @@ impl Writer {
             self.state.committed = id;
         }
         self.write(LastSector::Included)?;
-        if self.frames.position() >= self.segment.capacity() / USED_BEFORE_NEXT {
-            self.shared.reserve.prepare();
+        if self.sector_buffer.position() >= self.segment.capacity() / USED_BEFORE_NEXT {
+            self.shared.pool.prepare();
         }
         if injected(Bug::AcknowledgesBeforeSync) {
             self.publish();
@@ -144,7 +144,7 @@ impl Writer {
                     self.put(&Record::Truncate(*id))?;
                 }
                 self.state.last = *id;
-                self.group.maker.interrupt();
+                self.group.point_sampler.interrupt();
                 self.group.points.retain(|point| point.index <= id.index);
             }
             WriteOp::Purge(id) => {
@@ -152,7 +152,7 @@ impl Writer {
                 self.state.purged = *id;
                 if id.index >= self.state.last.index {
                     self.state.last = *id;
-                    self.group.maker.interrupt();
+                    self.group.point_sampler.interrupt();
                 }
                 self.group.may_drop_segments = true;
             }
@@ -165,7 +165,7 @@ impl Writer {
         let offset = self.put(&Record::Entry { id, payload })?;
         self.state.last = id;
         self.segment.raise_index_max(id.index);
-        let point = self.group.maker.point(id.index, self.segment.sequence(), offset);
+        let point = self.group.point_sampler.point(id.index, self.segment.sequence(), offset);
         self.group.points.extend(point);
         Ok(())
     }
@@ -173,15 +173,15 @@ impl Writer {
     /// Appends a record, in the next segment if this one is full. Returns the record's offset.
     fn put(&mut self, record: &Record<'_>) -> Result<u32, Fatal> {
         let size = record.size();
-        let used = self.frames.position() as usize;
+        let used = self.sector_buffer.position() as usize;
         if used + size + SEAL > self.segment.capacity() as usize {
             self.roll(size)?;
         }
-        if self.frames.buffered() + size > BUFFER_BYTES_MAX {
+        if self.sector_buffer.buffered() + size > BUFFER_BYTES_MAX {
             self.write(LastSector::Excluded)?;
         }
-        let offset = self.frames.position();
-        record.put(&self.segment.key, &mut self.frames);
+        let offset = self.sector_buffer.position();
+        record.put(&self.segment.key, &mut self.sector_buffer);
         self.group.record_bytes += size as u64;
         Ok(offset)
     }
@@ -189,23 +189,23 @@ impl Writer {
     /// Closes this segment and begins the next. The next segment is durable before this one is
     /// closed, and this one is durably closed before the next gets its first record.
     fn roll(&mut self, size: usize) -> Result<(), Fatal> {
-        let opening = HEADER + 64 + self.state.vote.as_ref().map_or(0, Vec::len);
-        let sectors = 2 + (opening + size + SEAL).div_ceil(PAYLOAD);
+        let start_record_bytes = HEADER + 64 + self.state.vote.as_ref().map_or(0, Vec::len);
+        let sectors = 2 + (start_record_bytes + size + SEAL).div_ceil(PAYLOAD);
         let bytes_min = ((sectors * SECTOR) as u64).next_multiple_of(SIZE_UNIT);
-        let next = self.shared.reserve.take(bytes_min).map_err(|error| {
+        let next = self.shared.pool.take(bytes_min).map_err(|error| {
             Fatal::io("create the log segment after", &self.segment.path, error)
         })?;
-        self.chain = Record::Seal.put(&self.segment.key, &mut self.frames);
+        self.chain = Record::Seal.put(&self.segment.key, &mut self.sector_buffer);
         self.write(LastSector::Included)?;
         self.sync()?;
-        let bytes = self.frames.position() - std::mem::take(&mut self.segment_start);
+        let bytes = self.sector_buffer.position() - std::mem::take(&mut self.segment_start);
         let groups = std::mem::take(&mut self.segment_groups).max(1);
         let is_bulk = u64::from(bytes) / groups >= LARGE_GROUP_BYTES;
-        self.shared.reserve.finish_roll_over(if is_bulk { Fill::Allocated } else { Fill::InSteps });
+        self.shared.pool.finish_roll_over(if is_bulk { Fill::Allocated } else { Fill::InSteps });
         self.segment.file.finish_sectors();
         self.segment = next;
-        self.frames.restart();
-        self.group.maker.begin_segment();
+        self.sector_buffer.restart();
+        self.group.point_sampler.begin_segment();
         self.group.segments += 1;
         self.group.segments_recycled += u64::from(self.segment.recycled);
         self.group.may_drop_segments = true;
@@ -216,11 +216,11 @@ impl Writer {
 
     fn begin_segment(&mut self) {
         let start = Record::Start { chain: self.chain, state: Box::new(self.state.clone()) };
-        start.put(&self.segment.key, &mut self.frames);
+        start.put(&self.segment.key, &mut self.sector_buffer);
     }
 
     fn write(&mut self, last: LastSector) -> Result<(), Fatal> {
-        let (bytes, offset) = self.frames.stamped(&self.segment.key, last);
+        let (bytes, offset) = self.sector_buffer.stamped(&self.segment.key, last);
         if !bytes.is_empty() {
             let rewriting = self.shared.rewriting.lock().expect("nothing panics while it is held");
             let result = self.segment.file.write_sectors(bytes, offset);
@@ -229,7 +229,7 @@ impl Writer {
             self.group.bytes += bytes.len() as u64;
             self.group.writes += 1;
         }
-        self.frames.written(BUFFER_BYTES_MAX);
+        self.sector_buffer.written(BUFFER_BYTES_MAX);
         Ok(())
     }
 
@@ -254,7 +254,7 @@ impl Writer {
         }
         let flushed = state.flushed;
         state.cache.evict(flushed);
-        state.position = self.frames.position();
+        state.position = self.sector_buffer.position();
         state.record_bytes += std::mem::take(&mut group.record_bytes);
         state.stats.writes += std::mem::take(&mut group.writes);
         state.stats.bytes += std::mem::take(&mut group.bytes);
@@ -295,7 +295,7 @@ impl Writer {
         state.queued_bytes = 0;
         drop(state);
         // The next segment is not needed after a failure.
-        self.shared.reserve.stop();
+        self.shared.pool.stop();
         for op in queue.into_iter().rev().chain(self.group.ops.into_iter().rev()) {
             op.complete(Err(failed.to_error()));
         }

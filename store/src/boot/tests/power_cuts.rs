@@ -96,8 +96,8 @@ fn logs(events: &[Event]) -> Vec<SimulatedDisk> {
 fn start(member: &Member, log: &SimulatedDisk) -> (LogId, Dump) {
     let member = member.copy();
     let (wal, recovered) = open_log(&log.copy());
-    adopt_snapshot(&member.places(), &wal, &recovered).unwrap();
-    let (store, _) = open(&member.places(), wal.purged(), &Member::options()).unwrap();
+    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
+    let (store, _) = open(&member.paths(), wal.purged(), &Member::options()).unwrap();
     let applied = store.applied();
     // openraft does not start without this entry.
     assert_eq!(wal.log_id(applied.index).unwrap(), Some(applied));
@@ -107,7 +107,7 @@ fn start(member: &Member, log: &SimulatedDisk) -> (LogId, Dump) {
 
 /// Copies in which a file of the new engine is missing, empty, or has only its first half on the disk.
 fn incomplete(follower: &Member) -> Vec<Member> {
-    let building = |member: &Member| member.places().db.with_extension("building");
+    let building = |member: &Member| member.paths().db.with_extension("building");
     let mut members = Vec::new();
     for file in files_below(&building(follower)) {
         let bytes = std::fs::read(building(follower).join(&file)).unwrap();
@@ -144,14 +144,14 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
 /// Returns the member's directory after each step of the installation, in order.
 fn steps(follower: &Member, file: &Path) -> Vec<(&'static str, Member)> {
     let mut steps = Vec::new();
-    let places = follower.places();
-    let received = places.snap.join(file.file_name().unwrap());
+    let paths = follower.paths();
+    let received = paths.snap.join(file.file_name().unwrap());
     std::fs::copy(file, &received).unwrap();
     steps.push(("accepted", follower.copy()));
 
-    let (before, _) = open(&places, None, &Member::options()).unwrap();
+    let (before, _) = open(&paths, None, &Member::options()).unwrap();
     let snapshot = Snapshot::open(&received, Checksum::Verify).unwrap();
-    let installation = Installation::prepare(&places, &snapshot, &Member::options()).unwrap();
+    let installation = Installation::prepare(&paths, &snapshot, &Member::options()).unwrap();
     assert_eq!(installation.store().applied(), SNAPSHOT);
     for member in incomplete(follower) {
         steps.push(("building", member));
@@ -159,7 +159,7 @@ fn steps(follower: &Member, file: &Path) -> Vec<(&'static str, Member)> {
     steps.push(("prepared", follower.copy()));
 
     let aside = follower.copy();
-    let db = aside.places().db;
+    let db = aside.paths().db;
     std::fs::rename(&db, db.with_extension("replaced")).unwrap();
     steps.push(("set aside", aside.copy()));
     std::fs::rename(db.with_extension("building"), &db).unwrap();
@@ -175,7 +175,7 @@ fn steps(follower: &Member, file: &Path) -> Vec<(&'static str, Member)> {
     store.apply(next, ApplyInput::Command(&more)).unwrap();
     store.checkpoint().unwrap();
     assert_eq!(follower.names(), ["db", "snap"]);
-    assert_eq!(open(&places, None, &Member::options()).unwrap().0.applied(), next);
+    assert_eq!(open(&paths, None, &Member::options()).unwrap().0.applied(), next);
     steps.push(("finished", done));
     steps
 }
@@ -193,9 +193,9 @@ fn a_snapshot_installation_survives_a_power_cut() {
     for tail in [2, 2 * SNAPSHOT.index] {
         let logs = logs(&installation(tail));
         assert!(logs.len() > 2, "before, purged, and with more entries");
-        for (place, log) in logs.iter().enumerate() {
+        for (position, log) in logs.iter().enumerate() {
             // The log does not matter to a new engine that is incomplete: one is enough.
-            let steps = steps.iter().filter(|(step, _)| place == 0 || *step != "building");
+            let steps = steps.iter().filter(|(step, _)| position == 0 || *step != "building");
             for (step, member) in steps {
                 let (applied, state) = start(member, log);
                 assert_eq!(applied, SNAPSHOT, "{step}, {tail} entries to remove");
@@ -213,7 +213,7 @@ fn a_log_without_a_vote_adopts_no_snapshot() {
     let store = state_at(&mut member, SNAPSHOT.index);
     member.snapshot(&store);
     let (wal, recovered) = open_log(&SimulatedDisk::new());
-    adopt_snapshot(&member.places(), &wal, &recovered).unwrap();
+    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
     assert_eq!(wal.last(), None);
     wal.close();
 }
@@ -227,7 +227,7 @@ fn a_damaged_snapshot_is_not_adopted() {
     let log = logs(&installation(2)).remove(0);
     let (wal, recovered) = open_log(&log);
     let last = wal.last();
-    adopt_snapshot(&member.places(), &wal, &recovered).unwrap();
+    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
     assert_eq!((wal.last(), last), (last, Some(entry(4, COMMITTED + 2))));
     wal.close();
 }

@@ -17,7 +17,7 @@ const FILES: [(&str, &str); 9] = [
     ("ROOT-PASSWORD", "secret"),
     ("db.mine/notes", "of the user"),
 ];
-const OF_USER: [&str; 2] = ["ROOT-PASSWORD", "db.mine"];
+const USER_FILES: [&str; 2] = ["ROOT-PASSWORD", "db.mine"];
 const PARTS: [&str; 5] = ["db", "db.damaged-1", "db.opening", "snap", "wal"];
 
 /// Returns a data directory as an earlier release has left it.
@@ -40,8 +40,8 @@ fn check_moved(path: &Path, state: &str) {
     let dir = DataDir::open(path).unwrap_or_else(|error| panic!("{state}: {error}"));
     assert_eq!(dir.identity(), Some(Identity { cluster: 0xc1, member: 0x3e }), "{state}");
     let moved = FILES.iter().filter(|(name, _)| *name != "LOCK").map(|(name, text)| {
-        let is_of_user = OF_USER.iter().any(|own| name.starts_with(own));
-        (if is_of_user { path.join(name) } else { dir.member().join(name) }, *text)
+        let is_user_file = USER_FILES.iter().any(|own| name.starts_with(own));
+        (if is_user_file { path.join(name) } else { dir.member().join(name) }, *text)
     });
     for (file, text) in moved {
         assert_eq!(fs::read_to_string(&file).ok().as_deref(), Some(text), "{state}: {file:?}");
@@ -62,8 +62,8 @@ fn moving_files_of_earlier_releases_survives_power_cuts() {
         let dir = dir_of_earlier_release();
         let member = dir.path().join("member");
         drop(layout::lock_member(dir.path()).unwrap());
-        for (place, part) in PARTS.iter().enumerate() {
-            if moved & 1 << place != 0 {
+        for (bit, part) in PARTS.iter().enumerate() {
+            if moved & 1 << bit != 0 {
                 fs::rename(dir.path().join(part), member.join(part)).unwrap();
             }
         }

@@ -42,7 +42,7 @@ impl DiskState {
         Some(self.failures.remove(at).2)
     }
 
-    pub(super) fn enter_simple(&mut self, call: Call) -> io::Result<()> {
+    pub(super) fn check_call(&mut self, call: Call) -> io::Result<()> {
         match self.count_call(call) {
             Some(Failure::Error(errno) | Failure::ShortThenError(errno)) => {
                 Err(io::Error::from_raw_os_error(errno))
@@ -54,7 +54,7 @@ impl DiskState {
     /// Fails with ENOSPC if the files must not grow by this many bytes.
     pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
         let used: u64 = self.names.values().map(|id| self.nodes[id].content.len() as u64).sum();
-        if bytes > 0 && self.capacity_bytes.is_some_and(|room| used + bytes > room) {
+        if bytes > 0 && self.capacity_bytes.is_some_and(|capacity| used + bytes > capacity) {
             return Err(io::Error::from_raw_os_error(28));
         }
         Ok(())

@@ -23,7 +23,7 @@ fn record() -> (Vec<Event>, Vec<Model>) {
 
 /// Replays the events. Calls `visit` before each event and at the end, with the last step that was
 /// acknowledged by then.
-fn moments(events: &[Event], mut visit: impl FnMut(&SimulatedDisk, usize, Option<&Event>)) {
+fn for_each_moment(events: &[Event], mut visit: impl FnMut(&SimulatedDisk, usize, Option<&Event>)) {
     let disk = SimulatedDisk::new();
     let mut acknowledged = 0;
     for event in events {
@@ -40,7 +40,7 @@ fn moments(events: &[Event], mut visit: impl FnMut(&SimulatedDisk, usize, Option
 fn acknowledged_entries_survive_every_power_cut() {
     let (events, states) = record();
     let mut cuts = 0;
-    moments(&events, |disk, acknowledged, _| {
+    for_each_moment(&events, |disk, acknowledged, _| {
         for seed in 0..6 {
             let cut = disk.power_cut(cuts);
             cuts += 1;
@@ -60,7 +60,7 @@ fn a_failed_or_interrupted_repair_loses_nothing() {
     let (events, states) = record();
     let (mut seed, mut failures) = (7, 0);
     let calls = [Call::Write, Call::Sync, Call::SyncDir, Call::Create, Call::Rename, Call::Remove];
-    moments(&events, |disk, acknowledged, event| {
+    for_each_moment(&events, |disk, acknowledged, event| {
         if !matches!(event, Some(Event::Sync { .. })) {
             return;
         }
@@ -93,7 +93,7 @@ fn a_failed_or_interrupted_repair_loses_nothing() {
 fn acknowledged_entries_survive_a_partial_write() {
     let (events, states) = record();
     let (mut cuts, mut refused) = (0, 0);
-    moments(&events, |disk, acknowledged, event| {
+    for_each_moment(&events, |disk, acknowledged, event| {
         let Some(Event::Write { node, offset, bytes }) = event else { return };
         if bytes.iter().all(|byte| *byte == 0) {
             return;
@@ -134,7 +134,7 @@ fn repeated_power_cuts_restore_no_lost_records() {
             for nth in 0..pick % 7 {
                 driver.append(1 + (pick + nth) % 5, term);
                 if nth % 3 == 1 {
-                    driver.settle();
+                    driver.wait_durable();
                 }
             }
             if pick % 5 == 0 {
@@ -142,13 +142,13 @@ fn repeated_power_cuts_restore_no_lost_records() {
                 driver.append(3, term + 1);
             }
             if pick % 4 == 1 {
-                driver.settle();
+                driver.wait_durable();
                 driver.purge(driver.state().last);
                 driver.append(4, term + 1);
             }
             driver.append(2, term + 1);
             if pick % 2 == 0 {
-                driver.settle();
+                driver.wait_durable();
             }
             let acknowledged = driver.acknowledged();
             let after = disk.power_cut(seed * 1000 + round);

@@ -12,7 +12,7 @@ fn disk_and_states() -> (SimulatedDisk, Vec<Model>) {
     let disk = SimulatedDisk::new();
     let driver = Driver::open(&disk, options(SEGMENT, 1 << 20)).unwrap();
     driver.run_script();
-    assert!(driver.settle());
+    assert!(driver.wait_durable());
     driver.wal.wait_reserve();
     let states = driver.states.lock().unwrap().clone();
     (disk.copy(), states)
@@ -40,11 +40,11 @@ fn refused(disk: &SimulatedDisk, context: &str) -> (PathBuf, u64, String) {
         assert!(copy.file(&path) == disk.file(&path), "{context}: {} changed", path.display());
     }
     assert_eq!(copy.count(Call::Write), 0, "{context}");
-    complete(error, context)
+    check_message(error, context)
 }
 
 /// Checks that the message has the file, the offset and the remedy.
-fn complete(error: Fatal, context: &str) -> (PathBuf, u64, String) {
+fn check_message(error: Fatal, context: &str) -> (PathBuf, u64, String) {
     let message = error.to_string();
     let Fatal::Damaged { path, offset, what, remedy } = error else {
         panic!("{context}: {message}")
@@ -59,7 +59,7 @@ fn complete(error: Fatal, context: &str) -> (PathBuf, u64, String) {
 fn flip_all(step: usize, pattern: impl Fn(usize, u8) -> u8) {
     let (disk, state) = disk_after_script();
     let files = segments(&disk);
-    let (mut harmless, mut noticed) = (0, 0);
+    let (mut harmless, mut detected) = (0, 0);
     for path in &files {
         let whole = disk.file(path).unwrap();
         for at in (0..whole.len()).step_by(step) {
@@ -79,15 +79,15 @@ fn flip_all(step: usize, pattern: impl Fn(usize, u8) -> u8) {
                 Err(error) => {
                     assert_eq!(damaged.count(Call::Write), 0, "{context}");
                     assert!(damaged.file(path).unwrap() == content, "{context}: changed");
-                    let (named, offset, what) = complete(error, &context);
+                    let (named, offset, what) = check_message(error, &context);
                     assert_eq!(&named, path, "{context}");
                     assert_eq!(offset / 512, at as u64 / 512, "{context}: {what}");
-                    noticed += 1;
+                    detected += 1;
                 }
             }
         }
     }
-    assert!(noticed * step > 5000, "{noticed} noticed, {harmless} harmless");
+    assert!(detected * step > 5000, "{detected} noticed, {harmless} harmless");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_zeroed_byte_is_detected_or_harmless() {
 fn a_lost_sector_is_detected_unless_it_is_the_last() {
     let (disk, state) = disk_after_script();
     let files = segments(&disk);
-    let mut quiet = 0;
+    let mut undetected = 0;
     for path in &files {
         let whole = disk.file(path).unwrap();
         for sector in 1..whole.len() / 512 {
@@ -120,7 +120,7 @@ fn a_lost_sector_is_detected_unless_it_is_the_last() {
             damaged.set_file(path, content);
             match contents(&damaged.copy()) {
                 Ok(found) if found == state => {}
-                Ok(_) => quiet += 1,
+                Ok(_) => undetected += 1,
                 Err(_) => {
                     let context = format!("{} sector {sector}", path.display());
                     let (named, offset, _) = refused(&damaged, &context);
@@ -130,7 +130,7 @@ fn a_lost_sector_is_detected_unless_it_is_the_last() {
         }
     }
     // The last group of the script has four entries: at most three sectors.
-    assert!(quiet <= 3, "{quiet} lost sectors went without notice");
+    assert!(undetected <= 3, "{undetected} lost sectors went without notice");
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn a_segment_with_a_zeroed_end_never_mixes_states() {
                 // Only the mark of the last sector is lost, or bytes after the end of the log.
                 Ok(found) => assert!(found == states[states.len() - 1], "{context}"),
                 Err(error) => {
-                    let (named, offset, _) = complete(error, &context);
+                    let (named, offset, _) = check_message(error, &context);
                     // A sector whose mark is only partly zeroed is still valid, so the damage
                     // begins in the next one.
                     let first = (from as u64 + 5) / 512;
@@ -272,7 +272,7 @@ fn a_segment_of_an_invalid_size_is_detected() {
 
 /// Returns the error for a log with valid checksums, but with contents that kvd never writes.
 /// `change` gets the record of its only entry, from its length field up to the payload.
-fn refusal(change: impl Fn(&mut [u8])) -> String {
+fn open_error(change: impl Fn(&mut [u8])) -> String {
     const PAYLOAD: &[u8] = b"payload";
     let disk = SimulatedDisk::new();
     let fixture = open(&disk).unwrap();
@@ -292,15 +292,15 @@ fn refusal(change: impl Fn(&mut [u8])) -> String {
 
 #[test]
 fn cve_2020_15106_an_invalid_record_length_is_an_error() {
-    assert_eq!(refusal(|_| {}), "it is opened");
-    let said = refusal(|entry| entry[..4].fill(0xff));
-    assert!(said.contains("has the impossible length of 4294967295 bytes"), "{said}");
+    assert_eq!(open_error(|_| {}), "it is opened");
+    let message = open_error(|entry| entry[..4].fill(0xff));
+    assert!(message.contains("has the impossible length of 4294967295 bytes"), "{message}");
 }
 
 #[test]
 fn cve_2020_15112_an_invalid_entry_index_is_an_error() {
-    for place in [0, 2, u64::MAX] {
-        let said = refusal(|entry| entry[13..].copy_from_slice(&place.to_le_bytes()));
-        assert!(said.contains("damaged"), "{said}");
+    for index in [0, 2, u64::MAX] {
+        let message = open_error(|entry| entry[13..].copy_from_slice(&index.to_le_bytes()));
+        assert!(message.contains("damaged"), "{message}");
     }
 }

@@ -132,9 +132,9 @@ fn a_full_disk_is_reported_before_the_log_fails() {
         log.wal.wait_reserve();
         next += 1;
     }
-    let room = log.wal.remaining_space();
-    assert!(room.bytes_left_in_segment > SEGMENT / 2, "{room:?}");
-    assert!(room.spare_failure.is_some(), "{room:?}");
+    let space = log.wal.remaining_space();
+    assert!(space.bytes_left_in_segment > SEGMENT / 2, "{space:?}");
+    assert!(space.spare_failure.is_some(), "{space:?}");
     // A failed attempt frees its space.
     log.wal.retry_reserve();
     assert!(!log.wal.wait_reserve());

@@ -16,12 +16,12 @@ fn the_bytes_of_format_1() {
     assert_eq!(header[508..], crc32fast::hash(&header[..508]).to_le_bytes());
 
     let key = SegmentKey::new(0x1122_3344_5566_7788, 3);
-    let mut frames = SectorBuffer::resume(0, &[]);
-    frames.begin_group();
+    let mut sector_buffer = SectorBuffer::resume(0, &[]);
+    sector_buffer.begin_group();
     let state = Box::new(State { vote: Some(b"v".to_vec()), ..State::default() });
-    Record::Start { chain: 7, state }.put(&key, &mut frames);
-    Record::Entry { id: id(2, 9), payload: b"payload" }.put(&key, &mut frames);
-    let (bytes, offset) = frames.stamped(&key, LastSector::Included);
+    Record::Start { chain: 7, state }.put(&key, &mut sector_buffer);
+    Record::Entry { id: id(2, 9), payload: b"payload" }.put(&key, &mut sector_buffer);
+    let (bytes, offset) = sector_buffer.stamped(&key, LastSector::Included);
     assert_eq!((bytes.len(), offset), (SECTOR, 512));
     assert_eq!(bytes[4..9], [54, 0, 0, 0, 1], "Start: length and kind");
     assert_eq!(bytes[9..13], [7, 0, 0, 0], "chain");
@@ -94,10 +94,10 @@ fn records_with_an_entry_0_of_a_term_are_refused() {
 /// True if the written bytes are decoded as the same record.
 fn is_read_back(record: &Record<'_>) -> bool {
     let key = SegmentKey::new(1, 1);
-    let mut frames = SectorBuffer::resume(0, &[]);
-    frames.begin_group();
-    record.put(&key, &mut frames);
-    let (bytes, _) = frames.stamped(&key, LastSector::Included);
+    let mut sector_buffer = SectorBuffer::resume(0, &[]);
+    sector_buffer.begin_group();
+    record.put(&key, &mut sector_buffer);
+    let (bytes, _) = sector_buffer.stamped(&key, LastSector::Included);
     decode(&key, &bytes[..record.size()], 0).is_ok_and(|decoded| decoded.record == *record)
 }
 

@@ -119,7 +119,7 @@ impl Driver {
     }
 
     /// Waits until everything so far is durable. Returns false if the log has failed.
-    pub(super) fn settle(&self) -> bool {
+    pub(super) fn wait_durable(&self) -> bool {
         let flushed = self.wal.wait_flushed(self.state().last.index);
         flushed && self.fatals.lock().unwrap().is_empty()
     }
@@ -134,41 +134,41 @@ impl Driver {
         self.vote("first vote");
         for _ in 0..4 {
             self.append(3, 1);
-            self.settle();
+            self.wait_durable();
         }
         // No wait between the calls, so that the writer thread puts them into groups.
         for _ in 0..6 {
             self.append(5, 1);
             self.vote("second vote");
         }
-        self.settle();
+        self.wait_durable();
         self.truncate_after(30);
         self.append(12, 2);
-        self.settle();
+        self.wait_durable();
         self.wal.save_committed(id(1, 20));
         self.append(20, 2);
-        self.settle();
+        self.wait_durable();
         self.purge(id(1, 25));
         self.append(1, 2);
-        self.settle();
+        self.wait_durable();
         self.wal.wait_reserve();
         self.append(30, 3);
-        self.settle();
+        self.wait_durable();
         self.append_large(5000, 3);
         self.append(10, 3);
-        self.settle();
+        self.wait_durable();
         let last = self.state().last.index;
         self.truncate_after(last - 4);
         self.vote("third vote");
         self.append(25, 4);
-        self.settle();
+        self.wait_durable();
         self.purge(id(3, 70));
         self.append(2, 5);
-        self.settle();
+        self.wait_durable();
         self.wal.wait_reserve();
         for _ in 0..10 {
             self.append(4, 5);
-            self.settle();
+            self.wait_durable();
         }
     }
 }

@@ -19,7 +19,7 @@ enum Step {
     Truncate(u64),
     Purge(u64),
     PurgeBeyond(u64),
-    Settle,
+    WaitDurable,
     Check,
     Close,
     Kill,
@@ -35,7 +35,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0u64..16).prop_map(Step::Truncate),
         2 => (0u64..17).prop_map(Step::Purge),
         1 => (1u64..50).prop_map(Step::PurgeBeyond),
-        3 => Just(Step::Settle),
+        3 => Just(Step::WaitDurable),
         2 => Just(Step::Check),
         1 => Just(Step::Close),
         1 => Just(Step::Kill),
@@ -63,7 +63,7 @@ fn check(driver: &Driver) {
     }
 }
 
-fn share(model: &Model, sixteenths: u64) -> u64 {
+fn index_at_fraction(model: &Model, sixteenths: u64) -> u64 {
     let (from, to) = (model.purged.index, model.last.index);
     from + (to - from) * sixteenths / 16
 }
@@ -77,9 +77,9 @@ fn run_step(driver: &Driver, step: &Step) {
         Step::Large(bytes) => driver.append_large(*bytes, model.last.term.max(1)),
         Step::Vote(byte) => driver.vote(vec![*byte; usize::from(*byte) % 50]),
         Step::Committed => driver.wal.save_committed(model.last),
-        Step::Truncate(sixteenths) => driver.truncate_after(share(&model, *sixteenths)),
+        Step::Truncate(sixteenths) => driver.truncate_after(index_at_fraction(&model, *sixteenths)),
         Step::Purge(sixteenths) => {
-            let index = share(&model, *sixteenths);
+            let index = index_at_fraction(&model, *sixteenths);
             if index > model.purged.index {
                 let id = driver.wal.log_id(index).unwrap().unwrap();
                 driver.purge(id);
@@ -88,7 +88,7 @@ fn run_step(driver: &Driver, step: &Step) {
         Step::PurgeBeyond(by) => {
             driver.purge(id(model.last.term + 1, model.last.index + by));
         }
-        Step::Settle => assert!(driver.settle()),
+        Step::WaitDurable => assert!(driver.wait_durable()),
         Step::Check => check(driver),
         Step::Close | Step::Kill | Step::PowerCut(_) => unreachable!("handled by the caller"),
     }
@@ -130,7 +130,7 @@ fn run_steps(steps: &[Step], cache_bytes: usize) {
         driver = Driver::open(&disk, options(SEGMENT, cache_bytes)).unwrap();
         check(&driver);
     }
-    assert!(driver.settle());
+    assert!(driver.wait_durable());
     check(&driver);
     driver.wal.close();
     assert_eq!(contents(&disk.power_cut(3)).unwrap(), driver.state());
@@ -159,7 +159,7 @@ fn append(count: u64, newer: bool) -> Step {
 /// Found by the random histories.
 #[test]
 fn a_truncation_in_one_group_with_the_entries_it_removes() {
-    run_steps(&[append(4, false), Step::Truncate(4), append(1, true), Step::Settle], 0);
+    run_steps(&[append(4, false), Step::Truncate(4), append(1, true), Step::WaitDurable], 0);
 }
 
 /// Found by the random histories: reads returned the truncated entry.
@@ -168,11 +168,11 @@ fn entries_after_a_truncation_and_a_restart() {
     for end in [Step::Kill, Step::Close] {
         let steps = [
             append(12, false),
-            Step::Settle,
+            Step::WaitDurable,
             Step::Truncate(2),
             end,
             Step::Large(3899),
-            Step::Settle,
+            Step::WaitDurable,
             Step::Check,
         ];
         run_steps(&steps, 0);
@@ -184,10 +184,10 @@ fn entries_after_a_truncation_and_a_restart() {
 fn a_purge_of_all_entries_before_restarts() {
     let steps = [
         append(27, true),
-        Step::Settle,
+        Step::WaitDurable,
         Step::Truncate(9),
         append(35, false),
-        Step::Settle,
+        Step::WaitDurable,
         Step::Purge(16),
         append(26, true),
         Step::Close,
@@ -210,7 +210,7 @@ fn a_purge_of_all_entries_before_restarts() {
         append(12, false),
         Step::Check,
         Step::Kill,
-        Step::Settle,
+        Step::WaitDurable,
     ];
     run_steps(&steps, 1000);
 }

@@ -68,8 +68,8 @@ fn only_damage_after_the_applied_entry_ends_the_salvage() {
         // The lost sector held more than one entry and fewer than twelve. If the header is lost, no
         // later group of the file can be found.
         assert_eq!(salvaged(&disk, id(1, last + 1), log), last + 1);
-        let behind = if at == 0 { last + 12 } else { LAST };
-        assert_eq!(salvaged(&disk, id(1, last + 12), log), behind);
+        let expected_last = if at == 0 { last + 12 } else { LAST };
+        assert_eq!(salvaged(&disk, id(1, last + 12), log), expected_last);
         assert_eq!(salvaged(&disk, id(1, LAST - 5), log), LAST);
     }
     disk.remove(&path).unwrap();
