@@ -39,8 +39,8 @@ impl Failure {
         Self { is_in_use, ..Self::new(Exit::Error, error.to_string()) }
     }
 
-    pub(crate) fn with_etcdutl_message(self, words: impl Into<String>) -> Self {
-        Self { etcdutl_message: Some(words.into()), ..self }
+    pub(crate) fn with_etcdutl_message(self, message: impl Into<String>) -> Self {
+        Self { etcdutl_message: Some(message.into()), ..self }
     }
 
     /// Returns the error for files that cannot be read or are damaged.
@@ -49,11 +49,12 @@ impl Failure {
             return Self::new(Exit::Error, fatal.to_string().trim_end_matches('.'));
         };
         // etcdutl checks whether a file exists before it opens it.
-        let operation_there = if source.kind() == ErrorKind::NotFound { "stat" } else { operation };
-        let original =
-            format!("{operation_there} {}: {}", path.display(), text::without_errno(source));
+        let etcdutl_operation =
+            if source.kind() == ErrorKind::NotFound { "stat" } else { operation };
+        let etcdutl_message =
+            format!("{etcdutl_operation} {}: {}", path.display(), text::without_errno(source));
         Self::new(Exit::Error, io_error_message(operation, path, source))
-            .with_etcdutl_message(original)
+            .with_etcdutl_message(etcdutl_message)
     }
 }
 

@@ -45,10 +45,12 @@ impl Format {
     pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
         let known = [Self::Simple, Self::Fields, Self::Json, Self::Table, Self::Protobuf];
         known.into_iter().find(|format| format.name() == name).ok_or_else(|| {
-            let words = "unsupported output format";
-            let message =
-                format!("{words} {name:?}; pass --write-out={}", Self::list(&ANSWER_FORMATS));
-            Failure::new(Exit::BadFeature, message).with_etcdutl_message(words)
+            let etcdutl_message = "unsupported output format";
+            let message = format!(
+                "{etcdutl_message} {name:?}; pass --write-out={}",
+                Self::list(&ANSWER_FORMATS)
+            );
+            Failure::new(Exit::BadFeature, message).with_etcdutl_message(etcdutl_message)
         })
     }
 
@@ -66,9 +68,9 @@ impl Format {
         if supported.contains(&self) {
             return Ok(self);
         }
-        let words = format!("{} not supported as output format", self.name());
-        let message = format!("{words}; pass --write-out={}", Self::list(supported));
-        Err(Failure::new(Exit::BadFeature, message).with_etcdutl_message(words))
+        let etcdutl_message = format!("{} not supported as output format", self.name());
+        let message = format!("{etcdutl_message}; pass --write-out={}", Self::list(supported));
+        Err(Failure::new(Exit::BadFeature, message).with_etcdutl_message(etcdutl_message))
     }
 
     /// Returns the names of the formats, as in "a, b or c".

@@ -36,7 +36,7 @@ use crate::program::ProgramName;
 /// Default of `--timeout` in etcdutl.
 const ETCDUTL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts while a process uses the files.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
@@ -59,15 +59,15 @@ fn run() -> Result<(), Failure> {
         let Some(command) = cli.command else {
             return print::page(&Cli::command().render_help().to_string());
         };
-        let patience = cli.timeout.unwrap_or(match ProgramName::current() {
+        let timeout = cli.timeout.unwrap_or(match ProgramName::current() {
             ProgramName::Kvutl => Duration::from_nanos(1),
             ProgramName::Etcdutl => ETCDUTL_TIMEOUT,
         });
         match command.run(&cli.write_out) {
             Err(Failure { is_in_use: true, .. })
-                if patience.is_zero() || begun.elapsed() < patience =>
+                if timeout.is_zero() || begun.elapsed() < timeout =>
             {
-                std::thread::sleep(LOOK_AGAIN_AFTER);
+                std::thread::sleep(RETRY_INTERVAL);
             }
             done => return done,
         }
@@ -99,7 +99,7 @@ fn usage_failure(error: &clap::Error) -> Failure {
     }
     let failure = Failure::new(Exit::Error, format!("{}; see 'kvutl --help'", why.join("; ")));
     match etcdutl_message(error) {
-        Some(words) => failure.with_etcdutl_message(words),
+        Some(message) => failure.with_etcdutl_message(message),
         None => failure,
     }
 }

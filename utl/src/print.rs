@@ -72,15 +72,15 @@ pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
 
 /// Operations that take less time show no progress.
 const SHOW_AFTER: Duration = Duration::from_secs(1);
-const LINES_EVERY: Duration = Duration::from_secs(10);
-const FRAMES_EVERY: Duration = Duration::from_millis(100);
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+const FRAME_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Progress of an operation. Dropping it removes the bar.
 pub(crate) struct Progress {
     what: String,
     next: Instant,
     bar: Option<ProgressBar>,
-    /// True once a line was written or [`LINES_EVERY`] has passed: each further step is printed,
+    /// True once a line was written or [`LINE_INTERVAL`] has passed: each further step is printed,
     /// too.
     is_long: bool,
     began: Instant,
@@ -107,15 +107,15 @@ impl Progress {
         }
         let total = total.max(done);
         if !stderr().is_terminal() {
-            (self.next, self.is_long) = (now + LINES_EVERY, true);
+            (self.next, self.is_long) = (now + LINE_INTERVAL, true);
             let percent = done * 100 / total.max(1);
             note(&format!("{}: {percent} % ({})", self.what, humanize_bytes(done)));
             return;
         }
-        self.next = now + FRAMES_EVERY;
+        self.next = now + FRAME_INTERVAL;
         let bar = self.bar.get_or_insert_with(|| {
-            let form = "{msg} {wide_bar} {percent} %  {binary_bytes_per_sec}  {eta} left";
-            let style = ProgressStyle::with_template(form).expect("the template is one");
+            let template = "{msg} {wide_bar} {percent} %  {binary_bytes_per_sec}  {eta} left";
+            let style = ProgressStyle::with_template(template).expect("the template is one");
             ProgressBar::new(total).with_style(style).with_message(self.what.clone())
         });
         bar.set_length(total);
@@ -127,12 +127,12 @@ impl Progress {
         self.finish();
         self.what = what;
         self.next = Instant::now() + SHOW_AFTER;
-        self.is_long |= self.began.elapsed() > LINES_EVERY;
+        self.is_long |= self.began.elapsed() > LINE_INTERVAL;
         if stderr().is_terminal() {
             let style = ProgressStyle::with_template("{spinner} {msg}  {elapsed}");
             let bar = ProgressBar::new_spinner().with_message(self.what.clone());
             let bar = bar.with_style(style.expect("the template is one"));
-            bar.enable_steady_tick(FRAMES_EVERY);
+            bar.enable_steady_tick(FRAME_INTERVAL);
             self.bar = Some(bar);
         } else if self.is_long {
             note(&self.what);

@@ -15,14 +15,14 @@ pub(crate) struct StopSignal(Arc<AtomicBool>);
 
 impl StopSignal {
     pub(crate) fn register_handlers() -> Result<Self, Failure> {
-        let came = Arc::new(AtomicBool::new(false));
+        let received = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM, SIGHUP] {
-            let impatient = flag::register_conditional_default(signal, came.clone());
-            impatient.and_then(|_| flag::register(signal, came.clone())).map_err(|error| {
-                Failure::new(Exit::Error, format!("cannot handle signals: {error}"))
-            })?;
+            let exit_on_second = flag::register_conditional_default(signal, received.clone());
+            exit_on_second.and_then(|_| flag::register(signal, received.clone())).map_err(
+                |error| Failure::new(Exit::Error, format!("cannot handle signals: {error}")),
+            )?;
         }
-        Ok(Self(came))
+        Ok(Self(received))
     }
 
     pub(crate) fn is_received(&self) -> bool {

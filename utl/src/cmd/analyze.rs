@@ -49,45 +49,45 @@ pub(crate) struct Analyze {
 impl Analyze {
     pub(super) fn run(self, write_out: &str) -> Result<(), Failure> {
         let format = Format::parse(write_out)?.require_one_of(&[Format::Simple, Format::Json])?;
-        let mut tally = PrefixCounter::new(self.prefix.as_bytes(), self.depth, self.top);
+        let mut counter = PrefixCounter::new(self.prefix.as_bytes(), self.depth, self.top);
         let progress = Progress::of_unknown_length(format!("reading {}", self.source.display()));
         let counted = if self.source.is_dir() {
             let dir = member::open(&self.source)?;
             let log = Log::expect(&dir)?;
-            count(&member::state(&dir, &log)?.snapshot_source(), &mut tally)
+            count(&member::state(&dir, &log)?.snapshot_source(), &mut counter)
         } else {
             Snapshot::open(&self.source, Checksum::VerifyIfThere)
-                .and_then(|file| count(&file, &mut tally))
+                .and_then(|file| count(&file, &mut counter))
         };
         drop(progress);
         counted.map_err(|fatal| Failure::of_files(&fatal))?;
-        let found = AnalyzeAnswer::new(tally, self.top);
+        let answer = AnalyzeAnswer::new(counter, self.top);
         print::data(&match format {
             Format::Json => {
-                serde_json::to_string(&found).expect("numbers and texts are always JSON") + "\n"
+                serde_json::to_string(&answer).expect("numbers and texts are always JSON") + "\n"
             }
-            _ => found.text(),
+            _ => answer.text(),
         })
     }
 }
 
-fn count(source: &impl Source, tally: &mut PrefixCounter) -> Result<(), Fatal> {
-    let mut failed = Ok(());
+fn count(source: &impl Source, counter: &mut PrefixCounter) -> Result<(), Fatal> {
+    let mut result = Ok(());
     source.changes(&mut |change| {
-        failed = add(&change, tally);
-        match failed {
+        result = add(&change, counter);
+        match result {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }
     })?;
-    failed
+    result
 }
 
-fn add(change: &Change<'_>, tally: &mut PrefixCounter) -> Result<(), Fatal> {
+fn add(change: &Change<'_>, counter: &mut PrefixCounter) -> Result<(), Fatal> {
     let at = change.revision.main;
     let kv = KeyValue::decode(change.value)
         .map_err(|_| Fatal::Engine(format!("revision {at} holds no key and value")))?;
-    tally.add(at, &kv.key, (!change.tombstone).then_some(kv.value.len()));
+    counter.add(at, &kv.key, (!change.tombstone).then_some(kv.value.len()));
     Ok(())
 }
 
@@ -102,8 +102,8 @@ struct AnalyzeAnswer {
 }
 
 impl AnalyzeAnswer {
-    fn new(tally: PrefixCounter, top: usize) -> Self {
-        let (revision, mut prefixes, largest_values) = tally.into_parts();
+    fn new(counter: PrefixCounter, top: usize) -> Self {
+        let (revision, mut prefixes, largest_values) = counter.into_parts();
         let mut total = PrefixCounts::default();
         prefixes.iter().for_each(|group| total.add(group));
         prefixes.sort_by(|one, other| {
@@ -190,7 +190,7 @@ struct PrefixCounter {
     top: usize,
     revision: i64,
     groups: Vec<PrefixCounts>,
-    numbers: HashMap<Vec<u8>, u32>,
+    group_numbers: HashMap<Vec<u8>, u32>,
     /// Live versions by the hash of the key: collisions are not to be expected among a million
     /// keys.
     live: HashMap<u64, LiveVersion>,
@@ -206,7 +206,7 @@ impl PrefixCounter {
             top,
             revision: 1,
             groups: Vec::new(),
-            numbers: HashMap::new(),
+            group_numbers: HashMap::new(),
             live: HashMap::new(),
             hasher: RandomState::new(),
             largest: BTreeSet::new(),
@@ -239,10 +239,10 @@ impl PrefixCounter {
         group.live_bytes += bytes;
         group.largest_value_bytes = group.largest_value_bytes.max(value_bytes as u64);
         self.live.insert(hash, LiveVersion { bytes, group: number });
-        self.note_large(revision, key, value_bytes as u64);
+        self.record_large_value(revision, key, value_bytes as u64);
     }
 
-    fn note_large(&mut self, revision: i64, key: &[u8], value_bytes: u64) {
+    fn record_large_value(&mut self, revision: i64, key: &[u8], value_bytes: u64) {
         let smallest = self.largest.last().map(|Reverse(large)| large.value_bytes);
         if self.largest.len() >= self.top && smallest.is_none_or(|smallest| value_bytes <= smallest)
         {
@@ -257,7 +257,7 @@ impl PrefixCounter {
 
     fn group_of(&mut self, key: &[u8]) -> u32 {
         let prefix = &key[..levels_end(key, self.prefix.len(), self.depth)];
-        if let Some(number) = self.numbers.get(prefix) {
+        if let Some(number) = self.group_numbers.get(prefix) {
             return *number;
         }
         let (prefix, name) = match prefix {
@@ -265,12 +265,12 @@ impl PrefixCounter {
             [] => (prefix, TOP_LEVEL.into()),
             _ => (prefix, String::from_utf8_lossy(prefix)),
         };
-        if let Some(number) = self.numbers.get(prefix) {
+        if let Some(number) = self.group_numbers.get(prefix) {
             return *number;
         }
         let number = self.groups.len() as u32;
         self.groups.push(PrefixCounts { prefix: name.into_owned(), ..PrefixCounts::default() });
-        self.numbers.insert(prefix.to_vec(), number);
+        self.group_numbers.insert(prefix.to_vec(), number);
         number
     }
 
@@ -303,13 +303,13 @@ mod tests {
 
     #[test]
     fn old_versions_count_as_history() {
-        let mut tally = PrefixCounter::new(b"", 1, 2);
-        tally.add(2, b"a/1", Some(100));
-        tally.add(3, b"a/1", Some(10));
-        tally.add(4, b"b/1", Some(50));
-        tally.add(5, b"b/1", None);
-        tally.add(6, b"c", Some(70));
-        let (revision, groups, largest) = tally.into_parts();
+        let mut counter = PrefixCounter::new(b"", 1, 2);
+        counter.add(2, b"a/1", Some(100));
+        counter.add(3, b"a/1", Some(10));
+        counter.add(4, b"b/1", Some(50));
+        counter.add(5, b"b/1", None);
+        counter.add(6, b"c", Some(70));
+        let (revision, groups, largest) = counter.into_parts();
         let group =
             |prefix: &str, keys, versions, live_bytes, history_bytes, largest| PrefixCounts {
                 prefix: prefix.into(),

@@ -73,10 +73,10 @@ pub(super) struct Report {
     pub(super) is_log_sound: bool,
     /// True if the log can be read, but has an entry that cannot be decoded.
     #[serde(skip)]
-    pub(super) is_log_newer: bool,
+    pub(super) has_undecodable_entry: bool,
     /// True if the engine has the state that snapshot and log lead to, or will be built from them.
     #[serde(skip)]
-    pub(super) is_engine_right: bool,
+    pub(super) is_engine_consistent: bool,
     /// True if the engine ends before the log begins: a killed member had newer rows in memory.
     #[serde(skip)]
     is_engine_old: bool,
@@ -193,7 +193,7 @@ fn check_log(dir: &DataDir, report: &mut Report) -> Option<Log> {
         Err(what) => Err(undecodable_entry(id, &what)),
     });
     if let Err(Failure { message, .. }) = read {
-        report.is_log_newer = true;
+        report.has_undecodable_entry = true;
         report.add_finding(message, false);
         return None;
     }
@@ -235,12 +235,12 @@ fn read_snapshot(path: &std::path::Path, named: LogId) -> Result<(), Fatal> {
 
 /// Reads all rows that belong to the state.
 fn check_engine(dir: &DataDir, report: &mut Report) -> Option<Arc<Store>> {
-    let looked = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
-    if matches!(looked, Err(OpenError::OtherFormat)) {
+    let opened = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
+    if matches!(opened, Err(OpenError::OtherFormat)) {
         report.has_other_format = true;
         return None;
     }
-    let read = looked.map_err(Fatal::from).and_then(|store| {
+    let read = opened.map_err(Fatal::from).and_then(|store| {
         if let Some(store) = &store {
             store.snapshot_source().rows().try_for_each(|row| row.map(drop))?;
         }
@@ -276,7 +276,7 @@ fn compare(
         // The entries between them are only in a snapshot file. A killed member may leave its files
         // like this.
         match member::from_snapshot(dir, log, u64::MAX) {
-            Ok(_) => (report.is_engine_old, report.is_engine_right) = (true, true),
+            Ok(_) => (report.is_engine_old, report.is_engine_consistent) = (true, true),
             Err(fatal) => {
                 let first = log.purged().index + 1;
                 let end = applied.index;
@@ -306,8 +306,8 @@ fn compare(
         report.add_finding(what, true);
         return Ok(());
     }
-    // A member that is killed before it has installed a received snapshot file continues without
-    // it, so newer files are ignored.
+    // A member may be killed before it has installed a received snapshot file. The log does not
+    // lead from the engine to such a file, so the comparison ignores it.
     let upto = applied.index.max(log.last().index);
     let expected = match member::from_snapshot(dir, log, upto) {
         Ok(expected) => expected,
@@ -321,7 +321,7 @@ fn compare(
     log.replay(&expected, upto)?;
     log.replay(engine, upto)?;
     match boot::difference(engine, &expected) {
-        Ok(None) => report.is_engine_right = true,
+        Ok(None) => report.is_engine_consistent = true,
         Ok(Some(what)) => {
             let what =
                 format!("{db} differs from the state that snapshot and log lead to in {what}");

@@ -35,51 +35,51 @@ impl Defrag {
     pub(super) fn run(self) -> Result<(), Failure> {
         let name = self.data_dir.display();
         let failed = |failure: Failure| {
-            let words = format!("Failed to defragment etcd data[{name}] ({})", failure.message);
-            failure.with_etcdutl_message(words)
+            let message = format!("Failed to defragment etcd data[{name}] ({})", failure.message);
+            failure.with_etcdutl_message(message)
         };
         let dir = member::open_to_write(&self.data_dir).map_err(failed)?;
-        let places = StatePaths::of(&dir);
-        let before = allocated_bytes(&places.db);
+        let paths = StatePaths::of(&dir);
+        let before = allocated_bytes(&paths.db);
         let options = boot::Options {
             store: StoreOptions::default(),
             engine: Default::default(),
             stall: Duration::MAX,
         };
-        let broken = |fatal: Fatal| failed(Failure::of_files(&fatal));
-        let looked = boot::open_engine_read_only(&places.db, StoreOptions::default());
-        let is_done = match looked {
+        let file_failure = |fatal: Fatal| failed(Failure::of_files(&fatal));
+        let opened = boot::open_engine_read_only(&paths.db, StoreOptions::default());
+        let has_engine = match opened {
             Err(OpenError::OtherFormat) => {
                 let log = Log::expect(&dir).map_err(failed)?;
                 rebuild(&dir, &log).map_err(failed)?;
                 true
             }
-            looked => {
-                if let Some(store) = looked.map_err(|error| broken(error.into()))? {
+            opened => {
+                if let Some(store) = opened.map_err(|error| file_failure(error.into()))? {
                     let sizes = store.sizes();
                     let needed = sizes.live_bytes + sizes.history_bytes;
                     check_free_space(dir.path(), needed).map_err(|error| failed(error.into()))?;
                 }
                 let _progress = Progress::of_unknown_length(format!("rewriting {name}"));
-                boot::compact(&places, &options).map_err(broken)?
+                boot::compact(&paths, &options).map_err(file_failure)?
             }
         };
         if ProgramName::current() == ProgramName::Etcdutl {
-            let after = allocated_bytes(&places.db);
+            let after = allocated_bytes(&paths.db);
             let fields = [
-                ("path", places.db.display().to_string().into()),
+                ("path", paths.db.display().to_string().into()),
                 ("current-db-size-bytes", after.into()),
                 ("current-db-size", humanize_bytes(after).into()),
             ];
             etcdutl_log("backend/backend.go:602", "finished defragmenting directory", &fields);
             return Ok(());
         }
-        if !is_done {
+        if !has_engine {
             let message = format!("{name} has no db/; the next start of kvd builds it");
             return Err(Failure::new(Exit::Error, message));
         }
-        let after = allocated_bytes(&places.db);
+        let after = allocated_bytes(&paths.db);
         let (before, after) = (humanize_bytes(before), humanize_bytes(after));
-        print::page(&format!("{} took {before} and takes {after}", places.db.display()))
+        print::page(&format!("{} took {before} and takes {after}", paths.db.display()))
     }
 }

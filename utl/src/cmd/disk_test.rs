@@ -52,7 +52,7 @@ impl DiskTest {
     pub(super) fn run(self, write_out: &str) -> Result<(), Failure> {
         let format = Format::parse(write_out)?.require_one_of(&[Format::Simple, Format::Json])?;
         // Fails if a running member uses the directory.
-        let _unused = match DataDir::version_file(&self.dir).exists() {
+        let _lock = match DataDir::version_file(&self.dir).exists() {
             true => Some(member::open(&self.dir)?),
             false => None,
         };
@@ -102,10 +102,10 @@ fn measure(dir: &Path, time: Duration, stop: &StopSignal) -> Result<DiskTestResu
     let (log, _) = opened.map_err(|fatal| Failure::of_files(&fatal).message)?;
     log.wait_reserve();
     let mut writer = Writer { log, last: 0 };
-    let alone = writer.write(1, time / 2, stop)?;
-    let together = writer.write(CLIENTS, time / 2, stop)?;
+    let single_client = writer.write(1, time / 2, stop)?;
+    let many_clients = writer.write(CLIENTS, time / 2, stop)?;
     writer.log.close();
-    Ok(DiskTestResult::new(alone, together))
+    Ok(DiskTestResult::new(single_client, many_clients))
 }
 
 /// Duration of each round.
@@ -181,31 +181,32 @@ struct DiskTestResult {
 }
 
 impl DiskTestResult {
-    /// `alone` and `together` are the durations of the rounds with one client and with many.
-    fn new(mut alone: RoundDurations, together: RoundDurations) -> Self {
+    /// The arguments are the durations of the rounds with one client and with many.
+    fn new(mut single_client: RoundDurations, many_clients: RoundDurations) -> Self {
         let rate = |rounds: &RoundDurations, puts: usize| {
             let seconds = rounds.iter().sum::<Duration>().as_secs_f64();
             ((rounds.len() * puts) as f64 / seconds.max(1e-9)) as u64
         };
         let mut histogram = vec![0; BAR_COUNT];
-        for took in &alone {
+        for took in &single_client {
             let bar = (0..BAR_COUNT - 1).find(|bar| us(*took) <= FIRST_BAR_US << bar);
             histogram[bar.unwrap_or(BAR_COUNT - 1)] += 1;
         }
-        alone.sort();
-        let part = |part: f64| {
-            let at = ((alone.len() as f64 * part) as usize).min(alone.len().saturating_sub(1));
-            alone.get(at).copied().unwrap_or_default()
+        single_client.sort();
+        let percentile = |fraction: f64| {
+            let at = ((single_client.len() as f64 * fraction) as usize)
+                .min(single_client.len().saturating_sub(1));
+            single_client.get(at).copied().unwrap_or_default()
         };
-        let slowest = alone.iter().chain(&together).max().copied().unwrap_or_default();
+        let slowest = single_client.iter().chain(&many_clients).max().copied().unwrap_or_default();
         Self {
-            puts_per_second_of_one_client: rate(&alone, 1),
-            puts_per_second_of_100_clients: rate(&together, CLIENTS),
-            p50_us: us(part(0.5)),
-            p99_us: us(part(0.99)),
+            puts_per_second_of_one_client: rate(&single_client, 1),
+            puts_per_second_of_100_clients: rate(&many_clients, CLIENTS),
+            p50_us: us(percentile(0.5)),
+            p99_us: us(percentile(0.99)),
             slowest_us: us(slowest),
             histogram,
-            verdict: verdict(part(0.99), slowest),
+            verdict: verdict(percentile(0.99), slowest),
         }
     }
 
@@ -222,14 +223,16 @@ impl DiskTestResult {
             let count = self.histogram[bar];
             let title = match bar == BAR_COUNT - 1 {
                 true => "longer".to_owned(),
-                false => format!("<= {}", words(Duration::from_micros(FIRST_BAR_US << bar))),
+                false => {
+                    format!("<= {}", format_duration(Duration::from_micros(FIRST_BAR_US << bar)))
+                }
             };
             // A single slow write among many matters here, and must be visible.
             let width = (count * BAR_WIDTH as u64).div_ceil(most) as usize;
             let _ = writeln!(text, "{title:>11} | {:<BAR_WIDTH$} {count}", "#".repeat(width));
         }
-        let [p50, p99, slowest] =
-            [self.p50_us, self.p99_us, self.slowest_us].map(|us| words(Duration::from_micros(us)));
+        let [p50, p99, slowest] = [self.p50_us, self.p99_us, self.slowest_us]
+            .map(|us| format_duration(Duration::from_micros(us)));
         let _ = write!(
             text,
             "\nhalf within {p50}, 99 % within {p99}, the slowest took {slowest}\n{} puts per \
@@ -271,7 +274,7 @@ fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn words(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match us(time) {
         us @ 0..1_000 => format!("{us} us"),
         us @ 1_000..10_000 => format!("{:.1} ms", us as f64 / 1e3),
@@ -319,7 +322,8 @@ mod tests {
 
     #[test]
     fn durations_are_formatted_with_one_unit() {
-        let times = [12, 1_500, 45_000, 2_500_000].map(|us| words(Duration::from_micros(us)));
+        let times =
+            [12, 1_500, 45_000, 2_500_000].map(|us| format_duration(Duration::from_micros(us)));
         assert_eq!(times, ["12 us", "1.5 ms", "45 ms", "2.5 s"]);
     }
 }

@@ -74,21 +74,21 @@ impl Migrate {
             return Err(Failure::new(Exit::Error, message)
                 .with_etcdutl_message(format!("required flag(s) {missing} not set")));
         };
-        let origin = DataSource::open(from, self.wal_dir.as_deref(), &self.access)?;
-        let cluster = self.cluster.all_members(&origin.members())?;
-        if cluster.new_members.len() < cluster.initial_members.members.len() && !origin.is_fixed() {
+        let source = DataSource::open(from, self.wal_dir.as_deref(), &self.access)?;
+        let cluster = self.cluster.all_members(&source.members())?;
+        if cluster.new_members.len() < cluster.initial_members.members.len() && !source.is_fixed() {
             let message = "the members of a cluster must start with the same data; omit --name to \
                  create all of them, or save a snapshot and use that file for each";
             return Err(Failure::new(Exit::BadArguments, message));
         }
-        build(&cluster, |scratch| origin.read(scratch), self.revisions.bump(0)?)
+        build(&cluster, |scratch| source.read(scratch), self.revisions.bump(0)?)
     }
 }
 
 /// Handles the form of etcdutl. kvd's files are the same for every version of etcd.
 fn to_version(version: &str, data_dir: Option<&Path>) -> Result<(), Failure> {
-    let bad = |message: String, original: String| {
-        Err(Failure::new(Exit::BadArguments, message).with_etcdutl_message(original))
+    let bad = |message: String, etcdutl_message: String| {
+        Err(Failure::new(Exit::BadArguments, message).with_etcdutl_message(etcdutl_message))
     };
     let numbers: Vec<Option<u32>> = version.split('.').map(|number| number.parse().ok()).collect();
     match numbers[..] {

@@ -162,17 +162,17 @@ impl Restore {
             return Err(Failure::new(Exit::BadArguments, message)
                 .with_etcdutl_message("snapshot restore requires exactly one argument"));
         };
-        let usual = match ProgramName::current() {
+        let default_bump = match ProgramName::current() {
             ProgramName::Kvutl => RESTORE_REVISION_BUMP,
             ProgramName::Etcdutl => 0,
         };
-        let bump = if self.keep_revision { 0 } else { self.revisions.bump(usual)? };
+        let bump = if self.keep_revision { 0 } else { self.revisions.bump(default_bump)? };
         let mut cluster = self.cluster.single_member()?;
         cluster.new_members[0].wal_dir = self.wal_dir;
         // etcdutl has another message for a missing file here than in the commands that only read.
         fs::metadata(file).map_err(|error| {
-            let words = format!("open {}: {}", file.display(), text::without_errno(&error));
-            Failure::of_files(&Fatal::io("open", file, error)).with_etcdutl_message(words)
+            let message = format!("open {}: {}", file.display(), text::without_errno(&error));
+            Failure::of_files(&Fatal::io("open", file, error)).with_etcdutl_message(message)
         })?;
         let is_checked = !self.skip_hash_check.unwrap_or(false);
         let checksum = if is_checked { Checksum::VerifyIfThere } else { Checksum::Skip };

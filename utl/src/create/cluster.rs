@@ -80,16 +80,16 @@ impl ClusterArgs {
 
     fn cluster(&self, list: Vec<InitialMember>, name: Option<&str>) -> Result<Cluster, Failure> {
         let first = list.first().map_or(DEFAULT_NAME, |member| &member.name);
-        let name_sought = name.unwrap_or(first);
-        let own = InitialMember::find(&list, name_sought).map_err(|why| {
-            let words = format!(
-                "couldn't find local name {name_sought:?} in the initial cluster configuration"
+        let own_name = name.unwrap_or(first);
+        let own = InitialMember::find(&list, own_name).map_err(|why| {
+            let message = format!(
+                "couldn't find local name {own_name:?} in the initial cluster configuration"
             );
-            initial_cluster_error(&why).with_etcdutl_message(words)
+            initial_cluster_error(&why).with_etcdutl_message(message)
         })?;
-        let is_alone = name.is_some() || list.len() == 1;
+        let is_single_member = name.is_some() || list.len() == 1;
         match self.own_urls()? {
-            Some(urls) if is_alone => {
+            Some(urls) if is_single_member => {
                 own.check_urls(&urls).map_err(|why| initial_cluster_error(&why))?;
             }
             Some(_) => {
@@ -99,26 +99,27 @@ impl ClusterArgs {
             }
             None => list.iter().for_each(note_several_urls),
         }
-        let founders = InitialMembers::new(&list, &self.initial_cluster_token);
-        let is_own = |member: &&InitialMember| !is_alone || member.name == own.name;
-        let place = |member: &InitialMember| {
-            let mut ids = founders.members.iter();
+        let initial_members = InitialMembers::new(&list, &self.initial_cluster_token);
+        let is_own = |member: &&InitialMember| !is_single_member || member.name == own.name;
+        let new_member = |member: &InitialMember| {
+            let mut ids = initial_members.members.iter();
             let (id, _) =
                 ids.find(|(_, it)| *it == member).expect("the member is in the initial cluster");
-            let data_dir = self.data_dir_of(&member.name, is_alone)?;
+            let data_dir = self.data_dir_of(&member.name, is_single_member)?;
             Ok(NewMember { member_id: *id, name: member.name.clone(), data_dir, wal_dir: None })
         };
-        let places = list.iter().filter(is_own).map(place).collect::<Result<_, Failure>>()?;
-        Ok(Cluster { initial_members: founders, new_members: places })
+        let new_members =
+            list.iter().filter(is_own).map(new_member).collect::<Result<_, Failure>>()?;
+        Ok(Cluster { initial_members, new_members })
     }
 
     /// Returns the data directory of a member: the given one, or a folder in it if there are
     /// several members.
-    fn data_dir_of(&self, name: &str, is_alone: bool) -> Result<PathBuf, Failure> {
+    fn data_dir_of(&self, name: &str, is_single_member: bool) -> Result<PathBuf, Failure> {
         let mut parts = Path::new(name).components();
         let is_plain = matches!((parts.next(), parts.next()), (Some(Component::Normal(_)), None));
         match &self.data_dir {
-            Some(dir) if is_alone => Ok(dir.clone()),
+            Some(dir) if is_single_member => Ok(dir.clone()),
             _ if !is_plain => {
                 let message = format!(
                     "the name {name:?} cannot be used as a directory name; create one member at \
@@ -136,8 +137,8 @@ impl ClusterArgs {
 
     fn own_urls(&self) -> Result<Option<Vec<Url>>, Failure> {
         let Some(text) = &self.initial_advertise_peer_urls else { return Ok(None) };
-        let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
-        let mut urls = words.map(Url::parse).collect::<Result<Vec<_>, _>>().map_err(|why| {
+        let items = text.split(',').map(str::trim).filter(|word| !word.is_empty());
+        let mut urls = items.map(Url::parse).collect::<Result<Vec<_>, _>>().map_err(|why| {
             let message = format!("--initial-advertise-peer-urls: {text:?} cannot be used: {why}");
             Failure::new(Exit::Error, message)
         })?;
@@ -148,7 +149,7 @@ impl ClusterArgs {
 
 /// Converts a member of the source's cluster to one of the new cluster.
 fn to_initial_member(member: &Member) -> Result<InitialMember, Failure> {
-    let unfit = |what: String| {
+    let unusable = |what: String| {
         let message = format!(
             "member {:x} of the old cluster {what}; list all members of the new one with \
              --initial-cluster",
@@ -157,9 +158,10 @@ fn to_initial_member(member: &Member) -> Result<InitialMember, Failure> {
         Failure::new(Exit::Error, message)
     };
     if member.name.is_empty() || member.peer_urls.is_empty() {
-        return Err(unfit("has never started, so it has no name yet".into()));
+        return Err(unusable("has never started, so it has no name yet".into()));
     }
-    let url = |url: &String| Url::parse(url).map_err(|why| unfit(format!("is at {url:?}: {why}")));
+    let url =
+        |url: &String| Url::parse(url).map_err(|why| unusable(format!("is at {url:?}: {why}")));
     let mut peer_urls = member.peer_urls.iter().map(url).collect::<Result<Vec<_>, _>>()?;
     peer_urls.sort();
     Ok(InitialMember { name: member.name.clone(), peer_urls })
@@ -198,17 +200,17 @@ mod tests {
     }
 
     fn dirs(cluster: &Result<Cluster, Failure>) -> Vec<String> {
-        let places = &cluster.as_ref().unwrap().new_members;
-        places.iter().map(|place| place.data_dir.display().to_string()).collect()
+        let new_members = &cluster.as_ref().unwrap().new_members;
+        new_members.iter().map(|new_member| new_member.data_dir.display().to_string()).collect()
     }
 
     #[test]
     fn without_flags_the_ids_equal_those_of_etcd() {
         let cluster = args(&[]).single_member().unwrap();
         assert_eq!(format!("{:x}", cluster.initial_members.cluster_id), "cdf818194e3a8c32");
-        let [place] = &cluster.new_members[..] else { panic!("one member") };
-        assert_eq!(format!("{:x}", place.member_id), "8e9e05c52164694d");
-        assert_eq!(place.data_dir, Path::new("default.kvd"));
+        let [new_member] = &cluster.new_members[..] else { panic!("one member") };
+        assert_eq!(format!("{:x}", new_member.member_id), "8e9e05c52164694d");
+        assert_eq!(new_member.data_dir, Path::new("default.kvd"));
     }
 
     #[test]
@@ -230,8 +232,11 @@ mod tests {
 
         let unstarted = Member { name: String::new(), ..member("b") };
         let known = [member("a"), unstarted.clone()];
-        let said = args(&[]).all_members(&known).unwrap_err().message;
-        assert!(said.contains("member a1 ") && said.contains("--initial-cluster"), "{said}");
+        let message = args(&[]).all_members(&known).unwrap_err().message;
+        assert!(
+            message.contains("member a1 ") && message.contains("--initial-cluster"),
+            "{message}"
+        );
         assert_eq!(dirs(&args(&["--initial-cluster", list]).all_members(&known)).len(), 3);
         let known = [member("a"), Member { is_learner: true, ..unstarted }];
         assert_eq!(dirs(&args(&[]).all_members(&known)), ["a.kvd"]);
@@ -254,8 +259,8 @@ mod tests {
             (&["--initial-cluster=../a=http://a:1"], "the name \"../a\" cannot be used as a dir"),
         ];
         for (flags, expected) in cases {
-            let said = args(flags).all_members(&[]).unwrap_err().message;
-            assert!(said.starts_with(expected), "{flags:?}: {said}");
+            let message = args(flags).all_members(&[]).unwrap_err().message;
+            assert!(message.starts_with(expected), "{flags:?}: {message}");
         }
     }
 }

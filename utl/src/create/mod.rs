@@ -28,36 +28,36 @@ pub(crate) fn build(
     let failed = |error: DataDirError| Failure::new(Exit::Error, error.to_string());
     let stop = StopSignal::register_handlers()?;
     let mut dirs = UnfinishedDirs(Vec::new());
-    for place in &cluster.new_members {
-        let dir = DataDirBuilder::begin(&place.data_dir).map_err(|error| {
-            let words = format!("data-dir {:?} not empty or could not be read", place.data_dir);
-            failed(error).with_etcdutl_message(words)
+    for member in &cluster.new_members {
+        let dir = DataDirBuilder::begin(&member.data_dir).map_err(|error| {
+            let message = format!("data-dir {:?} not empty or could not be read", member.data_dir);
+            failed(error).with_etcdutl_message(message)
         })?;
-        if let Some(log) = &place.wal_dir {
+        if let Some(log) = &member.wal_dir {
             dir.place_log(log).map_err(failed)?;
         }
         dirs.0.push(dir);
     }
     let source = read(&dirs.0.first().expect("there is a member").scratch())?;
-    let raised_to = bumped_revision(source.revision, bump)?;
-    let data = RaisedData { source, raised_to };
+    let bumped_to = bumped_revision(source.revision, bump)?;
+    let data = BumpedData { source, bumped_to };
     let mut lines = Vec::new();
-    for (place, dir) in cluster.new_members.iter().zip(&dirs.0) {
+    for (member, dir) in cluster.new_members.iter().zip(&dirs.0) {
         stop.check()?;
-        let (keys, revision) = fill(cluster, place, dir, &data, &stop)?;
+        let (keys, revision) = fill(cluster, member, dir, &data, &stop)?;
         lines.push(format!(
             "{}: member {:x} ({}) of cluster {:x}, {keys} keys at revision {revision}",
-            place.data_dir.display(),
-            place.member_id,
-            place.name,
+            member.data_dir.display(),
+            member.member_id,
+            member.name,
             cluster.initial_members.cluster_id
         ));
     }
     drop(data);
     stop.check()?;
-    for (place, dir) in cluster.new_members.iter().zip(&dirs.0) {
+    for (member, dir) in cluster.new_members.iter().zip(&dirs.0) {
         let identity =
-            Identity { cluster: cluster.initial_members.cluster_id, member: place.member_id };
+            Identity { cluster: cluster.initial_members.cluster_id, member: member.member_id };
         dir.complete(identity).map_err(failed)?;
     }
     // This comes last, because a finished directory is not removed after an error.
@@ -77,28 +77,28 @@ impl Drop for UnfinishedDirs {
 }
 
 /// Data for all new members.
-struct RaisedData {
+struct BumpedData {
     source: SourceData,
     /// The revision that replaces the newest one, if revisions are raised.
-    raised_to: Option<i64>,
+    bumped_to: Option<i64>,
 }
 
 /// Fills a data directory. Returns the number of keys and the revision.
 fn fill(
     cluster: &Cluster,
-    place: &NewMember,
+    member: &NewMember,
     dir: &DataDirBuilder,
-    data: &RaisedData,
+    data: &BumpedData,
     stop: &StopSignal,
 ) -> Result<(u64, i64), Failure> {
-    let RaisedData { source: data, raised_to } = data;
+    let BumpedData { source: data, bumped_to } = data;
     check_free_space(dir.path(), needed_bytes(data.bytes))?;
-    let raised = raised_to.map(|revision| WithBumpedRevision::new(&*data.rows, revision));
-    let source = raised.as_ref().map_or(&*data.rows, |raised| raised as &dyn Source);
-    let shown = place.data_dir.display();
+    let bumped = bumped_to.map(|revision| WithBumpedRevision::new(&*data.rows, revision));
+    let source = bumped.as_ref().map_or(&*data.rows, |bumped| bumped as &dyn Source);
+    let shown = member.data_dir.display();
     let mut progress = Progress::new(format!("writing {shown}"));
-    let store = etcd_data::fill(dir, source, &cluster.initial_members, &mut |now| {
-        match now {
+    let store = etcd_data::fill(dir, source, &cluster.initial_members, &mut |step| {
+        match step {
             InitProgress::Saved(bytes) => progress.show(bytes, data.bytes),
             InitProgress::Loading => progress.next_step(format!("verifying {shown}")),
         }
@@ -126,10 +126,10 @@ pub(crate) struct RevisionArgs {
 }
 
 impl RevisionArgs {
-    /// Returns the number by which the newest revision is raised: `usual` if no flag is given.
-    pub(crate) fn bump(&self, usual: u64) -> Result<u64, Failure> {
+    /// Returns the number by which the newest revision is raised: `default` if no flag is given.
+    pub(crate) fn bump(&self, default: u64) -> Result<u64, Failure> {
         match (self.bump_revision, self.mark_compacted) {
-            (None, None) => Ok(usual),
+            (None, None) => Ok(default),
             (None | Some(0), None | Some(false)) => Ok(0),
             (Some(bump), Some(true)) if bump > 0 => Ok(bump),
             _ => {

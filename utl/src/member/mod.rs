@@ -21,20 +21,20 @@ const STEP_BYTES: usize = 4 << 20;
 
 /// Opens an existing data directory. Fails if a process uses it.
 pub(crate) fn open(path: &Path) -> Result<DataDir, Failure> {
-    is_data_dir(path)?;
+    require_data_dir(path)?;
     DataDir::open_existing(path).map_err(|error| Failure::of_dir(&error))
 }
 
 /// Like [`open`], for commands that change files in the directory.
 pub(crate) fn open_to_write(path: &Path) -> Result<DataDir, Failure> {
-    is_data_dir(path)?;
+    require_data_dir(path)?;
     DataDir::open(path).map_err(|error| Failure::of_dir(&error))
 }
 
 /// Fails if the directory is not a data directory of kvd: opening it could make it one.
-fn is_data_dir(path: &Path) -> Result<(), Failure> {
-    if let Err(etcds @ DataDirError::Etcd { .. }) = DataDir::read_identity(path) {
-        return Err(Failure::new(Exit::Error, etcds.to_string()));
+fn require_data_dir(path: &Path) -> Result<(), Failure> {
+    if let Err(error @ DataDirError::Etcd { .. }) = DataDir::read_identity(path) {
+        return Err(Failure::new(Exit::Error, error.to_string()));
     }
     let version = DataDir::version_file(path);
     std::fs::metadata(path).and_then(|_| std::fs::metadata(&version)).map(drop).map_err(|error| {
@@ -64,8 +64,8 @@ impl Log {
         }
         // Writes go to memory, so they cannot fail.
         let options = WalOptions { fsync: false, cache_bytes: 0, ..WalOptions::new(|_| {}) };
-        let (wal, found) = Wal::open(Arc::new(Overlay::default()), folder, options)?;
-        Ok((!found.created).then_some(Self { wal, recovered: found }))
+        let (wal, recovered) = Wal::open(Arc::new(Overlay::default()), folder, options)?;
+        Ok((!recovered.created).then_some(Self { wal, recovered }))
     }
 
     /// Like [`Log::open`], for commands that only work with a log.
@@ -154,9 +154,9 @@ pub(crate) fn undecodable_entry(id: LogId, what: &str) -> Failure {
 /// Returns the state that the member would start with: that of db/, or else of a snapshot file,
 /// with the committed entries of the log applied.
 pub(crate) fn state(dir: &DataDir, log: &Log) -> Result<Arc<Store>, Failure> {
-    let joins = |store: &Arc<Store>| store.applied().index >= log.purged().index;
+    let is_continued_by_log = |store: &Arc<Store>| store.applied().index >= log.purged().index;
     let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default()).ok().flatten();
-    let store = match engine.filter(joins) {
+    let store = match engine.filter(is_continued_by_log) {
         Some(store) => store,
         None => from_snapshot(dir, log, u64::MAX).map_err(|fatal| Failure::of_files(&fatal))?,
     };

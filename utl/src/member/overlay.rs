@@ -38,9 +38,9 @@ impl Overlay {
         if let Some(known) = files.get(path) {
             return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
         }
-        let below = File::open(path)?;
-        let bytes = below.metadata()?.len();
-        let file = Arc::new(OverlayFile::new(Some(below), bytes));
+        let real_file = File::open(path)?;
+        let bytes = real_file.metadata()?.len();
+        let file = Arc::new(OverlayFile::new(Some(real_file), bytes));
         files.insert(path.to_owned(), Some(file.clone()));
         Ok(file)
     }
@@ -100,20 +100,17 @@ impl Disk for Overlay {
 }
 
 impl OverlayFile {
-    fn new(below: Option<File>, bytes: u64) -> Self {
-        Self {
-            real_file: below,
-            changed: Mutex::new(FileChanges { bytes, pages: BTreeMap::new() }),
-        }
+    fn new(real_file: Option<File>, bytes: u64) -> Self {
+        Self { real_file, changed: Mutex::new(FileChanges { bytes, pages: BTreeMap::new() }) }
     }
 
     /// Returns a page of the real file, with zeroes where the file has no bytes.
     fn page(&self, number: u64) -> io::Result<Vec<u8>> {
         let mut page = vec![0; PAGE_BYTES];
         let mut done = 0;
-        while let Some(below) = self.real_file.as_ref().filter(|_| done < PAGE_BYTES) {
+        while let Some(real_file) = self.real_file.as_ref().filter(|_| done < PAGE_BYTES) {
             let offset = number * PAGE_BYTES as u64 + done as u64;
-            match below.read_at(&mut page[done..], offset)? {
+            match real_file.read_at(&mut page[done..], offset)? {
                 0 => break,
                 count => done += count,
             }
@@ -123,7 +120,7 @@ impl OverlayFile {
 }
 
 /// Returns the number of the page at an offset, and the offset in that page.
-fn place(offset: u64) -> (u64, usize) {
+fn page_and_offset(offset: u64) -> (u64, usize) {
     let bytes = PAGE_BYTES as u64;
     (offset / bytes, usize::try_from(offset % bytes).expect("less than a page"))
 }
@@ -139,7 +136,7 @@ impl DiskFile for OverlayFile {
         let wanted = buffer.len().min(left);
         let mut done = 0;
         while done < wanted {
-            let (number, at) = place(offset + done as u64);
+            let (number, at) = page_and_offset(offset + done as u64);
             let count = (PAGE_BYTES - at).min(wanted - done);
             let part = &mut buffer[done..done + count];
             match changed.pages.get(&number) {
@@ -155,7 +152,7 @@ impl DiskFile for OverlayFile {
         let mut changed = lock(&self.changed);
         let mut done = 0;
         while done < bytes.len() {
-            let (number, at) = place(offset + done as u64);
+            let (number, at) = page_and_offset(offset + done as u64);
             let count = (PAGE_BYTES - at).min(bytes.len() - done);
             let page = match changed.pages.entry(number) {
                 Entry::Occupied(page) => page.into_mut(),

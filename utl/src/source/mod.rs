@@ -121,9 +121,9 @@ fn database_error(path: &Path, fatal: &Fatal) -> Failure {
         };
         Some(format!("expected sha256 [{}], got [{}]", shown(at_end), shown(&found)))
     };
-    let is_asked = is_checksum && ProgramName::current() == ProgramName::Etcdutl;
-    match is_asked.then(sums).flatten() {
-        Some(words) => failure.with_etcdutl_message(words),
+    let needs_checksums = is_checksum && ProgramName::current() == ProgramName::Etcdutl;
+    match needs_checksums.then(sums).flatten() {
+        Some(message) => failure.with_etcdutl_message(message),
         None => failure,
     }
 }

@@ -77,8 +77,8 @@ struct Session {
 
 /// True if the text looks like `host:port` or a URL, or like several.
 pub(super) fn are_endpoints(text: &str) -> bool {
-    let is_one = |text: &str| Address::parse(scheme(text).1.trim_end_matches('/')).is_some();
-    text.split(',').all(|text| is_one(text.trim()))
+    let is_endpoint = |text: &str| Address::parse(scheme(text).1.trim_end_matches('/')).is_some();
+    text.split(',').all(|text| is_endpoint(text.trim()))
 }
 
 impl RemoteMember {
@@ -87,14 +87,14 @@ impl RemoteMember {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| {
             Failure::new(Exit::Error, format!("cannot use the network: {error}; try again"))
         })?;
-        let mut refused = Vec::new();
+        let mut errors = Vec::new();
         for endpoint in endpoints.split(',').map(str::trim) {
             match runtime.block_on(Session::open(endpoint, access)) {
                 Ok(session) => return Ok(Self { runtime, endpoint: endpoint.into(), session }),
-                Err(why) => refused.push(format!("{endpoint}: {why}")),
+                Err(why) => errors.push(format!("{endpoint}: {why}")),
             }
         }
-        let message = match refused.as_slice() {
+        let message = match errors.as_slice() {
             // The reason of one endpoint may end with its own remedy.
             [only] if only.contains("; ") => format!("cannot request a snapshot from {only}"),
             several => format!(
@@ -161,7 +161,7 @@ impl Session {
     /// Writes the snapshot to a file while it arrives. Its checksum shows later whether it is
     /// complete.
     async fn save(&self, endpoint: &str, path: &Path) -> Result<(), Failure> {
-        let refused = |status: Status| {
+        let stream_failure = |status: Status| {
             let message = format!(
                 "the snapshot from {endpoint} stopped: {}; try again, or use another member",
                 call_error(&status)
@@ -172,11 +172,11 @@ impl Session {
         let mut client =
             MaintenanceClient::new(self.channel.clone()).max_decoding_message_size(PIECE_BYTES_MAX);
         let request = self.request(SnapshotRequest {});
-        let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
+        let mut pieces = client.snapshot(request).await.map_err(stream_failure)?.into_inner();
         let mut file = File::create(path).map_err(io)?;
         let mut progress = Progress::new(format!("taking a snapshot from {endpoint}"));
         let mut bytes = 0;
-        while let Some(piece) = pieces.message().await.map_err(refused)? {
+        while let Some(piece) = pieces.message().await.map_err(stream_failure)? {
             file.write_all(&piece.blob).map_err(io)?;
             bytes += piece.blob.len() as u64;
             progress.show(bytes, bytes + piece.remaining_bytes);

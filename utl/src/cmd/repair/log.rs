@@ -34,7 +34,7 @@ struct BaseState {
 /// engine has the state with which the new log continues.
 pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<bool, Failure> {
     let failed = |fatal| Failure::of_files(&fatal);
-    let nothing_left = || {
+    let unrecoverable = || {
         let message = format!(
             "{} has neither a readable log nor a state to continue from: restore the member from \
              a backup, or replace it",
@@ -42,25 +42,26 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
         );
         Failure::new(Exit::Error, message)
     };
-    let identity = dir.identity().ok_or_else(nothing_left)?;
-    let base = newest(dir, has_engine).map_err(failed)?;
+    let identity = dir.identity().ok_or_else(unrecoverable)?;
+    let base = newest_state(dir, has_engine).map_err(failed)?;
     let applied = base.store.applied();
     let mut memberships = Memberships::of(&base.store);
-    let mut note = |kept: ReadableRecord<'_>| memberships.add_record(kept);
-    let readable = wal::read_damaged(&Overlay::default(), &dir.wal(), applied, &mut note);
-    let readable = readable.map_err(failed)?;
-    let members = memberships.largest(readable.committed.index).ok_or_else(nothing_left)?;
+    let mut visit = |record: ReadableRecord<'_>| memberships.add_record(record);
+    let report = wal::read_damaged(&Overlay::default(), &dir.wal(), applied, &mut visit);
+    let report = report.map_err(failed)?;
+    let members = memberships.largest(report.committed.index).ok_or_else(unrecoverable)?;
     require_single_member(dir, identity, &base.store, &members)?;
-    confirm_loss(dir, &readable, yes)?;
-    let known = base.store.log_id_of(identity.member);
-    let log = if known > 0 { known } else { readable.id.unwrap_or(identity.member) };
+    confirm_loss(dir, &report, yes)?;
+    let recorded_log_id = base.store.log_id_of(identity.member);
+    let log =
+        if recorded_log_id > 0 { recorded_log_id } else { report.id.unwrap_or(identity.member) };
     let new = RewrittenLog {
         old: dir.wal(),
         path: dir.wal().with_extension("building"),
-        new: NewLog { id: log, vote: vote_of(&readable, identity) },
+        new: NewLog { id: log, vote: vote_of(&report, identity) },
     };
     new.write(applied).map_err(failed)?;
-    let is_lossless = readable.damage.is_none();
+    let is_lossless = report.damage.is_none();
     if !is_lossless {
         bump_revision(dir, &base.store, &new)?;
     } else if base.is_engine && applied.index > 0 {
@@ -75,7 +76,7 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
 
 /// Returns the state of the engine or of a newer snapshot file, or else the empty one that every
 /// log begins with.
-fn newest(dir: &DataDir, has_engine: bool) -> Result<BaseState, Fatal> {
+fn newest_state(dir: &DataDir, has_engine: bool) -> Result<BaseState, Fatal> {
     let options = StoreOptions::default;
     let engine = match has_engine {
         true => boot::open_engine_read_only(&dir.db(), options())?,
@@ -102,8 +103,8 @@ impl Memberships {
         Self(store.membership().into_iter().map(|(at, members)| (at.index, members)).collect())
     }
 
-    fn add_record(&mut self, kept: ReadableRecord<'_>) {
-        match kept {
+    fn add_record(&mut self, record: ReadableRecord<'_>) {
+        match record {
             ReadableRecord::Truncate(last) => self.0.retain(|(index, _)| *index <= last),
             ReadableRecord::Entry(id, payload) => {
                 if let Ok(Entry::Membership(members)) = Entry::decode(payload) {
@@ -145,12 +146,12 @@ fn require_single_member(
     Err(Failure::new(Exit::Error, message))
 }
 
-fn confirm_loss(dir: &DataDir, readable: &SalvageReport, yes: bool) -> Result<(), Failure> {
-    let Some(damage) = &readable.damage else { return Ok(()) };
+fn confirm_loss(dir: &DataDir, report: &SalvageReport, yes: bool) -> Result<(), Failure> {
+    let Some(damage) = &report.damage else { return Ok(()) };
     let loss = format!(
         "the log is readable up to entry {}; all later entries are lost if it is truncated there \
          ({}). If members were added to the cluster after that, replace this member instead",
-        readable.last.index,
+        report.last.index,
         describe_fatal(damage)
     );
     if yes {
@@ -166,9 +167,9 @@ fn confirm_loss(dir: &DataDir, readable: &SalvageReport, yes: bool) -> Result<()
 
 /// Returns the vote that was read. If the last entry has a later term, the vote of that term was
 /// lost with the damaged part, and a vote for this member replaces it.
-fn vote_of(readable: &SalvageReport, identity: Identity) -> Bytes {
-    let read = readable.vote.as_ref().and_then(|vote| Vote::decode(&vote[..]).ok());
-    let term = readable.last.term;
+fn vote_of(report: &SalvageReport, identity: Identity) -> Bytes {
+    let read = report.vote.as_ref().and_then(|vote| Vote::decode(&vote[..]).ok());
+    let term = report.last.term;
     let own = Vote { term, member_id: identity.member, committed: false };
     read.filter(|vote| vote.term >= term).unwrap_or(own).encode_to_vec().into()
 }
@@ -226,10 +227,10 @@ fn install(dir: &DataDir, new: &Path) -> Result<PathBuf, Fatal> {
         Ok(()) => {}
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
             // Some file systems cannot exchange two names at once.
-            let waiting = temporary_path(dir);
-            rename(&aside, &waiting)?;
+            let temporary = temporary_path(dir);
+            rename(&aside, &temporary)?;
             rename(&old, &aside)?;
-            rename(&waiting, &old)?;
+            rename(&temporary, &old)?;
         }
         Err(errno) => return Err(Fatal::io("rename", &old, errno.into())),
     }
@@ -241,14 +242,14 @@ fn install(dir: &DataDir, new: &Path) -> Result<PathBuf, Fatal> {
 
 /// Completes an [`install`] that was interrupted between two renames.
 pub(super) fn resume(dir: &DataDir) -> Result<(), Fatal> {
-    let waiting = temporary_path(dir);
-    if !waiting.exists() {
+    let temporary = temporary_path(dir);
+    if !temporary.exists() {
         return Ok(());
     }
     // `rename` replaces an empty folder, and no other.
-    let ended = match std::fs::rename(&waiting, dir.wal()) {
-        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => remove_all(&waiting),
+    let result = match std::fs::rename(&temporary, dir.wal()) {
+        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => remove_all(&temporary),
         renamed => renamed,
     };
-    ended.map_err(|error| Fatal::io("rename", &waiting, error))
+    result.map_err(|error| Fatal::io("rename", &temporary, error))
 }

@@ -56,42 +56,42 @@ impl Repair {
         let dir = member::open_to_write(&self.data_dir)?;
         log::resume(&dir).map_err(failed)?;
         let name = self.data_dir.display().to_string();
-        let found = check(&dir);
-        if found.findings.is_empty() && found.engine.is_some() {
-            return print::page(&format!("{}; nothing to repair", found.verdict(&name)));
+        let before = check(&dir);
+        if before.findings.is_empty() && before.engine.is_some() {
+            return print::page(&format!("{}; nothing to repair", before.verdict(&name)));
         }
-        for finding in &found.findings {
+        for finding in &before.findings {
             print::page(&format!("found: {}", finding.what))?;
         }
-        if found.is_log_newer {
+        if before.has_undecodable_entry {
             let message =
                 "the log is intact, but this version of kvutl cannot decode it; use a newer one";
             return Err(Failure::new(Exit::Error, message));
         }
         set_aside_damaged(&dir).map_err(failed)?;
-        let mut is_engine_right = found.is_engine_right;
-        if !found.is_log_sound {
-            is_engine_right = log::replace_log(&dir, found.engine.is_some(), self.yes)?;
+        let mut is_engine_consistent = before.is_engine_consistent;
+        if !before.is_log_sound {
+            is_engine_consistent = log::replace_log(&dir, before.engine.is_some(), self.yes)?;
         }
         let log = Log::expect(&dir)?;
-        if member::from_snapshot(&dir, &log, u64::MAX).is_err() && found.engine.is_some() {
+        if member::from_snapshot(&dir, &log, u64::MAX).is_err() && before.engine.is_some() {
             // No snapshot file is left. The engine has the only state, if it reaches the beginning
             // of the log.
-            let looked = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
-            let store = looked.map_err(|error| failed(error.into()))?;
+            let opened = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
+            let store = opened.map_err(|error| failed(error.into()))?;
             if let Some(store) = store.filter(|it| it.applied().index >= log.purged().index) {
                 save(&dir, &store.snapshot_source(), store.applied()).map_err(failed)?;
-                is_engine_right = true;
+                is_engine_consistent = true;
             }
         }
-        if !is_engine_right {
+        if !is_engine_consistent {
             boot::mark_for_rebuild(&StatePaths::of(&dir)).map_err(failed)?;
             rebuild(&dir, &log)?;
         }
         drop(log);
-        let left = check(&dir);
-        print::page(&left.verdict(&name))?;
-        match left.findings.is_empty() {
+        let after = check(&dir);
+        print::page(&after.verdict(&name))?;
+        match after.findings.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(Exit::Error, "")),
         }
@@ -125,23 +125,23 @@ fn save(dir: &DataDir, state: &dyn Source, applied: LogId) -> Result<(), Fatal> 
 /// as committed.
 pub(super) fn rebuild(dir: &DataDir, log: &Log) -> Result<(), Failure> {
     let failed = |fatal| Failure::of_files(&fatal);
-    let places = StatePaths::of(dir);
-    let _progress = Progress::of_unknown_length(format!("building {}", places.db.display()));
+    let paths = StatePaths::of(dir);
+    let _progress = Progress::of_unknown_length(format!("building {}", paths.db.display()));
     check_free_space(dir.path(), estimate_engine_bytes(dir, log)?)?;
     let options = boot::Options {
         store: StoreOptions::default(),
         engine: Default::default(),
         stall: STALL_TIMEOUT,
     };
-    let (store, report) = boot::open(&places, log.recovered.purged, &options).map_err(failed)?;
+    let (store, report) = boot::open(&paths, log.recovered.purged, &options).map_err(failed)?;
     log.replay(&store, log.committed())?;
     store.checkpoint().map_err(failed)?;
     let from = match report {
         OpenReport::Rebuilt { from: Some(file), .. } => format!("{} and the log", file.display()),
         _ => "the log".to_owned(),
     };
-    report_step(&format!("{} was rebuilt from {from}", places.db.display()));
-    let aside = places.db.with_extension("damaged-1");
+    report_step(&format!("{} was rebuilt from {from}", paths.db.display()));
+    let aside = paths.db.with_extension("damaged-1");
     if aside.exists() {
         let bytes = humanize_bytes(allocated_bytes(&aside));
         report_step(&format!(

@@ -7,7 +7,7 @@ use proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest, alarm_requ
 use proto::internal::{Command, Membership, command::Op};
 use store::mvcc::prefix_range;
 
-/// Removes password hashes and the letters of tokens, and values unless `values` is true.
+/// Removes password hashes and the random part of tokens, and values unless `values` is true.
 pub(super) fn redact(command: &mut Command, values: bool) {
     match &mut command.op {
         Some(Op::UserAdd(user)) => user.password_hash.clear(),
@@ -38,14 +38,14 @@ fn redact_txn(txn: &mut TxnRequest) {
 pub(super) fn describe_command(command: &Command, values: bool) -> (&'static str, String) {
     let Some(op) = &command.op else { return ("unknown", "written by a newer kvd".to_owned()) };
     match op {
-        Op::Put(put) => ("put", put_words(put, values)),
+        Op::Put(put) => ("put", describe_put(put, values)),
         Op::DeleteRange(delete) => ("delete", range(&delete.key, &delete.range_end)),
-        Op::Txn(txn) => ("txn", txn_words(txn, values)),
+        Op::Txn(txn) => ("txn", describe_txn(txn, values)),
         Op::Compaction(compaction) => ("compaction", format!("at {}", compaction.revision)),
         Op::LeaseGrant(lease) => ("lease-grant", format!("{:016x} {} s", lease.id, lease.ttl)),
         Op::LeaseRevoke(lease) => ("lease-revoke", format!("{:016x}", lease.id)),
-        Op::LeaseCheckpoint(noted) => {
-            let leases = noted.checkpoints.iter();
+        Op::LeaseCheckpoint(request) => {
+            let leases = request.checkpoints.iter();
             let leases = leases.map(|it| format!("{:016x} {} s left", it.id, it.remaining_ttl));
             ("lease-checkpoint", leases.collect::<Vec<_>>().join(", "))
         }
@@ -107,7 +107,7 @@ fn permission(granted: &Permission) -> String {
     format!("{kind} {}", range(&granted.key, &granted.range_end))
 }
 
-fn put_words(put: &PutRequest, values: bool) -> String {
+fn describe_put(put: &PutRequest, values: bool) -> String {
     let key = quoted(&put.key);
     let value = match (put.ignore_value, values) {
         (true, _) => "its value".to_owned(),
@@ -122,10 +122,10 @@ fn put_words(put: &PutRequest, values: bool) -> String {
     format!("{key} = {value}{lease}")
 }
 
-fn txn_words(txn: &TxnRequest, values: bool) -> String {
+fn describe_txn(txn: &TxnRequest, values: bool) -> String {
     let list = |ops: &[RequestOp]| match ops {
         [] => "nothing".to_owned(),
-        ops => ops.iter().map(|op| op_words(op, values)).collect::<Vec<_>>().join(", "),
+        ops => ops.iter().map(|op| describe_op(op, values)).collect::<Vec<_>>().join(", "),
     };
     let then = list(&txn.success);
     if txn.compare.is_empty() {
@@ -135,14 +135,14 @@ fn txn_words(txn: &TxnRequest, values: bool) -> String {
     format!("if {} then {then} else {}", conditions.join(" and "), list(&txn.failure))
 }
 
-fn op_words(op: &RequestOp, values: bool) -> String {
+fn describe_op(op: &RequestOp, values: bool) -> String {
     match &op.request {
         Some(Request::RequestRange(get)) => format!("get {}", range(&get.key, &get.range_end)),
-        Some(Request::RequestPut(put)) => format!("put {}", put_words(put, values)),
+        Some(Request::RequestPut(put)) => format!("put {}", describe_put(put, values)),
         Some(Request::RequestDeleteRange(delete)) => {
             format!("delete {}", range(&delete.key, &delete.range_end))
         }
-        Some(Request::RequestTxn(txn)) => format!("({})", txn_words(txn, values)),
+        Some(Request::RequestTxn(txn)) => format!("({})", describe_txn(txn, values)),
         None => "nothing".to_owned(),
     }
 }
@@ -176,8 +176,8 @@ fn compare(compare: &Compare, values: bool) -> String {
 }
 
 pub(super) fn membership(membership: &Membership) -> String {
-    let votes = |id: &u64| membership.configs.iter().any(|set| set.ids.contains(id));
-    let members = membership.nodes.iter().map(|node| match votes(&node.id) {
+    let is_voter = |id: &u64| membership.configs.iter().any(|set| set.ids.contains(id));
+    let members = membership.nodes.iter().map(|node| match is_voter(&node.id) {
         true => format!("{:x} votes", node.id),
         false => format!("{:x} listens", node.id),
     });
@@ -208,18 +208,18 @@ pub(super) fn writes_prefix(command: &Command, prefix: &[u8]) -> bool {
     match &command.op {
         Some(Op::Put(put)) => put.key.starts_with(prefix),
         Some(Op::DeleteRange(delete)) => overlaps(&delete.key, &delete.range_end, prefix),
-        Some(Op::Txn(txn)) => txn_touches(txn, prefix),
+        Some(Op::Txn(txn)) => txn_writes_prefix(txn, prefix),
         _ => false,
     }
 }
 
-fn txn_touches(txn: &TxnRequest, prefix: &[u8]) -> bool {
+fn txn_writes_prefix(txn: &TxnRequest, prefix: &[u8]) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Request::RequestPut(put)) => put.key.starts_with(prefix),
         Some(Request::RequestDeleteRange(delete)) => {
             overlaps(&delete.key, &delete.range_end, prefix)
         }
-        Some(Request::RequestTxn(txn)) => txn_touches(txn, prefix),
+        Some(Request::RequestTxn(txn)) => txn_writes_prefix(txn, prefix),
         _ => false,
     })
 }
@@ -228,8 +228,8 @@ fn overlaps(key: &[u8], end: &[u8], prefix: &[u8]) -> bool {
     if end.is_empty() {
         return key.starts_with(prefix);
     }
-    let (_, behind) = prefix_range(prefix);
-    (behind == [0] || key < &behind[..]) && (end == [0] || end > prefix)
+    let (_, prefix_end) = prefix_range(prefix);
+    (prefix_end == [0] || key < &prefix_end[..]) && (end == [0] || end > prefix)
 }
 
 #[cfg(test)]
@@ -243,7 +243,7 @@ mod tests {
         PutRequest { key: key.into(), value: value.into(), lease: 7, ..PutRequest::default() }
     }
 
-    fn words(op: Op, values: bool) -> String {
+    fn describe(op: Op, values: bool) -> String {
         let (kind, what) = describe_command(&Command::from(op), values);
         format!("{kind} {what}")
     }
@@ -251,12 +251,12 @@ mod tests {
     #[test]
     fn commands_are_described_in_words() {
         assert_eq!(
-            words(Op::Put(put("a\n", "b")), false),
+            describe(Op::Put(put("a\n", "b")), false),
             r#"put "a\n" = 1 bytes lease 0000000000000007"#
         );
         let delete = |key: &[u8], end: &[u8]| {
             let (key, range_end) = (key.to_vec(), end.to_vec());
-            words(Op::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }), false)
+            describe(Op::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }), false)
         };
         assert_eq!(delete(b"\xff", b""), r#"delete "\xff""#);
         assert_eq!(delete(b"a/", b"a0"), r#"delete keys with "a/""#);
@@ -273,7 +273,7 @@ mod tests {
         let txn = TxnRequest { compare: vec![compare], success: vec![op], failure: vec![] };
         let expected =
             r#"txn if value("k") = "old" then put "k" = "new" lease 0000000000000007 else nothing"#;
-        assert_eq!(words(Op::Txn(txn), true), expected);
+        assert_eq!(describe(Op::Txn(txn), true), expected);
     }
 
     #[test]
@@ -289,7 +289,7 @@ mod tests {
         {
             let mut command = Command::from(op.clone());
             redact(&mut command, false);
-            let shown = format!("{command:?} {}", words(op, false));
+            let shown = format!("{command:?} {}", describe(op, false));
             for secret in
                 ["hash\"", "letters: \"l", "secret", "[104, 97, 115, 104]", "[115, 101, 99"]
             {

@@ -63,7 +63,7 @@ impl Verify {
         let format = Format::parse(write_out)?;
         let dir = member::open(&self.data_dir)?;
         let log = Log::expect(&dir)?;
-        let mut found = VerifyAnswer {
+        let mut answer = VerifyAnswer {
             first_index: log.purged().index + 1,
             last_index: log.last().index,
             last_term: log.last().term,
@@ -72,14 +72,14 @@ impl Verify {
         };
         let progress = Progress::of_unknown_length(format!("reading {}", dir.wal().display()));
         log.read(1, u64::MAX, |_, payload| {
-            found.entries += 1;
-            found.bytes += payload.len() as u64;
+            answer.entries += 1;
+            answer.bytes += payload.len() as u64;
             Ok(ControlFlow::Continue(()))
         })?;
         drop(progress);
         print::data(&match format {
-            Format::Simple => found.line(),
-            _ => format.render(&found)?,
+            Format::Simple => answer.line(),
+            _ => format.render(&answer)?,
         })
     }
 }
@@ -171,7 +171,7 @@ impl Dump {
         let mut text = String::new();
         let read = log.read(self.from, self.to, |id, payload| {
             let entry = Entry::decode(payload).map_err(|what| undecodable_entry(id, &what))?;
-            if self.wants(&entry) {
+            if self.matches_prefix(&entry) {
                 text += &self.line(id, entry, format);
                 text.push('\n');
             }
@@ -185,7 +185,7 @@ impl Dump {
         read
     }
 
-    fn wants(&self, entry: &Entry) -> bool {
+    fn matches_prefix(&self, entry: &Entry) -> bool {
         let Some(prefix) = &self.prefix else { return true };
         matches!(entry, Entry::Command(command) if descriptions::writes_prefix(command, prefix.as_bytes()))
     }
