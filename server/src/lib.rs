@@ -6,7 +6,7 @@
 //!  1 api/kv.rs                  put       checks the request and builds the command
 //!  2 replica/mod.rs             propose   admission control; all requests that are ready in this turn
 //!                                         of the client runtime go to the raft thread as one message
-//!  3 raft/core.rs               propose   `client_write`: openraft merges them into one append
+//!  3 raft/core.rs               propose   `Raft::write`: openraft merges them into one append
 //!  4 raft/log.rs                append    queues the entries as log records for the thread `kvd-log`
 //!  5 store wal/                 write     one write and one fdatasync for all queued records
 //!  6 raft/state_machine.rs      apply     applies the committed entries in order

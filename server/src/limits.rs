@@ -166,8 +166,7 @@ pub const READ_BUFFER_BYTES_UNCOUNTED: usize = 8 << 10;
 /// Time limit for receiving one message. In a gRPC stream each received frame restarts it.
 pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Total bytes of responses that wait to be sent, and the size of the pieces that
-/// connections get.
+/// Total bytes of responses that wait to be sent, and the size of the pieces that connections get.
 /// Above the total, clients get "too many requests". A single response may be larger than the total.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 pub const RESPONSE_CHUNK_BYTES: usize = 16 << 10;

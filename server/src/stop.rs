@@ -42,12 +42,12 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
 static STATE_PATHS: OnceLock<StatePaths> = OnceLock::new();
 
 /// From here on, errors and panics of the engine mark it for a rebuild. The data directory must be locked.
-pub fn rebuild_engine_after_failure(places: StatePaths) {
+pub fn rebuild_engine_after_failure(paths: StatePaths) {
     // A process has one data directory; a second call could only repeat the first.
-    if STATE_PATHS.set(places).is_ok() {
+    if STATE_PATHS.set(paths).is_ok() {
         let print_and_abort = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            if panic.location().is_some_and(|place| place.file().contains(ENGINE)) {
+            if panic.location().is_some_and(|location| location.file().contains(ENGINE)) {
                 mark_engine_for_rebuild();
             }
             print_and_abort(panic);
@@ -60,8 +60,8 @@ pub fn rebuild_engine_after_failure(places: StatePaths) {
 const ENGINE: &str = "/sled-";
 
 fn mark_engine_for_rebuild() {
-    if let Some(places) = STATE_PATHS.get()
-        && let Err(error) = boot::mark_for_rebuild(places)
+    if let Some(paths) = STATE_PATHS.get()
+        && let Err(error) = boot::mark_for_rebuild(paths)
     {
         tracing::error!("{error}");
     }

@@ -76,14 +76,14 @@ impl Admitter {
 
     /// Answers connections until the member stops.
     pub(super) async fn serve(self: Arc<Self>, mut connections: mpsc::Receiver<Stream>) {
-        let places = Arc::new(Semaphore::new(limits::JOIN_CONNECTIONS_MAX));
-        while let (Ok(place), Some(stream)) =
-            (places.clone().acquire_owned().await, connections.recv().await)
+        let permits = Arc::new(Semaphore::new(limits::JOIN_CONNECTIONS_MAX));
+        while let (Ok(permit), Some(stream)) =
+            (permits.clone().acquire_owned().await, connections.recv().await)
         {
             let this = self.clone();
             tokio::spawn(async move {
                 this.answer(stream).await;
-                drop(place);
+                drop(permit);
             });
         }
     }
@@ -101,15 +101,15 @@ impl Admitter {
         check_request(request)?;
         let unusable = |error| refused(format!("{error:#}"));
         let authority = Authority::read(&self.pki_dir).map_err(unusable)?;
-        let of_members = Token::of_authority(&authority).map_err(unusable)?;
+        let authority_token = Token::of_authority(&authority).map_err(unusable)?;
         let hash = Token::parse(&request.token).map(|token| token.hash()).unwrap_or_default();
         let mut token =
             tokens::list(&self.replica).await?.into_iter().find(|token| token.hash == hash);
-        let has_key = hash == of_members.hash();
+        let has_key = hash == authority_token.hash();
         let is_plain =
             |it: &StoredToken| it.state() == State::Valid && it.record.replaces.is_none();
         if request.data.is_none() && (has_key || token.as_ref().is_some_and(is_plain)) {
-            self.check_is_lost(request, token.as_mut(), of_members.authority).await?;
+            self.try_auto_replace(request, token.as_mut(), authority_token.authority).await?;
         }
         match token {
             Some(token) => self.admit(request, token, authority).await,
@@ -123,27 +123,31 @@ impl Admitter {
     }
 
     /// With `--auto-replace`, responds to a machine that has come back without its data. It has
-    /// shown the token, or else the key of the CA.
-    async fn check_is_lost(
+    /// presented the token, or else the key of the CA.
+    async fn try_auto_replace(
         &self,
         request: &JoinRequest,
-        shown: Option<&mut StoredToken>,
+        presented_token: Option<&mut StoredToken>,
         authority: Fingerprint,
     ) -> Result<(), NotAdmitted> {
         // The second is a replacement that was interrupted.
         let is_its_member = |it: &Member| match it.name.is_empty() {
             false => it.name == request.name,
-            true => shown.is_none() && it.peer_urls.contains(&request.peer_url),
+            true => presented_token.is_none() && it.peer_urls.contains(&request.peer_url),
         };
         let old = self.replica.store().members().into_iter().find(is_its_member);
         let (Some(auto), Some(old)) = (&self.auto_replace, old) else { return Ok(()) };
         match auto.decide(&self.replica, &old, authority).await? {
             Decision::Running => Ok(()),
             Decision::Replace(token) => {
-                if let Some(shown) = shown {
+                if let Some(presented_token) = presented_token {
                     let (name, peer_url) = (request.name.clone(), request.peer_url.clone());
-                    shown.record.used_by.push(TokenUse { member_id: old.id, name, peer_url });
-                    if !shown.save(&self.replica).await? {
+                    presented_token.record.used_by.push(TokenUse {
+                        member_id: old.id,
+                        name,
+                        peer_url,
+                    });
+                    if !presented_token.save(&self.replica).await? {
                         return Err(wait("another machine joins first"));
                     }
                 }
@@ -252,8 +256,8 @@ fn earlier_use(replica: &Replica, token: &StoredToken, request: &JoinRequest) ->
     let is_unused = |id| !store.is_removed(id) && members.iter().all(|member| member.id != id);
     let unused = || uses.iter().filter(|it| is_unused(it.member_id));
     let own = unused().find(|it| it.name == request.name || it.peer_url == request.peer_url);
-    let of_other = unused().next().filter(|_| token.state() == State::Used);
-    let mut ids = added.chain(own.or(of_other).map(|it| it.member_id));
+    let unused_by_other = unused().next().filter(|_| token.state() == State::Used);
+    let mut ids = added.chain(own.or(unused_by_other).map(|it| it.member_id));
     ids.find(|id| uses.iter().any(|it| it.member_id == *id))
 }
 

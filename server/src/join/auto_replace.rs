@@ -28,7 +28,7 @@ pub(super) struct AutoReplace {
     /// Time for which a machine has to ask.
     pub(super) delay: Duration,
     /// By the ID of the old member: when its machine first asked, and when last.
-    asked: Mutex<HashMap<u64, (Instant, Instant)>>,
+    request_times: Mutex<HashMap<u64, (Instant, Instant)>>,
 }
 
 pub(super) enum Decision {
@@ -40,7 +40,7 @@ pub(super) enum Decision {
 
 impl AutoReplace {
     pub(super) fn new(delay: Duration) -> Self {
-        Self { delay, asked: Mutex::default() }
+        Self { delay, request_times: Mutex::default() }
     }
 
     pub(super) async fn decide(
@@ -50,32 +50,32 @@ impl AutoReplace {
         authority: Fingerprint,
     ) -> Result<Decision, Unavailable> {
         if is_listening(old).await {
-            lock(&self.asked).remove(&old.id);
+            lock(&self.request_times).remove(&old.id);
             return Ok(Decision::Running);
         }
-        if self.time_asked(old.id, Instant::now()) < self.delay {
+        if self.record_request(old.id, Instant::now()) < self.delay {
             return Ok(Decision::NotYet);
         }
         let token = Token::generate(authority);
         let (ttl, replaces) = (limits::FIRST_TOKEN_TTL, Some(old.id));
         tokens::remove_old(replica, limits::JOIN_TOKENS_MAX - 1).await?;
         tokens::add(replica, &NewToken { hash: token.hash(), ttl, uses: 1, replaces }).await?;
-        lock(&self.asked).remove(&old.id);
+        lock(&self.request_times).remove(&old.id);
         tracing::warn!("member {:x} has lost its data, and is replaced by --auto-replace", old.id);
         Ok(Decision::Replace(token))
     }
 
     /// Records a request. Returns the time for which the machine has asked without a break.
-    fn time_asked(&self, id: u64, now: Instant) -> Duration {
-        let mut asked = lock(&self.asked);
-        asked.retain(|_, (_, last)| now - *last < 2 * limits::JOIN_CONNECT_TIMEOUT);
-        let (first, last) = asked.entry(id).or_insert((now, now));
+    fn record_request(&self, id: u64, now: Instant) -> Duration {
+        let mut request_times = lock(&self.request_times);
+        request_times.retain(|_, (_, last)| now - *last < 2 * limits::JOIN_CONNECT_TIMEOUT);
+        let (first, last) = request_times.entry(id).or_insert((now, now));
         *last = now;
         now - *first
     }
 }
 
-/// Keeps the client URLs of the other members in the mark, for a start without data.
+/// Keeps the client URLs of the other members in the file `pki::STARTED_MARK`, for a start without data.
 pub(super) async fn keep_addresses(replica: Replica, pki_dir: PathBuf, own_id: u64) {
     let mut written = addresses(&pki_dir).iter().map(|url| format!("{url}\n")).collect();
     loop {
@@ -106,9 +106,9 @@ mod tests {
     #[test]
     fn the_wait_begins_again_after_a_break() {
         let (auto, start) = (AutoReplace::new(Duration::MAX), Instant::now());
-        let asked =
-            |id, seconds| auto.time_asked(id, start + Duration::from_secs(seconds)).as_secs();
-        assert_eq!([asked(1, 0), asked(1, 50), asked(2, 60), asked(1, 100)], [0, 50, 0, 100]);
-        assert_eq!([asked(1, 160), asked(1, 161)], [0, 1]);
+        let waited =
+            |id, seconds| auto.record_request(id, start + Duration::from_secs(seconds)).as_secs();
+        assert_eq!([waited(1, 0), waited(1, 50), waited(2, 60), waited(1, 100)], [0, 50, 0, 100]);
+        assert_eq!([waited(1, 160), waited(1, 161)], [0, 1]);
     }
 }

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_people_copy_it() {
+    fn a_token_is_parsed_in_any_case_and_with_white_space() {
         let token = Token { authority: [0; 16], secret: 0xab };
         let text = token.to_string();
         let wrapped = format!(" {}\r\n{}\n", &text[..40], &text[40..]);

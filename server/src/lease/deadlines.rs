@@ -61,10 +61,10 @@ impl Deadlines {
         deadlines.leases.reserve(leases.len());
         for lease in leases {
             let seconds = if lease.remaining > 0 { lease.remaining } else { lease.ttl };
-            let lasts = Duration::from_secs(seconds.max(0).unsigned_abs()) + grace;
-            let note =
+            let duration = Duration::from_secs(seconds.max(0).unsigned_abs()) + grace;
+            let checkpoint =
                 if lease.remaining > 0 { CheckpointState::Some } else { CheckpointState::None };
-            deadlines.set(lease.id, lasts, note, now);
+            deadlines.set(lease.id, duration, checkpoint, now);
         }
         deadlines
     }
@@ -74,12 +74,12 @@ impl Deadlines {
         now.saturating_duration_since(self.began).as_millis() as u64
     }
 
-    fn set(&mut self, id: i64, lasts: Duration, note: CheckpointState, now: Instant) {
+    fn set(&mut self, id: i64, duration: Duration, checkpoint: CheckpointState, now: Instant) {
         self.remove(id);
         let since = seconds_of(self.elapsed_millis(now));
         // Rounded up: no lease may expire early.
-        let end = self.elapsed_millis(now + lasts) + 1;
-        self.leases.insert(id, Deadline { end, since, checkpoint: note });
+        let end = self.elapsed_millis(now + duration) + 1;
+        self.leases.insert(id, Deadline { end, since, checkpoint });
         self.order.insert((end, id));
     }
 
@@ -109,11 +109,11 @@ impl Deadlines {
 
     /// Marks a lease as expired.
     pub fn expire(&mut self, id: i64, now: Instant) {
-        let past = self.elapsed_millis(now);
+        let now_millis = self.elapsed_millis(now);
         if let Some(deadline) = self.leases.get_mut(&id) {
             self.order.remove(&(deadline.end, id));
-            deadline.end = past;
-            self.order.insert((past, id));
+            deadline.end = now_millis;
+            self.order.insert((now_millis, id));
         }
     }
 
@@ -154,10 +154,10 @@ impl Deadlines {
     /// its full TTL again, and `grace`.
     pub fn on_checkpoint_cleared(&mut self, lease: &Lease, grace: Duration, now: Instant) {
         self.clear_checkpoint(lease.id);
-        if let Some(Deadline { end, checkpoint: note, .. }) = self.leases.get(&lease.id).copied() {
-            let since_then = self.elapsed_millis(now + seconds(lease.ttl) + grace) + 1;
-            if since_then > end {
-                self.set(lease.id, seconds(lease.ttl) + grace, note, now);
+        if let Some(Deadline { end, checkpoint, .. }) = self.leases.get(&lease.id).copied() {
+            let new_end = self.elapsed_millis(now + seconds(lease.ttl) + grace) + 1;
+            if new_end > end {
+                self.set(lease.id, seconds(lease.ttl) + grace, checkpoint, now);
             }
         }
     }
@@ -170,12 +170,12 @@ impl Deadlines {
 
     /// Returns expired leases that are to be revoked at this time, at most `max`, oldest first.
     pub fn due(&mut self, max: usize, now: Instant) -> Vec<i64> {
-        let past = self.elapsed_millis(now);
-        let ended = self.order.range(..=(past, i64::MAX)).map(|(_, id)| *id);
-        let waits = |id: &i64| self.revoking.get(id).is_some_and(|again| *again > past);
+        let now_millis = self.elapsed_millis(now);
+        let ended = self.order.range(..=(now_millis, i64::MAX)).map(|(_, id)| *id);
+        let waits = |id: &i64| self.revoking.get(id).is_some_and(|retry_at| *retry_at > now_millis);
         let due: Vec<i64> = ended.filter(|id| !waits(id)).take(max).collect();
-        let again = past + limits::LEASE_REVOKE_RETRY.as_millis() as u64;
-        self.revoking.extend(due.iter().map(|id| (*id, again)));
+        let retry_at = now_millis + limits::LEASE_REVOKE_RETRY.as_millis() as u64;
+        self.revoking.extend(due.iter().map(|id| (*id, retry_at)));
         due
     }
 
@@ -183,22 +183,23 @@ impl Deadlines {
     /// `limits::LEASE_CHECKPOINT_INTERVAL`, so that the next leader does not give them their full
     /// TTL again. Returns at most `max`.
     pub fn due_checkpoints(&mut self, max: usize, now: Instant) -> Vec<LeaseCheckpoint> {
-        let past = self.elapsed_millis(now);
+        let now_millis = self.elapsed_millis(now);
         let interval = limits::LEASE_CHECKPOINT_INTERVAL.as_secs();
         let due = |deadline: &Deadline| {
             let since = u64::from(deadline.since);
             deadline.checkpoint != CheckpointState::Proposed
-                && deadline.end > past
-                && past / 1000 - since >= interval
+                && deadline.end > now_millis
+                && now_millis / 1000 - since >= interval
                 && deadline.end / 1000 - since > interval
         };
-        let mut notes = Vec::new();
+        let mut checkpoints = Vec::new();
         for (id, deadline) in self.leases.iter_mut().filter(|(_, it)| due(it)).take(max) {
-            (deadline.since, deadline.checkpoint) = (seconds_of(past), CheckpointState::Proposed);
-            let remaining_ttl = (deadline.end - past).div_ceil(1000) as i64;
-            notes.push(LeaseCheckpoint { id: *id, remaining_ttl });
+            (deadline.since, deadline.checkpoint) =
+                (seconds_of(now_millis), CheckpointState::Proposed);
+            let remaining_ttl = (deadline.end - now_millis).div_ceil(1000) as i64;
+            checkpoints.push(LeaseCheckpoint { id: *id, remaining_ttl });
         }
-        notes
+        checkpoints
     }
 
     /// IDs of all leases; those that expire first come first.

@@ -65,7 +65,7 @@ pub struct PendingLeaseRequest {
 /// Keeps the deadlines of leases while this member leads. Shared by the state machine, the lease
 /// task and the client runtimes.
 pub struct Lessor {
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     /// `None` while this member does not lead.
     leading: Mutex<Option<LeaderState>>,
     /// Locked after `leading`, never before it.
@@ -102,8 +102,8 @@ impl LeaderState {
 }
 
 impl Lessor {
-    pub fn new(current: Arc<StoreHandle>) -> Self {
-        Self { current, leading: Mutex::new(None), proposed: Mutex::default() }
+    pub fn new(store_handle: Arc<StoreHandle>) -> Self {
+        Self { store_handle, leading: Mutex::new(None), proposed: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<LeaderState>> {
@@ -119,7 +119,7 @@ impl Lessor {
         let mut leading = self.lock();
         if leading.as_ref().is_none_or(|leading| leading.term != term) {
             // Read under the lock, so that commands that are applied meanwhile wait for it.
-            let leases = self.current.load().leases();
+            let leases = self.store_handle.load().leases();
             let mut now = Instant::now();
             if injected(Bug::NewLeaderEndsLeases) {
                 now -= Duration::from_secs(60);
@@ -129,7 +129,7 @@ impl Lessor {
             for (_, id) in proposed.checkpoint_ids.range((term, i64::MIN)..=(term, i64::MAX)) {
                 deadlines.expect_checkpoint(*id);
             }
-            proposed.expired.retain(|_, ended_in| *ended_in == term);
+            proposed.expired.retain(|_, expired_term| *expired_term == term);
             proposed.expired.keys().for_each(|id| deadlines.expire(*id, now));
             *leading = Some(LeaderState { term, grace, deadlines });
         }
@@ -155,15 +155,15 @@ impl Lessor {
                     leading.deadlines.remove(revoke.id);
                 }
             }
-            (Some(Op::LeaseCheckpoint(notes)), Ok(_)) => {
+            (Some(Op::LeaseCheckpoint(request)), Ok(_)) => {
                 let mut leading = self.lock();
                 // The leader that proposed a checkpoint in this term updates its state itself.
                 let Some(leading) = leading.as_mut().filter(|it| it.term != command.only_in_term)
                 else {
                     return;
                 };
-                let store = self.current.load();
-                let leases = notes.checkpoints.iter().filter_map(|note| store.lease(note.id));
+                let store = self.store_handle.load();
+                let leases = request.checkpoints.iter().filter_map(|it| store.lease(it.id));
                 leases.for_each(|lease| leading.on_inherited_checkpoint(lease, Instant::now()));
             }
             _ => {}
@@ -187,15 +187,15 @@ impl Lessor {
     pub fn due_checkpoints(&self, max: usize) -> Option<(u64, Vec<LeaseCheckpoint>)> {
         let mut leading = self.lock();
         let leading = leading.as_mut().filter(|leading| self.has_caught_up(leading))?;
-        let notes = leading.deadlines.due_checkpoints(max, Instant::now());
-        self.proposed().checkpoint_ids.extend(notes.iter().map(|note| (leading.term, note.id)));
-        Some((leading.term, notes)).filter(|(_, notes)| !notes.is_empty())
+        let checkpoints = leading.deadlines.due_checkpoints(max, Instant::now());
+        self.proposed().checkpoint_ids.extend(checkpoints.iter().map(|it| (leading.term, it.id)));
+        Some((leading.term, checkpoints)).filter(|(_, checkpoints)| !checkpoints.is_empty())
     }
 
     /// True once all entries of earlier terms are applied. Until then, one of them may extend a
     /// lease.
     fn has_caught_up(&self, leading: &LeaderState) -> bool {
-        self.current.load().applied().term >= leading.term
+        self.store_handle.load().applied().term >= leading.term
     }
 
     /// Renews a lease as the leader. Returns the term, the TTL in seconds, and the result. `None`
@@ -203,7 +203,7 @@ impl Lessor {
     pub fn renew(&self, id: i64) -> Option<(u64, i64, Renewal)> {
         let mut leading = self.lock();
         let LeaderState { term, deadlines, .. } = leading.as_mut()?;
-        let Some(lease) = self.current.load().lease(id) else {
+        let Some(lease) = self.store_handle.load().lease(id) else {
             return Some((*term, 0, Renewal::Unknown));
         };
         METRICS.leases.renewed.add(1);
@@ -230,7 +230,7 @@ impl Lessor {
     pub fn on_checkpoints_cleared(&self, term: u64, ids: impl IntoIterator<Item = i64>) {
         let mut leading = self.lock();
         let Some(leading) = leading.as_mut().filter(|leading| leading.term == term) else { return };
-        let store = self.current.load();
+        let store = self.store_handle.load();
         let has_checkpoint = |id: i64| store.lease(id).is_some_and(|lease| lease.remaining != 0);
         let cleared = ids.into_iter().filter(|id| !has_checkpoint(*id));
         cleared.for_each(|id| leading.deadlines.clear_checkpoint(id));
@@ -238,19 +238,19 @@ impl Lessor {
 
     /// Remaining and granted TTL of a lease; `None` if this member does not lead.
     pub fn time_to_live(&self, id: i64) -> Option<LeaseTtl> {
-        let store = self.current.load();
-        let left = self.lock().as_ref()?.deadlines.remaining_time(id, Instant::now());
-        let Some((lease, left)) = store.lease(id).zip(left) else {
+        let store = self.store_handle.load();
+        let remaining = self.lock().as_ref()?.deadlines.remaining_time(id, Instant::now());
+        let Some((lease, remaining)) = store.lease(id).zip(remaining) else {
             return Some(LeaseTtl::default());
         };
-        Some(LeaseTtl { ttl: Some(left.as_secs() as i64), granted: lease.ttl })
+        Some(LeaseTtl { ttl: Some(remaining.as_secs() as i64), granted: lease.ttl })
     }
 
     /// IDs of all leases at this member. At the leader, those that expire first come first.
     pub fn list(&self) -> Vec<i64> {
         match &*self.lock() {
             Some(leading) => leading.deadlines.in_order(),
-            None => self.current.load().leases().iter().map(|lease| lease.id).collect(),
+            None => self.store_handle.load().leases().iter().map(|lease| lease.id).collect(),
         }
     }
 }
@@ -277,29 +277,29 @@ mod tests {
                 Store::open(Arc::new(MemoryEngine::default()), StoreOptions::default()).unwrap();
             let member = Self { lessor: Lessor::new(Arc::new(StoreHandle::new(store))) };
             member.apply(1, Op::LeaseGrant(LeaseGrantRequest { id: ID, ttl: TTL }));
-            member.note(1, remaining_ttl);
+            member.checkpoint(1, remaining_ttl);
             member
         }
 
         /// Applies a command that is valid in `term` only, in an entry of that term.
         fn apply(&self, term: u64, op: Op) {
             let command = Command { only_in_term: term, ..Command::from(op) };
-            let outcome = self.enter(term, ApplyInput::Command(&command));
+            let outcome = self.apply_entry(term, ApplyInput::Command(&command));
             self.lessor.applied(&command, &outcome);
         }
 
-        fn enter(&self, term: u64, input: ApplyInput<'_>) -> Result<Response, Refusal> {
-            let store = self.lessor.current.load();
+        fn apply_entry(&self, term: u64, input: ApplyInput<'_>) -> Result<Response, Refusal> {
+            let store = self.lessor.store_handle.load();
             let id = LogId { term, index: store.applied().index + 1 };
             store.apply(id, input).unwrap().outcome
         }
 
-        fn note(&self, term: u64, remaining_ttl: i64) {
+        fn checkpoint(&self, term: u64, remaining_ttl: i64) {
             let checkpoints = vec![LeaseCheckpoint { id: ID, remaining_ttl }];
             self.apply(term, Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }));
         }
 
-        fn left(&self) -> i64 {
+        fn remaining(&self) -> i64 {
             self.lessor.time_to_live(ID).unwrap().ttl.unwrap()
         }
 
@@ -312,10 +312,10 @@ mod tests {
     fn a_checkpoint_cleared_before_an_election_counts_after_it() {
         let member = Member::new(5);
         member.lessor.start_leading(2, Duration::ZERO);
-        assert!(member.left() <= 5);
+        assert!(member.remaining() <= 5);
         // The client got the answer that the lease has its full TTL again.
-        member.note(1, 0);
-        assert!(member.left() > TTL / 2, "{}", member.left());
+        member.checkpoint(1, 0);
+        assert!(member.remaining() > TTL / 2, "{}", member.remaining());
         assert_eq!(member.renew(), Renewal::Renewed);
     }
 
@@ -323,10 +323,10 @@ mod tests {
     fn a_checkpoint_of_the_previous_leader_can_be_cleared() {
         let member = Member::new(0);
         member.lessor.start_leading(2, Duration::ZERO);
-        member.note(1, 5);
+        member.checkpoint(1, 5);
         assert_eq!(member.renew(), Renewal::HasCheckpoint);
-        assert!(member.left() > TTL / 2, "late at most");
-        member.note(2, 0);
+        assert!(member.remaining() > TTL / 2, "late at most");
+        member.checkpoint(2, 0);
         assert_eq!(member.renew(), Renewal::HasCheckpoint);
         member.lessor.on_checkpoints_cleared(2, [ID]);
         assert_eq!(member.renew(), Renewal::Renewed);
@@ -340,7 +340,7 @@ mod tests {
         member.lessor.stop_leading();
         member.lessor.start_leading(1, Duration::ZERO);
         assert_eq!(member.renew(), Renewal::Undecided);
-        member.note(1, 5);
+        member.checkpoint(1, 5);
         member.lessor.settle_checkpoints(1, [ID]);
         assert_eq!(member.renew(), Renewal::HasCheckpoint);
         assert!(member.lessor.proposed().checkpoint_ids.is_empty());
@@ -371,9 +371,9 @@ mod tests {
         member.lessor.start_leading(2, Duration::ZERO);
         let ended = Instant::now() + Duration::from_secs(60);
         assert_eq!(member.lessor.due_at(9, ended), None);
-        member.note(1, 0);
+        member.checkpoint(1, 0);
         assert_eq!(member.lessor.due_at(9, ended), None);
-        member.enter(2, ApplyInput::Blank).unwrap();
+        member.apply_entry(2, ApplyInput::Blank).unwrap();
         assert_eq!(member.lessor.due_at(9, ended), None);
         let ended = ended + Duration::from_secs(TTL.unsigned_abs());
         assert_eq!(member.lessor.due_at(9, ended), Some((2, vec![ID])));

@@ -56,11 +56,11 @@ struct LeaseContext<C> {
 /// The lease task. It runs on the raft thread.
 struct LeaseTask<C> {
     context: LeaseContext<C>,
-    calls: mpsc::UnboundedSender<PendingLeaseRequest>,
+    request_tx: mpsc::UnboundedSender<PendingLeaseRequest>,
     waiting: Vec<PendingLeaseRequest>,
     /// Signals that the batch under way has ended.
     batch_done_tx: mpsc::UnboundedSender<()>,
-    running: bool,
+    is_batch_running: bool,
     /// Expired leases that are still to be revoked, each with the term in which it was found to
     /// have expired.
     expired_leases: VecDeque<(u64, i64)>,
@@ -68,58 +68,58 @@ struct LeaseTask<C> {
     last_checkpoint_at: Instant,
 }
 
-/// Starts the lease task. `calls` is the sending end of `requests`.
+/// Starts the lease task. `request_tx` is the sending end of `requests`.
 pub fn start(
     consensus: impl LeaseConsensus,
     lessor: Arc<Lessor>,
-    calls: mpsc::UnboundedSender<PendingLeaseRequest>,
+    request_tx: mpsc::UnboundedSender<PendingLeaseRequest>,
     requests: mpsc::UnboundedReceiver<PendingLeaseRequest>,
 ) {
-    let (batch_done_tx, batches) = mpsc::unbounded_channel();
+    let (batch_done_tx, batch_done_rx) = mpsc::unbounded_channel();
     let status = consensus.watch_status();
     let task = LeaseTask {
         context: LeaseContext { consensus, status, lessor },
-        calls,
+        request_tx,
         waiting: Vec::new(),
         batch_done_tx,
-        running: false,
+        is_batch_running: false,
         expired_leases: VecDeque::new(),
         revoking: JoinSet::new(),
         last_checkpoint_at: Instant::now(),
     };
-    tokio::spawn(task.run(requests, batches));
+    tokio::spawn(task.run(requests, batch_done_rx));
 }
 
 impl<C: LeaseConsensus> LeaseTask<C> {
     async fn run(
         mut self,
-        mut asked: mpsc::UnboundedReceiver<PendingLeaseRequest>,
-        mut batches: mpsc::UnboundedReceiver<()>,
+        mut request_rx: mpsc::UnboundedReceiver<PendingLeaseRequest>,
+        mut batch_done_rx: mpsc::UnboundedReceiver<()>,
     ) {
-        let mut standing = self.context.status.clone();
-        let mut looks = tokio::time::interval(limits::LEASE_CHECK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut status = self.context.status.clone();
+        let mut interval = tokio::time::interval(limits::LEASE_CHECK_INTERVAL);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.update_role();
         loop {
             tokio::select! {
                 biased;
-                changed = standing.changed() => match changed {
+                changed = status.changed() => match changed {
                     Ok(()) => self.update_role(),
                     // openraft has stopped, and the process ends.
                     Err(_) => return,
                 },
-                Some(()) = batches.recv() => self.running = false,
+                Some(()) = batch_done_rx.recv() => self.is_batch_running = false,
                 Some(_) = self.revoking.join_next() => {}
-                _ = looks.tick() => self.collect_expired(),
-                Some(call) = asked.recv() => {
+                _ = interval.tick() => self.collect_expired(),
+                Some(call) = request_rx.recv() => {
                     self.waiting.push(call);
-                    while let Ok(call) = asked.try_recv() {
+                    while let Ok(call) = request_rx.try_recv() {
                         self.waiting.push(call);
                     }
                 }
             }
             self.revoke();
-            self.begin();
+            self.start_batch();
         }
     }
 
@@ -151,7 +151,8 @@ impl<C: LeaseConsensus> LeaseTask<C> {
             {
                 let context = self.context.clone();
                 tokio::spawn(async move {
-                    let ids: Vec<i64> = checkpoints.iter().map(|note| note.id).collect();
+                    let ids: Vec<i64> =
+                        checkpoints.iter().map(|checkpoint| checkpoint.id).collect();
                     let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
                     // If these checkpoints are lost, the next ones make up for them.
                     let _ = context.propose(op, term).await;
@@ -181,37 +182,37 @@ impl<C: LeaseConsensus> LeaseTask<C> {
     }
 
     /// Answers the waiting requests as the leader, or sends them to the leader.
-    fn begin(&mut self) {
+    fn start_batch(&mut self) {
         let (leader, leads) = (self.context.status().leader, self.context.leads());
         if !leads {
             // The members that sent them try again with the leader that they have then.
             refuse(self.waiting.extract_if(.., |call| call.from_peer));
         }
-        if self.running || self.waiting.is_empty() || leader == 0 {
+        if self.is_batch_running || self.waiting.is_empty() || leader == 0 {
             return;
         }
-        self.running = true;
+        self.is_batch_running = true;
         let batch = std::mem::take(&mut self.waiting);
-        let (context, calls, ended) =
-            (self.context.clone(), self.calls.clone(), self.batch_done_tx.clone());
+        let (context, request_tx, batch_done_tx) =
+            (self.context.clone(), self.request_tx.clone(), self.batch_done_tx.clone());
         tokio::spawn(async move {
-            let left = match leads {
+            let pending = match leads {
                 true => context.answer(batch).await,
                 false => context.forward_to_leader(leader, batch).await,
             };
             // The lease task ends only when the process stops.
-            let _ = ended.send(());
-            if !left.is_empty() {
+            let _ = batch_done_tx.send(());
+            if !pending.is_empty() {
                 tokio::time::sleep(limits::LEASE_RETRY_INTERVAL).await;
-                left.into_iter().for_each(|call| drop(calls.send(call)));
+                pending.into_iter().for_each(|call| drop(request_tx.send(call)));
             }
         });
     }
 }
 
 /// Answers requests of other members with `NoLeader`.
-fn refuse(calls: impl IntoIterator<Item = PendingLeaseRequest>) {
-    for call in calls {
+fn refuse(requests: impl IntoIterator<Item = PendingLeaseRequest>) {
+    for call in requests {
         // The caller may have stopped waiting.
         let _ = call.answer.send(Err(Unavailable::NoLeader));
     }
@@ -219,8 +220,8 @@ fn refuse(calls: impl IntoIterator<Item = PendingLeaseRequest>) {
 
 /// Returns the requests of local clients for another attempt. Those of other members are answered
 /// with `NoLeader`.
-fn unanswered(calls: Vec<PendingLeaseRequest>) -> Vec<PendingLeaseRequest> {
-    let (peers, own): (Vec<_>, Vec<_>) = calls.into_iter().partition(|call| call.from_peer);
+fn unanswered(requests: Vec<PendingLeaseRequest>) -> Vec<PendingLeaseRequest> {
+    let (peers, own): (Vec<_>, Vec<_>) = requests.into_iter().partition(|call| call.from_peer);
     refuse(peers);
     own
 }
@@ -240,37 +241,37 @@ impl<C: LeaseConsensus> LeaseContext<C> {
     }
 
     /// Answers requests as the leader. Returns those of local clients that cannot be answered yet.
-    async fn answer(&self, calls: Vec<PendingLeaseRequest>) -> Vec<PendingLeaseRequest> {
+    async fn answer(&self, requests: Vec<PendingLeaseRequest>) -> Vec<PendingLeaseRequest> {
         let (begun, timeout) = (Instant::now(), self.consensus.election_timeout());
         let confirmed = tokio::time::timeout(timeout, self.consensus.confirm_leadership()).await;
         // If the process was paused, this member may have lost the leadership after it was
         // confirmed.
         if confirmed != Ok(true) || begun.elapsed() >= timeout {
-            return unanswered(calls);
+            return unanswered(requests);
         }
-        let (mut left, with_checkpoint) = self.answer_each(calls);
+        let (mut pending, with_checkpoint) = self.answer_each(requests);
         if !with_checkpoint.is_empty() {
             let mut with_checkpoint = self.clear_checkpoints(with_checkpoint).await;
             // The confirmation may be too old: the command may have taken long, or the process was
             // paused.
             if begun.elapsed() < timeout {
                 let (waiting, still_with_checkpoint) = self.answer_each(with_checkpoint);
-                left.extend(waiting);
+                pending.extend(waiting);
                 with_checkpoint = still_with_checkpoint;
             }
-            left.extend(with_checkpoint);
+            pending.extend(with_checkpoint);
         }
-        unanswered(left)
+        unanswered(pending)
     }
 
     /// Answers what can be answered. Returns the requests that have to wait, and those for leases
     /// with a checkpoint in the log, which has to be cleared first.
     fn answer_each(
         &self,
-        calls: Vec<PendingLeaseRequest>,
+        requests: Vec<PendingLeaseRequest>,
     ) -> (Vec<PendingLeaseRequest>, Vec<PendingLeaseRequest>) {
-        let (mut left, mut with_checkpoint) = (Vec::new(), Vec::new());
-        for call in calls {
+        let (mut pending, mut with_checkpoint) = (Vec::new(), Vec::new());
+        for call in requests {
             let lease_ttl = match call.request {
                 LeaseRequest::TimeToLive(id) => self.lessor.time_to_live(id),
                 LeaseRequest::Renew(id) => match self.lessor.renew(id) {
@@ -290,17 +291,20 @@ impl<C: LeaseConsensus> LeaseContext<C> {
             match lease_ttl {
                 // The caller may have stopped waiting.
                 Some(lease_ttl) => drop(call.answer.send(Ok(lease_ttl))),
-                None => left.push(call),
+                None => pending.push(call),
             }
         }
-        (left, with_checkpoint)
+        (pending, with_checkpoint)
     }
 
     /// Clears the checkpoints of leases that are being renewed: the next leader must not use a
     /// checkpoint that is older than the renewal. Returns the requests.
-    async fn clear_checkpoints(&self, calls: Vec<PendingLeaseRequest>) -> Vec<PendingLeaseRequest> {
+    async fn clear_checkpoints(
+        &self,
+        requests: Vec<PendingLeaseRequest>,
+    ) -> Vec<PendingLeaseRequest> {
         let ids = || {
-            calls.iter().filter_map(|call| match call.request {
+            requests.iter().filter_map(|call| match call.request {
                 LeaseRequest::Renew(id) => Some(id),
                 LeaseRequest::TimeToLive { .. } => None,
             })
@@ -311,26 +315,26 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         if self.propose(op, term).await {
             self.lessor.on_checkpoints_cleared(term, ids());
         }
-        calls
+        requests
     }
 
     /// Sends requests to the leader. Returns those that it did not answer.
     async fn forward_to_leader(
         &self,
         leader: u64,
-        mut calls: Vec<PendingLeaseRequest>,
+        mut requests: Vec<PendingLeaseRequest>,
     ) -> Vec<PendingLeaseRequest> {
-        let questions = calls.iter().map(|call| question(call.request)).collect();
+        let questions = requests.iter().map(|call| question(call.request)).collect();
         let answers = self.consensus.ask_leader(leader, questions).await;
-        let mut left = Vec::new();
-        for (call, answer) in calls.drain(..).zip(answers.into_iter().map(Some).chain(none())) {
+        let mut pending = Vec::new();
+        for (call, answer) in requests.drain(..).zip(answers.into_iter().map(Some).chain(none())) {
             match answer.filter(|answer| answer.answered) {
                 // The caller may have stopped waiting.
                 Some(answer) => drop(call.answer.send(Ok(to_lease_ttl(answer)))),
-                None => left.push(call),
+                None => pending.push(call),
             }
         }
-        left
+        pending
     }
 }
 
@@ -338,8 +342,8 @@ fn none<T>() -> impl Iterator<Item = Option<T>> {
     std::iter::repeat_with(|| None)
 }
 
-fn question(ask: LeaseRequest) -> LeaseQuestion {
-    match ask {
+fn question(request: LeaseRequest) -> LeaseQuestion {
+    match request {
         LeaseRequest::Renew(id) => LeaseQuestion { id, renew: true },
         LeaseRequest::TimeToLive(id) => LeaseQuestion { id, renew: false },
     }
@@ -353,24 +357,25 @@ fn to_lease_ttl(answer: LeaseAnswer) -> LeaseTtl {
 /// Answers the requests of another member. Those without an answer within `timeout` have
 /// `answered: false`.
 pub async fn answer(
-    calls: &mpsc::UnboundedSender<PendingLeaseRequest>,
+    request_tx: &mpsc::UnboundedSender<PendingLeaseRequest>,
     questions: Vec<LeaseQuestion>,
     timeout: Duration,
 ) -> Vec<LeaseAnswer> {
-    let asked: Vec<_> = questions
+    let receivers: Vec<_> = questions
         .into_iter()
         .map(|LeaseQuestion { id, renew }| {
-            let ask = if renew { LeaseRequest::Renew(id) } else { LeaseRequest::TimeToLive(id) };
+            let request =
+                if renew { LeaseRequest::Renew(id) } else { LeaseRequest::TimeToLive(id) };
             let (answer, answered) = oneshot::channel();
             // The lease task ends only when the process stops.
-            let _ = calls.send(PendingLeaseRequest { request: ask, from_peer: true, answer });
+            let _ = request_tx.send(PendingLeaseRequest { request, from_peer: true, answer });
             answered
         })
         .collect();
-    let until = Instant::now() + timeout;
-    let mut answers = Vec::with_capacity(asked.len());
-    for answered in asked {
-        answers.push(match tokio::time::timeout_at(until, answered).await {
+    let deadline = Instant::now() + timeout;
+    let mut answers = Vec::with_capacity(receivers.len());
+    for answered in receivers {
+        answers.push(match tokio::time::timeout_at(deadline, answered).await {
             Ok(Ok(Ok(LeaseTtl { ttl, granted }))) => {
                 LeaseAnswer { answered: true, ttl, granted_ttl: granted }
             }

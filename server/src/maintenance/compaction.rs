@@ -88,20 +88,20 @@ impl CompactionPlan {
 
     fn record(&mut self, revision: i64) {
         let pause = self.pause();
-        let Self::Periodic { period, revisions: notes, .. } = self else { return };
-        notes.push_back(revision);
+        let Self::Periodic { period, revisions, .. } = self else { return };
+        revisions.push_back(revision);
         let kept = (period.as_nanos() / pause.as_nanos().max(1)) as usize + 1;
-        if notes.len() > kept {
-            notes.pop_front();
+        if revisions.len() > kept {
+            revisions.pop_front();
         }
     }
 
     /// Returns the revision to compact to, if a compaction is due and there is something to compact.
     fn due(&self, now: Instant, current: i64) -> Option<i64> {
         let (revision, last) = match self {
-            Self::Periodic { revisions: notes, wait, since, last, .. } => {
-                let long_ago = now.duration_since(*since) >= *wait;
-                (notes.front().copied().filter(|_| long_ago)?, *last)
+            Self::Periodic { revisions, wait, since, last, .. } => {
+                let has_waited = now.duration_since(*since) >= *wait;
+                (revisions.front().copied().filter(|_| has_waited)?, *last)
             }
             Self::Revisions { kept, last } => (current - kept, *last),
         };
@@ -133,10 +133,10 @@ pub async fn watch_growth(replica: Replica, quota_bytes: Option<u64>) {
     while replica.read_barrier().await.is_err() {}
     let quota_bytes = quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES).max(1);
     let mut growth = HistoryGrowth::new(Instant::now(), replica.store().compacted());
-    let mut looks = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        interval.tick().await;
         let store = replica.store();
         let history_bytes = store.sizes().history_bytes;
         let percent = history_bytes.saturating_mul(100) / quota_bytes;

@@ -24,19 +24,20 @@ use crate::telemetry::event_lines::{LineLimit, hex, title, title_of};
 
 /// Logs each leader that is elected or lost. Returns when consensus has stopped.
 pub async fn watch_leader(replica: Replica) {
-    let mut standing = replica.watch_status();
+    let mut status_rx = replica.watch_status();
     let mut leaders = Leaders::new(Instant::now());
     loop {
-        let now = *standing.borrow_and_update();
+        let status = *status_rx.borrow_and_update();
         let members = replica.store().members();
         // The member table of a new cluster is applied just after the first election, that of a new
         // member later.
-        let is_named = now.leader == 0 || members.iter().any(|member| member.id == now.leader);
-        if is_named && let Some(event) = leaders.check(now, Instant::now()) {
+        let is_named =
+            status.leader == 0 || members.iter().any(|member| member.id == status.leader);
+        if is_named && let Some(event) = leaders.check(status, Instant::now()) {
             event.log(&members);
         }
         // A change without a line is logged at a later check.
-        match tokio::time::timeout(limits::EVENTS_CHECK_INTERVAL, standing.changed()).await {
+        match tokio::time::timeout(limits::EVENTS_CHECK_INTERVAL, status_rx.changed()).await {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(_)) => return,
         }
@@ -63,8 +64,8 @@ impl Leaders {
         Self { logged: 0, lost_at: Some(now), limit: LineLimit::new(now) }
     }
 
-    fn check(&mut self, standing: RaftStatus, now: Instant) -> Option<LeaderEvent> {
-        let RaftStatus { leader, term, elected, .. } = standing;
+    fn check(&mut self, status: RaftStatus, now: Instant) -> Option<LeaderEvent> {
+        let RaftStatus { leader, term, elected, .. } = status;
         if leader == 0 {
             self.lost_at.get_or_insert(now);
         }
@@ -110,10 +111,10 @@ pub async fn watch_tables(replica: Replica) {
     let mut logged = Tables::of(&replica.store());
     logged.alarms.iter().for_each(|alarm| log_active(alarm, &logged.members));
     let mut limit = LineLimit::new(Instant::now());
-    let mut looks = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        interval.tick().await;
         let now = Tables::of(&replica.store());
         let events = logged.changes(&now);
         if !events.is_empty() && limit.take(Instant::now()) {
@@ -260,7 +261,7 @@ mod tests {
     fn each_election_is_logged_with_the_time_without_a_leader() {
         let start = Instant::now();
         let mut leaders = Leaders::new(start);
-        let mut look = |leader, term, second| {
+        let mut check = |leader, term, second| {
             let now = start + Duration::from_secs(second);
             let elected = Some(now - Duration::from_millis(300));
             leaders.check(RaftStatus { leader, term, elected, ..RaftStatus::default() }, now)
@@ -269,13 +270,13 @@ mod tests {
             let without_leader = Duration::from_millis(milliseconds);
             Some(LeaderEvent::Elected { id, term, without_leader })
         };
-        assert_eq!(look(0, 0, 1), None);
-        assert_eq!(look(7, 1, 2), elected(7, 1, 1700));
-        assert_eq!(look(7, 1, 3), None);
-        assert_eq!(look(0, 1, 4), Some(LeaderEvent::Lost { id: 7, term: 1 }));
-        assert_eq!(look(0, 2, 5), None, "a campaign is not logged");
-        assert_eq!(look(8, 3, 9), elected(8, 3, 4700));
-        assert_eq!(look(9, 4, 20), elected(9, 4, 0), "handed over");
+        assert_eq!(check(0, 0, 1), None);
+        assert_eq!(check(7, 1, 2), elected(7, 1, 1700));
+        assert_eq!(check(7, 1, 3), None);
+        assert_eq!(check(0, 1, 4), Some(LeaderEvent::Lost { id: 7, term: 1 }));
+        assert_eq!(check(0, 2, 5), None, "a campaign is not logged");
+        assert_eq!(check(8, 3, 9), elected(8, 3, 4700));
+        assert_eq!(check(9, 4, 20), elected(9, 4, 0), "handed over");
     }
 
     #[test]
@@ -286,8 +287,8 @@ mod tests {
         // Ten hours with an election every two seconds.
         for second in 0..36_000 {
             let leader = if second % 2 == 0 { 7 } else { 0 };
-            let standing = RaftStatus { leader, term: second, ..RaftStatus::default() };
-            lines.extend(leaders.check(standing, start + Duration::from_secs(second)));
+            let status = RaftStatus { leader, term: second, ..RaftStatus::default() };
+            lines.extend(leaders.check(status, start + Duration::from_secs(second)));
         }
         let allowed = limits::EVENT_LINES_BURST as usize
             + (36_000 / limits::EVENT_LINE_INTERVAL.as_secs()) as usize;

@@ -13,10 +13,10 @@ const SLOW_SYNC_US: u64 = 512_000;
 /// Logs that the disk is slow, at most once every [`limits::SLOW_DISK_INTERVAL`].
 pub async fn watch_disk(wal: Wal) {
     let mut disk = SlowDisk::new(Instant::now());
-    let mut looks = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        interval.tick().await;
         let is_waiting = wal.last().is_some_and(|last| last.index > wal.flushed_index());
         let counts = wal.stats().flush_latency.counts;
         if let Some(SlowSyncs { syncs, longest_over, waiting }) =
@@ -62,9 +62,9 @@ impl SlowDisk {
     }
 
     fn check(&mut self, counts: &Counts, is_waiting: bool, now: Instant) -> Option<SlowSyncs> {
-        let all = counts.iter().sum();
-        if !is_waiting || all != self.seen {
-            (self.seen, self.waiting_since) = (all, now);
+        let total = counts.iter().sum();
+        if !is_waiting || total != self.seen {
+            (self.seen, self.waiting_since) = (total, now);
         }
         let waiting = now - self.waiting_since;
         let new = |at: usize| counts[at] - self.logged[at];
@@ -72,8 +72,8 @@ impl SlowDisk {
         let slow = first_slow..counts.len();
         let syncs = slow.clone().map(new).sum();
         let is_slow = syncs > 0 || waiting > Duration::from_micros(SLOW_SYNC_US);
-        let is_soon = |at: Instant| now - at < limits::SLOW_DISK_INTERVAL;
-        if !is_slow || self.logged_at.is_some_and(is_soon) {
+        let is_recent = |at: Instant| now - at < limits::SLOW_DISK_INTERVAL;
+        if !is_slow || self.logged_at.is_some_and(is_recent) {
             return None;
         }
         let longest = slow.rev().find(|at| new(*at) > 0);
@@ -112,21 +112,21 @@ mod tests {
         let mut disk = SlowDisk::new(start);
         let mut counts = Counts::default();
         counts[3] = 5;
-        let mut look = |counts: &Counts, is_waiting, milliseconds| {
+        let mut check = |counts: &Counts, is_waiting, milliseconds| {
             disk.check(counts, is_waiting, start + Duration::from_millis(milliseconds))
         };
-        assert_eq!(look(&counts, false, 10_000), None, "an idle member");
-        assert_eq!(look(&counts, true, 10_500), None);
+        assert_eq!(check(&counts, false, 10_000), None, "an idle member");
+        assert_eq!(check(&counts, true, 10_500), None);
         let waiting = Duration::from_millis(1000);
         let hangs = SlowSyncs { syncs: 0, longest_over: Duration::ZERO, waiting };
-        assert_eq!(look(&counts, true, 11_000), Some(hangs));
-        assert_eq!(look(&counts, true, 20_000), None);
+        assert_eq!(check(&counts, true, 11_000), Some(hangs));
+        assert_eq!(check(&counts, true, 20_000), None);
         counts[19] = 1;
         let ended = SlowSyncs {
             syncs: 1,
             longest_over: Duration::from_millis(8192),
             waiting: Duration::ZERO,
         };
-        assert_eq!(look(&counts, false, 75_000), Some(ended));
+        assert_eq!(check(&counts, false, 75_000), Some(ended));
     }
 }

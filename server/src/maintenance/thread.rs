@@ -19,7 +19,6 @@ use crate::replica::ReplicaContext;
 use crate::storage::maintenance_waker::MaintenanceSignals;
 use crate::storage::snapshots::Snapshots;
 use crate::storage::space::DiskLevel;
-use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 
 /// Maximum bytes of rows that the engine copies between two flushes.
@@ -84,8 +83,7 @@ impl MaintenanceThread {
     }
 
     fn store(&self) -> Arc<store::mvcc::Store> {
-        let current: &StoreHandle = &self.shared.current;
-        current.load()
+        self.shared.current.load()
     }
 
     fn is_short_of_space(&self) -> bool {
@@ -149,8 +147,8 @@ impl MaintenanceThread {
     /// Removes compacted rows: one step if there are pauses between steps, or else until none are
     /// left or a checkpoint is overdue. Returns the time until there is more to do.
     fn compact(&self, next_batch: &mut Instant) -> Result<Duration, Fatal> {
-        if let Some(early) = next_batch.checked_duration_since(Instant::now()) {
-            return Ok(early);
+        if let Some(remaining) = next_batch.checked_duration_since(Instant::now()) {
+            return Ok(remaining);
         }
         let store = self.store();
         // Rows wait for a checkpoint in memory, and writes are refused when there are too many.
@@ -200,30 +198,30 @@ impl MaintenanceThread {
 
     /// Starts writing a snapshot file if one is due, and requests a snapshot from the raft thread
     /// when it is written.
-    fn snapshot(&self, clock: &mut SnapshotSchedule) {
-        if let Some(writer) = clock.writer.take_if(|writer| writer.is_finished()) {
+    fn snapshot(&self, schedule: &mut SnapshotSchedule) {
+        if let Some(writer) = schedule.writer.take_if(|writer| writer.is_finished()) {
             // A panic ends the process, so there is always a result.
             if writer.join().unwrap_or(true) {
                 self.request_snapshot.send_modify(|requests| *requests += 1);
             } else {
-                clock.log_bytes = clock.log_bytes_before;
-                clock.compacted = None;
-                clock.not_before = Some(Instant::now() + limits::SNAPSHOT_RETRY_INTERVAL);
+                schedule.log_bytes = schedule.log_bytes_before;
+                schedule.compacted = None;
+                schedule.not_before = Some(Instant::now() + limits::SNAPSHOT_RETRY_INTERVAL);
             }
         }
-        let written = clock.wal_bytes_before_start + self.wal.bytes_written();
+        let written = schedule.wal_bytes_before_start + self.wal.bytes_written();
         let compacted = Some(self.store().compaction_finished());
         let sizes = self.store().sizes();
         let growth = LogGrowth {
             entries: self.store().applied().index.saturating_sub(self.newest_snapshot_index()),
-            bytes: written.saturating_sub(clock.log_bytes),
+            bytes: written.saturating_sub(schedule.log_bytes),
         };
         // On a full disk, a compaction frees space only once the log is purged, which takes a new
         // snapshot file.
         let due = self.retention.is_snapshot_due(growth, sizes.live_bytes + sizes.history_bytes)
-            || (self.shared.admission.disk.is_full() && compacted != clock.compacted);
-        let waits = clock.not_before.is_some_and(|until| Instant::now() < until);
-        if clock.writer.is_some() || waits || !due {
+            || (self.shared.admission.disk.is_full() && compacted != schedule.compacted);
+        let waits = schedule.not_before.is_some_and(|until| Instant::now() < until);
+        if schedule.writer.is_some() || waits || !due {
             return;
         }
         let (store, snapshots) = (self.store(), self.snapshots.clone());
@@ -239,9 +237,9 @@ impl MaintenanceThread {
         };
         match std::thread::Builder::new().name("kvd-snapshot".into()).spawn(write) {
             Ok(writer) => {
-                clock.writer = Some(writer);
-                clock.compacted = compacted;
-                clock.log_bytes_before = std::mem::replace(&mut clock.log_bytes, written);
+                schedule.writer = Some(writer);
+                schedule.compacted = compacted;
+                schedule.log_bytes_before = std::mem::replace(&mut schedule.log_bytes, written);
             }
             Err(error) => tracing::warn!(%error, "cannot start the thread that writes snapshots"),
         }

@@ -23,7 +23,7 @@ use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 
 pub struct AdmissionControl {
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     request_bytes_max: usize,
     /// Bytes of proposals that may have no result yet.
     proposal_bytes_max: usize,
@@ -50,14 +50,14 @@ impl Drop for ProposalReservation {
 
 impl AdmissionControl {
     pub fn new(
-        current: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         request_bytes_max: usize,
         proposal_bytes_max: usize,
         recent_bytes_max: usize,
     ) -> Self {
         let (waiting_bytes, disk) = Default::default();
         Self {
-            current,
+            store_handle,
             request_bytes_max,
             proposal_bytes_max,
             recent_bytes_max,
@@ -87,9 +87,9 @@ impl AdmissionControl {
         }
         // A refused revocation would leave the keys of the lease in place.
         let priority = if matches!(op, Op::LeaseRevoke(_)) { 2 } else { 1 };
-        let (all, max) =
+        let (total, max) =
             (self.waiting_bytes() as usize + bytes, priority * self.proposal_bytes_max);
-        if all > max && (all > max + max / 4 || is_bulk(proposal, writes)) {
+        if total > max && (total > max + max / 4 || is_bulk(proposal, writes)) {
             return Err(Unavailable::TooManyRequests);
         }
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -120,9 +120,10 @@ impl AdmissionControl {
     }
 
     async fn wait_until_below(&self, percent: usize, timeout: Duration) {
-        let mut rounds = self.current.rounds();
+        let mut rounds = self.store_handle.rounds();
         // No checkpoint is written on a full disk.
-        let must_wait = || self.is_above(&self.current.load(), percent) && !self.disk.is_full();
+        let must_wait =
+            || self.is_above(&self.store_handle.load(), percent) && !self.disk.is_full();
         let caught_up = async { while must_wait() && rounds.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(timeout, caught_up).await;
     }
@@ -139,7 +140,7 @@ impl AdmissionControl {
 
     /// True if checkpoints cannot keep up with the writes.
     fn is_behind(&self) -> bool {
-        self.is_above(&self.current.load(), RECENT_PERCENT_MAX)
+        self.is_above(&self.store_handle.load(), RECENT_PERCENT_MAX)
     }
 
     fn is_above(&self, store: &Store, percent: usize) -> bool {
@@ -192,8 +193,9 @@ mod tests {
     #[tokio::test]
     async fn bulk_writers_wait_for_a_checkpoint_before_others_do() {
         let store = Store::open(Arc::new(MemoryEngine::new()), StoreOptions::default()).unwrap();
-        let current = Arc::new(StoreHandle::new(store.clone()));
-        let admission = Arc::new(AdmissionControl::new(current.clone(), 2 * MIB, 8 * MIB, MIB));
+        let store_handle = Arc::new(StoreHandle::new(store.clone()));
+        let admission =
+            Arc::new(AdmissionControl::new(store_handle.clone(), 2 * MIB, 8 * MIB, MIB));
         let fill = |percent| {
             while !admission.is_above(&store, percent) {
                 let id = LogId { term: 1, index: store.applied().index + 1 };
@@ -201,28 +203,34 @@ mod tests {
             }
         };
         let (small, large) = (Proposal::new(&put(100)), Proposal::new(&put(MIB)));
-        let (few, many) = (WriteRate::default(), WriteRate::default());
+        let (light_writer, bulk_writer) = (WriteRate::default(), WriteRate::default());
         let op = put(100).op.unwrap();
-        let counted: Vec<_> =
-            std::iter::from_fn(|| admission.claim(&small, &op, &many).ok()).collect();
-        assert!(counted.len() * small.command_len() >= 8 * MIB);
-        assert!(admission.claim(&small, &op, &few).is_ok(), "only the bulk writer is refused");
+        let reservations: Vec<_> =
+            std::iter::from_fn(|| admission.claim(&small, &op, &bulk_writer).ok()).collect();
+        assert!(reservations.len() * small.command_len() >= 8 * MIB);
+        assert!(
+            admission.claim(&small, &op, &light_writer).is_ok(),
+            "only the bulk writer is refused"
+        );
         let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: 1 });
-        assert!(admission.claim(&small, &revoke, &many).is_ok(), "a revocation has priority");
+        assert!(
+            admission.claim(&small, &revoke, &bulk_writer).is_ok(),
+            "a revocation has priority"
+        );
         assert!(!admission.is_delaying(&store));
 
         fill(RECENT_PERCENT_BULK);
         assert!(admission.is_delaying(&store));
-        let mut bulk = pin!(admission.delay(&large, &many));
+        let mut bulk = pin!(admission.delay(&large, &bulk_writer));
         assert_eq!(bulk.as_mut().now_or_never(), None);
-        assert_eq!(admission.delay(&small, &few).now_or_never(), Some(Ok(())));
+        assert_eq!(admission.delay(&small, &light_writer).now_or_never(), Some(Ok(())));
 
         fill(RECENT_PERCENT_MAX);
-        let mut other = pin!(admission.delay(&small, &few));
+        let mut other = pin!(admission.delay(&small, &light_writer));
         assert_eq!(other.as_mut().now_or_never(), None);
 
         store.checkpoint().unwrap();
-        current.on_maintenance_done();
+        store_handle.on_maintenance_done();
         assert_eq!((bulk.now_or_never(), other.now_or_never()), (Some(Ok(())), Some(Ok(()))));
     }
 }

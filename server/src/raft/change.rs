@@ -137,19 +137,22 @@ pub async fn change(
     pool: &PeerPool,
     change: Change,
 ) -> Result<(), AdminError> {
-    let mut standing = context.standing.clone();
+    let mut status = context.status.clone();
     // True if an earlier attempt may have been carried out although its answer was lost.
-    let mut unsure = false;
+    let mut outcome_unknown = false;
     loop {
-        if !unsure && standing.borrow().leader == 0 {
+        if !outcome_unknown && status.borrow().leader == 0 {
             permit_without_leader(context, &change).map_err(AdminError::Refused)?;
         }
-        let led = standing.wait_for(|standing| standing.leader != 0);
+        let has_leader = status.wait_for(|status| status.leader != 0);
         // Without a leader, check again after an election timeout: the probes may then have found
         // that too few members answer.
-        let Ok(led) = tokio::time::timeout(context.election_timeout, led).await else { continue };
-        let leader = led.map_err(|_| AdminError::Unavailable(Unavailable::Stopped))?.leader;
-        let done = if leader == context.member_id {
+        let Ok(wait_result) = tokio::time::timeout(context.election_timeout, has_leader).await
+        else {
+            continue;
+        };
+        let leader = wait_result.map_err(|_| AdminError::Unavailable(Unavailable::Stopped))?.leader;
+        let result = if leader == context.member_id {
             change_as_leader(raft, context, pool, change.clone()).await
         } else {
             let mut connection = pool.to(leader, PeerChannelKind::Request);
@@ -160,21 +163,23 @@ pub async fn change(
             let call = connection.client.change_members(request);
             match with_timeout(limits::REQUEST_TIMEOUT_BASE, call).await {
                 Ok(answer) => {
-                    unsure |= answer.refusal == UNKNOWN_OUTCOME_CODE;
+                    outcome_unknown |= answer.refusal == UNKNOWN_OUTCOME_CODE;
                     from_code(answer.refusal)
                 }
                 Err(error) => {
-                    unsure |= !matches!(error, CallError::NotSent(_));
+                    outcome_unknown |= !matches!(error, CallError::NotSent(_));
                     Err(AdminError::NotLeader)
                 }
             }
         };
-        match done {
-            Err(AdminError::Refused(why)) if unsure && change.is_done_when_refused(why) => {
+        match result {
+            Err(AdminError::Refused(why))
+                if outcome_unknown && change.is_done_when_refused(why) =>
+            {
                 return Ok(());
             }
             Err(AdminError::NotLeader) => tokio::time::sleep(context.election_timeout / 10).await,
-            done => return done,
+            result => return result,
         }
     }
 }
@@ -186,13 +191,13 @@ pub async fn change_as_leader(
     pool: &PeerPool,
     change: Change,
 ) -> Result<(), AdminError> {
-    let _one = context.membership_lock.lock().await;
+    let _membership_guard = context.membership_lock.lock().await;
     let answering = probe::answering(context, pool).await;
     let metrics = raft.metrics().borrow_watched().clone();
     let stored = &metrics.membership_config;
     // A membership that is not committed yet may still be lost. And the rules are checked against
     // the member table, so the table must already have this membership.
-    let applied = types::stored_membership(context.current.load().membership());
+    let applied = types::stored_membership(context.store_handle.load().membership());
     if applied.log_id() != stored.log_id() {
         return Err(AdminError::NotLeader);
     }
@@ -256,18 +261,18 @@ fn permit(
     answering: &BTreeSet<u64>,
     change: &Change,
 ) -> Result<(), ChangeError> {
-    let store = context.current.load();
+    let store = context.store_handle.load();
     let last = metrics.last_log_index.map_or(0, |index| index + 1);
-    let facts = ReconfigContext {
+    let reconfig = ReconfigContext {
         strict: context.strict_reconfig_check,
         max_learners: context.max_learners,
         leader: metrics.id,
         members: &store.members(),
         is_removed: &|id| store.is_removed(id),
         is_active: &|id| answering.contains(&id) && has_answered(metrics, context, id),
-        percent: &|id| match_index(metrics, id).unwrap_or(0) * 100 / last.max(1),
+        match_percent: &|id| match_index(metrics, id).unwrap_or(0) * 100 / last.max(1),
     };
-    facts.permit(change)
+    reconfig.permit(change)
 }
 
 /// Refuses a change that no leader would permit, because too few voters have started or answer this
@@ -276,17 +281,17 @@ fn permit_without_leader(context: &RaftContext, change: &Change) -> Result<(), C
     if matches!(change, Change::Promote { .. }) {
         return Ok(());
     }
-    let store = context.current.load();
-    let facts = ReconfigContext {
+    let store = context.store_handle.load();
+    let reconfig = ReconfigContext {
         strict: context.strict_reconfig_check,
         max_learners: context.max_learners,
         leader: context.member_id,
         members: &store.members(),
         is_removed: &|id| store.is_removed(id),
         is_active: &|id| id == context.member_id || context.reachable_peers.contains(id),
-        percent: &|_| 0,
+        match_percent: &|_| 0,
     };
-    match facts.permit(change) {
+    match reconfig.permit(change) {
         Err(why @ (ChangeError::NotEnoughStarted | ChangeError::Unhealthy)) => Err(why),
         _ => Ok(()),
     }
@@ -317,14 +322,14 @@ pub fn next_to_promote(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
 /// True if a member answers and lacks at most [`VOTE_LAG_MAX`] entries of the leader's log.
 fn is_up_to_date(metrics: &RaftMetrics<Types>, context: &RaftContext, id: u64) -> bool {
     let last = metrics.last_log_index.map_or(0, |index| index + 1);
-    let lacks = match_index(metrics, id).map(|matching| last.saturating_sub(matching));
-    lacks.is_some_and(|entries| entries <= VOTE_LAG_MAX) && has_answered(metrics, context, id)
+    let lag = match_index(metrics, id).map(|matching| last.saturating_sub(matching));
+    lag.is_some_and(|entries| entries <= VOTE_LAG_MAX) && has_answered(metrics, context, id)
 }
 
 /// Promotes a member that has caught up to voter. Does nothing if another change is under way: the
 /// next tick tries again.
 pub async fn promote_caught_up(raft: &RaftNode, context: &RaftContext, id: u64) {
-    let Ok(_one) = context.membership_lock.try_lock() else { return };
+    let Ok(_membership_guard) = context.membership_lock.try_lock() else { return };
     let stored = raft.metrics().borrow_watched().membership_config.clone();
     let is_waiting = stored.get_node(&id).is_some() && !stored.voter_ids().any(|it| it == id);
     if is_waiting && append(raft, &stored, &Change::Promote { id }).await.is_ok() {
@@ -335,7 +340,7 @@ pub async fn promote_caught_up(raft: &RaftNode, context: &RaftContext, id: u64) 
 /// True if the member has acknowledged a heartbeat within the last election timeout, or is the
 /// leader.
 fn has_answered(metrics: &RaftMetrics<Types>, context: &RaftContext, id: u64) -> bool {
-    let acked = metrics.heartbeat.as_ref().and_then(|of| of.get(&id).copied().flatten());
+    let acked = metrics.heartbeat.as_ref().and_then(|times| times.get(&id).copied().flatten());
     id == metrics.id || acked.is_some_and(|at| at.elapsed() < context.election_timeout)
 }
 
@@ -380,7 +385,7 @@ pub async fn move_leader(
     context: &RaftContext,
     to: u64,
 ) -> Result<(), AdminError> {
-    if context.standing().leader != context.member_id {
+    if context.status().leader != context.member_id {
         return Err(AdminError::NotLeader);
     }
     if !raft.voter_ids().any(|id| id == to) {
@@ -415,7 +420,7 @@ async fn becomes_up_to_date(raft: &RaftNode, context: &RaftContext, id: u64) -> 
 /// Transfers leadership to the voter that has most of the log. Does nothing if this member does not
 /// lead, or if no other voter has caught up.
 pub async fn transfer_to_any(raft: &RaftNode, context: &RaftContext) -> Result<(), AdminError> {
-    if context.standing().leader != context.member_id {
+    if context.status().leader != context.member_id {
         return Ok(());
     }
     let metrics = raft.metrics().borrow_watched().clone();
@@ -445,12 +450,12 @@ async fn transfer(
     let stopped = |_| AdminError::Unavailable(Unavailable::Stopped);
     raft.trigger().transfer_leader(to).await.map_err(stopped)?;
     METRICS.raft.transferee.store(to, Ordering::Relaxed);
-    let mut standing = context.standing.clone();
-    let led = standing.wait_for(|standing| is_done(standing.leader));
+    let mut status = context.status.clone();
+    let transferred = status.wait_for(|status| is_done(status.leader));
     let timeout: Duration = 2 * context.election_timeout;
-    let led = tokio::time::timeout(timeout, led).await;
+    let wait_result = tokio::time::timeout(timeout, transferred).await;
     METRICS.raft.transferee.store(0, Ordering::Relaxed);
-    match led {
+    match wait_result {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
         Err(_) => Err(AdminError::TransferTimeout),
@@ -463,7 +468,7 @@ mod tests {
 
     /// The codes are sent between members of different versions.
     #[test]
-    fn a_member_that_forwards_a_change_can_tell_all_answers_apart() {
+    fn each_result_of_a_forwarded_change_has_its_own_code() {
         assert_eq!(from_code(0), Ok(()));
         for refusal in ERRORS.map(AdminError::Refused) {
             assert_eq!(from_code(refusal_code(refusal)), Err(refusal));

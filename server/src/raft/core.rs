@@ -104,14 +104,14 @@ pub struct Start {
 #[derive(Clone)]
 pub struct RaftContext {
     pub member_id: u64,
-    pub current: Arc<StoreHandle>,
+    pub store_handle: Arc<StoreHandle>,
     pub versions: Arc<Versions>,
     pub reachable_peers: Arc<ReachablePeers>,
     pub incarnations: Arc<Incarnations>,
     pub admission: Arc<AdmissionControl>,
     pub liveness: Arc<LeaderLiveness>,
     pub elections: Arc<Elections>,
-    pub standing: watch::Receiver<RaftStatus>,
+    pub status: watch::Receiver<RaftStatus>,
     pub election_timeout: Duration,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
@@ -129,14 +129,14 @@ impl RaftContext {
         }
         Self {
             member_id,
-            current: start.store_handle.clone(),
+            store_handle: start.store_handle.clone(),
             versions: start.pages.versions.clone(),
             reachable_peers: Arc::default(),
             incarnations: Arc::default(),
             admission: start.admission.clone(),
             liveness: Arc::new(LeaderLiveness::new(start.election_timeout)),
             elections: Arc::new(elections),
-            standing: start.status.subscribe(),
+            status: start.status.subscribe(),
             election_timeout: start.election_timeout,
             strict_reconfig_check: start.strict_reconfig_check,
             max_learners: start.max_learners,
@@ -144,8 +144,8 @@ impl RaftContext {
         }
     }
 
-    pub fn standing(&self) -> RaftStatus {
-        *self.standing.borrow()
+    pub fn status(&self) -> RaftStatus {
+        *self.status.borrow()
     }
 }
 
@@ -157,7 +157,7 @@ struct RaftDriver {
     context: RaftContext,
     pool: PeerPool,
     forwarded: Arc<ForwardedProposals>,
-    standing: watch::Sender<RaftStatus>,
+    status: watch::Sender<RaftStatus>,
     request_timeout: Duration,
     /// Proposals that wait for a leader.
     proposals: Vec<(Proposal, ProposalWaiter)>,
@@ -180,16 +180,16 @@ struct DriverInputs {
 pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
     let config = raft_config(&start)?;
     let context = RaftContext::new(&start);
-    let Start { me, founders, log, machine, store_handle: current, requests, purge, .. } = start;
-    let book = Arc::new(AddressBook::new(current.clone(), start.connector));
+    let Start { me, founders, log, machine, store_handle, requests, purge, .. } = start;
+    let address_book = Arc::new(AddressBook::new(store_handle.clone(), start.connector));
     let timeouts = ConnectionTimeouts::new(start.election_timeout, start.peer_timeouts);
-    let pool = PeerPool::new(me, book.clone(), timeouts, start.moved_to);
+    let pool = PeerPool::new(me, address_book.clone(), timeouts, start.moved_to);
     let network = PeerNetwork {
         pool: pool.clone(),
         elections: context.elections.clone(),
         liveness: context.liveness.clone(),
         incarnations: context.incarnations.clone(),
-        snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), current),
+        snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), store_handle),
         log: log.clone(),
         purge: purge.clone(),
         retry_interval: start.heartbeat_interval,
@@ -201,8 +201,8 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let consensus = RaftLeaseConsensus::new(&raft, &context, &pool);
     let (leases, lease_requests) = start.lease_calls;
     lease::task::start(consensus, start.lessor, leases.clone(), lease_requests);
-    let log_check = LogCheck::new(log.clone(), context.current.clone());
-    let peers = PeerChecks { log_check, book };
+    let log_check = LogCheck::new(log.clone(), context.store_handle.clone());
+    let peers = PeerChecks { log_check, address_book };
     let service = PeerService::new(&raft, &context, &pool, me, start.snapshots, leases, peers);
     let services = PeerServices::new(service, start.pages);
     let peer_server_task =
@@ -228,7 +228,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         context,
         pool,
         forwarded: start.forwarded,
-        standing: start.status,
+        status: start.status,
         request_timeout: start.request_timeout,
         proposals: Vec::new(),
         reads,
@@ -245,7 +245,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     peer_server_task.await.context("serving peers")
 }
 
-async fn end(raft: &RaftNode) -> anyhow::Result<()> {
+async fn shutdown(raft: &RaftNode) -> anyhow::Result<()> {
     logging::expect_consensus_to_stop();
     raft.shutdown().await.context("stopping consensus")
 }
@@ -314,15 +314,15 @@ impl RaftDriver {
         let DriverInputs { mut requests, mut retries, mut purge, mut snapshot_requests, .. } =
             inputs;
         let liveness = self.context.liveness.clone();
-        let mut roles = self.raft.server_metrics();
+        let mut server_metrics = self.raft.server_metrics();
         let mut tick = tokio::time::interval(inputs.tick_interval);
         loop {
             tokio::select! {
                 // Poll rare events first, or client requests would starve them.
                 biased;
-                changed = roles.changed() => {
+                changed = server_metrics.changed() => {
                     changed.context("consensus stopped")?;
-                    roles.borrow_and_update();
+                    server_metrics.borrow_and_update();
                     self.refresh_leader().await?;
                 }
                 () = liveness.wait_new_leader() => self.refresh_leader().await?,
@@ -331,19 +331,19 @@ impl RaftDriver {
                 Ok(()) = purge.changed() => self.purge(*purge.borrow_and_update()).await?,
                 Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
                 _ = stop.wait_for(|stop| *stop) => break,
-                Some(turn) = requests.recv() => self.serve(turn).await?,
+                Some(batch) = requests.recv() => self.serve(batch).await?,
             }
         }
-        end(&self.raft).await
+        shutdown(&self.raft).await
     }
 
-    async fn serve(&mut self, turn: RequestBatch) -> anyhow::Result<()> {
-        if !turn.reads.is_empty() {
+    async fn serve(&mut self, batch: RequestBatch) -> anyhow::Result<()> {
+        if !batch.reads.is_empty() {
             // The task ends only when this loop does.
-            let _ = self.reads.send(turn.reads);
+            let _ = self.reads.send(batch.reads);
         }
-        self.propose(turn.proposals).await?;
-        for (admin, answer) in turn.admin {
+        self.propose(batch.proposals).await?;
+        for (admin, answer) in batch.admin {
             self.administer(admin, answer);
         }
         Ok(())
@@ -352,25 +352,21 @@ impl RaftDriver {
     /// Writes proposals to the log as the leader, sends them to the leader, or keeps them until
     /// there is one.
     async fn propose(&mut self, proposals: Vec<(Proposal, ProposalWaiter)>) -> anyhow::Result<()> {
-        let status = *self.standing.borrow();
+        let status = *self.status.borrow();
         let RaftStatus { leader, term, .. } = status;
         if leader == self.context.member_id {
             for (proposal, waiter) in proposals {
                 let retry_tx = self.retry_tx.clone();
-                let to = ProposalCallback::Client {
-                    waiter,
-                    proposal: proposal.clone(),
-                    again: retry_tx,
-                };
+                let callback =
+                    ProposalCallback::Client { waiter, proposal: proposal.clone(), retry_tx };
                 let write = self.raft.write(proposal).with_leader(CommittedLeaderId::new(term));
-                write.responder(ProposalResponder::new(to)).await?;
+                write.responder(ProposalResponder::new(callback)).await?;
             }
         } else if leader == 0 {
             self.proposals.extend(proposals);
         } else if !proposals.is_empty() {
-            let (forwarded, again) = (&self.forwarded, &self.retry_tx);
             let timeout = self.request_timeout;
-            forward::send(&self.pool, forwarded, again, status, proposals, timeout);
+            forward::send(&self.pool, &self.forwarded, &self.retry_tx, status, proposals, timeout);
         }
         Ok(())
     }
@@ -385,21 +381,21 @@ impl RaftDriver {
                     Admin::HandOver => change::transfer_to_any(&raft, &context).await,
                 }
             };
-            let done = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 // Cancel when the caller has stopped waiting: a change reported as failed must not
                 // be made later.
                 () = answer.closed() => return,
-                done = work => done,
+                result = work => result,
             };
             // The caller may have stopped waiting.
-            let _ = answer.send(done);
+            let _ = answer.send(result);
         });
     }
 
     /// Promotes a member that was added as a voter and has caught up, if this member leads.
     fn promote_next(&self) {
-        if self.standing.borrow().leader != self.context.member_id {
+        if self.status.borrow().leader != self.context.member_id {
             return;
         }
         if let Some(id) = change::next_to_promote(&self.raft, &self.context) {
@@ -436,7 +432,7 @@ impl RaftDriver {
     /// Transfers leadership to another member if this one leads and its disk lags behind the
     /// commits.
     fn transfer_if_disk_is_slow(&mut self) {
-        if self.context.standing().leader != self.context.member_id {
+        if self.context.status().leader != self.context.member_id {
             return self.slow_leader_detector.reset();
         }
         let metrics = self.raft.data_metrics();
@@ -455,7 +451,7 @@ impl RaftDriver {
     async fn refresh_leader(&mut self) -> anyhow::Result<()> {
         let (leader, term) = self.context.liveness.leader(&self.raft);
         let vote = self.raft.metrics().borrow_watched().vote.leader_id.voted_for;
-        let store = self.context.current.load();
+        let store = self.context.store_handle.load();
         if store.is_removed(self.context.member_id) {
             crate::stop::stop_removed_member();
         }
@@ -463,17 +459,17 @@ impl RaftDriver {
             observer.leads(term);
         }
         let is_learner = store.is_learner(self.context.member_id);
-        self.standing.send_if_modified(|standing| {
+        self.status.send_if_modified(|status| {
             let elected = match leader {
-                _ if leader == standing.leader => standing.elected,
-                0 => standing.elected,
+                _ if leader == status.leader => status.elected,
+                0 => status.elected,
                 _ => {
                     METRICS.raft.leader_changes.add(1);
                     Some(Instant::now())
                 }
             };
-            let now = RaftStatus { term, leader, vote, elected, is_learner };
-            std::mem::replace(standing, now) != now
+            let new_status = RaftStatus { term, leader, vote, elected, is_learner };
+            std::mem::replace(status, new_status) != new_status
         });
         self.proposals.extend(self.forwarded.take_stale(store.applied().term));
         // Callers may have stopped waiting.

@@ -5,7 +5,7 @@
 //!   kept. Comparing these hashes costs one request to each member. A member that is late is asked
 //!   again a while later.
 //! - Once an hour by default, if no compaction was compared meanwhile, each member hashes all of
-//!   its data as of one revision. This takes a while, and runs in steps beside other work.
+//!   its data as of one revision. This takes a while, and runs in steps on a blocking thread.
 //! - A member may compare its data with the others' when it starts. Its process ends if
 //!   they differ.
 //!
@@ -76,7 +76,8 @@ impl CorruptionChecker {
         if checks.at_start {
             self.compare_at_start().await;
         }
-        let (mut again, mut all) = (every(checks.compactions), every(checks.all));
+        let (mut compaction_timer, mut full_timer) =
+            (optional_interval(checks.compactions), optional_interval(checks.all));
         loop {
             tokio::select! {
                 changed = checks.compacted.changed() => match changed {
@@ -89,8 +90,8 @@ impl CorruptionChecker {
                     // The process ends.
                     Err(_) => return,
                 },
-                () = tick(&mut again) => self.compare_compactions().await,
-                () = tick(&mut all) => {
+                () = tick(&mut compaction_timer) => self.compare_compactions().await,
+                () = tick(&mut full_timer) => {
                     if !std::mem::take(&mut self.compaction_compared) {
                         self.compare_all().await;
                     }
@@ -100,19 +101,19 @@ impl CorruptionChecker {
     }
 
     fn leads(&self) -> bool {
-        self.context.standing().leader == self.context.member_id
+        self.context.status().leader == self.context.member_id
     }
 
     /// Compares the newest compaction of which all members have a hash, unless they have agreed on
     /// it before.
     async fn compare_compactions(&mut self) {
-        let hashes = self.context.current.load().compaction_hashes();
+        let hashes = self.context.store_handle.load().compaction_hashes();
         for hash in hashes.into_iter().take_while(|hash| hash.hash_revision > self.agreed_revision)
         {
             if !self.leads() {
                 return;
             }
-            let peers = self.ask(hash.hash_revision).await;
+            let peers = self.request_hashes(hash.hash_revision).await;
             match self.evaluate(hash, &peers) {
                 HashComparison::Equal { all: true } => {
                     (self.agreed_revision, self.compaction_compared) = (hash.hash_revision, true);
@@ -125,18 +126,18 @@ impl CorruptionChecker {
     }
 
     async fn compare_all(&mut self) {
-        if !self.leads() || self.others().is_empty() {
+        if !self.leads() || self.other_member_ids().is_empty() {
             return;
         }
-        if let Some(own) = own_hash(self.context.current.load()).await {
-            let peers = self.ask(own.hash_revision).await;
+        if let Some(own) = own_hash(self.context.store_handle.load()).await {
+            let peers = self.request_hashes(own.hash_revision).await;
             self.evaluate(own, &peers);
         }
     }
 
     async fn compare_at_start(&self) {
-        let Some(own) = own_hash(self.context.current.load()).await else { return };
-        let peers = self.ask(own.hash_revision).await;
+        let Some(own) = own_hash(self.context.store_handle.load()).await else { return };
+        let peers = self.request_hashes(own.hash_revision).await;
         let differs = |hash: &HashKv| is_comparable(&own, hash) && own.hash != hash.hash;
         let differing = peers.iter().find(|(_, hash)| hash.as_ref().is_some_and(differs));
         if let Some((peer, _)) = differing {
@@ -149,15 +150,16 @@ impl CorruptionChecker {
         tracing::info!("this member's data agrees with that of the members that answered");
     }
 
-    fn others(&self) -> Vec<u64> {
-        let members = self.context.current.load().members().into_iter().map(|member| member.id);
+    fn other_member_ids(&self) -> Vec<u64> {
+        let members =
+            self.context.store_handle.load().members().into_iter().map(|member| member.id);
         members.filter(|id| *id != self.context.member_id).collect()
     }
 
     /// Asks all other members at once for their hash at a revision. `None` for those without one.
-    async fn ask(&self, revision: i64) -> Vec<(u64, Option<HashKv>)> {
+    async fn request_hashes(&self, revision: i64) -> Vec<(u64, Option<HashKv>)> {
         let mut calls = JoinSet::new();
-        for id in self.others() {
+        for id in self.other_member_ids() {
             let mut connection = self.pool.to(id, PeerChannelKind::Request);
             calls.spawn(async move {
                 let request = peer::HashRequest { identity: Some(connection.identity()), revision };
@@ -175,9 +177,9 @@ impl CorruptionChecker {
     }
 
     fn evaluate(&self, own: HashKv, peers: &[(u64, Option<HashKv>)]) -> HashComparison {
-        let verdict = verdict((self.context.member_id, own), peers);
+        let comparison = compare_hashes((self.context.member_id, own), peers);
         let revision = own.hash_revision;
-        match &verdict {
+        match &comparison {
             HashComparison::Equal { all } => {
                 tracing::debug!(revision, all, "members agree on their data");
             }
@@ -202,12 +204,12 @@ impl CorruptionChecker {
                 self.raise_alarm(0);
             }
         }
-        verdict
+        comparison
     }
 
     /// Raises the alarm for a member, or for the whole cluster if the ID is 0, unless it is active.
     fn raise_alarm(&self, member_id: u64) {
-        if self.context.current.load().has_alarm(AlarmType::Corrupt, member_id) {
+        if self.context.store_handle.load().has_alarm(AlarmType::Corrupt, member_id) {
             return;
         }
         let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
@@ -218,7 +220,7 @@ impl CorruptionChecker {
     }
 }
 
-fn every(period: Option<Duration>) -> Option<Interval> {
+fn optional_interval(period: Option<Duration>) -> Option<Interval> {
     let period = period?;
     let mut interval = tokio::time::interval_at(Instant::now() + period, period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -281,18 +283,18 @@ fn is_comparable(one: &HashKv, other: &HashKv) -> bool {
     HashKv { hash: 0, ..*one } == HashKv { hash: 0, ..*other }
 }
 
-fn verdict(own: (u64, HashKv), peers: &[(u64, Option<HashKv>)]) -> HashComparison {
+fn compare_hashes(own: (u64, HashKv), peers: &[(u64, Option<HashKv>)]) -> HashComparison {
     let members = peers.len() + 1;
     let mut by_hash = BTreeMap::from([(own.1.hash, vec![own.0])]);
-    let mut asked = 1;
+    let mut comparable = 1;
     for (id, hash) in peers {
         if let Some(hash) = hash.filter(|hash| is_comparable(&own.1, hash)) {
             by_hash.entry(hash.hash).or_default().push(*id);
-            asked += 1;
+            comparable += 1;
         }
     }
     if by_hash.len() == 1 {
-        return HashComparison::Equal { all: asked == members };
+        return HashComparison::Equal { all: comparable == members };
     }
     let majority = by_hash.iter().find(|(_, ids)| ids.len() > members / 2).map(|(hash, _)| *hash);
     match majority {
@@ -327,7 +329,7 @@ mod tests {
             (vec![(2, Some(hash(9))), (3, other)], HashComparison::Unclear),
             (vec![], HashComparison::Equal { all: true }),
         ] {
-            assert_eq!(verdict(own, &peers), expected, "{peers:?}");
+            assert_eq!(compare_hashes(own, &peers), expected, "{peers:?}");
         }
     }
 
@@ -339,6 +341,6 @@ mod tests {
         // This member has not applied the compaction yet.
         let before = HashKv { is_of_compaction: false, ..hash(8) };
         let peers = [(2, Some(later)), (3, Some(further)), (4, Some(before))];
-        assert_eq!(verdict(own, &peers), HashComparison::Equal { all: false });
+        assert_eq!(compare_hashes(own, &peers), HashComparison::Equal { all: false });
     }
 }

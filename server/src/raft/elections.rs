@@ -49,7 +49,7 @@ pub struct Elections {
     leader_timeout: Duration,
     /// Time before which this member does not campaign.
     first_campaign: Instant,
-    known: Mutex<ElectionState>,
+    state: Mutex<ElectionState>,
     /// Set once openraft has started.
     raft: OnceLock<RaftNode>,
 }
@@ -94,7 +94,7 @@ impl Elections {
             pre_vote_timeout: election_timeout / 5,
             leader_timeout: election_timeout * 4 / 10,
             first_campaign: Instant::now(),
-            known: Mutex::default(),
+            state: Mutex::default(),
             raft: OnceLock::new(),
         }
     }
@@ -113,39 +113,39 @@ impl Elections {
     /// Returns true if this member may ask for pre-votes, to be a candidate in `term`. Its log ends
     /// at `last`.
     pub fn may_request_pre_votes(&self, term: u64, last: LastLogId) -> bool {
-        let mut known = self.known();
+        let mut state = self.state();
         let now = Instant::now();
-        let promised = known.granted_pre_vote.is_some_and(|(_, at)| self.is_under_way(at));
-        let Candidacy { term: own, pending_votes: missing, campaign_after: next, .. } =
-            known.candidacy;
-        let is_candidate = own + 1 == term && next.map_or(missing > 0, |next| now < next);
-        let voted = known
-            .granted_vote
-            .is_some_and(|(of, at)| of + 1 == term && at.elapsed() < self.leader_timeout);
+        let has_granted = state.granted_pre_vote.is_some_and(|(_, at)| self.is_pre_vote_valid(at));
+        let Candidacy { term: own_term, pending_votes, campaign_after, .. } = state.candidacy;
+        let is_candidate =
+            own_term + 1 == term && campaign_after.map_or(pending_votes > 0, |at| now < at);
+        let voted = state.granted_vote.is_some_and(|(vote_term, at)| {
+            vote_term + 1 == term && at.elapsed() < self.leader_timeout
+        });
         let is_early = now < self.first_campaign;
         let waits_for_votes =
-            (is_candidate || voted || known.requests > 0) && !injected(Bug::GivesUpSlowVotes);
-        let may = !is_early && !promised && !waits_for_votes;
-        if may {
-            known.own_pre_vote_round = Some(PreVoteRound { term, last, at: now });
+            (is_candidate || voted || state.requests > 0) && !injected(Bug::GivesUpSlowVotes);
+        let allowed = !is_early && !has_granted && !waits_for_votes;
+        if allowed {
+            state.own_pre_vote_round = Some(PreVoteRound { term, last, at: now });
         }
-        may
+        allowed
     }
 
     /// Returns true if this member may grant its pre-vote to `to`, whose log ends at `last`. Called
     /// only if openraft would grant it.
     pub fn may_grant_pre_vote(&self, to: u64, last: LastLogId) -> bool {
-        let mut known = self.known();
-        let other =
-            known.granted_pre_vote.is_some_and(|(id, at)| id != to && self.is_under_way(at));
-        let own = known.own_pre_vote_round.as_ref().is_some_and(|asked| {
-            self.is_under_way(asked.at) && (asked.last, self.member_id) > (last, to)
+        let mut state = self.state();
+        let granted_to_other =
+            state.granted_pre_vote.is_some_and(|(id, at)| id != to && self.is_pre_vote_valid(at));
+        let own_has_priority = state.own_pre_vote_round.as_ref().is_some_and(|round| {
+            self.is_pre_vote_valid(round.at) && (round.last, self.member_id) > (last, to)
         });
-        let may = !other && !own;
-        if may {
-            known.granted_pre_vote = Some((to, Instant::now()));
+        let allowed = !granted_to_other && !own_has_priority;
+        if allowed {
+            state.granted_pre_vote = Some((to, Instant::now()));
         }
-        may
+        allowed
     }
 
     /// Renews a pre-vote that another member has granted: asks for it again as long as openraft is
@@ -157,9 +157,9 @@ impl Elections {
         tokio::spawn(async move {
             // openraft has to process the granted pre-vote first.
             tokio::time::sleep(interval).await;
-            let answers = read_state(&raft, |_| ());
-            tokio::pin!(answers);
-            while tokio::time::timeout(interval, &mut answers).await.is_err()
+            let core_idle = read_state(&raft, |_| ());
+            tokio::pin!(core_idle);
+            while tokio::time::timeout(interval, &mut core_idle).await.is_err()
                 && Instant::now() < end
             {
                 // A pre-vote that is lost costs time and nothing else.
@@ -169,29 +169,29 @@ impl Elections {
     }
 
     /// Records that this member, a candidate in `term`, asks another one for its vote.
-    pub fn ask_for_vote(&self, term: u64) -> PendingVote<'_> {
-        let mut known = self.known();
-        if known.candidacy.term != term {
-            let asked = known.own_pre_vote_round.as_ref().filter(|asked| asked.term == term);
-            let own_vote_took = asked.map_or(Duration::ZERO, |asked| asked.at.elapsed());
-            known.candidacy = Candidacy { term, own_vote_took, ..Candidacy::default() };
+    pub fn begin_vote_request(&self, term: u64) -> PendingVote<'_> {
+        let mut state = self.state();
+        if state.candidacy.term != term {
+            let round = state.own_pre_vote_round.as_ref().filter(|round| round.term == term);
+            let own_vote_took = round.map_or(Duration::ZERO, |round| round.at.elapsed());
+            state.candidacy = Candidacy { term, own_vote_took, ..Candidacy::default() };
         }
-        known.candidacy.pending_votes += 1;
+        state.candidacy.pending_votes += 1;
         PendingVote { elections: self, term }
     }
 
     /// Records that another member asks for this one's vote.
     pub fn vote(&self, term: u64) -> VoteRequest<'_> {
-        self.known().requests += 1;
+        self.state().requests += 1;
         VoteRequest { elections: self, term }
     }
 
-    fn is_under_way(&self, since: Instant) -> bool {
+    fn is_pre_vote_valid(&self, since: Instant) -> bool {
         since.elapsed() < self.pre_vote_timeout
     }
 
-    fn known(&self) -> MutexGuard<'_, ElectionState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ElectionState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -204,8 +204,8 @@ pub struct PendingVote<'a> {
 impl PendingVote<'_> {
     /// Records the answer of the other member.
     pub fn answered(self, is_granted: bool) {
-        let mut known = self.elections.known();
-        let candidacy = &mut known.candidacy;
+        let mut state = self.elections.state();
+        let candidacy = &mut state.candidacy;
         if candidacy.term == self.term && !is_granted && candidacy.campaign_after.is_none() {
             let pause = (BACKOFF * candidacy.own_vote_took).mul_f64(rand::random());
             candidacy.campaign_after = Some(Instant::now() + pause);
@@ -215,9 +215,9 @@ impl PendingVote<'_> {
 
 impl Drop for PendingVote<'_> {
     fn drop(&mut self) {
-        let mut known = self.elections.known();
-        if known.candidacy.term == self.term {
-            known.candidacy.pending_votes -= 1;
+        let mut state = self.elections.state();
+        if state.candidacy.term == self.term {
+            state.candidacy.pending_votes -= 1;
         }
     }
 }
@@ -232,14 +232,14 @@ impl VoteRequest<'_> {
     /// Records this member's answer.
     pub fn answered(self, is_granted: bool) {
         if is_granted {
-            self.elections.known().granted_vote = Some((self.term, Instant::now()));
+            self.elections.state().granted_vote = Some((self.term, Instant::now()));
         }
     }
 }
 
 impl Drop for VoteRequest<'_> {
     fn drop(&mut self) {
-        self.elections.known().requests -= 1;
+        self.elections.state().requests -= 1;
     }
 }
 
@@ -261,17 +261,17 @@ mod tests {
 
     #[test]
     fn only_one_of_two_concurrent_candidates_grants_a_pre_vote() {
-        for (one_ends, other_ends) in [((2, 7), (2, 7)), ((2, 7), (2, 8)), ((3, 1), (2, 8))] {
+        for (one_last, other_last) in [((2, 7), (2, 7)), ((2, 7), (2, 8)), ((3, 1), (2, 8))] {
             let (one, other) = (elections(1), elections(2));
-            let (one_ends, other_ends) =
-                (at(one_ends.0, one_ends.1), at(other_ends.0, other_ends.1));
+            let (one_last, other_last) =
+                (at(one_last.0, one_last.1), at(other_last.0, other_last.1));
             assert!(
-                one.may_request_pre_votes(4, one_ends)
-                    && other.may_request_pre_votes(4, other_ends)
+                one.may_request_pre_votes(4, one_last)
+                    && other.may_request_pre_votes(4, other_last)
             );
-            let promised =
-                [one.may_grant_pre_vote(2, other_ends), other.may_grant_pre_vote(1, one_ends)];
-            assert_eq!(promised, [one_ends <= other_ends, one_ends > other_ends]);
+            let has_granted =
+                [one.may_grant_pre_vote(2, other_last), other.may_grant_pre_vote(1, one_last)];
+            assert_eq!(has_granted, [one_last <= other_last, one_last > other_last]);
         }
     }
 
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn a_candidate_awaits_pending_votes_before_a_new_campaign() {
         let candidate = elections(1);
-        let (one, other) = (candidate.ask_for_vote(3), candidate.ask_for_vote(3));
+        let (one, other) = (candidate.begin_vote_request(3), candidate.begin_vote_request(3));
         assert!(!candidate.may_request_pre_votes(4, at(2, 7)));
         one.answered(true);
         assert!(!candidate.may_request_pre_votes(4, at(2, 7)), "the other vote can still decide");
@@ -309,11 +309,12 @@ mod tests {
     #[test]
     fn a_refused_vote_or_a_newer_term_permits_a_new_campaign() {
         let candidate = elections(1);
-        let (refusing, _hanging) = (candidate.ask_for_vote(3), candidate.ask_for_vote(3));
+        let (refusing, _hanging) =
+            (candidate.begin_vote_request(3), candidate.begin_vote_request(3));
         assert!(candidate.may_request_pre_votes(5, at(2, 7)), "term 4 has begun");
         refusing.answered(false);
         assert!(candidate.may_request_pre_votes(4, at(2, 7)));
-        let _hanging = candidate.ask_for_vote(4);
+        let _hanging = candidate.begin_vote_request(4);
         assert!(
             !candidate.may_request_pre_votes(5, at(2, 7)),
             "the refusal was in the term before"

@@ -98,11 +98,11 @@ impl ForwardedProposals {
 }
 
 /// Sends proposals to the leader in `status`. Those that could not be sent, or that the receiver
-/// refused because it does not lead in this term, return through `again`.
+/// refused because it does not lead in this term, return through `retry_tx`.
 pub fn send(
     pool: &PeerPool,
     forwarded: &Arc<ForwardedProposals>,
-    again: &mpsc::UnboundedSender<(Proposal, ProposalWaiter)>,
+    retry_tx: &mpsc::UnboundedSender<(Proposal, ProposalWaiter)>,
     status: RaftStatus,
     proposals: impl IntoIterator<Item = (Proposal, ProposalWaiter)>,
     timeout: Duration,
@@ -125,7 +125,7 @@ pub fn send(
     }
     for Batch { numbers, payloads, .. } in batches {
         let mut connection = pool.to(leader, PeerChannelKind::Request);
-        let (forwarded, again) = (forwarded.clone(), again.clone());
+        let (forwarded, retry_tx) = (forwarded.clone(), retry_tx.clone());
         tokio::spawn(async move {
             let identity = Some(connection.identity());
             let request = ProposeRequest { identity, term, proposals: payloads };
@@ -149,7 +149,7 @@ pub fn send(
                 let ForwardedProposal { proposal, waiter, .. } = sent;
                 match refusal.reason() {
                     // The raft thread ends only when the process stops.
-                    Reason::NotLeader => drop(again.send((proposal, waiter))),
+                    Reason::NotLeader => drop(retry_tx.send((proposal, waiter))),
                     Reason::NoSpace => waiter.failed(Unavailable::NoSpace),
                     Reason::TooManyRequests => waiter.failed(Unavailable::TooManyRequests),
                 }
@@ -171,16 +171,16 @@ pub enum AcceptError {
     Stopped(Fatal<Types>),
 }
 
-/// Writes another member's proposals to the log. Refusals are sent to `refuse`. All proposals are
+/// Writes another member's proposals to the log. Refusals are sent to `refusal_tx`. All proposals are
 /// decided once its last clone is dropped.
 pub async fn accept(
     raft: &RaftNode,
     context: &RaftContext,
     request: ProposeRequest,
-    refuse: &mpsc::UnboundedSender<RefusedProposal>,
+    refusal_tx: &mpsc::UnboundedSender<RefusedProposal>,
 ) -> Result<(), AcceptError> {
-    let standing = context.standing();
-    let leads = standing.leader == context.member_id && standing.term == request.term;
+    let status = context.status();
+    let leads = status.leader == context.member_id && status.term == request.term;
     if leads {
         // Once for all proposals. If it was not enough, each is refused below.
         let _ = context.admission.wait_for_checkpoint().await;
@@ -199,14 +199,17 @@ pub async fn accept(
             Err(Unavailable::NoSpace) => Reason::NoSpace,
             Err(_) => Reason::TooManyRequests,
             Ok(()) => {
-                let to = ProposalCallback::Peer { position, refuse: refuse.clone() };
+                let callback = ProposalCallback::Peer { position, refusal_tx: refusal_tx.clone() };
                 let write = raft.write(proposal).with_leader(CommittedLeaderId::new(request.term));
-                write.responder(ProposalResponder::new(to)).await.map_err(AcceptError::Stopped)?;
+                write
+                    .responder(ProposalResponder::new(callback))
+                    .await
+                    .map_err(AcceptError::Stopped)?;
                 continue;
             }
         };
         // The receiver is gone if the other member has stopped waiting.
-        let _ = refuse.send(refused(position, reason));
+        let _ = refusal_tx.send(refused(position, reason));
     }
     Ok(())
 }

@@ -14,11 +14,15 @@ pub const KINDS: u8 = 10;
 pub fn message(kind: u8, bytes: &[u8]) {
     match kind % KINDS {
         0 => append(bytes),
-        1 => both(bytes, wire::to_campaign, |it| wire::campaign(peer::Identity::default(), it)),
-        2 => both(bytes, wire::to_voted, wire::voted),
-        3 => both(bytes, wire::to_transfer, |it| wire::transfer(peer::Identity::default(), it)),
-        4 => both(bytes, wire::to_appended, wire::appended),
-        5 => both(bytes, wire::to_replicated, wire::replicated),
+        1 => round_trip(bytes, wire::to_vote_request, |it| {
+            wire::vote_request(peer::Identity::default(), it)
+        }),
+        2 => round_trip(bytes, wire::to_vote_response, wire::vote_response),
+        3 => {
+            round_trip(bytes, wire::to_transfer, |it| wire::transfer(peer::Identity::default(), it))
+        }
+        4 => round_trip(bytes, wire::to_appended, wire::appended),
+        5 => round_trip(bytes, wire::to_replicated, wire::replicated),
         6 => piece(bytes),
         7 => propose(bytes),
         8 => drop(types::decode_vote(bytes)),
@@ -26,15 +30,18 @@ pub fn message(kind: u8, bytes: &[u8]) {
     }
 }
 
-fn both<M, T>(bytes: &[u8], read: impl Fn(M) -> Result<T, wire::Malformed>, say: impl Fn(&T) -> M)
-where
+fn round_trip<M, T>(
+    bytes: &[u8],
+    read: impl Fn(M) -> Result<T, wire::Malformed>,
+    encode: impl Fn(&T) -> M,
+) where
     M: Message + Default,
     T: std::fmt::Debug,
 {
     let Ok(message) = M::decode(bytes) else { return };
     let Ok(read_once) = read(message) else { return };
-    let again = read(say(&read_once)).expect("what is said can be read");
-    assert_eq!(format!("{again:?}"), format!("{read_once:?}"));
+    let decoded = read(encode(&read_once)).expect("what is said can be read");
+    assert_eq!(format!("{decoded:?}"), format!("{read_once:?}"));
 }
 
 fn append(bytes: &[u8]) {
@@ -42,12 +49,12 @@ fn append(bytes: &[u8]) {
     let Ok(request) = wire::to_append(message) else { return };
     for entry in &request.entries {
         let payload = types::encode_payload(&entry.payload);
-        let again = types::decode_payload(payload.clone()).expect("what is stored can be read");
-        assert_eq!(types::encode_payload(&again), payload);
+        let decoded = types::decode_payload(payload.clone()).expect("what is stored can be read");
+        assert_eq!(types::encode_payload(&decoded), payload);
     }
-    let said = wire::append(peer::Identity::default(), &request, None);
-    let again = wire::to_append(said).expect("what is said can be read");
-    assert_eq!(again.entries.len(), request.entries.len());
+    let encoded = wire::append(peer::Identity::default(), &request, None);
+    let decoded = wire::to_append(encoded).expect("what is said can be read");
+    assert_eq!(decoded.entries.len(), request.entries.len());
 }
 
 fn piece(bytes: &[u8]) {
@@ -76,9 +83,9 @@ fn membership(bytes: &[u8]) {
     let Ok(message) = internal::Membership::decode(bytes) else { return };
     if types::check_membership(&message).is_ok() {
         let stored = types::stored_membership(Some((store::LogId { term: 1, index: 1 }, message)));
-        let said = types::membership_message(stored.membership());
-        assert!(types::check_membership(&said).is_ok());
-        let payload = [&[2][..], &said.encode_to_vec()].concat();
+        let encoded = types::membership_message(stored.membership());
+        assert!(types::check_membership(&encoded).is_ok());
+        let payload = [&[2][..], &encoded.encode_to_vec()].concat();
         assert!(types::decode_payload(Bytes::from(payload)).is_ok());
     }
 }

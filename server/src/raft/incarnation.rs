@@ -26,23 +26,23 @@ pub struct Incarnations(Mutex<HashMap<u64, KnownProcess>>);
 struct KnownProcess {
     /// Incarnation of the process that is the member, and the start of the last call that it answered.
     member: u64,
-    called: Instant,
+    call_started: Instant,
     /// Other incarnations under the same ID, each with the arrival of its first message.
     others: VecDeque<(u64, Instant)>,
 }
 
 impl Incarnations {
-    /// Records that a process has answered a call to the member's address, which began at `called`.
+    /// Records that a process has answered a call to the member's address, which began at `call_started`.
     /// Ignores 0, which older versions send.
-    pub fn record_answer(&self, member: u64, incarnation: u64, called: Instant) {
+    pub fn record_answer(&self, member: u64, incarnation: u64, call_started: Instant) {
         if incarnation == 0 {
             return;
         }
         let mut known = self.lock();
-        let new = || KnownProcess { member: incarnation, called, others: VecDeque::new() };
+        let new = || KnownProcess { member: incarnation, call_started, others: VecDeque::new() };
         let known = known.entry(member).or_insert_with(new);
-        if called > known.called {
-            (known.member, known.called) = (incarnation, called);
+        if call_started > known.call_started {
+            (known.member, known.call_started) = (incarnation, call_started);
         }
     }
 
@@ -55,7 +55,7 @@ impl Incarnations {
             return false;
         }
         if let Some((_, first)) = known.others.iter().find(|(other, _)| *other == incarnation) {
-            return known.called > *first;
+            return known.call_started > *first;
         }
         known.others.truncate(OTHERS_MAX - 1);
         known.others.push_front((incarnation, now));

@@ -72,11 +72,11 @@ impl Installer {
     pub async fn install(
         self,
         vote: VoteOf<Types>,
-        written: SnapshotInfo,
+        info: SnapshotInfo,
     ) -> Result<SnapshotResponse<Types>, Status> {
-        let only_one = self.snapshots.installing().await;
+        let install_guard = self.snapshots.installing().await;
         METRICS.raft.snapshots_installing.add(1);
-        let installed = self.prepare_and_install(vote, written, only_one).await;
+        let installed = self.prepare_and_install(vote, info, install_guard).await;
         METRICS.raft.snapshots_installing.subtract(1);
         installed
     }
@@ -84,21 +84,21 @@ impl Installer {
     async fn prepare_and_install(
         &self,
         vote: VoteOf<Types>,
-        written: SnapshotInfo,
-        only_one: OwnedMutexGuard<()>,
+        info: SnapshotInfo,
+        install_guard: OwnedMutexGuard<()>,
     ) -> Result<SnapshotResponse<Types>, Status> {
-        let (path, files) = (written.path.clone(), self.snapshots.clone());
-        let installation = blocking(move || files.prepare_installation(&path)).await?;
-        let (state, upto) = (PreparedState::default(), written.applied.index);
-        let prepared = PreparedInstallation { installation, install_guard: only_one };
+        let (path, snapshots) = (info.path.clone(), self.snapshots.clone());
+        let installation = blocking(move || snapshots.prepare_installation(&path)).await?;
+        let (state, upto) = (PreparedState::default(), info.applied.index);
+        let prepared = PreparedInstallation { installation, install_guard };
         *state.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(prepared);
         let snapshot = Snapshot {
-            meta: types::snapshot_meta(&written),
-            snapshot: SnapshotFile { path: written.path, prepared: state.clone() },
+            meta: types::snapshot_meta(&info),
+            snapshot: SnapshotFile { path: info.path, prepared: state.clone() },
         };
 
         self.in_openraft.fetch_add(1, Ordering::Relaxed);
-        let response = self.hand_to_openraft(vote, snapshot).await;
+        let response = self.install_in_openraft(vote, snapshot).await;
         self.in_openraft.fetch_sub(1, Ordering::Relaxed);
         let response = response.map_err(stopped)?;
 
@@ -116,7 +116,7 @@ impl Installer {
         Ok(response)
     }
 
-    async fn hand_to_openraft(
+    async fn install_in_openraft(
         &self,
         vote: VoteOf<Types>,
         snapshot: SnapshotOf<Types, SnapshotFile>,
@@ -157,8 +157,8 @@ async fn wait_idle(raft: &RaftNode) -> Result<(), Stopped<Types>> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fatal> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(stopped)?;
-    done.map_err(|fatal| {
+    let result = tokio::task::spawn_blocking(work).await.map_err(stopped)?;
+    result.map_err(|fatal| {
         tracing::warn!(%fatal, "a snapshot file from the leader cannot be installed");
         match fatal {
             Fatal::Damaged { .. } => Status::data_loss(fatal.to_string()),

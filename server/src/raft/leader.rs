@@ -60,45 +60,48 @@ pub struct LeaderLiveness {
     timeout: Duration,
     /// Term and time of the last message from a leader. While this member leads: its term, and the
     /// time at which it began to lead.
-    heard: Mutex<Option<(u64, Instant)>>,
+    last_message: Mutex<Option<(u64, Instant)>>,
     /// The last term in which this member led, and the time since which it has no answers from a
     /// quorum in that term.
-    unanswered: Mutex<Option<(u64, Instant)>>,
-    news: Notify,
+    last_quorum: Mutex<Option<(u64, Instant)>>,
+    new_leader: Notify,
 }
 
 impl LeaderLiveness {
     /// A leader that is silent for `timeout` counts as lost.
     pub fn new(timeout: Duration) -> LeaderLiveness {
-        let (heard, unanswered) = Default::default();
-        LeaderLiveness { timeout, heard, unanswered, news: Notify::new() }
+        let (last_message, last_quorum) = Default::default();
+        LeaderLiveness { timeout, last_message, last_quorum, new_leader: Notify::new() }
     }
 
     /// Records a message from the leader of this term.
     pub fn record_message(&self, term: u64) {
-        let mut heard = self.heard.lock().expect("nothing panics while it is locked");
-        let before = heard.replace((term, Instant::now()));
-        if before.is_none_or(|(of, at)| of != term || at.elapsed() >= self.timeout) {
-            self.news.notify_one();
+        let mut last_message = self.last_message.lock().expect("nothing panics while it is locked");
+        let before = last_message.replace((term, Instant::now()));
+        if before
+            .is_none_or(|(recorded_term, at)| recorded_term != term || at.elapsed() >= self.timeout)
+        {
+            self.new_leader.notify_one();
         }
     }
 
     /// Returns after the first message of a new leader, or of one that had been silent for the
     /// timeout.
     pub async fn wait_new_leader(&self) {
-        self.news.notified().await;
+        self.new_leader.notified().await;
     }
 
     fn has_recent_message(&self, term: u64) -> bool {
-        let heard = *self.heard.lock().expect("nothing panics while it is locked");
-        heard.is_some_and(|(of, at)| of == term && at.elapsed() < self.timeout)
+        let last_message = *self.last_message.lock().expect("nothing panics while it is locked");
+        last_message
+            .is_some_and(|(recorded_term, at)| recorded_term == term && at.elapsed() < self.timeout)
     }
 
     /// Returns the time at which this member began to lead in this term.
     fn leads_since(&self, term: u64) -> Instant {
-        let mut heard = self.heard.lock().expect("nothing panics while it is locked");
-        heard.take_if(|(of, _)| *of != term);
-        heard.get_or_insert((term, Instant::now())).1
+        let mut last_message = self.last_message.lock().expect("nothing panics while it is locked");
+        last_message.take_if(|(recorded_term, _)| *recorded_term != term);
+        last_message.get_or_insert((term, Instant::now())).1
     }
 
     /// True if this member, the leader of `term`, must not send a heartbeat.
@@ -106,14 +109,17 @@ impl LeaderLiveness {
     /// If a leader can send but not receive, its heartbeats keep the followers from electing another
     /// one. So it pauses them for longer than a follower waits, and then tries again for as long.
     pub fn withholds_heartbeats(&self, term: u64, now: Instant) -> bool {
-        let unanswered = *self.unanswered.lock().expect("nothing panics while it is locked");
-        let Some((_, since)) = unanswered.filter(|(of, _)| *of == term) else { return false };
+        let last_quorum = *self.last_quorum.lock().expect("nothing panics while it is locked");
+        let Some((_, since)) = last_quorum.filter(|(recorded_term, _)| *recorded_term == term)
+        else {
+            return false;
+        };
         let period = UNANSWERED_TIMEOUTS * self.timeout;
         (now.saturating_duration_since(since).as_nanos() / period.as_nanos()) % 2 == 1
     }
 
     fn record_quorum(&self, term: u64, at: Instant) {
-        *self.unanswered.lock().expect("nothing panics while it is locked") = Some((term, at));
+        *self.last_quorum.lock().expect("nothing panics while it is locked") = Some((term, at));
     }
 
     /// Returns the leader, or 0 if there is none, and the term.
@@ -128,20 +134,21 @@ impl LeaderLiveness {
         let metrics = metrics.borrow_watched();
         let term = metrics.vote.leader_id.term;
         let Some(leader) = metrics.current_leader else { return (0, term) };
-        let is_led = match leader == metrics.id {
+        let is_alive = match leader == metrics.id {
             true => {
-                let alone = metrics.membership_config.voter_ids().eq([leader])
+                let is_only_voter = metrics.membership_config.voter_ids().eq([leader])
                     || injected(Bug::LeaderReadsWithoutQuorum);
                 // A new leader has just had the votes of a quorum.
                 let (began, now) = (self.leads_since(term), Instant::now());
                 let acked = metrics.last_quorum_acked.and_then(|at| now.checked_sub(at.elapsed()));
-                let answered = if alone { now } else { acked.map_or(began, |at| at.max(began)) };
+                let answered =
+                    if is_only_voter { now } else { acked.map_or(began, |at| at.max(began)) };
                 self.record_quorum(term, answered);
                 answered.elapsed() < self.timeout
             }
             false => self.has_recent_message(term),
         };
-        (if is_led { leader } else { 0 }, term)
+        (if is_alive { leader } else { 0 }, term)
     }
 }
 
@@ -199,16 +206,19 @@ mod tests {
 
     #[test]
     fn a_leader_that_mostly_lags_behind_commits_is_slow() {
-        let mut pace = SlowLeaderDetector::default();
-        let looks = (0..28).map(|look| pace.add_sample(if look % 4 == 0 { 9 } else { 5 }, 9));
-        assert_eq!(looks.filter(|lags| *lags).count(), 1);
+        let mut detector = SlowLeaderDetector::default();
+        let results =
+            (0..28).map(|sample| detector.add_sample(if sample % 4 == 0 { 9 } else { 5 }, 9));
+        assert_eq!(results.filter(|lags| *lags).count(), 1);
     }
 
     #[test]
     fn a_short_stall_or_an_idle_cluster_is_not_slow() {
-        let mut pace = SlowLeaderDetector::default();
-        assert!((0..19).all(|_| !pace.add_sample(5, 9)));
-        pace.reset();
-        assert!((0..100).all(|look| !pace.add_sample(9, if look % 2 == 0 { 9 } else { 10 })));
+        let mut detector = SlowLeaderDetector::default();
+        assert!((0..19).all(|_| !detector.add_sample(5, 9)));
+        detector.reset();
+        assert!(
+            (0..100).all(|sample| !detector.add_sample(9, if sample % 2 == 0 { 9 } else { 10 }))
+        );
     }
 }

@@ -36,7 +36,7 @@ impl LeaseConsensus for RaftLeaseConsensus {
     }
 
     fn watch_status(&self) -> watch::Receiver<RaftStatus> {
-        self.context.standing.clone()
+        self.context.status.clone()
     }
 
     async fn propose(&self, command: Command) -> bool {
@@ -51,7 +51,7 @@ impl LeaseConsensus for RaftLeaseConsensus {
             return false;
         };
         let read_index = types::read_index(linearizer.read_log_id());
-        self.context.current.wait_read_index(read_index).await
+        self.context.store_handle.wait_read_index(read_index).await
     }
 
     async fn ask_leader(&self, leader: u64, questions: Vec<LeaseQuestion>) -> Vec<LeaseAnswer> {

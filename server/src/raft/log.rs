@@ -102,8 +102,8 @@ impl Log {
         Ok(decoded)
     }
 
-    /// Like `read`. Reads from the disk on another thread, so that heartbeats do not wait for it.
-    async fn read_beside(&self, first: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    /// Like `read`. Reads from the disk on a blocking thread, so that heartbeats do not wait for it.
+    async fn read_async(&self, first: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if self.wal.is_in_memory(first) {
             return self.read(first, end, bytes_max);
         }
@@ -125,11 +125,11 @@ impl Log {
     /// Like `clamp`, for readers that take the result for the whole range. Fails if the start of
     /// the range was purged.
     fn clamp_unpurged(&self, range: impl RangeBounds<u64> + Clone) -> io::Result<(u64, u64)> {
-        let (asked, _) = positions(range.clone());
+        let (requested, _) = positions(range.clone());
         let (first, end) = self.clamp(range);
-        if asked < first && first < end {
+        if requested < first && first < end {
             let what = format!(
-                "log entry {asked} was requested, but the log is purged up to {}",
+                "log entry {requested} was requested, but the log is purged up to {}",
                 first - 1
             );
             return Err(io::Error::new(io::ErrorKind::NotFound, what));
@@ -193,7 +193,7 @@ impl RaftLogReader<Types> for Log {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let (first, end) = positions(start..end);
-        match self.read_beside(first, end, limits::APPEND_BYTES_MAX).await {
+        match self.read_async(first, end, limits::APPEND_BYTES_MAX).await {
             // Checked after the read, because the log may be purged during it.
             Err(error) if first <= self.purged_index() => {
                 tracing::warn!(%error, "no entries are sent to a follower");
@@ -219,7 +219,7 @@ impl RaftLogReader<Types> for Log {
             if first >= end {
                 return Ok(None);
             }
-            let group = log.read_beside(first, end, limits::APPLY_BYTES_MAX).await?;
+            let group = log.read_async(first, end, limits::APPLY_BYTES_MAX).await?;
             let rest = (log, Ok((first + group.len() as u64, end)));
             let has_entries = !group.is_empty();
             io::Result::Ok(has_entries.then(|| (stream::iter(group).map(Ok), rest)))
@@ -247,8 +247,8 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
         *self.newest_vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
-        let given = self.vote.is_some_and(|given| given.leader_id() == vote.leader_id());
-        if given && vote.is_committed() {
+        let is_saved = self.vote.is_some_and(|saved| saved.leader_id() == vote.leader_id());
+        if is_saved && vote.is_committed() {
             // Term and candidate are on disk, and nothing else binds this member.
             self.committed_vote_pending |= self.vote.replace(*vote) != Some(*vote);
             return Ok(());

@@ -14,12 +14,12 @@ pub fn start(raft: &RaftNode, log: Log) {
     let mut metrics = raft.data_metrics();
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
-            let done = {
+            let evictable = {
                 let metrics = metrics.borrow_and_update();
                 let replicated = metrics.replication.iter().flat_map(BTreeMap::values);
-                replicated.fold(metrics.last_applied, |done, id| done.min(*id))
+                replicated.fold(metrics.last_applied, |evictable, id| evictable.min(*id))
             };
-            log.evict(done.map_or(0, |id| id.index + 1));
+            log.evict(evictable.map_or(0, |id| id.index + 1));
         }
     });
 }

@@ -27,7 +27,7 @@ use crate::storage::store_handle::StoreHandle;
 #[derive(Clone)]
 pub struct LogCheck {
     log: Log,
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
 }
 
 /// Two facts that cannot both hold unless a disk has lost synced writes.
@@ -36,7 +36,7 @@ pub enum Contradiction {
     /// This member has acknowledged an entry that its log does not hold.
     LostEntry { acknowledged: LogId, last: LogId },
     /// The leader has another entry where this member has a committed one.
-    OtherHistory { committed: LogId, leaders: LogId },
+    OtherHistory { committed: LogId, leader_entry: LogId },
     /// Another member leads in the term in which this member has followed `followed`.
     SecondLeader { term: u64, followed: u64 },
 }
@@ -69,9 +69,9 @@ impl Contradiction {
                  its log ends at {last} or has another one there. Its disk dropped what it had synced, or an \
                  old copy of its data directory was put back; {replace}"
             ),
-            Contradiction::OtherHistory { committed, leaders } => format!(
+            Contradiction::OtherHistory { committed, leader_entry } => format!(
                 "{LOST_DATA}{name} ({id:x}) has the committed entry {committed}, and the leader {leader} has \
-                 {leaders} there. {choice}"
+                 {leader_entry} there. {choice}"
             ),
             Contradiction::SecondLeader { term, followed } => format!(
                 "{LOST_DATA}{name} ({id:x}) has followed the leader {} in term {term}, and {leader} leads in the \
@@ -83,8 +83,8 @@ impl Contradiction {
 }
 
 impl LogCheck {
-    pub fn new(log: Log, current: Arc<StoreHandle>) -> LogCheck {
-        LogCheck { log, current }
+    pub fn new(log: Log, store_handle: Arc<StoreHandle>) -> LogCheck {
+        LogCheck { log, store_handle }
     }
 
     pub fn log(&self) -> &Log {
@@ -129,7 +129,7 @@ impl LogCheck {
     fn check_acknowledged(&self, acknowledged: LogId) -> Result<(), Contradiction> {
         let last = self.log.last();
         // An entry that was purged is covered by a snapshot file.
-        let same = self.log.id_at(acknowledged.index).is_none_or(|held| held == acknowledged);
+        let same = self.log.id_at(acknowledged.index).is_none_or(|stored| stored == acknowledged);
         match last.index >= acknowledged.index && same {
             true => Ok(()),
             false => Err(Contradiction::LostEntry { acknowledged, last }),
@@ -143,17 +143,17 @@ impl LogCheck {
         ids: impl IntoIterator<Item = LogId>,
     ) -> Result<(), Contradiction> {
         let committed = self.committed();
-        let known = ids.into_iter().filter(|leaders| leaders.index <= committed.index);
-        for leaders in known {
-            let own = self.log.id_at(leaders.index);
+        let known = ids.into_iter().filter(|leader_entry| leader_entry.index <= committed.index);
+        for leader_entry in known {
+            let own = self.log.id_at(leader_entry.index);
             // Terms never decrease along the log. For an entry that was purged here, this is all
             // that can be checked.
-            let same = own.map_or(leaders.term <= committed.term, |own| own == leaders);
+            let same = own.map_or(leader_entry.term <= committed.term, |own| own == leader_entry);
             // A leader of an older term is deposed: its log may end with entries that were never
             // committed.
             if !same && term >= self.log.term() {
                 let committed = own.unwrap_or(committed);
-                return Err(Contradiction::OtherHistory { committed, leaders });
+                return Err(Contradiction::OtherHistory { committed, leader_entry });
             }
         }
         Ok(())
@@ -161,7 +161,7 @@ impl LogCheck {
 
     /// The last entry that is known to be committed at this member.
     fn committed(&self) -> LogId {
-        let applied = self.current.load().applied();
+        let applied = self.store_handle.load().applied();
         match self.log.committed_index() {
             index if index > applied.index => self.log.id_at(index).unwrap_or(applied),
             _ => applied,
@@ -183,7 +183,7 @@ struct LastAcknowledged {
 
 impl Acknowledged {
     /// Records that the follower's log is the same as that of this term's leader up to `entry`.
-    pub fn note(&self, term: u64, entry: LogId) {
+    pub fn record(&self, term: u64, entry: LogId) {
         let mut last = self.lock();
         if (term, entry.index) > (last.term, last.entry.index) {
             *last = LastAcknowledged { term, entry };
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn a_missing_acknowledged_entry_is_detected() {
         with_follower(|check| {
-            for (acknowledged, held) in [
+            for (acknowledged, is_stored) in [
                 (entry(2, 1), true),
                 (entry(2, 2), true),
                 (entry(3, 5), true),
@@ -271,7 +271,7 @@ mod tests {
             ] {
                 let request = AppendRequest { acknowledged: message(acknowledged), ..request(3) };
                 let lost = Contradiction::LostEntry { acknowledged, last: entry(3, 5) };
-                assert_eq!(check.append(&request), if held { Ok(()) } else { Err(lost) });
+                assert_eq!(check.append(&request), if is_stored { Ok(()) } else { Err(lost) });
             }
         });
     }
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_leader_without_committed_entries_is_detected() {
         with_follower(|check| {
-            for (term, leaders, committed) in [
+            for (term, leader_entry, committed) in [
                 (4, entry(2, 2), None),
                 (4, entry(3, 4), None),
                 // The follower removes its entry 3-5, which was never committed.
@@ -302,18 +302,23 @@ mod tests {
                 // Deposed, with entries that were never committed.
                 (2, entry(2, 3), None),
             ] {
-                let other =
-                    committed.map(|own| Contradiction::OtherHistory { committed: own, leaders });
+                let other = committed
+                    .map(|own| Contradiction::OtherHistory { committed: own, leader_entry });
                 let expected = other.map_or(Ok(()), Err);
-                let previous = AppendRequest { previous: message(leaders), ..request(term) };
-                assert_eq!(check.append(&previous), expected, "{term} {leaders}");
-                let committed = AppendRequest { committed: message(leaders), ..request(term) };
-                assert_eq!(check.append(&committed), expected, "{term} {leaders}");
-                assert_eq!(check.snapshot(term, message(leaders)), expected, "{term} {leaders}");
-                let LogId { term: of, index } = leaders;
-                let entries = vec![proto::peer::Entry { term: of, index, ..Default::default() }];
+                let previous = AppendRequest { previous: message(leader_entry), ..request(term) };
+                assert_eq!(check.append(&previous), expected, "{term} {leader_entry}");
+                let committed = AppendRequest { committed: message(leader_entry), ..request(term) };
+                assert_eq!(check.append(&committed), expected, "{term} {leader_entry}");
+                assert_eq!(
+                    check.snapshot(term, message(leader_entry)),
+                    expected,
+                    "{term} {leader_entry}"
+                );
+                let LogId { term: entry_term, index } = leader_entry;
+                let entries =
+                    vec![proto::peer::Entry { term: entry_term, index, ..Default::default() }];
                 let entries = AppendRequest { entries, ..request(term) };
-                assert_eq!(check.append(&entries), expected, "{term} {leaders}");
+                assert_eq!(check.append(&entries), expected, "{term} {leader_entry}");
             }
         });
     }
@@ -322,15 +327,15 @@ mod tests {
     fn only_entries_acknowledged_in_the_current_term_are_checked() {
         let acknowledged = Acknowledged::default();
         assert_eq!(acknowledged.committed(3, entry(3, 9)), None);
-        acknowledged.note(3, entry(3, 5));
-        acknowledged.note(3, entry(3, 4));
+        acknowledged.record(3, entry(3, 5));
+        acknowledged.record(3, entry(3, 4));
         assert_eq!(acknowledged.committed(3, entry(3, 9)), Some(entry(3, 5)));
         assert_eq!(acknowledged.committed(3, entry(2, 2)), Some(entry(2, 2)));
         assert_eq!(acknowledged.committed(3, entry(0, 0)), None);
         assert_eq!(acknowledged.committed(4, entry(4, 9)), None, "it may have been removed since");
-        acknowledged.note(4, entry(3, 3));
+        acknowledged.record(4, entry(3, 3));
         assert_eq!(acknowledged.committed(4, entry(4, 9)), Some(entry(3, 3)));
-        acknowledged.note(3, entry(3, 8));
+        acknowledged.record(3, entry(3, 8));
         assert_eq!(acknowledged.committed(4, entry(4, 9)), Some(entry(3, 3)));
     }
 }

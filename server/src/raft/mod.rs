@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  gRPC runtimes           raft thread (one current_thread runtime)             kvd-log
-//!  replica.rs  --batch-->  core.rs           client_write, read index
+//!  replica/    --batch-->  core.rs           write, read index
 //!                          log.rs            append ------------------------->  write, sync
 //!                          state_machine.rs  apply, publish, answer  <-- committed --'
 //!  waiters  <--batch--  CompletionQueues

@@ -54,7 +54,7 @@ pub struct PeerNetwork {
 
 impl PeerNetwork {
     fn peer(&self, id: u64, node: &Node, channel_kind: PeerChannelKind) -> PeerLink {
-        self.pool.book().add_bootstrap_urls(id, &node.peer_urls);
+        self.pool.address_book().add_bootstrap_urls(id, &node.peer_urls);
         PeerLink {
             channel_kind,
             connection: self.pool.to(id, channel_kind),
@@ -120,7 +120,7 @@ fn committed(acknowledged: &Acknowledged, request: &AppendEntriesRequest<Types>)
 
 /// Logs the error of a member whose disk has lost acknowledged writes, and sets the metric for it.
 /// The member answers with this error before it stops.
-fn note_lost_data(peer: &metrics::Peer, error: &CallError) {
+fn report_lost_data(peer: &metrics::Peer, error: &CallError) {
     if matches!(error, CallError::Failed(why) if why.starts_with(LOST_DATA)) {
         tracing::error!("{error}");
         peer.set_lost_data(true);
@@ -154,32 +154,33 @@ impl RaftNetworkV2<Types> for PeerLink {
                 return Ok(Box::pin(tokio_stream::empty()) as Answers<'s>);
             };
             let sent = Arc::<AtomicU64>::default();
-            let begun_at = first.prev_log_id.map_or(0, |id| id.index + 1);
+            let start_index = first.prev_log_id.map_or(0, |id| id.index + 1);
             let term = first.vote.leader_id.term;
             let mut stall_detector =
-                ReplicationStallDetector::new(sent.clone(), begun_at, self.purge.clone());
+                ReplicationStallDetector::new(sent.clone(), start_index, self.purge.clone());
             // The connection may ask for requests after openraft has dropped the answers, and after
             // the entries for these requests were purged.
             let (revoker, input) = revocable(input);
             let requests = count_requests(tokio_stream::once(first).chain(input), sent);
-            let known = acknowledged.clone();
-            let requests = requests
-                .map(move |request| wire::append(identity, &request, committed(&known, &request)));
+            let last_acknowledged = acknowledged.clone();
+            let requests = requests.map(move |request| {
+                wire::append(identity, &request, committed(&last_acknowledged, &request))
+            });
             let call = self.connection.client.replicate(requests);
             let answers = with_timeout(limits::APPEND_TIMEOUT, call).await.map_err(|error| {
                 self.peer.send_failures.add(1);
                 to_rpc_error(&error)
             })?;
             let mut revoker = Some(revoker);
-            let looks = tokio::time::interval(limits::APPEND_CHECK_INTERVAL);
-            let answers = answers.timeout_repeating(looks).filter_map(move |answer| {
+            let check_interval = tokio::time::interval(limits::APPEND_CHECK_INTERVAL);
+            let answers = answers.timeout_repeating(check_interval).filter_map(move |answer| {
                 if answer.is_err() {
                     stall_detector.expect(log.flushed());
                 }
                 let answer = answer.ok().map(|answer| {
                     let answer = answer.map_err(|status| {
                         let error = failed(&status);
-                        note_lost_data(peer, &error);
+                        report_lost_data(peer, &error);
                         to_rpc_error(&error)
                     })?;
                     wire::to_replicated(answer).map_err(malformed)
@@ -188,7 +189,7 @@ impl RaftNetworkV2<Types> for PeerLink {
                     let upto = upto.as_ref().map(types::log_id).unwrap_or_default();
                     stall_detector.answered(upto.index);
                     peer.match_index.store(upto.index, Ordering::Relaxed);
-                    acknowledged.note(term, upto);
+                    acknowledged.record(term, upto);
                 }
                 let answer = match stall_detector.is_stalled(Instant::now()) {
                     true => Some(Err(to_rpc_error(&CallError::Timeout(limits::APPEND_TIMEOUT)))),
@@ -227,7 +228,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         // works, and the peer reads the whole request.
         let call = async move {
             let answer = with_timeout(timeout, client.append(request)).await;
-            answer.inspect_err(|error| note_lost_data(peer, error))
+            answer.inspect_err(|error| report_lost_data(peer, error))
         };
         // openraft 0.10.0-alpha.37 cancels a heartbeat after one heartbeat interval, so an idle
         // leader with slow connections would get no answers from a quorum. Half an election timeout
@@ -260,15 +261,16 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let missing = self.elections.ask_for_vote(request.vote.leader_id.term);
-        let call = self.vote.client.vote(wire::campaign(self.vote.identity(), &request));
+        let pending_vote = self.elections.begin_vote_request(request.vote.leader_id.term);
+        let call = self.vote.client.vote(wire::vote_request(self.vote.identity(), &request));
         let answer = OwnDeadline::new(with_timeout(limits::VOTE_TIMEOUT, call)).await;
         if answer.is_err() && injected(Bug::CountsAbsentVotes) {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
-        let voted = wire::to_voted(answer.map_err(|e| to_rpc_error(&e))?).map_err(malformed)?;
-        missing.answered(voted.vote_granted);
-        Ok(voted)
+        let response =
+            wire::to_vote_response(answer.map_err(|e| to_rpc_error(&e))?).map_err(malformed)?;
+        pending_vote.answered(response.vote_granted);
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -284,13 +286,13 @@ impl RaftNetworkV2<Types> for PeerLink {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
         let mut client = self.vote.client.clone();
-        let message = wire::campaign(self.vote.identity(), &request);
+        let message = wire::vote_request(self.vote.identity(), &request);
         let answer = with_timeout(option.hard_ttl(), client.pre_vote(message)).await;
         if answer.is_err() && injected(Bug::CountsAbsentVotes) {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
         let mut answer =
-            wire::to_voted(answer.map_err(|e| to_rpc_error(&e))?).map_err(malformed)?;
+            wire::to_vote_response(answer.map_err(|e| to_rpc_error(&e))?).map_err(malformed)?;
         // openraft 0.10.0-alpha.37 takes a committed vote in a refusal for that of a running
         // leader, and waits for that leader.
         answer.vote.committed = false;

@@ -43,16 +43,16 @@ pub struct AbortHandle(Arc<Mutex<OpenConnection>>);
 struct OpenConnection {
     /// The connection lives as long as this sender.
     alive_guard: Option<oneshot::Sender<Infallible>>,
-    /// Time since the last answer, and up to `counted`, in which at least one call waited that was
+    /// Time since the last answer, and up to `counted_until`, in which at least one call waited that was
     /// then given up. Idle hours do not count, and neither do slow calls that still wait.
     waited: Duration,
-    counted: Instant,
+    counted_until: Instant,
 }
 
 impl OpenConnection {
     /// Begins to count from zero, after an answer or for a new connection.
     fn reset_waiting_time(&mut self) {
-        (self.waited, self.counted) = (Duration::ZERO, Instant::now());
+        (self.waited, self.counted_until) = (Duration::ZERO, Instant::now());
     }
 }
 
@@ -106,9 +106,9 @@ impl Drop for InFlightCall {
             return;
         }
         let (mut open, now) = (self.channel.abort_handle.lock(), Instant::now());
-        let waited = now.saturating_duration_since(self.since.max(open.counted));
+        let waited = now.saturating_duration_since(self.since.max(open.counted_until));
         open.waited += waited;
-        open.counted = now;
+        open.counted_until = now;
         if open.waited > self.channel.stall_after {
             open.alive_guard = None;
         }
@@ -128,10 +128,10 @@ impl Service<http::Request<Body>> for PeerChannel {
         if let Some(urls) = self.moved_to.get() {
             request.headers_mut().insert(PEER_URLS_HEADER, urls.clone());
         }
-        let (channel, asked) = (self.channel.clone(), self.start_call());
+        let (channel, call) = (self.channel.clone(), self.start_call());
         Box::pin(async move {
             let (head, body) = channel.oneshot(request).await?.into_parts();
-            let mut answer = TrackedBody { body, in_flight: Some(asked) };
+            let mut answer = TrackedBody { body, in_flight: Some(call) };
             // There is nothing more: the response is an error, or empty.
             if head.headers.contains_key("grpc-status") || answer.body.is_end_stream() {
                 answer.on_first_frame();
@@ -151,8 +151,8 @@ pub struct TrackedBody {
 
 impl TrackedBody {
     fn on_first_frame(&mut self) {
-        if let Some(asked) = self.in_flight.take() {
-            asked.answered();
+        if let Some(call) = self.in_flight.take() {
+            call.answered();
         }
     }
 }
@@ -183,8 +183,12 @@ impl hyper::body::Body for TrackedBody {
 
 impl Default for AbortHandle {
     fn default() -> AbortHandle {
-        let (waited, counted) = (Duration::ZERO, Instant::now());
-        AbortHandle(Arc::new(Mutex::new(OpenConnection { alive_guard: None, waited, counted })))
+        let (waited, counted_until) = (Duration::ZERO, Instant::now());
+        AbortHandle(Arc::new(Mutex::new(OpenConnection {
+            alive_guard: None,
+            waited,
+            counted_until,
+        })))
     }
 }
 
@@ -192,12 +196,12 @@ impl AbortHandle {
     /// Wraps a new connection, which this handle aborts from then on. It gets the full time to
     /// answer.
     pub fn wrap<S>(&self, stream: S) -> AbortableStream<S> {
-        let (ours, thread) = oneshot::channel();
+        let (alive_guard, abort_rx) = oneshot::channel();
         let mut open = self.lock();
-        open.alive_guard = Some(ours);
+        open.alive_guard = Some(alive_guard);
         open.reset_waiting_time();
         drop(open);
-        AbortableStream { stream, abort_rx: Some(thread) }
+        AbortableStream { stream, abort_rx: Some(abort_rx) }
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenConnection> {
@@ -214,8 +218,8 @@ pub struct AbortableStream<S> {
 
 impl<S> AbortableStream<S> {
     fn check_aborted(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if let Some(thread) = &mut self.abort_rx {
-            if thread.poll_unpin(context).is_pending() {
+        if let Some(abort_rx) = &mut self.abort_rx {
+            if abort_rx.poll_unpin(context).is_pending() {
                 return Ok(());
             }
             self.abort_rx = None;
@@ -281,80 +285,82 @@ mod tests {
     const STALL_AFTER: Duration = Duration::from_secs(3);
 
     /// A channel with a connection on which calls were given up after waiting for `before`.
-    fn waited(before: Duration) -> (PeerChannel, AbortableStream<DuplexStream>, DuplexStream) {
+    fn stalled_channel(
+        before: Duration,
+    ) -> (PeerChannel, AbortableStream<DuplexStream>, DuplexStream) {
         let abort_handle = AbortHandle::default();
         let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         let channel =
             PeerChannel::new(channel, abort_handle.clone(), STALL_AFTER, MovedTo::default());
         let (ours, theirs) = tokio::io::duplex(8);
-        let held = abort_handle.wrap(ours);
+        let stream = abort_handle.wrap(ours);
         abort_handle.lock().waited = before;
-        (channel, held, theirs)
+        (channel, stream, theirs)
     }
 
-    fn asked(channel: &PeerChannel, since: Instant) -> InFlightCall {
-        let mut asked = channel.start_call();
-        asked.since = since;
-        asked
+    fn call_since(channel: &PeerChannel, since: Instant) -> InFlightCall {
+        let mut call = channel.start_call();
+        call.since = since;
+        call
     }
 
-    fn is_cut(held: &mut AbortableStream<DuplexStream>) -> bool {
-        held.read_u8().now_or_never().is_some_and(|read| read.is_err())
+    fn is_aborted(stream: &mut AbortableStream<DuplexStream>) -> bool {
+        stream.read_u8().now_or_never().is_some_and(|read| read.is_err())
     }
 
     #[tokio::test]
     async fn a_connection_with_stalled_calls_is_aborted() {
-        let (channel, mut held, _theirs) = waited(STALL_AFTER / 2);
+        let (channel, mut stream, _theirs) = stalled_channel(STALL_AFTER / 2);
         drop(channel.start_call());
-        assert!(!is_cut(&mut held), "the timeout has not passed");
+        assert!(!is_aborted(&mut stream), "the timeout has not passed");
         channel.abort_handle.lock().waited = 2 * STALL_AFTER;
         drop(channel.start_call());
-        assert!(is_cut(&mut held) && is_cut(&mut held));
+        assert!(is_aborted(&mut stream) && is_aborted(&mut stream));
     }
 
     #[tokio::test]
     async fn a_response_to_one_call_resets_the_stall_timer() {
-        let (channel, mut held, _theirs) = waited(2 * STALL_AFTER);
+        let (channel, mut stream, _theirs) = stalled_channel(2 * STALL_AFTER);
         let (one, other) = (channel.start_call(), channel.start_call());
         one.answered();
         drop(other);
-        assert!(!is_cut(&mut held));
+        assert!(!is_aborted(&mut stream));
     }
 
     /// A second counts once, however many calls wait, and only if they are given up.
     #[tokio::test]
     async fn only_the_waiting_time_of_canceled_calls_is_counted() {
-        let (channel, mut held, _theirs) = waited(Duration::ZERO);
+        let (channel, mut stream, _theirs) = stalled_channel(Duration::ZERO);
         let Some(before) = Instant::now().checked_sub(2 * STALL_AFTER) else { return };
-        channel.abort_handle.lock().counted = before;
-        let _takes_its_time = asked(&channel, before);
+        channel.abort_handle.lock().counted_until = before;
+        let _slow_call = call_since(&channel, before);
         drop(channel.start_call());
-        assert!(!is_cut(&mut held), "no call was canceled after a long wait");
-        channel.abort_handle.lock().counted = before;
+        assert!(!is_aborted(&mut stream), "no call was canceled after a long wait");
+        channel.abort_handle.lock().counted_until = before;
         let since = before + STALL_AFTER + STALL_AFTER / 4;
         for _ in 0..3 {
-            drop(asked(&channel, since));
+            drop(call_since(&channel, since));
         }
-        assert!(!is_cut(&mut held), "waiting times that overlap count once");
-        channel.abort_handle.lock().counted = before;
-        drop(asked(&channel, since));
-        assert!(is_cut(&mut held));
+        assert!(!is_aborted(&mut stream), "waiting times that overlap count once");
+        channel.abort_handle.lock().counted_until = before;
+        drop(call_since(&channel, since));
+        assert!(is_aborted(&mut stream));
     }
 
     /// The head of a response may arrive when its body cannot.
     #[tokio::test]
     async fn response_headers_without_a_body_are_no_response() {
-        let (channel, mut held, _theirs) = waited(2 * STALL_AFTER);
+        let (channel, mut stream, _theirs) = stalled_channel(2 * STALL_AFTER);
         let silent =
             TrackedBody { body: Body::new(PendingBody), in_flight: Some(channel.start_call()) };
         drop(silent);
-        assert!(is_cut(&mut held));
-        let (channel, mut held, _theirs) = waited(2 * STALL_AFTER);
+        assert!(is_aborted(&mut stream));
+        let (channel, mut stream, _theirs) = stalled_channel(2 * STALL_AFTER);
         let mut empty = TrackedBody { body: Body::empty(), in_flight: Some(channel.start_call()) };
         let end = std::future::poll_fn(|context| Pin::new(&mut empty).poll_frame(context)).await;
         assert!(end.is_none());
         drop(empty);
-        assert!(!is_cut(&mut held));
+        assert!(!is_aborted(&mut stream));
     }
 
     /// A body that never arrives.

@@ -66,7 +66,7 @@ pub enum PeerChannelKind {
 /// Peer URLs of the members, from the member table or, before that is known here, from the
 /// membership.
 pub struct AddressBook {
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     /// URLs that are used until the member table has the member.
     bootstrap_urls: Mutex<BTreeMap<u64, Vec<String>>>,
     /// URLs that members have sent themselves, because the member table has others.
@@ -75,9 +75,9 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    pub fn new(current: Arc<StoreHandle>, connector: Arc<Connector>) -> AddressBook {
-        let (first, moved) = Default::default();
-        AddressBook { current, bootstrap_urls: first, moved, connector }
+    pub fn new(store_handle: Arc<StoreHandle>, connector: Arc<Connector>) -> AddressBook {
+        let (bootstrap_urls, moved) = Default::default();
+        AddressBook { store_handle, bootstrap_urls, moved, connector }
     }
 
     /// Adds the URLs that a member had when it was added to the cluster.
@@ -87,8 +87,8 @@ impl AddressBook {
 
     /// Takes a member's URLs from the headers of its own request, which has them only if the member
     /// table has others.
-    pub fn update_moved_urls(&self, id: u64, head: &MetadataMap) {
-        let urls = head.get(PEER_URLS_HEADER).and_then(|urls| urls.to_str().ok());
+    pub fn update_moved_urls(&self, id: u64, headers: &MetadataMap) {
+        let urls = headers.get(PEER_URLS_HEADER).and_then(|urls| urls.to_str().ok());
         let mut moved = lock(&self.moved);
         match urls {
             Some(urls) => drop(moved.insert(id, urls.split(',').map(str::to_owned).collect())),
@@ -100,7 +100,7 @@ impl AddressBook {
         if let Some(urls) = lock(&self.moved).get(&id) {
             return urls.clone();
         }
-        let members = self.current.load().members();
+        let members = self.store_handle.load().members();
         match members.into_iter().find(|member| member.id == id) {
             Some(member) if !member.peer_urls.is_empty() => member.peer_urls,
             _ => lock(&self.bootstrap_urls).get(&id).cloned().unwrap_or_default(),
@@ -149,11 +149,11 @@ pub struct ConnectionTimeouts {
 }
 
 impl ConnectionTimeouts {
-    pub fn new(election_timeout: Duration, given: PeerTimeouts) -> Self {
+    pub fn new(election_timeout: Duration, configured: PeerTimeouts) -> Self {
         Self {
             silence: election_timeout,
-            ping: given.read.unwrap_or(election_timeout),
-            stall: given.write.unwrap_or(STALL_ELECTION_TIMEOUTS * election_timeout),
+            ping: configured.read.unwrap_or(election_timeout),
+            stall: configured.write.unwrap_or(STALL_ELECTION_TIMEOUTS * election_timeout),
         }
     }
 }
@@ -162,7 +162,7 @@ impl ConnectionTimeouts {
 #[derive(Clone)]
 pub struct PeerPool {
     me: LocalIdentity,
-    book: Arc<AddressBook>,
+    address_book: Arc<AddressBook>,
     timeouts: ConnectionTimeouts,
     moved_to: MovedTo,
     open: Arc<Mutex<HashMap<(u64, PeerChannelKind), PeerChannel>>>,
@@ -172,16 +172,16 @@ pub struct PeerPool {
 impl PeerPool {
     pub fn new(
         me: LocalIdentity,
-        book: Arc<AddressBook>,
+        address_book: Arc<AddressBook>,
         timeouts: ConnectionTimeouts,
         moved_to: MovedTo,
     ) -> PeerPool {
         let (open, acknowledged) = Default::default();
-        PeerPool { me, book, timeouts, moved_to, open, acknowledged }
+        PeerPool { me, address_book, timeouts, moved_to, open, acknowledged }
     }
 
-    pub fn book(&self) -> &AddressBook {
-        &self.book
+    pub fn address_book(&self) -> &AddressBook {
+        &self.address_book
     }
 
     /// Returns the connection to a member. Must be called on the runtime that will use it.
@@ -195,7 +195,7 @@ impl PeerPool {
         PeerConnection {
             me: self.me,
             to: id,
-            book: self.book.clone(),
+            address_book: self.address_book.clone(),
             acknowledged,
             channel,
             client,
@@ -203,11 +203,13 @@ impl PeerPool {
     }
 
     fn new_channel(&self, id: u64) -> PeerChannel {
-        let (book, abort_handle) = (self.book.clone(), AbortHandle::default());
-        let held = abort_handle.clone();
+        let (address_book, abort_handle) = (self.address_book.clone(), AbortHandle::default());
+        let connector_abort = abort_handle.clone();
         let connector = tower::service_fn(move |_: http::Uri| {
-            let (book, held) = (book.clone(), held.clone());
-            async move { book.connect(id).await.map(|stream| TokioIo::new(held.wrap(stream))) }
+            let (address_book, abort_handle) = (address_book.clone(), connector_abort.clone());
+            async move {
+                address_book.connect(id).await.map(|stream| TokioIo::new(abort_handle.wrap(stream)))
+            }
         });
         // A peer that is cut off does not close its connection. Pings detect it.
         let channel = Endpoint::from_static("http://member")
@@ -229,7 +231,7 @@ impl PeerPool {
 pub struct PeerConnection {
     me: LocalIdentity,
     pub to: u64,
-    book: Arc<AddressBook>,
+    address_book: Arc<AddressBook>,
     /// The last entry that the member has acknowledged, over any connection.
     pub acknowledged: Arc<Acknowledged>,
     pub channel: PeerChannel,
@@ -240,7 +242,7 @@ impl PeerConnection {
     /// Identity for a request to this member. Every request needs one.
     pub fn identity(&self) -> Identity {
         let LocalIdentity { cluster_id, member_id, log, incarnation } = self.me;
-        let to_log = self.book.current.load().log_id_of(self.to);
+        let to_log = self.address_book.store_handle.load().log_id_of(self.to);
         Identity { cluster_id, from: member_id, to: self.to, from_log: log, to_log, incarnation }
     }
 }

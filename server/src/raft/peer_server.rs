@@ -27,26 +27,26 @@ use crate::telemetry::metrics::METRICS;
 pub struct PeerServices {
     peer: PeerServer<PeerService>,
     pages: PeerPages,
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
 }
 
 impl PeerServices {
     pub fn new(service: PeerService, pages: PeerPages) -> PeerServices {
-        let current = service.current();
+        let store_handle = service.store_handle();
         let peer = PeerServer::new(service)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX);
-        PeerServices { peer, pages, current }
+        PeerServices { peer, pages, store_handle }
     }
 }
 
 impl ConnectionHandler for PeerServices {
-    fn serve(&self, request: Request<Incoming>, way: &ConnectionInfo) -> Answer {
-        if !way.meter.is_known()
+    fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
+        if !info.meter.is_known()
             && let Some(member) = member_of(request.headers())
-            && self.current.load().is_member(member)
+            && self.store_handle.load().is_member(member)
         {
-            way.meter.set_counter(|| &METRICS.raft.peer(member).traffic);
+            info.meter.set_counter(|| &METRICS.raft.peer(member).traffic);
         }
         match request.uri().path().starts_with("/kvd.peer.Peer/") {
             true => self.peer.clone().call(request),

@@ -43,7 +43,7 @@ pub fn start(context: &RaftContext, pool: &PeerPool) {
 /// Returns the members that answer at this moment, this one included. Heartbeats show the loss of a
 /// member only after an election timeout.
 pub async fn answering(context: &RaftContext, pool: &PeerPool) -> BTreeSet<u64> {
-    let members = context.current.load().members();
+    let members = context.store_handle.load().members();
     let answers = members.iter().map(async |Member { id, .. }| {
         let answers = *id == context.member_id || probe(context, pool, *id).await.is_ok();
         answers.then_some(*id)
@@ -59,7 +59,7 @@ async fn run(context: RaftContext, pool: PeerPool) {
     probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         probes.tick().await;
-        let mut others = context.current.load().members();
+        let mut others = context.store_handle.load().members();
         others.retain(|member| member.id != context.member_id);
         let results = join_all(others.iter().map(|member| probe(&context, &pool, member.id))).await;
         let answered = others.iter().zip(&results).filter(|(_, result)| result.is_ok());
@@ -93,10 +93,10 @@ fn log_first_answer(member: &Member) {
 async fn probe(context: &RaftContext, pool: &PeerPool, id: u64) -> Result<String, String> {
     let mut connection = pool.to(id, PeerChannelKind::Heartbeat);
     let request = LeasesRequest { identity: Some(connection.identity()), questions: Vec::new() };
-    let (called, call) = (Instant::now(), connection.client.ask_leases(request));
+    let (call_started, call) = (Instant::now(), connection.client.ask_leases(request));
     let answer = with_timeout(context.election_timeout, call).await;
     let answer = answer.map_err(|error| error.to_string())?;
-    context.incarnations.record_answer(id, answer.incarnation, called);
+    context.incarnations.record_answer(id, answer.incarnation, call_started);
     let version = answer.etcd_version;
     Ok(if version.is_empty() { versions::DEFAULT_PEER_VERSION.to_owned() } else { version })
 }
@@ -186,20 +186,20 @@ mod tests {
         let start = Instant::now();
         let mut reachability = Reachability::new(start);
         let probes = probes.chars().enumerate();
-        let look = |(second, probe)| {
+        let event_at = |(second, probe)| {
             let now = start + Duration::from_secs(second as u64);
             Some((second, reachability.check(7, probe == '+', now)?))
         };
-        probes.filter_map(look).collect()
+        probes.filter_map(event_at).collect()
     }
 
     #[test]
     fn an_unreachable_member_is_logged_once() {
         assert_eq!(events("++++++"), []);
         assert_eq!(events("+-++--+"), [], "too short to be logged");
-        let away = format!("++{}++++++", "-".repeat(100_000));
+        let outage = format!("++{}++++++", "-".repeat(100_000));
         let after = Duration::from_secs(100_000);
-        assert_eq!(events(&away), [(5, Event::Unreachable), (100_005, Event::Back { after })]);
+        assert_eq!(events(&outage), [(5, Event::Unreachable), (100_005, Event::Back { after })]);
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl ReadIndexTask {
 
     /// Runs one round after the other while reads wait.
     async fn run(self, mut reads: mpsc::UnboundedReceiver<PendingReads>) {
-        let mut status = self.context.standing.clone();
+        let mut status = self.context.status.clone();
         let mut waiting = Vec::new();
         let mut checked_at = Instant::now();
         loop {
@@ -95,7 +95,7 @@ impl ReadIndexTask {
                 Err(RaftError::Fatal(_)) => None,
             };
         }
-        let applied = self.context.current.load().applied();
+        let applied = self.context.store_handle.load().applied();
         let mut peer = self.pool.to(leader, PeerChannelKind::Request);
         let request = ReadIndexRequest { identity: Some(peer.identity()) };
         let call = peer.client.read_index(request);
@@ -117,13 +117,13 @@ impl ReadIndexTask {
 
     /// Answers reads once this member has applied the log up to `read_index`.
     fn answer(&self, reads: Vec<PendingReads>, read_index: LogId) {
-        let current = self.context.current.clone();
-        if serves(current.load().applied(), read_index) {
+        let store_handle = self.context.store_handle.clone();
+        if serves(store_handle.load().applied(), read_index) {
             return answer_all(&self.completion_queues, reads, Ok(()));
         }
         let completion_queues = self.completion_queues.clone();
         tokio::spawn(async move {
-            let applied = current.wait_read_index(read_index).await;
+            let applied = store_handle.wait_read_index(read_index).await;
             let result = applied.then_some(()).ok_or(Unavailable::Stopped);
             answer_all(&completion_queues, reads, result);
         });
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_read_is_refused_if_the_leader_lacks_applied_entries() {
         let id = |term, index| LogId { term, index };
-        for (applied, leader, may) in [
+        for (applied, leader, expected) in [
             (id(2, 7), id(3, 8), true),
             (id(2, 7), id(2, 7), true),
             (id(2, 7), id(0, 7), true),
@@ -170,7 +170,7 @@ mod tests {
             (id(2, 8), id(3, 7), false),
             (id(2, 8), id(0, 7), false),
         ] {
-            assert_eq!(may_read(applied, leader), may, "{applied} {leader}");
+            assert_eq!(may_read(applied, leader), expected, "{applied} {leader}");
         }
     }
 
@@ -179,15 +179,15 @@ mod tests {
         let mut waiting = Vec::new();
         let (mut receivers, mut groups) = (Vec::new(), AnswerGroups::default());
         for _ in 0..100 {
-            let (answer, gone) = groups.channel();
-            let (other, stays) = groups.channel();
+            let (answer, dropped) = groups.channel();
+            let (other, kept) = groups.channel();
             for answer in [answer, other] {
                 let mut reads = PendingReads::default();
                 reads.waiting.push(answer);
                 waiting.push(reads);
             }
-            drop(gone);
-            receivers.push(stays);
+            drop(dropped);
+            receivers.push(kept);
         }
         drop_abandoned(&mut waiting);
         assert_eq!(waiting.len(), 100);

@@ -72,9 +72,9 @@ impl ReplicationStallDetector {
         }
     }
 
-    /// Records that the leader has synced the log up to `due`.
-    pub fn expect(&mut self, due: u64) {
-        self.expected_index = due;
+    /// Records that the leader has synced the log up to `flushed`.
+    pub fn expect(&mut self, flushed: u64) {
+        self.expected_index = flushed;
     }
 
     pub fn is_stalled(&mut self, now: Instant) -> bool {
@@ -153,9 +153,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_that_does_not_end_its_response_stream_is_stalled() {
-        let (_purge, wanted) = watch::channel(0);
+        let (_purge, purge_rx) = watch::channel(0);
         let sent = Arc::<AtomicU64>::default();
-        let mut detector = ReplicationStallDetector::new(sent.clone(), 5, wanted);
+        let mut detector = ReplicationStallDetector::new(sent.clone(), 5, purge_rx);
         let mut requests = std::pin::pin!(count_requests(tokio_stream::iter([1, 2]), sent));
         let late = Instant::now() + limits::APPEND_TIMEOUT + SOON;
         for upto in [6, 7] {
@@ -171,9 +171,9 @@ mod tests {
 
     #[test]
     fn a_silent_or_lagging_peer_is_stalled_after_a_timeout() {
-        let (purge, wanted) = watch::channel(0);
+        let (purge, purge_rx) = watch::channel(0);
         let sent = Arc::<AtomicU64>::default();
-        let mut detector = ReplicationStallDetector::new(sent.clone(), 5, wanted);
+        let mut detector = ReplicationStallDetector::new(sent.clone(), 5, purge_rx);
         let late = Instant::now() + limits::APPEND_TIMEOUT + SOON;
         detector.expect(5);
         assert!(!detector.is_stalled(late), "nothing was sent");
@@ -204,18 +204,18 @@ mod tests {
     #[tokio::test]
     async fn a_revoked_stream_is_dropped_without_a_poll() {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let (revoker, mut lent) = revocable(UnboundedReceiverStream::new(receiver));
+        let (revoker, mut stream) = revocable(UnboundedReceiverStream::new(receiver));
         sender.send(1).unwrap();
-        assert_eq!(lent.next().await, Some(1));
+        assert_eq!(stream.next().await, Some(1));
         drop(revoker);
         assert!(sender.is_closed());
-        assert_eq!(lent.next().await, None);
+        assert_eq!(stream.next().await, None);
     }
 
     #[tokio::test]
     async fn revoking_a_stream_wakes_its_reader() {
-        let (revoker, mut lent) = revocable(tokio_stream::pending::<u8>());
-        let reader = tokio::spawn(async move { lent.next().await });
+        let (revoker, mut stream) = revocable(tokio_stream::pending::<u8>());
+        let reader = tokio::spawn(async move { stream.next().await });
         tokio::task::yield_now().await;
         drop(revoker);
         assert_eq!(reader.await.unwrap(), None);

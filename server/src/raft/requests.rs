@@ -1,6 +1,6 @@
-//! Requests of the client runtimes to the raft thread, and the way of their results back.
+//! Requests of the client runtimes to the raft thread, and their results.
 //!
-//! The results are collected on the raft thread while a run is applied, sent as one message to each
+//! The results are collected on the raft thread while a batch is applied, sent as one message to each
 //! gRPC runtime, and passed to the waiters there.
 
 use std::sync::{Arc, Mutex};
@@ -71,10 +71,10 @@ pub struct ProposalWaiter {
 }
 
 impl ProposalWaiter {
-    /// Queues the state machine's result until the run is applied.
+    /// Queues the state machine's result until the batch is applied.
     pub fn applied(self, outcome: Outcome) {
-        let Self { completion_queues, runtime, answer, reservation: claim } = self;
-        drop(claim);
+        let Self { completion_queues, runtime, answer, reservation } = self;
+        drop(reservation);
         let outcome = reserve_response(outcome);
         lock(&completion_queues.queues[runtime].pending).push((answer, outcome));
     }
@@ -93,12 +93,12 @@ impl ProposalWaiter {
 /// Reserves memory for a result. If there is none, the result is dropped, although the command was
 /// applied.
 fn reserve_response(outcome: Outcome) -> Answer {
-    let mut claim = budget::RESPONSES.claim();
+    let mut reservation = budget::RESPONSES.claim();
     let bytes = outcome.held_bytes();
     if bytes > limits::RESPONSE_CHUNK_BYTES {
-        response_buffer::grow(&mut claim, bytes).map_err(|_| Unavailable::AnswerDropped)?;
+        response_buffer::grow(&mut reservation, bytes).map_err(|_| Unavailable::AnswerDropped)?;
     }
-    Ok(Completion { outcome: outcome.0, reservation: claim })
+    Ok(Completion { outcome: outcome.0, reservation })
 }
 
 type Pending = Vec<(AnswerSender<Completion>, Answer)>;
@@ -128,14 +128,14 @@ pub struct CompletionReceiver {
 
 impl CompletionQueues {
     pub fn new(runtimes: usize) -> (Arc<Self>, Vec<CompletionReceiver>) {
-        let (boxes, inboxes) = (0..runtimes)
+        let (queues, receivers) = (0..runtimes)
             .map(|runtime| {
                 let (deliver, answers) = mpsc::unbounded_channel();
                 let queue = CompletionQueue { pending: Mutex::default(), deliver };
                 (queue, CompletionReceiver { runtime, answers })
             })
             .unzip();
-        (Arc::new(Self { queues: boxes }), inboxes)
+        (Arc::new(Self { queues }), receivers)
     }
 
     /// Sends the queued results, one message per runtime.

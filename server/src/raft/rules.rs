@@ -19,7 +19,7 @@ pub struct ReconfigContext<'a> {
     /// True if the member has answered lately.
     pub is_active: &'a dyn Fn(u64) -> bool,
     /// Percentage of the leader's log that a member has.
-    pub percent: &'a dyn Fn(u64) -> u64,
+    pub match_percent: &'a dyn Fn(u64) -> u64,
 }
 
 impl ReconfigContext<'_> {
@@ -74,7 +74,7 @@ impl ReconfigContext<'_> {
 
     fn permit_promote(&self, id: u64) -> Result<(), ChangeError> {
         let member = self.member(id).ok_or(ChangeError::NotFound)?;
-        if (self.percent)(id) < READY_PERCENT {
+        if (self.match_percent)(id) < READY_PERCENT {
             return Err(ChangeError::LearnerNotReady);
         }
         // The learner itself counts as started.
@@ -138,10 +138,10 @@ mod tests {
     /// Capitals are members that do not answer. IDs count from 1, and member 1 is the leader.
     fn decide(members: &str, strict: bool, change: &Change) -> Result<(), ChangeError> {
         let kinds: Vec<char> = members.chars().collect();
-        let member = |(place, kind): (usize, &char)| Member {
-            id: place as u64 + 1,
+        let member = |(position, kind): (usize, &char)| Member {
+            id: position as u64 + 1,
             name: if kind.eq_ignore_ascii_case(&'u') { String::new() } else { "started".into() },
-            peer_urls: vec![url(place as u64 + 1)],
+            peer_urls: vec![url(position as u64 + 1)],
             is_learner: kind.eq_ignore_ascii_case(&'l'),
             ..Member::default()
         };
@@ -154,7 +154,7 @@ mod tests {
             members: &members,
             is_removed: &|id| id == 99,
             is_active: &active,
-            percent: &|id| if active(id) { 90 } else { 89 },
+            match_percent: &|id| if active(id) { 90 } else { 89 },
         }
         .permit(change)
     }

@@ -56,7 +56,7 @@ pub struct PeerService {
 #[derive(Clone)]
 pub struct PeerChecks {
     pub log_check: LogCheck,
-    pub book: Arc<AddressBook>,
+    pub address_book: Arc<AddressBook>,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -88,7 +88,7 @@ impl PeerService {
             Duration::ZERO
         };
         let votes_from = Instant::now() + pause;
-        let (received, ending) = Default::default();
+        let (received, is_stopping) = Default::default();
         let log = peers.log_check.log().clone();
         let installer = Installer::new(raft.clone(), snapshots.clone(), log);
         PeerService {
@@ -102,13 +102,13 @@ impl PeerService {
             received,
             peers,
             votes_from,
-            is_stopping: ending,
+            is_stopping,
         }
     }
 
     /// The store in use, which has the member table.
-    pub fn current(&self) -> Arc<StoreHandle> {
-        self.context.current.clone()
+    pub fn store_handle(&self) -> Arc<StoreHandle> {
+        self.context.store_handle.clone()
     }
 
     /// Checks that a request is for this member of this cluster, and that its sender was not
@@ -132,7 +132,7 @@ impl PeerService {
                 identity.to
             )));
         }
-        let store = self.context.current.load();
+        let store = self.context.store_handle.load();
         if store.is_removed(identity.from) {
             return Err(Status::permission_denied(REMOVED));
         }
@@ -167,7 +167,7 @@ impl PeerService {
     /// Returns the error for a leader whose message contradicts this member's log. Ends the process
     /// after `limits::EXIT_DELAY`, so that the leader gets the error first.
     fn stop_after_contradiction(&self, leader: u64, contradiction: Contradiction) -> Status {
-        let members = self.context.current.load().members();
+        let members = self.context.store_handle.load().members();
         let why = contradiction.explain(self.me.member_id, leader, &members);
         if !self.is_stopping.swap(true, Ordering::Relaxed) {
             let why = why.clone();
@@ -181,12 +181,12 @@ impl PeerService {
 }
 
 /// Decodes and checks the requests of a leader. The first bad one ends the stream and leaves its
-/// error in `wrong`. `term` is that of the last good one.
+/// error in `error_slot`. `term` is that of the last good one.
 fn requests(
     service: PeerService,
     messages: Streaming<peer::AppendRequest>,
     term: Arc<AtomicU64>,
-    wrong: Arc<Mutex<Option<Status>>>,
+    error_slot: Arc<Mutex<Option<Status>>>,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send {
     let request = move |message: Result<peer::AppendRequest, Status>| {
         let mut message = message?;
@@ -195,7 +195,7 @@ fn requests(
             .peers
             .log_check
             .append(&message)
-            .map_err(|what| service.stop_after_contradiction(from, what))?;
+            .map_err(|contradiction| service.stop_after_contradiction(from, contradiction))?;
         let mut request = wire::to_append(message).map_err(malformed)?;
         service.installer.delay_commit(&mut request);
         Ok(request)
@@ -206,7 +206,7 @@ fn requests(
             Some(request)
         }
         Err(status) => {
-            *wrong.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+            *error_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
             None
         }
     })
@@ -221,8 +221,9 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Answer<Self::ReplicateStream> {
-        let (term, wrong) = (Arc::<AtomicU64>::default(), Arc::<Mutex<_>>::default());
-        let requests = requests(self.clone(), request.into_inner(), term.clone(), wrong.clone());
+        let (term, error_slot) = (Arc::<AtomicU64>::default(), Arc::<Mutex<_>>::default());
+        let requests =
+            requests(self.clone(), request.into_inner(), term.clone(), error_slot.clone());
         let liveness = self.context.liveness.clone();
         let answers = self.raft.stream_append(requests).map(move |result| {
             let result = result.map_err(stopped)?;
@@ -231,20 +232,20 @@ impl peer_server::Peer for PeerService {
             }
             Ok(wire::replicated(&result))
         });
-        let ending = tokio_stream::once(()).filter_map(move |()| {
-            wrong.lock().unwrap_or_else(PoisonError::into_inner).take().map(Err)
+        let final_error = tokio_stream::once(()).filter_map(move |()| {
+            error_slot.lock().unwrap_or_else(PoisonError::into_inner).take().map(Err)
         });
-        Ok(Response::new(Box::pin(answers.chain(ending))))
+        Ok(Response::new(Box::pin(answers.chain(final_error))))
     }
 
     async fn append(&self, request: Request<peer::AppendRequest>) -> Answer<peer::AppendResponse> {
-        let (head, _, mut message) = request.into_parts();
+        let (headers, _, mut message) = request.into_parts();
         let from = self.check(message.identity.take())?;
-        self.peers.book.update_moved_urls(from, &head);
+        self.peers.address_book.update_moved_urls(from, &headers);
         self.peers
             .log_check
             .append(&message)
-            .map_err(|what| self.stop_after_contradiction(from, what))?;
+            .map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
         let mut request = wire::to_append(message).map_err(malformed)?;
         self.installer.delay_commit(&mut request);
         let vote = request.vote;
@@ -260,34 +261,34 @@ impl peer_server::Peer for PeerService {
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Answer<peer::VoteResponse> {
         let mut message = request.into_inner();
         self.check(message.identity.take())?;
-        let request = wire::to_campaign(message).map_err(malformed)?;
+        let request = wire::to_vote_request(message).map_err(malformed)?;
         if !request.leadership_transfer {
             tokio::time::sleep_until(self.votes_from).await;
         }
-        let asked_for = request.vote;
-        let voting = self.context.elections.vote(asked_for.leader_id.term);
+        let requested_vote = request.vote;
+        let voting = self.context.elections.vote(requested_vote.leader_id.term);
         let mut response = self.raft.vote(request).await.map_err(stopped)?;
         voting.answered(response.vote_granted);
         if injected(Bug::VotesForEverybody) {
-            (response.vote, response.vote_granted) = (asked_for, true);
+            (response.vote, response.vote_granted) = (requested_vote, true);
         }
-        Ok(Response::new(wire::voted(&response)))
+        Ok(Response::new(wire::vote_response(&response)))
     }
 
     async fn pre_vote(&self, request: Request<peer::VoteRequest>) -> Answer<peer::VoteResponse> {
-        let (head, _, mut message) = request.into_parts();
+        let (headers, _, mut message) = request.into_parts();
         let from = self.check(message.identity.take())?;
-        self.peers.book.update_moved_urls(from, &head);
-        let request = wire::to_campaign(message).map_err(malformed)?;
+        self.peers.address_book.update_moved_urls(from, &headers);
+        let request = wire::to_vote_request(message).map_err(malformed)?;
         tokio::time::sleep_until(self.votes_from).await;
-        let (asked_for, last) = (request.vote, request.last_log_id);
+        let (requested_vote, last) = (request.vote, request.last_log_id);
         let mut response = self.raft.pre_vote(request).await.map_err(stopped)?;
         response.vote_granted =
             response.vote_granted && self.context.elections.may_grant_pre_vote(from, last);
         if injected(Bug::VotesForEverybody) {
-            (response.vote, response.vote_granted) = (asked_for, true);
+            (response.vote, response.vote_granted) = (requested_vote, true);
         }
-        Ok(Response::new(wire::voted(&response)))
+        Ok(Response::new(wire::vote_response(&response)))
     }
 
     async fn transfer_leader(
@@ -314,7 +315,7 @@ impl peer_server::Peer for PeerService {
         let vote = head.vote.as_ref().map(wire::to_vote);
         let vote = vote.ok_or_else(|| malformed("it has no vote"))?;
         let checked = self.peers.log_check.snapshot(vote.leader_id.term, head.applied);
-        checked.map_err(|what| self.stop_after_contradiction(from, what))?;
+        checked.map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.snapshots.incoming_path(from, number);
         tracing::info!(from = format!("{from:x}"), bytes = head.bytes, "receiving a snapshot file");
@@ -324,11 +325,11 @@ impl peer_server::Peer for PeerService {
         let accepted =
             tokio::task::spawn_blocking(move || snapshots.accept(&path, types::check_membership))
                 .await;
-        let written = accepted
+        let info = accepted
             .map_err(stopped)?
             .map_err(|fatal| Status::data_loss(format!("the snapshot file is damaged: {fatal}")))?;
         transfer.succeeded();
-        let installed = self.installer.clone().install(vote, written);
+        let installed = self.installer.clone().install(vote, info);
         // In a task of its own, so that the file is installed even if the leader stops waiting.
         let response = tokio::spawn(installed).await.map_err(stopped)??;
         let vote = Some(wire::vote(&response.vote));
@@ -341,14 +342,14 @@ impl peer_server::Peer for PeerService {
     ) -> Answer<peer::ProposeResponse> {
         let message = request.into_inner();
         self.check(message.identity)?;
-        let (refuse, mut refusals) = mpsc::unbounded_channel();
-        forward::accept(&self.raft, &self.context, message, &refuse).await.map_err(|error| {
-            match error {
+        let (refusal_tx, mut refusals) = mpsc::unbounded_channel();
+        forward::accept(&self.raft, &self.context, message, &refusal_tx).await.map_err(
+            |error| match error {
                 forward::AcceptError::Malformed(what) => malformed(what),
                 forward::AcceptError::Stopped(fatal) => stopped(fatal),
-            }
-        })?;
-        drop(refuse);
+            },
+        )?;
+        drop(refusal_tx);
         let mut refused = Vec::new();
         while let Some(refusal) = refusals.recv().await {
             refused.push(refusal);
@@ -363,7 +364,7 @@ impl peer_server::Peer for PeerService {
         self.check(request.into_inner().identity)?;
         // openraft 0.10.0-alpha.37 may confirm leadership with a response that was sent before this
         // request. So this member must also have had a quorum within the last election timeout.
-        if self.context.standing().leader != self.me.member_id {
+        if self.context.status().leader != self.me.member_id {
             return Err(Status::unavailable("not the leader"));
         }
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
@@ -391,7 +392,7 @@ impl peer_server::Peer for PeerService {
     async fn hash(&self, request: Request<peer::HashRequest>) -> Answer<peer::HashResponse> {
         let peer::HashRequest { identity, revision } = request.into_inner();
         self.check(identity)?;
-        let hash = corruption::hash(self.context.current.load(), revision).await;
+        let hash = corruption::hash(self.context.store_handle.load(), revision).await;
         let hash = hash.map_err(Status::out_of_range)?;
         Ok(Response::new(corruption::message(hash)))
     }

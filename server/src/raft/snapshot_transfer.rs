@@ -34,15 +34,15 @@ use crate::telemetry::metrics::METRICS;
 #[derive(Clone)]
 pub struct SnapshotProvider {
     pub snapshots: Arc<Snapshots>,
-    pub current: Arc<StoreHandle>,
+    pub store_handle: Arc<StoreHandle>,
     /// Number of files that a peer found damaged and that are sound here, since the last file that
     /// was installed.
     refusals: Arc<AtomicU32>,
 }
 
 impl SnapshotProvider {
-    pub fn new(snapshots: Arc<Snapshots>, current: Arc<StoreHandle>) -> SnapshotProvider {
-        SnapshotProvider { snapshots, current, refusals: Arc::default() }
+    pub fn new(snapshots: Arc<Snapshots>, store_handle: Arc<StoreHandle>) -> SnapshotProvider {
+        SnapshotProvider { snapshots, store_handle, refusals: Arc::default() }
     }
 }
 
@@ -87,8 +87,8 @@ pub async fn send(
     if !is_suspect || !repair_if_damaged(provider, path).await {
         tracing::warn!(to, %why, "the snapshot file was rejected");
         let before = if is_suspect { provider.refusals.fetch_add(1, Relaxed) } else { 0 };
-        let longer = 1 << before.min(limits::SNAPSHOT_RETRY_DOUBLINGS);
-        tokio::time::sleep(limits::SNAPSHOT_RETRY_INTERVAL * longer).await;
+        let factor = 1 << before.min(limits::SNAPSHOT_RETRY_DOUBLINGS);
+        tokio::time::sleep(limits::SNAPSHOT_RETRY_INTERVAL * factor).await;
     }
     Err(why)
 }
@@ -96,8 +96,8 @@ pub async fn send(
 /// Checks a file of this member for damage. Returns true if it was replaced by a new one, which can
 /// be sent.
 async fn repair_if_damaged(provider: &SnapshotProvider, path: PathBuf) -> bool {
-    let SnapshotProvider { snapshots, current, .. } = provider.clone();
-    let mend = move || match snapshots.repair(&path, &current.load()) {
+    let SnapshotProvider { snapshots, store_handle, .. } = provider.clone();
+    let repair = move || match snapshots.repair(&path, &store_handle.load()) {
         Ok(RepairOutcome::Replaced) => true,
         Ok(RepairOutcome::Sound) => false,
         Ok(RepairOutcome::NoRoom) => {
@@ -108,7 +108,7 @@ async fn repair_if_damaged(provider: &SnapshotProvider, path: PathBuf) -> bool {
         Err(fatal) => crate::stop::fatal(&fatal),
     };
     // A panic ends the process.
-    tokio::task::spawn_blocking(mend).await.unwrap_or(false)
+    tokio::task::spawn_blocking(repair).await.unwrap_or(false)
 }
 
 async fn stream(
@@ -130,17 +130,17 @@ async fn stream(
         applied: wire::log_id(snapshot.meta.last_log_id.as_ref()),
         bytes,
     };
-    let (asks, asked) = oneshot::channel();
+    let (polled_tx, polled_rx) = oneshot::channel();
     let head = futures_util::stream::once(async move {
-        let _ = asks.send(());
+        let _ = polled_tx.send(());
         SnapshotPiece { piece: Some(Piece::Head(head)) }
     });
-    let (pieces, rest) = mpsc::channel(limits::SNAPSHOT_PIECES_AHEAD);
+    let (pieces, remaining) = mpsc::channel(limits::SNAPSHOT_PIECES_AHEAD);
     let to = connection.to;
     let reader = tokio::spawn(async move {
-        // The head is asked for only once there is a connection. A peer may be down for days, and
+        // The head is polled only once there is a connection. A peer may be down for days, and
         // openraft tries to send the file all the time.
-        if asked.await.is_err() {
+        if polled_rx.await.is_err() {
             return Ok(None);
         }
         tracing::info!(to = format!("{to:x}"), bytes, "sending a snapshot file");
@@ -148,7 +148,7 @@ async fn stream(
         let read = tokio::task::spawn_blocking(move || read(file, &pieces)).await;
         read.map_err(io::Error::other)?.map(|()| Some(transfer))
     });
-    let call = connection.client.install_snapshot(head.chain(ReceiverStream::new(rest)));
+    let call = connection.client.install_snapshot(head.chain(ReceiverStream::new(remaining)));
     let sending = Duration::from_secs(bytes / limits::SNAPSHOT_BYTES_PER_SECOND_MIN);
     // openraft itself would wait for ever.
     let answer = tokio::time::timeout(limits::SNAPSHOT_ANSWER_TIMEOUT + sending, call).await;
@@ -202,8 +202,8 @@ impl Drop for IncomingFile {
 /// beside the one in use. That engine is up to a tenth larger than the file; space for a quarter
 /// more is required. Space for the log comes first, and an installation cannot be stopped half-way.
 fn check_disk_space(space: &Space, bytes: u64, received: u64) -> Result<(), Status> {
-    let (rest, engine) = (bytes.saturating_sub(received), bytes.saturating_add(bytes / 4));
-    space.check(rest.saturating_add(engine)).map_err(|no_room| {
+    let (remaining, engine) = (bytes.saturating_sub(received), bytes.saturating_add(bytes / 4));
+    space.check(remaining.saturating_add(engine)).map_err(|no_room| {
         tracing::warn!(bytes, "a snapshot file from the leader is refused: {no_room}");
         Status::resource_exhausted(no_room.to_string())
     })
@@ -235,33 +235,32 @@ pub async fn receive(
         Ok(IncomingFile { file, path, received: 0, is_complete: false })
     };
     let created = tokio::task::spawn_blocking(create).await;
-    let mut unfinished =
-        created.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)?;
+    let mut incoming = created.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)?;
     while let Some(SnapshotPiece { piece }) = next_piece(&mut pieces).await? {
         let Some(Piece::Data(data)) = piece else {
             return Err(Status::invalid_argument("there is a second header"));
         };
-        unfinished = tokio::task::spawn_blocking(move || {
-            unfinished.received += data.len() as u64;
-            unfinished.file.write_all(&data).map(|()| unfinished)
+        incoming = tokio::task::spawn_blocking(move || {
+            incoming.received += data.len() as u64;
+            incoming.file.write_all(&data).map(|()| incoming)
         })
         .await
         .map_err(|error| failed(io::Error::other(error)))?
         .map_err(failed)?;
-        if unfinished.received > bytes {
+        if incoming.received > bytes {
             break;
         }
-        check_disk_space(space, bytes, unfinished.received)?;
+        check_disk_space(space, bytes, incoming.received)?;
     }
-    if unfinished.received != bytes {
+    if incoming.received != bytes {
         return Err(Status::data_loss("the snapshot file has another length than announced"));
     }
     let synced =
-        tokio::task::spawn_blocking(move || unfinished.file.file().sync_all().map(|()| unfinished));
+        tokio::task::spawn_blocking(move || incoming.file.file().sync_all().map(|()| incoming));
     // If the sender gives up during the sync, this future is dropped, and the file is removed
     // because nothing would use it.
-    let mut whole =
+    let mut incoming =
         synced.await.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)?;
-    whole.is_complete = true;
+    incoming.is_complete = true;
     Ok(())
 }

@@ -97,15 +97,15 @@ async fn next_group(
 }
 
 impl StateMachine {
-    /// Applies an entry, and adds its results to the run.
+    /// Applies an entry, and adds its results to the batch.
     async fn apply_entry(
         &self,
         store: &Arc<Store>,
         Committed { entry, command, responder }: Committed,
-        run: &mut ApplyBatch,
+        batch: &mut ApplyBatch,
     ) -> io::Result<()> {
         let id = types::log_id(&entry.log_id);
-        run.began.get_or_insert_with(Instant::now);
+        batch.began.get_or_insert_with(Instant::now);
         let applied = match (command, &entry.payload) {
             (Some(command), _) => self.apply_command(store, id, command).await?,
             (None, EntryPayload::Membership(membership)) => {
@@ -121,30 +121,31 @@ impl StateMachine {
         if let Some(observer) = observer::get() {
             observer.applied(id, proposal.map_or(&[], Proposal::command_bytes), &applied, store);
         }
-        run.events.extend(applied.events);
+        batch.events.extend(applied.events);
         if let Some(deletion) = applied.deferred {
-            self.hub.publish(std::mem::take(&mut run.events));
-            self.finish_beside(store.clone(), deletion);
+            self.hub.publish(std::mem::take(&mut batch.events));
+            self.spawn_deferred_deletion(store.clone(), deletion);
         }
         let outcome = Outcome(applied.outcome);
-        run.written_bytes += proposal.map_or(0, Proposal::command_len);
+        batch.written_bytes += proposal.map_or(0, Proposal::command_len);
         if let Some(responder) = responder {
-            run.answer_bytes += outcome.held_bytes();
-            run.answers.push((responder, outcome));
+            batch.answer_bytes += outcome.held_bytes();
+            batch.answers.push((responder, outcome));
         } else if let Some(waiter) = proposal.and_then(|proposal| self.forwarded.take(proposal)) {
-            run.answer_bytes += outcome.held_bytes();
-            run.forwarded.push((waiter, outcome));
+            batch.answer_bytes += outcome.held_bytes();
+            batch.forwarded.push((waiter, outcome));
         }
         Ok(())
     }
 
     /// Finishes a deletion of many keys on another thread, while later entries are applied.
-    fn finish_beside(&self, store: Arc<Store>, deletion: DeferredDeletion) {
-        let (hub, waker, current) = (self.hub.clone(), self.waker.clone(), self.current.clone());
+    fn spawn_deferred_deletion(&self, store: Arc<Store>, deletion: DeferredDeletion) {
+        let (hub, waker, store_handle) =
+            (self.hub.clone(), self.waker.clone(), self.current.clone());
         hub.reserve(deletion.revision);
         tokio::task::spawn_blocking(move || {
             hub.publish_reserved(deletion.finish(&store));
-            current.on_deletion_finished();
+            store_handle.on_deletion_finished();
             // A checkpoint may be due, and a compaction may have waited.
             waker.wake();
         });
@@ -159,7 +160,7 @@ impl StateMachine {
         let began = Instant::now();
         let applied;
         if store.apply_would_block(&command) {
-            (command, applied) = apply_beside(store.clone(), id, command).await?;
+            (command, applied) = apply_on_blocking_thread(store.clone(), id, command).await?;
         } else {
             applied = store.apply(id, ApplyInput::Command(&command));
         }
@@ -186,17 +187,17 @@ struct ApplyBatch {
 }
 
 impl ApplyBatch {
-    fn is_long(&self) -> bool {
-        self.answers.len() + self.forwarded.len() >= RUN_ENTRIES_MAX
-            || self.events.len() >= RUN_ENTRIES_MAX
-            || self.written_bytes + self.answer_bytes >= RUN_BYTES_MAX
+    fn is_full(&self) -> bool {
+        self.answers.len() + self.forwarded.len() >= BATCH_ENTRIES_MAX
+            || self.events.len() >= BATCH_ENTRIES_MAX
+            || self.written_bytes + self.answer_bytes >= BATCH_BYTES_MAX
     }
 }
 
-/// Number and size in bytes of the entries in a long committed run that are applied before their
+/// Number and size in bytes of the committed entries that are applied before their
 /// events are published and their proposals answered.
-const RUN_ENTRIES_MAX: usize = 512;
-const RUN_BYTES_MAX: usize = 1 << 20;
+const BATCH_ENTRIES_MAX: usize = 512;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
@@ -214,7 +215,7 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let (store, mut run) = (self.current.load(), ApplyBatch::default());
+        let (store, mut batch) = (self.current.load(), ApplyBatch::default());
         let mut group = Vec::new();
         loop {
             next_group(&mut entries, &mut group).await?;
@@ -223,13 +224,13 @@ impl RaftStateMachine<Types> for StateMachine {
             }
             store.prefetch(group.iter().filter_map(|it| it.command.as_ref()));
             for committed in group.drain(..) {
-                self.apply_entry(&store, committed, &mut run).await?;
-                if run.is_long() {
-                    self.end(std::mem::take(&mut run)).await;
+                self.apply_entry(&store, committed, &mut batch).await?;
+                if batch.is_full() {
+                    self.finish_batch(std::mem::take(&mut batch)).await;
                 }
             }
         }
-        self.end(run).await;
+        self.finish_batch(batch).await;
         self.current.notify_applied();
         if store.checkpoint_due() {
             self.waker.wake();
@@ -238,7 +239,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { current: self.current.clone(), snapshots: self.snapshots.clone() }
+        SnapshotBuilder { store_handle: self.current.clone(), snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(
@@ -247,28 +248,28 @@ impl RaftStateMachine<Types> for StateMachine {
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
         let SnapshotFile { path, prepared } = snapshot;
-        let is_prepared = prepared.take();
-        let waits = is_prepared.is_none();
-        let PreparedInstallation { installation, install_guard: only_one } = match is_prepared {
+        let prepared = prepared.take();
+        let must_wait = prepared.is_none();
+        let PreparedInstallation { installation, install_guard } = match prepared {
             Some(prepared) => prepared,
             None => {
                 let (snapshots, path) = (self.snapshots.clone(), path.clone());
-                let only_one = snapshots.installing().await;
+                let install_guard = snapshots.installing().await;
                 let prepare = move || snapshots.prepare_installation(&path);
                 let prepared = tokio::task::spawn_blocking(prepare).await;
                 let installation = prepared.map_err(io::Error::other)?.map_err(io::Error::other)?;
-                PreparedInstallation { installation, install_guard: only_one }
+                PreparedInstallation { installation, install_guard }
             }
         };
-        let before = self.replace_store(path, installation.store().clone());
+        let old_store = self.replace_store(path, installation.store().clone());
         let snapshots = self.snapshots.clone();
         let finished = tokio::task::spawn_blocking(move || {
-            if let Err(fatal) = snapshots.finish_installation(installation, &before) {
+            if let Err(fatal) = snapshots.finish_installation(installation, &old_store) {
                 crate::stop::fatal(&fatal);
             }
-            drop((before, only_one));
+            drop((old_store, install_guard));
         });
-        if waits {
+        if must_wait {
             finished.await.map_err(io::Error::other)?;
         }
         METRICS.raft.snapshot_installs.add(1);
@@ -290,20 +291,21 @@ impl StateMachine {
         self.authorizer.tokens.on_snapshot_installed();
         self.forwarded.on_snapshot_installed();
         self.snapshots.installed(path, &store);
-        let before = self.current.replace(store);
+        let old_store = self.current.replace(store);
         self.authorizer.refresh();
         if !injected(Bug::JumpsInSilence) {
             self.hub.reset_to_revision(revision);
         }
         self.current.notify_applied();
-        before
+        old_store
     }
 
-    async fn end(&mut self, run: ApplyBatch) {
-        self.written_bytes += run.written_bytes;
-        let much = run.events.len() >= RUN_ENTRIES_MAX || self.written_bytes >= RUN_BYTES_MAX;
-        self.publish_results(run);
-        if much {
+    async fn finish_batch(&mut self, batch: ApplyBatch) {
+        self.written_bytes += batch.written_bytes;
+        let should_check_backlog =
+            batch.events.len() >= BATCH_ENTRIES_MAX || self.written_bytes >= BATCH_BYTES_MAX;
+        self.publish_results(batch);
+        if should_check_backlog {
             self.written_bytes = 0;
             self.wait_for_checkpoint().await;
         }
@@ -327,18 +329,18 @@ impl StateMachine {
 
     /// Publishes the events before it answers the proposals: a client that has the answer to a
     /// write may expect the event to be on its way, unless a deferred deletion is before it.
-    fn publish_results(&self, run: ApplyBatch) {
-        if !run.events.is_empty() {
-            self.hub.publish(run.events);
+    fn publish_results(&self, batch: ApplyBatch) {
+        if !batch.events.is_empty() {
+            self.hub.publish(batch.events);
         }
-        for (to, outcome) in run.answers {
-            to.send(outcome);
+        for (responder, outcome) in batch.answers {
+            responder.send(outcome);
         }
-        for (waiter, outcome) in run.forwarded {
+        for (waiter, outcome) in batch.forwarded {
             waiter.applied(outcome);
         }
         self.completion_queues.flush();
-        if let Some(began) = run.began {
+        if let Some(began) = batch.began {
             METRICS.disk.runs.record(began.elapsed());
         }
     }
@@ -346,7 +348,7 @@ impl StateMachine {
 
 /// Applies a command on another thread. It needs rows that are not in memory or deletes many keys, so
 /// heartbeats would be late. The caller must apply nothing else meanwhile.
-async fn apply_beside(
+async fn apply_on_blocking_thread(
     store: Arc<Store>,
     id: LogId,
     command: Command,
@@ -360,7 +362,7 @@ async fn apply_beside(
 
 /// Writes a snapshot file of the current state.
 pub struct SnapshotBuilder {
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     snapshots: Arc<Snapshots>,
 }
 
@@ -368,17 +370,17 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, SnapshotFile>, io::Error> {
-        let store = self.current.load();
+        let store = self.store_handle.load();
         let snapshots = self.snapshots.clone();
         let built = tokio::task::spawn_blocking(move || snapshots.build(&store));
-        let written = built.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        Ok(snapshot(&written))
+        let info = built.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        Ok(snapshot(&info))
     }
 }
 
-fn snapshot(written: &SnapshotInfo) -> SnapshotOf<Types, SnapshotFile> {
+fn snapshot(info: &SnapshotInfo) -> SnapshotOf<Types, SnapshotFile> {
     Snapshot {
-        meta: types::snapshot_meta(written),
-        snapshot: SnapshotFile { path: written.path.clone(), prepared: PreparedState::default() },
+        meta: types::snapshot_meta(info),
+        snapshot: SnapshotFile { path: info.path.clone(), prepared: PreparedState::default() },
     }
 }

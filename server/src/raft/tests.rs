@@ -119,41 +119,45 @@ impl StoreBuilder<Types, LogWithOffset, StateMachine, Guard> for Builder {
     }
 }
 
-fn open(room: usize) -> Result<(Guard, LogWithOffset, StateMachine), io::Error> {
+fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine), io::Error> {
     let folder = tempfile::tempdir()?;
     let data_dir = DataDir::open(folder.path().join("data")).map_err(io::Error::other)?;
     let fatal = |fatal: store::Fatal| panic!("{fatal}");
     let (wal, recovered) = Wal::open(Arc::new(RealDisk), &data_dir.wal(), WalOptions::new(fatal))
         .map_err(io::Error::other)?;
-    let places = StatePaths::of(&data_dir);
+    let paths = StatePaths::of(&data_dir);
     let options = boot::Options {
         store: StoreOptions::default(),
         engine: Default::default(),
         stall: limits::ENGINE_STALL_TIMEOUT,
     };
-    let (store, _) = boot::open(&places, recovered.purged, &options).map_err(io::Error::other)?;
+    let (store, _) = boot::open(&paths, recovered.purged, &options).map_err(io::Error::other)?;
     let space = Space::new(data_dir.path().to_owned(), wal.clone());
-    let snapshots = Snapshots::open(places, options, space).map_err(io::Error::other)?;
+    let snapshots = Snapshots::open(paths, options, space).map_err(io::Error::other)?;
     let (completion_queues, _) = CompletionQueues::new(0);
     let log =
         LogWithOffset { log: Log::new(wal.clone(), None, recovered.committed), missing: None };
-    let current = Arc::new(StoreHandle::new(store));
+    let store_handle = Arc::new(StoreHandle::new(store));
     let (waker, _) = MaintenanceWaker::new();
     let forwarded = Arc::new(ForwardedProposals::new(1));
     let machine = StateMachine {
-        authorizer: Arc::new(Authorizer::new(current.clone(), Tokens::None, Passwords::new(4))),
-        lessor: Arc::new(Lessor::new(current.clone())),
+        authorizer: Arc::new(Authorizer::new(
+            store_handle.clone(),
+            Tokens::None,
+            Passwords::new(4),
+        )),
+        lessor: Arc::new(Lessor::new(store_handle.clone())),
         hub: Hub::new(
-            current.clone(),
+            store_handle.clone(),
             watch::Limits::default(),
             Box::new(|fatal| panic!("{fatal}")),
         ),
-        current,
+        current: store_handle,
         completion_queues,
         forwarded,
         snapshots: Arc::new(snapshots),
         waker,
-        backlog_bytes_max: room,
+        backlog_bytes_max,
         written_bytes: 0,
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
@@ -300,8 +304,8 @@ fn single_entries_respect_the_apply_backpressure() {
     let runtime = runtime.expect("a runtime");
     let _entered = runtime.enter();
     let (_guard, _log, mut machine) = open(0).expect("a machine");
-    let current = machine.current.clone();
-    let mut waker = std::task::Context::from_waker(std::task::Waker::noop());
+    let store_handle = machine.current.clone();
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut applied_bytes = 0;
     let value = vec![7; 300 << 10];
     for index in 1..=12 {
@@ -312,16 +316,16 @@ fn single_entries_respect_the_apply_backpressure() {
         let mut apply = std::pin::pin!(machine.apply(tokio_stream::iter([Ok((entry, None))])));
         applied_bytes += value.len();
         if applied_bytes < 1 << 20 {
-            assert!(apply.as_mut().poll(&mut waker).is_ready(), "entry {index}");
+            assert!(apply.as_mut().poll(&mut context).is_ready(), "entry {index}");
             continue;
         }
         applied_bytes = 0;
         for _ in 0..3 {
-            assert!(apply.as_mut().poll(&mut waker).is_pending(), "entry {index} waits");
-            current.on_maintenance_done();
+            assert!(apply.as_mut().poll(&mut context).is_pending(), "entry {index} waits");
+            store_handle.on_maintenance_done();
         }
-        current.load().checkpoint().expect("written");
-        current.on_maintenance_done();
-        assert!(apply.as_mut().poll(&mut waker).is_ready(), "entry {index} has room");
+        store_handle.load().checkpoint().expect("written");
+        store_handle.on_maintenance_done();
+        assert!(apply.as_mut().poll(&mut context).is_ready(), "entry {index} has room");
     }
 }

@@ -177,9 +177,9 @@ pub fn decode_payload(bytes: Bytes) -> Result<Payload, String> {
     match bytes.first() {
         Some(&BLANK) => Ok(openraft::EntryPayload::Blank),
         Some(&MEMBERSHIP) => {
-            let wrong = |what: &dyn fmt::Display| format!("membership entry: {what}");
-            let message = internal::Membership::decode(&bytes[1..]).map_err(|e| wrong(&e))?;
-            let membership = membership(&message).map_err(|e| wrong(&e))?;
+            let malformed = |what: &dyn fmt::Display| format!("membership entry: {what}");
+            let message = internal::Membership::decode(&bytes[1..]).map_err(|e| malformed(&e))?;
+            let membership = membership(&message).map_err(|e| malformed(&e))?;
             Ok(openraft::EntryPayload::Membership(membership))
         }
         _ => Proposal::decode(bytes).map(openraft::EntryPayload::Normal),
@@ -271,24 +271,24 @@ pub fn decode_vote(bytes: &[u8]) -> Result<VoteOf<Types>, prost::DecodeError> {
     })
 }
 
-pub fn snapshot_meta(written: &SnapshotInfo) -> SnapshotMetaOf<Types> {
+pub fn snapshot_meta(info: &SnapshotInfo) -> SnapshotMetaOf<Types> {
     openraft::SnapshotMeta {
-        last_log_id: openraft_log_id(written.applied),
-        last_membership: stored_membership(written.membership.clone()),
+        last_log_id: openraft_log_id(info.applied),
+        last_membership: stored_membership(info.membership.clone()),
     }
 }
 
 /// Receiver of a proposal's result.
 pub enum ProposalCallback {
-    /// A client of this member. A proposal that did not get into the log returns through `again`.
+    /// A client of this member. A proposal that did not get into the log returns through `retry_tx`.
     Client {
         waiter: ProposalWaiter,
         proposal: Proposal,
-        again: mpsc::UnboundedSender<(Proposal, ProposalWaiter)>,
+        retry_tx: mpsc::UnboundedSender<(Proposal, ProposalWaiter)>,
     },
     /// Another member, which is notified of a refusal only. It gets the result of an accepted
     /// proposal by applying the entry.
-    Peer { position: u32, refuse: mpsc::UnboundedSender<RefusedProposal> },
+    Peer { position: u32, refusal_tx: mpsc::UnboundedSender<RefusedProposal> },
     /// The lease task of this leader. It receives true if the proposal was applied. A refused
     /// proposal is not tried again.
     Lessor(oneshot::Sender<bool>),
@@ -298,31 +298,31 @@ pub enum ProposalCallback {
 /// pointer binds this one to the only type of result it can get, without an allocation per
 /// proposal.
 pub struct ProposalResponder<T> {
-    to: ProposalCallback,
+    callback: ProposalCallback,
     deliver: fn(ProposalCallback, T),
 }
 
 impl ProposalResponder<ClientWriteResult<Types>> {
-    pub fn new(to: ProposalCallback) -> Self {
-        Self { to, deliver }
+    pub fn new(callback: ProposalCallback) -> Self {
+        Self { callback, deliver }
     }
 }
 
 impl<T: Send + 'static> Responder<Types, T> for ProposalResponder<T> {
     fn on_complete(self, result: T) {
-        (self.deliver)(self.to, result);
+        (self.deliver)(self.callback, result);
     }
 }
 
-fn deliver(to: ProposalCallback, result: ClientWriteResult<Types>) {
+fn deliver(callback: ProposalCallback, result: ClientWriteResult<Types>) {
     let refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
-    match to {
+    match callback {
         // The receiver is dropped only if the process stops or the connection broke.
-        ProposalCallback::Peer { position, refuse } if refused => {
-            let _ = refuse.send(super::forward::refused(position, Reason::NotLeader));
+        ProposalCallback::Peer { position, refusal_tx } if refused => {
+            let _ = refusal_tx.send(super::forward::refused(position, Reason::NotLeader));
         }
-        ProposalCallback::Client { waiter, proposal, again } if refused => {
-            drop(again.send((proposal, waiter)))
+        ProposalCallback::Client { waiter, proposal, retry_tx } if refused => {
+            drop(retry_tx.send((proposal, waiter)))
         }
         ProposalCallback::Lessor(done) => drop(done.send(result.is_ok())),
         ProposalCallback::Peer { .. } => {}

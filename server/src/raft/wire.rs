@@ -30,7 +30,7 @@ pub fn to_vote(message: &internal::Vote) -> VoteOf<Types> {
     }
 }
 
-fn some_vote(message: Option<internal::Vote>) -> Result<VoteOf<Types>, Malformed> {
+fn required_vote(message: Option<internal::Vote>) -> Result<VoteOf<Types>, Malformed> {
     message.as_ref().map(to_vote).ok_or_else(|| "it has no vote".into())
 }
 
@@ -88,7 +88,7 @@ pub fn append(
 
 pub fn to_append(message: peer::AppendRequest) -> Result<AppendEntriesRequest<Types>, Malformed> {
     Ok(AppendEntriesRequest {
-        vote: some_vote(message.vote)?,
+        vote: required_vote(message.vote)?,
         prev_log_id: to_log_id(message.previous),
         entries: to_entries(message.entries)?,
         leader_commit: to_log_id(message.committed),
@@ -146,7 +146,7 @@ pub fn to_replicated(
     })
 }
 
-pub fn campaign(identity: peer::Identity, request: &VoteRequest<Types>) -> peer::VoteRequest {
+pub fn vote_request(identity: peer::Identity, request: &VoteRequest<Types>) -> peer::VoteRequest {
     peer::VoteRequest {
         identity: Some(identity),
         vote: Some(vote(&request.vote)),
@@ -155,13 +155,13 @@ pub fn campaign(identity: peer::Identity, request: &VoteRequest<Types>) -> peer:
     }
 }
 
-pub fn to_campaign(message: peer::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
-    let mut request = VoteRequest::new(some_vote(message.vote)?, to_log_id(message.last));
+pub fn to_vote_request(message: peer::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
+    let mut request = VoteRequest::new(required_vote(message.vote)?, to_log_id(message.last));
     request.leadership_transfer = message.leadership_transfer;
     Ok(request)
 }
 
-pub fn voted(response: &VoteResponse<Types>) -> peer::VoteResponse {
+pub fn vote_response(response: &VoteResponse<Types>) -> peer::VoteResponse {
     peer::VoteResponse {
         vote: Some(vote(&response.vote)),
         granted: response.vote_granted,
@@ -169,8 +169,8 @@ pub fn voted(response: &VoteResponse<Types>) -> peer::VoteResponse {
     }
 }
 
-pub fn to_voted(message: peer::VoteResponse) -> Result<VoteResponse<Types>, Malformed> {
-    Ok(VoteResponse::new(some_vote(message.vote)?, to_log_id(message.last), message.granted))
+pub fn to_vote_response(message: peer::VoteResponse) -> Result<VoteResponse<Types>, Malformed> {
+    Ok(VoteResponse::new(required_vote(message.vote)?, to_log_id(message.last), message.granted))
 }
 
 pub fn transfer(
@@ -188,7 +188,7 @@ pub fn transfer(
 pub fn to_transfer(
     message: peer::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<Types>, Malformed> {
-    let from = some_vote(message.from_leader)?;
+    let from = required_vote(message.from_leader)?;
     Ok(TransferLeaderRequest::new(from, message.to_member, to_log_id(message.last)))
 }
 
@@ -309,7 +309,7 @@ mod tests {
             assert_eq!(to_appended(appended(&sent)), Ok(sent));
         }
         let sent = VoteResponse::new(openraft::vote::Vote::new(5, 6), Some(id(1, 2)), true);
-        assert_eq!(to_voted(voted(&sent)), Ok(sent));
+        assert_eq!(to_vote_response(vote_response(&sent)), Ok(sent));
     }
 
     #[test]
@@ -322,10 +322,10 @@ mod tests {
             let message = peer::AppendRequest { vote, entries, ..Default::default() };
             assert!(to_append(message).is_err());
         }
-        let nobody = internal::MemberNode { id: 8, ..Default::default() };
+        let other_node = internal::MemberNode { id: 8, ..Default::default() };
         let message = internal::Membership {
             configs: vec![internal::VoterSet { ids: vec![7] }],
-            nodes: vec![nobody],
+            nodes: vec![other_node],
         };
         let payload = [&b"\x02"[..], &message.encode_to_vec()].concat().into();
         let entries = vec![peer::Entry { term: 1, index: 1, payload }];
@@ -337,6 +337,6 @@ mod tests {
         assert!(to_append(message).is_err());
         assert!(to_replicated(peer::ReplicateResponse::default()).is_err());
         assert!(to_appended(peer::AppendResponse::default()).is_err());
-        assert!(to_voted(peer::VoteResponse::default()).is_err());
+        assert!(to_vote_response(peer::VoteResponse::default()).is_err());
     }
 }

@@ -15,7 +15,7 @@ use crate::raft::requests::{Completion, RequestBatch};
 pub(super) struct RequestBatcher {
     pub(super) runtime: usize,
     turn: Mutex<Turn>,
-    gathered: Notify,
+    has_requests: Notify,
 }
 
 #[derive(Default)]
@@ -32,7 +32,8 @@ impl RequestBatcher {
         to_raft: mpsc::UnboundedSender<RequestBatch>,
         timeout: Duration,
     ) -> Arc<Self> {
-        let batcher = Arc::new(Self { runtime, turn: Mutex::default(), gathered: Notify::new() });
+        let batcher =
+            Arc::new(Self { runtime, turn: Mutex::default(), has_requests: Notify::new() });
         tokio::spawn(batcher.clone().run(to_raft, timeout));
         batcher
     }
@@ -41,7 +42,7 @@ impl RequestBatcher {
         let mut turn = lock(&self.turn);
         let RequestBatch { proposals, reads, admin } = &turn.requests;
         if proposals.is_empty() && reads.is_empty() && admin.is_empty() {
-            self.gathered.notify_one();
+            self.has_requests.notify_one();
         }
         push(&mut turn)
     }
@@ -59,7 +60,7 @@ impl RequestBatcher {
                     timer.as_mut().reset(self.expire(now).unwrap_or(now + timeout));
                 }
                 // If the raft thread has ended, the requests are dropped, which answers them.
-                () = self.gathered.notified() => drop(to_raft.send(self.end_turn(timeout))),
+                () = self.has_requests.notified() => drop(to_raft.send(self.end_turn(timeout))),
             }
         }
     }

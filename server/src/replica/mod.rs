@@ -2,7 +2,7 @@
 //!
 //! Clients are served on several runtimes; consensus and apply run on one of their own. Requests
 //! and results pass between them in batches. All proposals and reads that became ready in one turn
-//! of a gRPC runtime go to the raft thread as one message. All results of one applied run return as
+//! of a gRPC runtime go to the raft thread as one message. All results of one applied batch return as
 //! one message per runtime, and the waiters are woken there.
 
 mod batcher;
@@ -43,7 +43,7 @@ const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// A lease request that waits for the leader's answer.
 pub struct LeaseQuery {
-    answered: oneshot::Receiver<Result<lease::LeaseTtl, Unavailable>>,
+    answer_rx: oneshot::Receiver<Result<lease::LeaseTtl, Unavailable>>,
     deadline: tokio::time::Instant,
 }
 
@@ -121,23 +121,23 @@ impl Replica {
 
     /// Returns once there is a leader, or when consensus stopped.
     pub async fn wait_for_leader(&self) {
-        let mut standing = self.shared.standing.clone();
+        let mut status = self.shared.standing.clone();
         // The sender is dropped only when the process stops.
-        let _ = standing.wait_for(|standing| standing.leader != 0).await;
+        let _ = status.wait_for(|status| status.leader != 0).await;
     }
 
     /// Returns after `LEADERLESS_TIMEOUTS` election timeouts without a leader. Clients should then
     /// look for another member, as etcd's clients do if they require a leader.
     pub async fn wait_leader_lost(&self) {
-        let mut standing = self.shared.standing.clone();
+        let mut status = self.shared.standing.clone();
         let timeout = LEADERLESS_TIMEOUTS * self.shared.options.election_timeout;
         loop {
             // The sender is dropped only when the process stops.
-            if standing.wait_for(|standing| standing.leader == 0).await.is_err() {
+            if status.wait_for(|status| status.leader == 0).await.is_err() {
                 return;
             }
-            let led = standing.wait_for(|standing| standing.leader != 0);
-            match tokio::time::timeout(timeout, led).await {
+            let has_leader = status.wait_for(|status| status.leader != 0);
+            match tokio::time::timeout(timeout, has_leader).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(_)) | Err(_) => return,
             }
@@ -186,11 +186,11 @@ impl Replica {
             Box::pin(self.wait_for_deletion(|store| store.deletion_conflicts_with(op))).await;
             store = self.store();
         }
-        let mut verdict = quota.check(&store, admission.waiting_bytes(), op);
+        let mut decision = quota.check(&store, admission.waiting_bytes(), op);
         let is_delayed = admission.is_delaying(&store);
         drop(store);
-        if matches!(verdict, QuotaDecision::Full(_)) {
-            verdict = Box::pin(self.check_quota_after_compaction(op)).await?;
+        if matches!(decision, QuotaDecision::Full(_)) {
+            decision = Box::pin(self.check_quota_after_compaction(op)).await?;
         }
         let durations = METRICS.requests.of(op);
         let proposal = Proposal::new(&command);
@@ -198,7 +198,7 @@ impl Replica {
         drop(command);
         // As in etcd, a command that is too large gets that error first, even while there is an
         // alarm.
-        if verdict == QuotaDecision::Refused {
+        if decision == QuotaDecision::Refused {
             return Err(Unavailable::NoSpace);
         }
         if is_delayed {
@@ -206,14 +206,14 @@ impl Replica {
         }
 
         let (begun, before) = (Instant::now(), self.status());
-        let answered = self.batcher.add(|turn| {
-            let (answer, answered) = turn.proposal_answers.channel();
+        let answer_rx = self.batcher.add(|turn| {
+            let (answer, answer_rx) = turn.proposal_answers.channel();
             let (completion_queues, runtime) = (completion_queues.clone(), self.batcher.runtime);
             let waiter = ProposalWaiter { completion_queues, runtime, answer, reservation };
             turn.requests.proposals.push((proposal, waiter));
-            answered
+            answer_rx
         });
-        let answer = answered.await;
+        let answer = answer_rx.await;
         durations[usize::from(answer.is_ok())].record(begun.elapsed());
         answer.map_err(|why| {
             METRICS.raft.proposals_failed.add(1);
@@ -230,8 +230,8 @@ impl Replica {
         let ReplicaContext { admission, quota, member_id, .. } = &*self.shared;
         let removal = self.wait_compacted(self.store().compacted());
         let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
-        let verdict = quota.check(&self.store(), admission.waiting_bytes(), op);
-        let QuotaDecision::Full(refused_bytes) = verdict else { return Ok(verdict) };
+        let decision = quota.check(&self.store(), admission.waiting_bytes(), op);
+        let QuotaDecision::Full(refused_bytes) = decision else { return Ok(decision) };
         quota.raise(self, *member_id, refused_bytes).await;
         Err(Unavailable::NoSpace)
     }
@@ -255,10 +255,10 @@ impl Replica {
 
     /// Sends a request that concerns consensus itself.
     pub async fn administer(&self, admin: Admin) -> Result<(), AdminError> {
-        let (answer, answered) = oneshot::channel();
+        let (answer, answer_rx) = oneshot::channel();
         let (begun, before) = (Instant::now(), self.status());
         self.batcher.add(|turn| turn.requests.admin.push((admin, answer)));
-        match tokio::time::timeout(self.shared.options.timeout, answered).await {
+        match tokio::time::timeout(self.shared.options.timeout, answer_rx).await {
             Ok(Ok(done)) => done,
             Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
             Err(_) => Err(AdminError::Unavailable(self.timed_out(begun, before))),
@@ -268,27 +268,30 @@ impl Replica {
     /// Returns once reading this member's store is linearizable: everything that was committed
     /// when this was called is applied here.
     pub async fn read_barrier(&self) -> Result<(), Unavailable> {
-        let answered = self.batcher.add(|turn| {
-            let (answer, answered) = turn.read_answers.channel();
+        let answer_rx = self.batcher.add(|turn| {
+            let (answer, answer_rx) = turn.read_answers.channel();
             turn.requests.reads.waiting.push(answer);
-            answered
+            answer_rx
         });
-        let Err(failed) = answered.await else { return Ok(()) };
+        let Err(failed) = answer_rx.await else { return Ok(()) };
         METRICS.raft.read_indexes_failed.add(1);
         METRICS.raft.slow_read_indexes.add(u64::from(failed == Unavailable::Timeout));
         Err(failed)
     }
 
     /// Sends a lease request to the leader. [`Self::lease_response`] waits for the answer.
-    pub fn ask_lease(&self, ask: lease::LeaseRequest) -> LeaseQuery {
-        let (answer, answered) = oneshot::channel();
+    pub fn ask_lease(&self, request: lease::LeaseRequest) -> LeaseQuery {
+        let (answer, answer_rx) = oneshot::channel();
         // The raft thread ends only when the process stops.
         let _ = self.shared.lease_calls.send(lease::PendingLeaseRequest {
-            request: ask,
+            request,
             from_peer: false,
             answer,
         });
-        LeaseQuery { answered, deadline: tokio::time::Instant::now() + self.shared.options.timeout }
+        LeaseQuery {
+            answer_rx,
+            deadline: tokio::time::Instant::now() + self.shared.options.timeout,
+        }
     }
 
     /// Waits for the leader's answer. If this future is dropped, the next call still gets it.
@@ -296,7 +299,7 @@ impl Replica {
         &self,
         query: &mut LeaseQuery,
     ) -> Result<lease::LeaseTtl, Unavailable> {
-        match tokio::time::timeout_at(query.deadline, &mut query.answered).await {
+        match tokio::time::timeout_at(query.deadline, &mut query.answer_rx).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(Unavailable::Stopped),
             Err(_) if self.status().leader == 0 => Err(Unavailable::NoLeader),
@@ -322,7 +325,7 @@ impl Replica {
     pub async fn wait_compacted(&self, revision: i64) -> Result<(), Unavailable> {
         self.waker.wake();
         let mut compacted = self.compacted.clone();
-        let gone = compacted.wait_for(|finished| *finished >= revision).await;
-        gone.map(|_| ()).map_err(|_| Unavailable::Stopped)
+        let result = compacted.wait_for(|finished| *finished >= revision).await;
+        result.map(|_| ()).map_err(|_| Unavailable::Stopped)
     }
 }

@@ -177,14 +177,14 @@ pub async fn watch(replica: Replica, member_id: u64) {
     // A member that is still catching up has old sizes and alarms.
     while replica.read_barrier().await.is_err() {}
     // The cause of an alarm that is older than the process is unknown, so it counts as a lack of space.
-    let mut gauge = QuotaUsage { raised_for_space: true, ..QuotaUsage::default() };
-    let mut looks = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut usage = QuotaUsage { raised_for_space: true, ..QuotaUsage::default() };
+    let mut interval = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        interval.tick().await;
         let store = replica.store();
         let used = store.used_bytes();
-        if let Some(reached) = gauge.warning(percent(used, quota)) {
+        if let Some(reached) = usage.warning(percent(used, quota)) {
             tracing::warn!(
                 used_bytes = used,
                 quota_bytes = quota,
@@ -195,9 +195,9 @@ pub async fn watch(replica: Replica, member_id: u64) {
         }
         let alarmed = store.has_alarm(AlarmType::Nospace, member_id);
         if alarmed {
-            gauge.refused(own.refused_bytes.swap(0, Ordering::Relaxed));
+            usage.refused(own.refused_bytes.swap(0, Ordering::Relaxed));
         }
-        if !own.strict && gauge.may_disarm(used, quota, alarmed) {
+        if !own.strict && usage.may_disarm(used, quota, alarmed) {
             tracing::info!(
                 "database size is below the quota again; the NOSPACE alarm is disarmed, and \
                  writes are accepted"
@@ -239,8 +239,8 @@ impl QuotaUsage {
         }
         // Half of the quota is always enough free space to end the alarm, even if the refused write
         // needs more.
-        let room = self.needed_bytes.clamp(quota / 10, quota / 2);
-        let is_short = used + room >= quota;
+        let free_needed = self.needed_bytes.clamp(quota / 10, quota / 2);
+        let is_short = used + free_needed >= quota;
         self.raised_for_space = alarmed && (self.raised_for_space || is_short);
         self.raised_for_space && !is_short
     }
@@ -252,36 +252,36 @@ mod tests {
 
     #[test]
     fn each_quota_warning_is_logged_once_while_usage_grows() {
-        let mut gauge = QuotaUsage::default();
+        let mut usage = QuotaUsage::default();
         let seen = [10, 79, 80, 85, 91, 99, 85, 91, 50, 95];
-        let warned = seen.map(|percent| gauge.warning(percent));
+        let warned = seen.map(|percent| usage.warning(percent));
         let expected = [None, None, Some(80), None, Some(90), None, None, Some(90), None, Some(90)];
         assert_eq!(warned, expected);
     }
 
     #[test]
     fn only_an_alarm_raised_for_space_is_disarmed() {
-        let mut gauge = QuotaUsage::default();
-        assert!(!gauge.may_disarm(95, 100, false));
-        assert!(!gauge.may_disarm(95, 100, true));
-        assert!(gauge.may_disarm(89, 100, true));
-        assert!(gauge.may_disarm(50, 100, true), "disarming is repeated until the alarm is gone");
-        assert!(!gauge.may_disarm(50, 100, false));
-        assert!(!gauge.may_disarm(50, 100, true), "the alarm was raised manually");
+        let mut usage = QuotaUsage::default();
+        assert!(!usage.may_disarm(95, 100, false));
+        assert!(!usage.may_disarm(95, 100, true));
+        assert!(usage.may_disarm(89, 100, true));
+        assert!(usage.may_disarm(50, 100, true), "disarming is repeated until the alarm is gone");
+        assert!(!usage.may_disarm(50, 100, false));
+        assert!(!usage.may_disarm(50, 100, true), "the alarm was raised manually");
     }
 
     #[test]
     fn an_alarm_lasts_until_the_refused_request_fits() {
-        let mut gauge = QuotaUsage::default();
-        gauge.refused(30);
-        assert!(!gauge.may_disarm(80, 100, true));
-        gauge.refused(0);
-        assert!(!gauge.may_disarm(70, 100, true));
-        assert!(gauge.may_disarm(69, 100, true));
-        assert!(!gauge.may_disarm(69, 100, false));
-        gauge.refused(1000);
-        assert!(!gauge.may_disarm(50, 100, true));
-        assert!(gauge.may_disarm(49, 100, true), "half of the quota is always enough");
+        let mut usage = QuotaUsage::default();
+        usage.refused(30);
+        assert!(!usage.may_disarm(80, 100, true));
+        usage.refused(0);
+        assert!(!usage.may_disarm(70, 100, true));
+        assert!(usage.may_disarm(69, 100, true));
+        assert!(!usage.may_disarm(69, 100, false));
+        usage.refused(1000);
+        assert!(!usage.may_disarm(50, 100, true));
+        assert!(usage.may_disarm(49, 100, true), "half of the quota is always enough");
     }
 
     #[test]

@@ -26,15 +26,15 @@ pub enum DefragmentError {
 /// Runs the defragmentations of a member, one at a time. Clones share their state.
 #[derive(Clone)]
 pub struct Defragmenter {
-    current: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     snapshots: Arc<Snapshots>,
     wal: Wal,
     is_running: watch::Sender<bool>,
 }
 
 impl Defragmenter {
-    pub fn new(current: Arc<StoreHandle>, snapshots: Arc<Snapshots>, wal: Wal) -> Self {
-        Self { current, snapshots, wal, is_running: watch::Sender::new(false) }
+    pub fn new(store_handle: Arc<StoreHandle>, snapshots: Arc<Snapshots>, wal: Wal) -> Self {
+        Self { store_handle, snapshots, wal, is_running: watch::Sender::new(false) }
     }
 
     /// Returns a channel whose value is true during a defragmentation.
@@ -45,18 +45,18 @@ impl Defragmenter {
     /// Rewrites the engine's files, so that they hold its rows only.
     pub async fn run(&self) -> Result<(), DefragmentError> {
         // The installation of a snapshot replaces the engine.
-        let only_one = self.snapshots.installing().await;
+        let install_guard = self.snapshots.installing().await;
         let this = self.clone();
         let work = move || {
-            let _only_one = only_one;
-            this.rewrite_and_report(&this.current.load())
+            let _install_guard = install_guard;
+            this.rewrite_and_report(&this.store_handle.load())
         };
         tokio::task::spawn_blocking(work).await?
     }
 
     /// Defragments if the engine's files have at least this many unused bytes.
     pub async fn run_if_unused(self, bytes: u64) {
-        let store = self.current.load();
+        let store = self.store_handle.load();
         let unused = store.engine_stats().physical_bytes.saturating_sub(store.used_bytes());
         drop(store);
         if unused < bytes {
@@ -71,18 +71,18 @@ impl Defragmenter {
         let (began, before) = (Instant::now(), store.engine_stats().physical_bytes);
         METRICS.disk.defragmenting.add(1);
         self.is_running.send_replace(true);
-        let done = self.rewrite(store);
+        let result = self.rewrite(store);
         self.is_running.send_replace(false);
         METRICS.disk.defragmenting.subtract(1);
         METRICS.disk.defragmentations.record(began.elapsed());
         let (after, took_ms) = (store.engine_stats().physical_bytes, began.elapsed().as_millis());
-        match &done {
+        match &result {
             Ok(()) => {
                 tracing::info!(before, after, took_ms, "defragmented the data: sizes in bytes");
             }
             Err(error) => tracing::warn!(%error, "defragmentation failed; the data is unchanged"),
         }
-        done
+        result
     }
 
     fn rewrite(&self, store: &Store) -> Result<(), DefragmentError> {

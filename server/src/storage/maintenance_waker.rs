@@ -21,8 +21,11 @@ enum MaintenanceSignal {
 impl MaintenanceWaker {
     pub fn new() -> (Self, MaintenanceSignals) {
         let (sender, receiver) = channel();
-        let poked = Arc::new(AtomicBool::new(false));
-        (Self { sender, is_pending: poked.clone() }, MaintenanceSignals { receiver, poked })
+        let is_pending = Arc::new(AtomicBool::new(false));
+        (
+            Self { sender, is_pending: is_pending.clone() },
+            MaintenanceSignals { receiver, is_pending },
+        )
     }
 
     pub fn wake(&self) {
@@ -40,14 +43,14 @@ impl MaintenanceWaker {
 /// Receiving side, in the maintenance thread.
 pub struct MaintenanceSignals {
     receiver: Receiver<MaintenanceSignal>,
-    poked: Arc<AtomicBool>,
+    is_pending: Arc<AtomicBool>,
 }
 
 impl MaintenanceSignals {
     /// Waits for a signal, but not longer than `timeout`. Returns false if the thread must end.
     pub fn wait(&self, timeout: Duration) -> bool {
-        let woken = self.receiver.recv_timeout(timeout);
-        self.poked.store(false, Ordering::Release);
-        !matches!(woken, Ok(MaintenanceSignal::Stop) | Err(RecvTimeoutError::Disconnected))
+        let signal = self.receiver.recv_timeout(timeout);
+        self.is_pending.store(false, Ordering::Release);
+        !matches!(signal, Ok(MaintenanceSignal::Stop) | Err(RecvTimeoutError::Disconnected))
     }
 }

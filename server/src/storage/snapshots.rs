@@ -26,7 +26,7 @@ pub struct SnapshotInfo {
 
 /// The snapshot folder of a data directory.
 pub struct Snapshots {
-    places: StatePaths,
+    paths: StatePaths,
     options: boot::Options,
     space: Space,
     /// Number of files that are kept while the disk has room. Two are always kept.
@@ -82,23 +82,23 @@ pub enum RepairOutcome {
 impl Snapshots {
     /// Lists the existing files. Their contents were verified when they were written, and are
     /// verified again when they are used.
-    pub fn open(places: StatePaths, options: boot::Options, space: Space) -> Result<Self, Fatal> {
+    pub fn open(paths: StatePaths, options: boot::Options, space: Space) -> Result<Self, Fatal> {
         let mut state = State::default();
-        for (_, path) in snapshot::list(&places.snap)? {
+        for (_, path) in snapshot::list(&paths.snap)? {
             // A damaged file is moved aside when it is needed.
             let Ok(found) = Snapshot::open(&path, Checksum::Skip) else { continue };
             let (applied, membership) = (found.state().applied, found.state().membership.clone());
             state.files.push(SnapshotInfo { path, applied, membership });
         }
-        let (writing, asking, installing) = Default::default();
+        let (write_lock, open_lock, installing) = Default::default();
         Ok(Self {
-            places,
+            paths,
             options,
             space,
             kept_files: 0,
             state: Mutex::new(state),
-            write_lock: writing,
-            open_lock: asking,
+            write_lock,
+            open_lock,
             installing,
         })
     }
@@ -166,10 +166,10 @@ impl Snapshots {
     /// Removes all files but the newest two, and the newest one that has no entries after `applied`.
     pub fn remove_extra_files(&self, applied: LogId) -> Result<(), Fatal> {
         // The writer of a file removes old ones itself.
-        let Ok(_one) = self.write_lock.try_lock() else { return Ok(()) };
+        let Ok(_write_guard) = self.write_lock.try_lock() else { return Ok(()) };
         if self.kept_files > 2 {
             let in_use = self.newest(applied).map(|newest| newest.path).unwrap_or_default();
-            snapshot::prune(&self.places.snap, 2, &in_use)?;
+            snapshot::prune(&self.paths.snap, 2, &in_use)?;
             // Older files are never used: `applied` only grows.
             self.lock().files.retain(|it| it.path == in_use || it.applied.index > applied.index);
         }
@@ -183,12 +183,12 @@ impl Snapshots {
         store: &Arc<Store>,
         may_continue: &dyn Fn() -> bool,
     ) -> Result<Option<SnapshotInfo>, Fatal> {
-        let _one = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let began = Instant::now();
         store.take_compaction_hashes()?;
         let source = store.snapshot_source();
         let (applied, membership) = (source.meta.applied, source.meta.membership.clone());
-        let path = self.places.snap.join(snapshot::file_name(applied));
+        let path = self.paths.snap.join(snapshot::file_name(applied));
         let saved = snapshot::save(&source, &path, &mut |_| match may_continue() {
             true => ControlFlow::Continue(()),
             false => ControlFlow::Break(()),
@@ -197,7 +197,7 @@ impl Snapshots {
         METRICS.disk.snapshots.record(began.elapsed());
         tracing::info!(index = applied.index, bytes = saved.bytes, "snapshot file written");
         let written = SnapshotInfo { path, applied, membership };
-        let purgeable = snapshot::prune(&self.places.snap, self.kept_files, &written.path)?;
+        let purgeable = snapshot::prune(&self.paths.snap, self.kept_files, &written.path)?;
         let mut state = self.lock();
         // openraft gets the newest file: it must not write one itself, as there may be no space for it.
         let prepared = state.prepared.take().map(|_| written.clone());
@@ -212,7 +212,7 @@ impl Snapshots {
 
     /// Path for a file that is received from another member.
     pub fn incoming_path(&self, from: u64, number: u64) -> PathBuf {
-        self.places.snap.join(snapshot::unfinished_name(&format!("from-{from:x}-{number}")))
+        self.paths.snap.join(snapshot::unfinished_name(&format!("from-{from:x}-{number}")))
     }
 
     /// Verifies a received file, its membership by `check`, and gives the file its final name.
@@ -225,13 +225,14 @@ impl Snapshots {
             let (applied, membership) =
                 (received.state().applied, received.state().membership.clone());
             if let Some((_, membership)) = &membership {
-                let wrong = |what| Fatal::Engine(format!("cannot decode its membership: {what}"));
-                check(membership).map_err(wrong)?;
+                let malformed =
+                    |what| Fatal::Engine(format!("cannot decode its membership: {what}"));
+                check(membership).map_err(malformed)?;
             }
-            let named = self.places.snap.join(snapshot::file_name(applied));
+            let named = self.paths.snap.join(snapshot::file_name(applied));
             std::fs::rename(path, &named).map_err(|error| Fatal::io("rename", path, error))?;
-            let synced = File::open(&self.places.snap).and_then(|dir| dir.sync_all());
-            synced.map_err(|error| Fatal::io("sync", &self.places.snap, error))?;
+            let synced = File::open(&self.paths.snap).and_then(|dir| dir.sync_all());
+            synced.map_err(|error| Fatal::io("sync", &self.paths.snap, error))?;
             Ok(SnapshotInfo { path: named, applied, membership })
         });
         if accepted.is_err() {
@@ -248,9 +249,9 @@ impl Snapshots {
 
     /// Builds and opens the state of an accepted file, beside the one in use.
     pub fn prepare_installation(&self, path: &Path) -> Result<Installation, Fatal> {
-        let _one = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let received = Snapshot::open(path, Checksum::Skip)?;
-        Installation::prepare(&self.places, &received, &self.options)
+        Installation::prepare(&self.paths, &received, &self.options)
     }
 
     /// Called when the state of that file is in use. openraft must not get an older file.
@@ -268,13 +269,13 @@ impl Snapshots {
     pub fn finish_installation(
         &self,
         installation: Installation,
-        before: &Store,
+        old_store: &Store,
     ) -> Result<(), Fatal> {
-        let _one = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        installation.finish(before)?;
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        installation.finish(old_store)?;
         // Newer files may have been accepted meanwhile, which are not installed yet.
         let in_use = self.lock().files.first().map(|it| it.path.clone()).unwrap_or_default();
-        let purgeable = snapshot::prune(&self.places.snap, self.kept_files, &in_use)?;
+        let purgeable = snapshot::prune(&self.paths.snap, self.kept_files, &in_use)?;
         self.lock().purgeable = purgeable;
         Ok(())
     }
@@ -282,7 +283,7 @@ impl Snapshots {
     /// Opens a file of the store's current state: the newest one if nothing has changed since, or
     /// else a new one. Returns `None` if there is not enough disk space for it.
     pub fn open_current(&self, store: &Arc<Store>) -> Result<Option<SnapshotReader>, Fatal> {
-        let _asking = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _open_guard = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let applied = store.applied();
         let mut current = self.newest(applied).filter(|newest| newest.applied == applied);
         loop {
@@ -305,7 +306,7 @@ impl Snapshots {
         if !self.space.has_room(2 * bytes) {
             return Err(ErrorKind::StorageFull.into());
         }
-        let path = self.places.snap.join(snapshot::unfinished_name("for-client"));
+        let path = self.paths.snap.join(snapshot::unfinished_name("for-client"));
         let file =
             File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
         std::fs::remove_file(path).map(|()| file)
@@ -320,7 +321,7 @@ impl Snapshots {
     /// openraft always has a file, and never sends the damaged one again.
     pub fn repair(&self, path: &Path, store: &Arc<Store>) -> Result<RepairOutcome, Fatal> {
         // Clients must not open the file meanwhile.
-        let _asking = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _open_guard = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.lock().files.iter().any(|file| file.path == path) {
             return Ok(RepairOutcome::Replaced);
         }
@@ -328,27 +329,29 @@ impl Snapshots {
             true => path.display().to_string(),
             false => match Snapshot::open(path, Checksum::Verify) {
                 Ok(_) => return Ok(RepairOutcome::Sound),
-                Err(error) if is_about_this_process(&error) => return Ok(RepairOutcome::Sound),
+                Err(error) if is_resource_exhaustion(&error) => return Ok(RepairOutcome::Sound),
                 Err(error) => error.to_string(),
             },
         };
         // Renamed first, or it would count as one of the two files to keep.
-        let aside = path.with_added_extension("damaged");
-        let is_aside = match std::fs::rename(path, &aside) {
+        let damaged_path = path.with_added_extension("damaged");
+        let is_renamed = match std::fs::rename(path, &damaged_path) {
             Ok(()) => true,
             Err(error) if error.kind() == ErrorKind::NotFound => false,
             Err(error) => return Err(Fatal::io("rename", path, error)),
         };
         let written = self.write_if_room(store);
-        if !matches!(written, Ok(Some(_))) && is_aside {
-            std::fs::rename(&aside, path).map_err(|error| Fatal::io("rename", &aside, error))?;
+        if !matches!(written, Ok(Some(_))) && is_renamed {
+            std::fs::rename(&damaged_path, path)
+                .map_err(|error| Fatal::io("rename", &damaged_path, error))?;
         }
         let Some(written) = written? else {
             self.lock().damaged = Some(path.to_owned());
             return Ok(RepairOutcome::NoRoom);
         };
-        if is_aside {
-            std::fs::remove_file(&aside).map_err(|error| Fatal::io("remove", &aside, error))?;
+        if is_renamed {
+            std::fs::remove_file(&damaged_path)
+                .map_err(|error| Fatal::io("remove", &damaged_path, error))?;
         }
         let index = written.applied.index;
         tracing::warn!(what, index, "a snapshot file was damaged; it was replaced by a new one");
@@ -361,7 +364,7 @@ impl Snapshots {
 }
 
 /// True if an error is about the resources of this process, and not about the file.
-fn is_about_this_process(error: &Fatal) -> bool {
+fn is_resource_exhaustion(error: &Fatal) -> bool {
     use rustix::io::Errno;
     let Fatal::Io { source, .. } = error else { return false };
     let errno = Errno::from_io_error(source);

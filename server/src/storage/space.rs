@@ -72,7 +72,7 @@ const LOW_RESERVES: u64 = 2;
 #[derive(Debug, Default)]
 pub struct DiskGauge {
     free: AtomicU64,
-    all: AtomicU64,
+    size: AtomicU64,
     reserve: AtomicU64,
     level: AtomicU8,
 }
@@ -87,7 +87,7 @@ impl DiskGauge {
             false => before.next(disk.free, reserve),
         };
         self.free.store(disk.free, Relaxed);
-        self.all.store(disk.size, Relaxed);
+        self.size.store(disk.size, Relaxed);
         self.reserve.store(reserve, Relaxed);
         self.level.store(after as u8, Relaxed);
         (before, after)
@@ -106,7 +106,7 @@ impl DiskGauge {
     }
 
     pub fn disk(&self) -> Disk {
-        Disk { free: self.free.load(Relaxed), size: self.all.load(Relaxed) }
+        Disk { free: self.free.load(Relaxed), size: self.size.load(Relaxed) }
     }
 
     /// Free bytes below which the disk is low.

@@ -1,6 +1,4 @@
-//! Tests of the snapshot files, in real directories.
-
-//! Tests with and without free disk space.
+//! Tests of the snapshot files, in real directories, with and without free disk space.
 
 use proto::etcdserverpb::PutRequest;
 use proto::internal::{Command, command::Op};
@@ -27,15 +25,15 @@ impl Member {
         let data_dir = DataDir::open(folder.path().join("data")).unwrap();
         let options = WalOptions::new(|fatal: Fatal| panic!("{fatal}"));
         let (wal, _) = Wal::open(Arc::new(RealDisk), &data_dir.wal(), options).unwrap();
-        let places = StatePaths::of(&data_dir);
+        let paths = StatePaths::of(&data_dir);
         let options = boot::Options {
             store: StoreOptions::default(),
             engine: Default::default(),
             stall: limits::ENGINE_STALL_TIMEOUT,
         };
-        let (store, _) = boot::open(&places, None, &options).unwrap();
+        let (store, _) = boot::open(&paths, None, &options).unwrap();
         let space = Space::new(data_dir.path().to_owned(), wal.clone()).with_margin(margin);
-        let snapshots = Snapshots::open(places, options, space).unwrap();
+        let snapshots = Snapshots::open(paths, options, space).unwrap();
         Self { snapshots, store, wal, data_dir, _folder: folder }
     }
 
@@ -78,8 +76,8 @@ fn extra_files_are_removed_without_disk_space() {
     }
     assert_eq!(member.snapshots.purgeable().unwrap().index, 4);
     let space = Space::new(member.data_dir.path().to_owned(), member.wal.clone());
-    let Snapshots { places, options, .. } = &member.snapshots;
-    let restarted = Snapshots::open(places.clone(), options.clone(), space.with_margin(u64::MAX));
+    let Snapshots { paths, options, .. } = &member.snapshots;
+    let restarted = Snapshots::open(paths.clone(), options.clone(), space.with_margin(u64::MAX));
     member.snapshots = restarted.unwrap().keeping(4);
     assert!(!member.snapshots.prepare(&member.store).unwrap());
     assert_eq!(member.files(), 2);
