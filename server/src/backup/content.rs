@@ -163,10 +163,10 @@ mod tests {
         };
         let row = KeyValue { key: "a".into(), mod_revision: 2, ..KeyValue::default() };
         let row = row.encode_to_vec();
-        let (mut sound, mut copy) = (content(&row).unwrap(), Vec::new());
-        assert_eq!(sound.revision, 2);
-        sound.write_to(&mut copy).unwrap();
-        sound.check_copy(&mut &copy[..]).unwrap();
+        let (mut valid, mut copy) = (content(&row).unwrap(), Vec::new());
+        assert_eq!(valid.revision, 2);
+        valid.write_to(&mut copy).unwrap();
+        valid.check_copy(&mut &copy[..]).unwrap();
         let error = content(&row[..row.len() - 1]).err().expect("the row is cut");
         assert_eq!(error.to_string(), "revision 2.0");
     }

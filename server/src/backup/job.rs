@@ -26,7 +26,7 @@ pub(super) struct Job {
     pub(super) reserve: u64,
 }
 
-pub(super) struct Done {
+pub(super) struct JobResult {
     /// None for S3.
     pub(super) mount_point: Option<PathBuf>,
     /// The backups of this cluster that are kept, newest first.
@@ -36,7 +36,7 @@ pub(super) struct Done {
 }
 
 impl Job {
-    pub(super) fn run(self) -> anyhow::Result<Done> {
+    pub(super) fn run(self) -> anyhow::Result<JobResult> {
         // A target that does not work is found before a snapshot file is written to the member's own disk.
         match self.config.location.clone() {
             Location::Directory(path) => {
@@ -45,7 +45,7 @@ impl Job {
                 let directory = Directory::new(path).with_reserve(reserve);
                 let mount_point = directory.mount_point(self.mount_point.as_deref())?;
                 directory.prepare(self.identity.member_id, self.store.used_bytes())?;
-                Ok(Done { mount_point: Some(mount_point), ..self.copy_to(&directory)? })
+                Ok(JobResult { mount_point: Some(mount_point), ..self.copy_to(&directory)? })
             }
             Location::S3 { bucket, prefix } => {
                 let bucket = Bucket::new(&bucket, &prefix, &self.config.s3)?;
@@ -55,7 +55,7 @@ impl Job {
         }
     }
 
-    fn copy_to(self, target: &dyn Target) -> anyhow::Result<Done> {
+    fn copy_to(self, target: &dyn Target) -> anyhow::Result<JobResult> {
         let Job { store, snapshots, config, identity, .. } = self;
         let time = now();
         let snapshot = snapshots.open_current(&store)?;
@@ -81,10 +81,10 @@ impl Job {
 /// Removes the backups of the cluster that are not kept, and reports the others. Those with a later time
 /// or a higher revision than the new one stay and do not count: one of the clocks was wrong, or they are
 /// of an earlier cluster with the same ID.
-fn remove_old(target: &dyn Target, keep: BackupsKept, new: BackupFile) -> Done {
-    let mut done = Done { mount_point: None, files: Vec::new(), removal_error: None };
+fn remove_old(target: &dyn Target, keep: BackupsKept, new: BackupFile) -> JobResult {
+    let mut result = JobResult { mount_point: None, files: Vec::new(), removal_error: None };
     let mut files = target.list().unwrap_or_else(|error| {
-        done.removal_error = Some(error);
+        result.removal_error = Some(error);
         vec![new]
     });
     files.retain(|file| file.cluster_id == new.cluster_id && file.time <= new.time);
@@ -92,10 +92,10 @@ fn remove_old(target: &dyn Target, keep: BackupsKept, new: BackupFile) -> Done {
     let kept = files::to_keep(&files, keep);
     for (position, file) in files.into_iter().enumerate() {
         if kept.contains(&position) || file.name() == new.name() {
-            done.files.push(file);
+            result.files.push(file);
         } else if let Err(error) = target.remove(&file.name()) {
-            done.removal_error.get_or_insert(error.context(file.name()));
+            result.removal_error.get_or_insert(error.context(file.name()));
         }
     }
-    done
+    result
 }

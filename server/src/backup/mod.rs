@@ -54,7 +54,8 @@ impl BackupTask {
         loop {
             let is_due = self.is_due().await == Ok(true);
             checks_while_due = if is_due { checks_while_due + 1 } else { 0 };
-            let may_claim = !self.has_better_member() || checks_while_due > LEADER_DELAY_CHECKS;
+            let may_claim =
+                !self.should_defer_to_followers() || checks_while_due > LEADER_DELAY_CHECKS;
             if is_due && may_claim && self.claim().await == Ok(true) {
                 if self.back_up().await {
                     pause = first_pause;
@@ -68,7 +69,8 @@ impl BackupTask {
         }
     }
 
-    fn has_better_member(&self) -> bool {
+    /// True if this member is the leader, and there are others that may make the backup.
+    fn should_defer_to_followers(&self) -> bool {
         self.replica.status().leader == self.identity.member_id
             && self.replica.store().members().len() > 1
     }
@@ -103,7 +105,7 @@ impl BackupTask {
         Ok(is_due())
     }
 
-    /// Returns true if no other member makes the backup.
+    /// Claims the backup that is due. Returns false if another member makes it, or has made it.
     async fn claim(&self) -> Result<bool, Unavailable> {
         let (own, claim) = (self.identity.member_id, records::claim(&self.replica.store()));
         let is_taken = claim.value.is_some_and(|Claim { member_id, time }| {
@@ -132,19 +134,19 @@ impl BackupTask {
             mount_point: before.mount_point.clone(),
             reserve: self.replica.disk().low_bytes(),
         };
-        let mut running = tokio::task::spawn_blocking(move || job.run());
-        let done = match timeout(BACKUP_TIMEOUT, &mut running).await {
-            Ok(done) => done,
+        let mut task = tokio::task::spawn_blocking(move || job.run());
+        let result = match timeout(BACKUP_TIMEOUT, &mut task).await {
+            Ok(result) => result,
             Err(_) => {
                 let time = text::humanize_duration(BACKUP_TIMEOUT.as_secs());
                 let why = format!("it has not ended within {time}; check the disk or its server");
                 self.report(self.failed(before.clone(), why)).await;
                 // The thread cannot be ended, and a second one would hang, too.
-                running.await
+                task.await
             }
         };
-        let report = match done.map_err(anyhow::Error::from).flatten() {
-            Ok(job::Done { mount_point, files, removal_error }) => {
+        let report = match result.map_err(anyhow::Error::from).flatten() {
+            Ok(job::JobResult { mount_point, files, removal_error }) => {
                 let report = Report { mount_point, files, error: None, ..before };
                 match removal_error {
                     Some(error) => self.failed(

@@ -67,8 +67,9 @@ pub async fn inherit(
 
 /// Returns the reports of the present members.
 pub fn reports(store: &Store) -> Vec<(Member, Report)> {
-    let of = |member: Member| report(store, member.id).value.map(|report| (member, report));
-    store.members().into_iter().filter_map(of).collect()
+    let with_report =
+        |member: Member| report(store, member.id).value.map(|report| (member, report));
+    store.members().into_iter().filter_map(with_report).collect()
 }
 
 /// Returns the time of the newest backup in the directory of a present member.
@@ -78,7 +79,8 @@ pub fn newest_backup(store: &Store) -> Option<i64> {
 }
 
 /// True if no member has a backup of the last interval, or if this member has failed and has none. A
-/// backup from the future was made with another clock, and counts only if it is as near.
+/// backup from the future was made with another clock, and counts only if it is less than an
+/// interval ahead.
 pub(super) fn is_due<'a>(
     reports: impl Iterator<Item = (u64, &'a Report)> + Clone,
     own_id: u64,

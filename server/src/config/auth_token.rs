@@ -79,8 +79,8 @@ mod tests {
             ttl: Duration::from_secs(600),
         };
         assert_eq!(parse("jwt,pub-key=a.pub,priv-key=a,sign-method=RS512,ttl=10m"), Ok(jwt));
-        for wrong in ["plain", "jwt", "jwt,sign-method", "jwt,sign-method=a,sign-method=b"] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+        for invalid in ["plain", "jwt", "jwt,sign-method", "jwt,sign-method=a,sign-method=b"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
         assert_eq!(ttl(0), SIMPLE_TTL_DEFAULT);
         assert_eq!(ttl(7), Duration::from_secs(7));

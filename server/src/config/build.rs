@@ -171,11 +171,11 @@ fn name(s: &Settings) -> Result<String, Error> {
 /// Returns the data directory. If kvd was started through a link named `etcd`, the default is
 /// `NAME.etcd`, to which `etcdutl snapshot restore` writes as well, unless `NAME.kvd` exists.
 fn data_dir(s: &Settings, name: &str) -> Result<PathBuf, Error> {
-    let (own, of_etcd) = (format!("{name}.kvd"), format!("{name}.etcd"));
+    let (kvd_dir, etcd_dir) = (format!("{name}.kvd"), format!("{name}.etcd"));
     match s.given("data-dir") {
         Some(_) => nonempty_path(s, "data-dir"),
-        None if super::is_called_etcd() && !Path::new(&own).exists() => Ok(of_etcd.into()),
-        None => Ok(own.into()),
+        None if super::is_called_etcd() && !Path::new(&kvd_dir).exists() => Ok(etcd_dir.into()),
+        None => Ok(kvd_dir.into()),
     }
 }
 
@@ -205,14 +205,14 @@ fn urls(s: &Settings, name: &str) -> Result<Vec<Url>, Error> {
 /// Returns the client URLs to advertise. If only the URLs to listen on are given, as etcd allows in
 /// a config file, these are advertised, unless one of them is for all addresses.
 fn advertise_client_urls(s: &Settings) -> Result<Vec<Url>, Error> {
-    let listened = urls(s, "listen-client-urls")?;
+    let listen_urls = urls(s, "listen-client-urls")?;
     let can_be_advertised =
         |url: &Url| !url.listen_address().is_some_and(|it| it.ip().is_unspecified());
     match s.given("advertise-client-urls") {
         None if s.given("listen-client-urls").is_some()
-            && listened.iter().all(can_be_advertised) =>
+            && listen_urls.iter().all(can_be_advertised) =>
         {
-            Ok(listened)
+            Ok(listen_urls)
         }
         _ => urls(s, "advertise-client-urls"),
     }

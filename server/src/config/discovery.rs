@@ -66,8 +66,8 @@ impl Discovery {
 /// Reads the options of the discovery. Returns None if there is none.
 pub fn config(s: &Settings) -> Result<Option<Discovery>, Error> {
     let is_given = |name| s.given(name).is_some_and(|given| !given.text.is_empty());
-    let ways = ["discovery-endpoints", "discovery-srv", "initial-cluster"];
-    let given: Vec<&str> = ways.into_iter().filter(|name| is_given(name)).collect();
+    let methods = ["discovery-endpoints", "discovery-srv", "initial-cluster"];
+    let given: Vec<&str> = methods.into_iter().filter(|name| is_given(name)).collect();
     if let [one, _, ..] = given[..] {
         let why = "multiple discovery or bootstrap flags are set";
         let remedy =
@@ -125,11 +125,11 @@ fn tls(s: &Settings) -> Result<TlsOptions, Error> {
     let path = |name| Some(s.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let (cacert, cert, key) =
         (path("discovery-cacert"), path("discovery-cert"), path("discovery-key"));
-    for (given, missing, is_wrong) in [
+    for (given, missing, is_incomplete) in [
         ("discovery-cert", "discovery-key", cert.is_some() && key.is_none()),
         ("discovery-key", "discovery-cert", key.is_some() && cert.is_none()),
     ] {
-        if is_wrong {
+        if is_incomplete {
             let why = format!("needs --{missing}, too");
             return Err(s.error(given, why, format!("add --{missing}")));
         }

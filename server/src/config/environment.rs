@@ -48,8 +48,8 @@ pub fn apply(variables: &[(String, String)], settings: &mut Settings) {
 fn option_of(variable: &str, prefix: &str) -> Option<&'static OptionSpec> {
     let rest = variable.strip_prefix(prefix)?;
     let name = rest.to_ascii_lowercase().replace('_', "-");
-    let same_case = rest.bytes().all(|byte| !byte.is_ascii_lowercase());
-    options::by_name(&name).filter(|_| same_case)
+    let is_uppercase = rest.bytes().all(|byte| !byte.is_ascii_lowercase());
+    options::by_name(&name).filter(|_| is_uppercase)
 }
 
 /// True for variables that Kubernetes and Docker set in every container when a service is called

@@ -149,8 +149,8 @@ fn parse_rotation(text: &str) -> Result<LogRotation, String> {
         // The library takes limits below 0 as no limit.
         let limit = || number().map(|number| u64::try_from(number).unwrap_or(0));
         let switch = || {
-            let wrong = || format!("invalid log rotation config: {key} must be true or false");
-            value.as_bool().ok_or_else(wrong)
+            let invalid = || format!("invalid log rotation config: {key} must be true or false");
+            value.as_bool().ok_or_else(invalid)
         };
         match key.to_ascii_lowercase().as_str() {
             "maxsize" => {

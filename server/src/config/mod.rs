@@ -154,7 +154,7 @@ pub struct Config {
     pub unhealthy_while_defragmenting: bool,
     /// Size of a file of the log. It has no option: only `kvsim` uses smaller files.
     pub log_segment_bytes: u64,
-    /// Bytes of log entries in memory that are not applied or replicated.
+    /// Limit in bytes for log entries in memory that are not applied or replicated yet.
     pub log_cache_bytes: usize,
     /// Limit in bytes for rows in memory that no checkpoint has moved to the engine yet.
     pub recent_bytes_max: usize,

@@ -9,11 +9,11 @@ use super::tls_suites::check_suites;
 use super::{Config, Error, Url, value};
 
 pub fn client_tls(s: &Settings) -> Result<tls::Settings, Error> {
-    let own = key_pair(s, "cert-file", "key-file")?;
+    let server_key_pair = key_pair(s, "cert-file", "key-file")?;
     Ok(tls::Settings {
         client_key_pair: key_pair(s, "client-cert-file", "client-key-file")?,
-        self_signed_years: self_signed(s, "auto-tls", own.is_some())?,
-        server_key_pair: own,
+        self_signed_years: self_signed(s, "auto-tls", server_key_pair.is_some())?,
+        server_key_pair,
         trusted_ca: path(s, "trusted-ca-file"),
         client_cert_auth: s.parse("client-cert-auth", value::boolean)?,
         crl: path(s, "client-crl-file"),
@@ -24,11 +24,11 @@ pub fn client_tls(s: &Settings) -> Result<tls::Settings, Error> {
 }
 
 pub fn peer_tls(s: &Settings) -> Result<tls::Settings, Error> {
-    let own = key_pair(s, "peer-cert-file", "peer-key-file")?;
+    let server_key_pair = key_pair(s, "peer-cert-file", "peer-key-file")?;
     Ok(tls::Settings {
         client_key_pair: key_pair(s, "peer-client-cert-file", "peer-client-key-file")?,
-        self_signed_years: self_signed(s, "peer-auto-tls", own.is_some())?,
-        server_key_pair: own,
+        self_signed_years: self_signed(s, "peer-auto-tls", server_key_pair.is_some())?,
+        server_key_pair,
         trusted_ca: path(s, "peer-trusted-ca-file"),
         client_cert_auth: s.parse("peer-client-cert-auth", value::boolean)?,
         crl: path(s, "peer-crl-file"),
@@ -204,16 +204,17 @@ pub fn add_warnings(warnings: &mut Vec<String>, config: &Config) {
         warnings.push(format!("--cipher-suites: {warning}"));
     }
     let over_tls = config.initial_advertise_peer_urls.iter().any(Url::is_tls);
-    let by_system = peer_tls.trusted_ca.is_none() && peer_tls.self_signed_years.is_none();
-    if over_tls && by_system && config.initial_cluster.len() > 1 {
+    let uses_system_cas = peer_tls.trusted_ca.is_none() && peer_tls.self_signed_years.is_none();
+    if over_tls && uses_system_cas && config.initial_cluster.len() > 1 {
         warnings.push(
             "without --peer-trusted-ca-file, the other members need certificates from a CA that \
              this system trusts"
                 .into(),
         );
     }
-    let of = [(&config.listen_client_urls, client_tls), (&config.listen_peer_urls, peer_tls)];
-    for (urls, tls) in of {
+    let listeners =
+        [(&config.listen_client_urls, client_tls), (&config.listen_peer_urls, peer_tls)];
+    for (urls, tls) in listeners {
         for url in urls {
             if tls.server_key_pair.is_some() && !url.is_tls() {
                 warnings.push(format!("{url} is not encrypted: the certificate is not used there"));

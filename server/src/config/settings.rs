@@ -45,7 +45,7 @@ impl Origin {
         option.experimental && spelling.contains("experimental-")
     }
 
-    fn remove(&self) -> &'static str {
+    fn removal_remedy(&self) -> &'static str {
         match self {
             Origin::Flag(_) => "leave the flag out",
             Origin::Variable(_) => "unset the variable",
@@ -163,7 +163,7 @@ impl Settings {
         gates::FORMER_OPTIONS.iter().find_map(|(name, gate)| {
             let given = self.given(name).filter(|_| gates::sets_gate(switched, gate))?;
             let why = format!("is the old name of the gate {gate}, which --feature-gates switches");
-            Some(Error::new(given.origin.to_string(), why, given.origin.remove()))
+            Some(Error::new(given.origin.to_string(), why, given.origin.removal_remedy()))
         })
     }
 
@@ -200,7 +200,7 @@ impl Settings {
 }
 
 fn refused(option: &OptionSpec, origin: &Origin, what: &str) -> Error {
-    let remedy = if option.remedy.is_empty() { origin.remove() } else { option.remedy };
+    let remedy = if option.remedy.is_empty() { origin.removal_remedy() } else { option.remedy };
     // The command line is well-formed, so this does not count as a usage error, as in etcd.
     Error::new(origin.to_string(), format!("{what} is not supported"), remedy)
 }

@@ -4,12 +4,12 @@
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     // Up to a third of the letters may differ: more would match unrelated words, fewer would miss
     // typos in short words.
-    let furthest = (word.chars().count() / 3).max(1);
+    let distance_max = (word.chars().count() / 3).max(1);
     candidates
         .into_iter()
-        .filter(|candidate| candidate.len().abs_diff(word.len()) <= furthest)
+        .filter(|candidate| candidate.len().abs_diff(word.len()) <= distance_max)
         .map(|candidate| (distance(word, candidate), candidate))
-        .filter(|(distance, _)| *distance <= furthest)
+        .filter(|(distance, _)| *distance <= distance_max)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
@@ -18,21 +18,22 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 /// turn one word into the other.
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
-    let mut before = vec![0; to.len() + 1];
-    let mut above: Vec<usize> = (0..=to.len()).collect();
+    let mut second_last_row = vec![0; to.len() + 1];
+    let mut last_row: Vec<usize> = (0..=to.len()).collect();
     for i in 1..=from.len() {
         let mut row = vec![i];
         for j in 1..=to.len() {
-            let same = usize::from(from[i - 1] != to[j - 1]);
-            let mut best = (above[j - 1] + same).min(above[j] + 1).min(row[j - 1] + 1);
+            let substitution_cost = usize::from(from[i - 1] != to[j - 1]);
+            let mut best =
+                (last_row[j - 1] + substitution_cost).min(last_row[j] + 1).min(row[j - 1] + 1);
             if i > 1 && j > 1 && from[i - 1] == to[j - 2] && from[i - 2] == to[j - 1] {
-                best = best.min(before[j - 2] + 1);
+                best = best.min(second_last_row[j - 2] + 1);
             }
             row.push(best);
         }
-        before = std::mem::replace(&mut above, row);
+        second_last_row = std::mem::replace(&mut last_row, row);
     }
-    above[to.len()]
+    last_row[to.len()]
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::tls_suites;
 pub struct Settings {
     /// Certificate that this member presents as a server.
     pub server_key_pair: Option<KeyPair>,
-    /// Certificate that this member presents as a client; None: the same as `own`.
+    /// Certificate that this member presents as a client; None: the same as `server_key_pair`.
     pub client_key_pair: Option<KeyPair>,
     /// Authorities that the other side's certificate must lead to.
     pub trusted_ca: Option<PathBuf>,

@@ -72,13 +72,13 @@ pub fn integer(text: &str, min: i64, max: i64) -> Result<i64, String> {
 /// A duration as Go writes it, and with days and weeks: `1h30m`, `2.5s`, `100ms`, `1d`; a bare 0 needs no
 /// unit.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("must be a duration like 5s, 100ms or 1h30m, not \"{text}\"");
+    let invalid = || format!("must be a duration like 5s, 100ms or 1h30m, not \"{text}\"");
     let rest = text.trim();
     if rest == "0" {
         return Ok(Duration::ZERO);
     }
     if rest.is_empty() {
-        return Err(wrong());
+        return Err(invalid());
     }
     if rest.bytes().all(|b| b.is_ascii_digit()) {
         return Err(format!("needs a unit, as in {rest}ms, {rest}s, {rest}m or {rest}h"));
@@ -86,7 +86,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     if rest.starts_with('-') {
         return Err(format!("must not be negative, but is \"{text}\""));
     }
-    let nanoseconds = text::parse_sum(rest, text::time_unit).ok_or_else(wrong)?.round();
+    let nanoseconds = text::parse_sum(rest, text::time_unit).ok_or_else(invalid)?.round();
     if nanoseconds > i64::MAX as f64 {
         return Err(format!("must be less than 292 years, not \"{text}\""));
     }

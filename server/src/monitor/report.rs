@@ -94,8 +94,8 @@ impl Monitor {
 }
 
 impl MemberReport {
-    /// `asked_at` is the Unix time before the request. None if the status cannot be decoded.
-    pub(super) fn to_answer(&self, endpoint: String, asked_at: i64) -> Option<MemberAnswer> {
+    /// `requested_at` is the Unix time before the request. None if the status cannot be decoded.
+    pub(super) fn to_answer(&self, endpoint: String, requested_at: i64) -> Option<MemberAnswer> {
         let status = StatusResponse::decode(&*STANDARD.decode(&self.status).ok()?).ok()?;
         Some(MemberAnswer {
             endpoint,
@@ -104,7 +104,7 @@ impl MemberReport {
             is_lagging: false,
             certificate: self.certificates.for_clients.clone(),
             peer_certificate: self.certificates.for_peers.clone(),
-            clock: Some(ClockOffset::new(self.time, asked_at, now())),
+            clock: Some(ClockOffset::new(self.time, requested_at, now())),
             metrics: self.metrics.clone(),
         })
     }

@@ -49,7 +49,7 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         ..Survey::default()
     };
     let (mut notifications, mut senders) = (Vec::new(), Vec::new());
-    let responses = join_all(members.iter().map(|member| ask(monitor, member))).await;
+    let responses = join_all(members.iter().map(|member| request_report(monitor, member))).await;
     for (member, response) in members.iter().zip(responses) {
         let answer = match response {
             Response::Report(response) => {
@@ -86,12 +86,12 @@ fn unreachable(member: &Member, reason: String) -> UnreachableEndpoint {
 
 async fn applied_index(monitor: &Monitor, members: &[Member], id: u64) -> Option<u64> {
     let member = members.iter().find(|member| member.id == id)?;
-    let Response::Report(report) = ask(monitor, member).await else { return None };
+    let Response::Report(report) = request_report(monitor, member).await else { return None };
     Some(report.0.status.raft_applied_index)
 }
 
-async fn ask(monitor: &Monitor, member: &Member) -> Response {
-    let asked_at = now();
+async fn request_report(monitor: &Monitor, member: &Member) -> Response {
+    let requested_at = now();
     let report = match tokio::time::timeout(REPORT_TIMEOUT, fetch(monitor, member)).await {
         Ok(Ok(Some(report))) => report,
         Ok(Ok(None)) => return Response::NoReport,
@@ -99,11 +99,11 @@ async fn ask(monitor: &Monitor, member: &Member) -> Response {
         Err(_) => return Response::Failed("the request timed out".to_owned()),
     };
     let endpoint = member.client_urls.first().cloned().unwrap_or_default();
-    let is_its = |answer: &MemberAnswer| {
+    let is_from_member = |answer: &MemberAnswer| {
         (answer.header.cluster_id, answer.header.member_id)
             == (monitor.identity.cluster_id, member.id)
     };
-    match report.to_answer(endpoint, asked_at).filter(is_its) {
+    match report.to_answer(endpoint, requested_at).filter(is_from_member) {
         Some(answer) => Response::Report(Box::new((answer, report))),
         None => Response::Failed("another member answers there".to_owned()),
     }

@@ -19,7 +19,7 @@ use crate::telemetry::metrics::METRICS;
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 
-/// Bytes that were written after the member had run for this time.
+/// Total bytes written, at a total running time of the member.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 struct Sample {
     seconds: u64,

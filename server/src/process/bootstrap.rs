@@ -40,17 +40,22 @@ pub struct Origin {
     pub founders: Option<BTreeMap<u64, Node>>,
 }
 
-/// Determines the identity. `known` is the one in the data directory, `begun` is true if the log has
-/// entries. While other members are queried, connections to this member's listeners are closed at
-/// once.
+/// Determines the identity. `stored_identity` is the one in the data directory. `has_entries` is true
+/// if the log has entries. While other members are queried, connections to this member's listeners are
+/// closed at once.
 pub fn origin(
     config: &Config,
-    known: Option<Identity>,
-    begun: bool,
+    stored_identity: Option<Identity>,
+    has_entries: bool,
     transport: PeerTransport<'_>,
 ) -> anyhow::Result<Origin> {
-    let config = &discovery::with_members(config, known.is_some(), begun, transport.connector)?;
-    let Some(identity) = known else { return first_start(config, transport) };
+    let config = &discovery::with_members(
+        config,
+        stored_identity.is_some(),
+        has_entries,
+        transport.connector,
+    )?;
+    let Some(identity) = stored_identity else { return first_start(config, transport) };
     let described = own_entry(config).map(|own| cluster_from_options(config, own)).ok();
     let same = described.as_ref().is_some_and(|described| described.identity == identity);
     if !same && config.initial_cluster_state == ClusterState::New && config.discovery.is_none() {
@@ -62,7 +67,7 @@ pub fn origin(
         );
     }
     // A founder that stopped before its log had entries still has to found the cluster.
-    let unfinished = same && !begun && config.initial_cluster_state == ClusterState::New;
+    let unfinished = same && !has_entries && config.initial_cluster_state == ClusterState::New;
     let founders = described.filter(|_| unfinished).and_then(|described| described.founders);
     Ok(Origin { identity, founders })
 }
@@ -85,14 +90,15 @@ fn first_start(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<
     match config.initial_cluster_state {
         ClusterState::New => {
             let initial = initial_origin(config)?;
-            let asked = query_members(others(config)?, limits::BOOTSTRAP_TIMEOUT, transport, None)?;
-            check_unknown(config, initial.identity, &asked)?;
+            let responses =
+                query_members(others(config)?, limits::BOOTSTRAP_TIMEOUT, transport, None)?;
+            check_unknown(config, initial.identity, &responses)?;
             Ok(initial)
         }
         ClusterState::Existing => {
-            let asked =
+            let responses =
                 query_members(required_others(config)?, limits::JOIN_TIMEOUT, transport, None)?;
-            Ok(Origin { identity: join(config, &asked)?, founders: None })
+            Ok(Origin { identity: join(config, &responses)?, founders: None })
         }
     }
 }
@@ -147,10 +153,10 @@ fn required_others(config: &Config) -> anyhow::Result<Vec<Url>> {
 
 /// Returns an error if a running member belongs to another cluster, has already seen this founder
 /// running, or does not list it.
-fn check_unknown(config: &Config, own: Identity, asked: &PeerAnswers) -> anyhow::Result<()> {
+fn check_unknown(config: &Config, own: Identity, responses: &PeerAnswers) -> anyhow::Result<()> {
     let Identity { cluster_id, member_id } = own;
     let add = add_command(config);
-    for answer in &asked.answers {
+    for answer in &responses.answers {
         let from = &answer.from;
         ensure!(
             !is_added(config, own, answer),
@@ -194,16 +200,16 @@ fn is_added(config: &Config, own: Identity, answer: &query::MemberAnswer) -> boo
 }
 
 /// Returns the identity that a running cluster has assigned to this member.
-fn join(config: &Config, asked: &PeerAnswers) -> anyhow::Result<Identity> {
-    let Some(first) = asked.answers.iter().find(|answer| !answer.members.is_empty()) else {
+fn join(config: &Config, responses: &PeerAnswers) -> anyhow::Result<Identity> {
+    let Some(first) = responses.answers.iter().find(|answer| !answer.members.is_empty()) else {
         bail!(
             "{}: no other member returned the member list of the cluster ({}); start the other \
              members, or correct their URLs",
             config.initial_cluster_origin,
-            asked.failed.join("; ")
+            responses.failed.join("; ")
         );
     };
-    if let Some(other) = asked.answers.iter().find(|it| it.cluster_id != first.cluster_id) {
+    if let Some(other) = responses.answers.iter().find(|it| it.cluster_id != first.cluster_id) {
         bail!(
             "{}: {} is a member of cluster {:x}, but {} of cluster {:x}; list the members of one \
              cluster only",
@@ -214,7 +220,7 @@ fn join(config: &Config, asked: &PeerAnswers) -> anyhow::Result<Identity> {
             other.cluster_id
         );
     }
-    if let Some(foreign) = asked.answers.iter().find(|answer| !answer.is_kvd) {
+    if let Some(foreign) = responses.answers.iter().find(|answer| !answer.is_kvd) {
         bail!(
             "{}: {} is not a kvd member, and kvd cannot join a cluster of etcd; start a new \
              cluster of kvd from a snapshot of its data",
@@ -226,9 +232,9 @@ fn join(config: &Config, asked: &PeerAnswers) -> anyhow::Result<Identity> {
     // URLs. One member that lists it is enough, unless another has seen it start.
     let started_at = |id: u64| {
         let has_started = |member: &ListedMember| member.id == id && member.has_started();
-        asked.answers.iter().find(|answer| answer.members.iter().any(has_started))
+        responses.answers.iter().find(|answer| answer.members.iter().any(has_started))
     };
-    let matched = asked.answers.iter().filter_map(|answer| match_members(config, answer).ok());
+    let matched = responses.answers.iter().filter_map(|answer| match_members(config, answer).ok());
     let member_id = match matched.min_by_key(|member| started_at(member.id).is_some()) {
         Some(member) => member.id,
         None => match_members(config, first)?.id,
@@ -304,9 +310,9 @@ fn same_urls(one: &[String], other: &[String]) -> bool {
     if sorted(one) == sorted(other) {
         return true;
     }
-    let reached =
+    let resolve_all =
         |urls: &[String]| urls.iter().map(|url| addresses(url)).collect::<Option<Vec<_>>>();
-    let (Some(one), Some(mut other)) = (reached(one), reached(other)) else { return false };
+    let (Some(one), Some(mut other)) = (resolve_all(one), resolve_all(other)) else { return false };
     // Each match is removed, so that no URL matches twice.
     one.len() == other.len()
         && one.iter().all(|UrlTarget { ips, port, tls }| {

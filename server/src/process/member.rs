@@ -27,12 +27,12 @@ use crate::storage::store_handle::StoreHandle;
 use crate::versions::Versions;
 
 /// Error of a member without its log, which may have lost votes and entries that it acknowledged.
-fn lost_log_error(config: &Config, known: Option<Identity>, what: &str) -> anyhow::Error {
+fn lost_log_error(config: &Config, stored_identity: Option<Identity>, what: &str) -> anyhow::Error {
     let wal = config.data_dir.join("member/wal");
     PermanentFailure(format!(
         "{}: {what}. {}",
         wal.display(),
-        replacement_instructions(config, known)
+        replacement_instructions(config, stored_identity)
     ))
     .into()
 }
@@ -40,22 +40,24 @@ fn lost_log_error(config: &Config, known: Option<Identity>, what: &str) -> anyho
 /// Error of a member whose log is not in its directory. A disk of its own may not be mounted yet.
 fn missing_log_error(
     config: &Config,
-    known: Option<Identity>,
+    stored_identity: Option<Identity>,
     data_dir: &DataDir,
 ) -> anyhow::Error {
     match std::fs::read_link(data_dir.wal()) {
         Ok(target) => anyhow!(
             "{} has no log: mount the disk that has it. If the log is lost: {}",
             target.display(),
-            replacement_instructions(config, known)
+            replacement_instructions(config, stored_identity)
         ),
-        Err(_) => lost_log_error(config, known, "the log is missing; its entries are lost"),
+        Err(_) => {
+            lost_log_error(config, stored_identity, "the log is missing; its entries are lost")
+        }
     }
 }
 
 /// Returns instructions for a member that cannot use its log, with each command on its own line.
-fn replacement_instructions(config: &Config, known: Option<Identity>) -> String {
-    let id = known.map_or("<its id>".to_owned(), |known| format!("{:x}", known.member_id));
+fn replacement_instructions(config: &Config, stored_identity: Option<Identity>) -> String {
+    let id = stored_identity.map_or("<its id>".to_owned(), |it| format!("{:x}", it.member_id));
     let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
     let data_dir = config.data_dir.display().to_string();
     format!(
@@ -121,7 +123,7 @@ pub struct Member {
     _data_dir: DataDir,
     pub wal: Wal,
     pub log: raft::Log,
-    pub current: Arc<StoreHandle>,
+    pub store_handle: Arc<StoreHandle>,
     pub versions: Arc<Versions>,
     pub snapshots: Arc<Snapshots>,
 }
@@ -137,42 +139,46 @@ impl Member {
             bootstrap::check_list(config)?;
         }
         let data_dir = DataDir::open_with_log(&config.data_dir, config.wal_dir.as_deref())?;
-        let known = data_dir
-            .identity()
-            .map(|known| Identity { cluster_id: known.cluster, member_id: known.member });
-        if let (None, Some(what)) = (known, unused_data(config)) {
+        let stored_identity =
+            data_dir.identity().map(|it| Identity { cluster_id: it.cluster, member_id: it.member });
+        if let (None, Some(what)) = (stored_identity, unused_data(config)) {
             tracing::warn!("{what}");
         }
         // The identity is written after the log was created.
-        if known.is_some() && !has_log(&data_dir.wal())? {
-            return Err(missing_log_error(config, known, &data_dir));
+        if stored_identity.is_some() && !has_log(&data_dir.wal())? {
+            return Err(missing_log_error(config, stored_identity, &data_dir));
         }
 
-        let (wal, recovered) = open_log(config, &data_dir, known)?;
-        let places = StatePaths::of(&data_dir);
-        boot::adopt_snapshot(&places, &wal, &recovered)?;
-        let begun = wal.last().is_some();
-        let Origin { identity, founders } = bootstrap::origin(config, known, begun, transport)?;
+        let (wal, recovered) = open_log(config, &data_dir, stored_identity)?;
+        let paths = StatePaths::of(&data_dir);
+        boot::adopt_snapshot(&paths, &wal, &recovered)?;
+        let has_entries = wal.last().is_some();
+        let Origin { identity, founders } =
+            bootstrap::origin(config, stored_identity, has_entries, transport)?;
         data_dir.check_identity(identity.cluster_id, identity.member_id)?;
 
-        stop::rebuild_engine_after_failure(places.clone());
+        stop::rebuild_engine_after_failure(paths.clone());
         let options = store_options(config);
-        let (store, _) = boot::open(&places, wal.purged(), &options)?;
-        if !begun && store.applied().index > 0 {
-            return Err(lost_log_error(config, known, "the log is empty; its entries are lost"));
+        let (store, _) = boot::open(&paths, wal.purged(), &options)?;
+        if !has_entries && store.applied().index > 0 {
+            return Err(lost_log_error(
+                config,
+                stored_identity,
+                "the log is empty; its entries are lost",
+            ));
         }
         if store.is_removed(identity.member_id) {
             return Err(PermanentFailure(remedy::removed()).into());
         }
         let space = Space::new(config.data_dir.clone(), wal.clone()).with_log_dir(data_dir.wal());
         let snapshots =
-            Snapshots::open(places, options, space)?.keeping(config.retention.snapshot_files);
+            Snapshots::open(paths, options, space)?.keeping(config.retention.snapshot_files);
         check_log_covers_state(&store, &wal, &snapshots)
-            .map_err(|what| lost_log_error(config, known, &what))?;
-        let (incarnation, mut moved_to) = (rand::random(), Vec::new());
+            .map_err(|what| lost_log_error(config, stored_identity, &what))?;
+        let (incarnation, mut new_peer_urls) = (rand::random(), Vec::new());
         if let Some(listed) = store.members().iter().find(|it| it.id == identity.member_id) {
             let own = Process { member_id: identity.member_id, incarnation };
-            moved_to = bootstrap::check_not_copied(config, own, listed, transport)?;
+            new_peer_urls = bootstrap::check_not_copied(config, own, listed, transport)?;
         }
         let vote = recovered.vote.as_deref().map(types::decode_vote).transpose();
         let vote = vote.context("cannot decode the vote in the log")?;
@@ -183,12 +189,12 @@ impl Member {
         Ok(Self {
             identity,
             incarnation,
-            new_peer_urls: moved_to,
+            new_peer_urls,
             announced_urls: Default::default(),
             founders,
             log: raft::Log::new(wal.clone(), vote, recovered.committed),
             wal,
-            current: Arc::new(StoreHandle::new(store)),
+            store_handle: Arc::new(StoreHandle::new(store)),
             versions: Arc::new(Versions::new(config.server_version.clone())),
             snapshots: Arc::new(snapshots),
             _data_dir: data_dir,
@@ -219,7 +225,7 @@ fn check_log_covers_state(store: &Store, wal: &Wal, snapshots: &Snapshots) -> Re
 fn open_log(
     config: &Config,
     data_dir: &DataDir,
-    known: Option<Identity>,
+    stored_identity: Option<Identity>,
 ) -> anyhow::Result<(Wal, Recovered)> {
     let options = WalOptions {
         segment_bytes: config.log_segment_bytes,
@@ -230,8 +236,10 @@ fn open_log(
     let opened = Wal::open(Arc::new(store::disk::RealDisk), &data_dir.wal(), options);
     let (wal, recovered) = opened.map_err(|fatal| match fatal {
         Fatal::Damaged { path, offset, what, .. } => {
-            let remedy =
-                format!("Nothing was changed. {}", replacement_instructions(config, known));
+            let remedy = format!(
+                "Nothing was changed. {}",
+                replacement_instructions(config, stored_identity)
+            );
             Fatal::Damaged { path, offset, what, remedy }
         }
         other => other,

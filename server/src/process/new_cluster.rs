@@ -1,7 +1,7 @@
 //! `--force-new-cluster`: a member that has lost the other members continues alone.
 //!
 //! As in etcd, the member and the cluster keep their IDs, and the others are removed by an entry at
-//! the end of the log. All entries before it stay. Those that were never committed are, too,
+//! the end of the log. All entries before it stay and are committed, even those that had no quorum,
 //! because the log does not show which of them were acknowledged.
 
 use std::sync::mpsc;
@@ -49,10 +49,10 @@ pub fn remove_others(
     };
     let payload = [&[MEMBERSHIP][..], &membership.encode_to_vec()].concat();
     let id = LogId { term: term.max(last.term), index: last.index + 1 };
-    let (done, written) = mpsc::channel();
+    let (sender, written) = mpsc::channel();
     let completion = Box::new(move |result| {
         // The receiver waits for it.
-        let _ = done.send(result);
+        let _ = sender.send(result);
     });
     wal.append(vec![(id, payload.into())], completion);
     written.recv().context("the log has ended")?.context("cannot write the log")?;

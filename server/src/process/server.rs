@@ -101,7 +101,8 @@ impl Member {
         // One of them runs on this thread.
         let (own_runtime, completions) =
             client_runtimes.pop().expect("there is at least one gRPC runtime");
-        let threads = client_runtimes.into_iter().map(|(runtime, inbox)| runtime.spawn(inbox));
+        let threads =
+            client_runtimes.into_iter().map(|(runtime, completions)| runtime.spawn(completions));
         let threads = threads.collect::<std::io::Result<Vec<_>>>()?;
         let (mut runtimes, threads): (Vec<_>, Vec<_>) = threads.into_iter().unzip();
         runtimes.push(parts.raft_runtime.clone());
@@ -164,7 +165,7 @@ impl Member {
         let mut dispatcher =
             ConnectionDispatcher { runtimes: Vec::new(), permits, stop: stop.clone() };
         let defragmenter =
-            Defragmenter::new(self.current.clone(), self.snapshots.clone(), self.wal.clone());
+            Defragmenter::new(self.store_handle.clone(), self.snapshots.clone(), self.wal.clone());
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();
@@ -199,21 +200,21 @@ impl Member {
     ) -> anyhow::Result<MemberParts> {
         let (completion_queues, completion_receivers) = CompletionQueues::new(config.grpc_threads);
         let (to_raft, requests) = mpsc::unbounded_channel::<RequestBatch>();
-        let (standing_sender, standing) = watch::channel(RaftStatus::default());
+        let (status_sender, status) = watch::channel(RaftStatus::default());
         let (waker, signals) = MaintenanceWaker::new();
         let hub = self.hub(config);
         let forwarded = Arc::new(raft::ForwardedProposals::new(self.identity.member_id));
-        let lessor = Arc::new(Lessor::new(self.current.clone()));
+        let lessor = Arc::new(Lessor::new(self.store_handle.clone()));
         let lease_calls = mpsc::unbounded_channel();
-        let admission = Arc::new(admission(config, &self.current));
+        let admission = Arc::new(admission(config, &self.store_handle));
         budget::set_client_memory(config.client_memory_bytes);
         let shared = Arc::new(ReplicaContext {
             member_id: self.identity.member_id,
             quota: Quota::new(config.quota_backend_bytes, config.strict_etcd_quota),
-            current: self.current.clone(),
+            current: self.store_handle.clone(),
             versions: self.versions.clone(),
             admission: admission.clone(),
-            standing,
+            standing: status,
             completion_queues: completion_queues.clone(),
             options: replica_options(config),
             to_raft,
@@ -237,17 +238,17 @@ impl Member {
             log: self.log.clone(),
             machine: self.state_machine(config, &shared, &hub, &waker, &forwarded),
             forwarded,
-            store_handle: self.current.clone(),
+            store_handle: self.store_handle.clone(),
             admission,
             snapshots: self.snapshots.clone(),
             requests,
             completion_queues,
-            status: standing_sender,
+            status: status_sender,
             purge: maintenance.purge.subscribe(),
             snapshot_requests: maintenance.request_snapshot.subscribe(),
             lessor,
             lease_calls,
-            checks: checks(config, &compacted),
+            checks: corruption_check_options(config, &compacted),
             peers,
             connector: tls.to_members.clone(),
             peer_options: peer_options(config),
@@ -271,7 +272,7 @@ impl Member {
 
     fn hub(&self, config: &Config) -> Arc<Hub> {
         let limits = watch_limits(config);
-        Hub::new(self.current.clone(), limits, Box::new(|fatal| stop::fatal(&fatal)))
+        Hub::new(self.store_handle.clone(), limits, Box::new(|fatal| stop::fatal(&fatal)))
     }
 
     fn state_machine(
@@ -283,7 +284,7 @@ impl Member {
         forwarded: &Arc<raft::ForwardedProposals>,
     ) -> raft::StateMachine {
         raft::StateMachine {
-            current: self.current.clone(),
+            current: self.store_handle.clone(),
             hub: hub.clone(),
             lessor: shared.lessor.clone(),
             authorizer: shared.authorizer.clone(),
@@ -324,7 +325,7 @@ impl Member {
         let restarted_at = self.wal.last().map_or(0, |id| id.index);
         let tokens = Tokens::new(&config.auth_token, config.auth_token_ttl, restarted_at)
             .context("--auth-token")?;
-        Ok(Authorizer::new(self.current.clone(), tokens, Passwords::new(config.bcrypt_cost)))
+        Ok(Authorizer::new(self.store_handle.clone(), tokens, Passwords::new(config.bcrypt_cost)))
     }
 
     fn maintenance_thread(
@@ -332,17 +333,17 @@ impl Member {
         config: &Config,
         shared: Arc<ReplicaContext>,
     ) -> MaintenanceThread {
-        let reserve = config.clone();
+        let owned_config = config.clone();
         MaintenanceThread {
             wal: self.wal.clone(),
             shared,
             snapshots: self.snapshots.clone(),
-            disk_reserve: Box::new(move |disk_bytes| reserve.disk_reserve_bytes(disk_bytes)),
+            disk_reserve: Box::new(move |disk_bytes| owned_config.disk_reserve_bytes(disk_bytes)),
             retention: config.retention.clone(),
             compaction_pause: config.compaction_pause,
             request_snapshot: watch::Sender::new(0),
             purge: watch::Sender::new(0),
-            compacted: watch::Sender::new(self.current.load().compaction_finished()),
+            compacted: watch::Sender::new(self.store_handle.load().compaction_finished()),
         }
     }
 
@@ -351,7 +352,7 @@ impl Member {
             versions: self.versions.clone(),
             identity: self.identity,
             incarnation: self.incarnation,
-            current: self.current.clone(),
+            current: self.store_handle.clone(),
             report: ReportSource::default(),
         }
     }
@@ -374,20 +375,23 @@ fn spawn_raft(
     Ok((handle, thread))
 }
 
-fn admission(config: &Config, current: &Arc<StoreHandle>) -> AdmissionControl {
+fn admission(config: &Config, store_handle: &Arc<StoreHandle>) -> AdmissionControl {
     let part =
         limits::part_of_client_memory(limits::PROPOSAL_BYTES_MAX, config.client_memory_bytes);
     // A few of the largest requests always have room.
     let proposal_bytes_max = part.max(2 * config.max_request_bytes);
     AdmissionControl::new(
-        current.clone(),
+        store_handle.clone(),
         config.max_request_bytes,
         proposal_bytes_max,
         config.recent_bytes_max,
     )
 }
 
-fn checks(config: &Config, compacted: &watch::Receiver<i64>) -> raft::CorruptionCheckOptions {
+fn corruption_check_options(
+    config: &Config,
+    compacted: &watch::Receiver<i64>,
+) -> raft::CorruptionCheckOptions {
     raft::CorruptionCheckOptions {
         compactions: config.compact_hash_check,
         all: config.corrupt_check,
@@ -422,11 +426,11 @@ fn peer_options(config: &Config) -> ConnectionOptions {
 
 /// Transfers the leadership to another member before this one stops, if possible.
 async fn transfer_leadership(shared: &ReplicaContext) {
-    let (answer, done) = oneshot::channel();
-    let admin = vec![(Admin::HandOver, answer)];
+    let (sender, result) = oneshot::channel();
+    let admin = vec![(Admin::HandOver, sender)];
     // The raft thread may have stopped already.
     let _ = shared.to_raft.send(RequestBatch { admin, ..RequestBatch::default() });
-    match tokio::time::timeout(limits::LEADER_TRANSFER_TIMEOUT, done).await {
+    match tokio::time::timeout(limits::LEADER_TRANSFER_TIMEOUT, result).await {
         Ok(Ok(Ok(()))) => {}
         _ => tracing::warn!(
             "the leadership was not transferred before the shutdown; the other members elect a \

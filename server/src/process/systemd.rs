@@ -31,8 +31,10 @@ impl ServiceManager {
             }
         });
         let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-        let meant = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
-        let timeout = number("WATCHDOG_USEC").filter(|_| meant).map(Duration::from_micros);
+        let is_for_this_process =
+            number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+        let timeout =
+            number("WATCHDOG_USEC").filter(|_| is_for_this_process).map(Duration::from_micros);
         ServiceManager { socket, watchdog_interval: timeout.map(|timeout| timeout / 3) }
     }
 

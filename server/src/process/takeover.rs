@@ -43,7 +43,7 @@ impl EtcdMember {
             let cluster = data.cluster_of_one(own)?;
             Ok(Self { data, cluster })
         });
-        opened.map(Some).map_err(|error| refusal(path, &error))
+        opened.map(Some).map_err(|error| takeover_error(path, &error))
     }
 }
 
@@ -53,15 +53,15 @@ impl EtcdMember {
 /// If the data cannot be taken over. It is not changed then.
 pub fn take_over(config: &Config) -> anyhow::Result<()> {
     let path = &config.data_dir;
-    if let Some(aside) = Replacement::resume(path)? {
-        log_rollback_command(path, &aside);
+    if let Some(etcd_files) = Replacement::resume(path)? {
+        log_rollback_command(path, &etcd_files);
         return Ok(());
     }
     let Some(EtcdMember { data, cluster }) = EtcdMember::find(config)? else { return Ok(()) };
     tracing::info!(data_dir = %path.display(), "converting the data of etcd");
     let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
     let builder = replacement.builder();
-    let failed = |error: &Error| refusal(path, error);
+    let failed = |error: &Error| takeover_error(path, error);
     let source = data.read(&builder.scratch()).map_err(|error| failed(&error))?;
     check_free_space(path, needed_bytes(source.bytes)).map_err(|error| failed(&error))?;
     let mut progress = Progress { total: source.bytes, next: Instant::now() + PROGRESS_INTERVAL };
@@ -74,23 +74,23 @@ pub fn take_over(config: &Config) -> anyhow::Result<()> {
     let SourceData { rows, lock, .. } = source;
     drop((rows, store));
     let member = *cluster.members.keys().next().expect("the cluster has this member");
-    let aside = replacement.finish(Identity { cluster: cluster.cluster_id, member })?;
+    let etcd_files = replacement.finish(Identity { cluster: cluster.cluster_id, member })?;
     drop(lock);
     tracing::info!(keys, revision, "the data of etcd was taken over");
-    log_rollback_command(path, &aside);
+    log_rollback_command(path, &etcd_files);
     Ok(())
 }
 
-fn log_rollback_command(path: &Path, aside: &Path) {
+fn log_rollback_command(path: &Path, etcd_files: &Path) {
     // The command works in any directory.
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let (path, aside) = (&absolute(path), absolute(aside));
+    let (path, etcd_files) = (&absolute(path), absolute(etcd_files));
     let member = path.join("member");
     let (member, own) = (member.display(), unused_name(path, "member.kvd-"));
-    let (own, aside) = (own.display(), aside.display());
+    let (own, etcd_files) = (own.display(), etcd_files.display());
     tracing::warn!(
-        "etcd's files are in {aside}. To go back to etcd, which does not have what is written from \
-         here on, stop kvd and run `mv {member} {own} && mv {aside} {member}`"
+        "etcd's files are in {etcd_files}. To go back to etcd, which does not have what is written from \
+         here on, stop kvd and run `mv {member} {own} && mv {etcd_files} {member}`"
     );
 }
 
@@ -118,7 +118,7 @@ impl Progress {
 
 /// Returns the error for data that stays as it is. A restart may help if the disk has failed, or
 /// etcd still runs.
-fn refusal(path: &Path, error: &Error) -> anyhow::Error {
+fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
     let shown = path.display();
     let why = match error {
         Error::SeveralMembers(count) => format!(

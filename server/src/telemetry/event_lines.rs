@@ -38,11 +38,11 @@ impl LineLimit {
     /// Returns true if a line may be logged at `now`, and counts it.
     pub fn take(&mut self, now: Instant) -> bool {
         let next = self.next.max(now);
-        let may = next - now < limits::EVENT_LINES_BURST * limits::EVENT_LINE_INTERVAL;
-        if may {
+        let is_allowed = next - now < limits::EVENT_LINES_BURST * limits::EVENT_LINE_INTERVAL;
+        if is_allowed {
             self.next = next + limits::EVENT_LINE_INTERVAL;
         }
-        may
+        is_allowed
     }
 }
 

@@ -52,13 +52,13 @@ impl SlowThreshold {
     fn take_line(&self, now: Instant) -> Option<u64> {
         // A poisoned lock means a panic, and a panic aborts the process.
         let mut last_line = self.last_line.lock().unwrap_or_else(PoisonError::into_inner);
-        let (last, left_out) = &mut *last_line;
+        let (last, omitted) = &mut *last_line;
         if last.is_some_and(|last| now.saturating_duration_since(last) < LINE_INTERVAL) {
-            *left_out += 1;
+            *omitted += 1;
             return None;
         }
         *last = Some(now);
-        Some(std::mem::take(left_out))
+        Some(std::mem::take(omitted))
     }
 }
 
@@ -71,17 +71,17 @@ pub fn configure(config: &Config) {
 /// Logs an applied command if it was slow.
 pub fn log_slow_command(command: &Command, applied: &ApplyResult, took: Duration) {
     if APPLIES.is_exceeded(took) {
-        let refusal = applied.outcome.as_ref().err().map(ToString::to_string);
-        log_slow_apply("", took, refusal, || command.op.as_ref().map(describe).unwrap_or_default());
+        let error = applied.outcome.as_ref().err().map(ToString::to_string);
+        log_slow_apply("", took, error, || command.op.as_ref().map(describe).unwrap_or_default());
     }
 }
 
 /// Logs a range if it was slow.
-pub fn log_slow_range(range: &RangeRequest, refusal: Option<&tonic::Status>, took: Duration) {
+pub fn log_slow_range(range: &RangeRequest, error: Option<&tonic::Status>, took: Duration) {
     if APPLIES.is_exceeded(took) {
-        let refusal = refusal.map(|status| status.message().to_owned());
+        let error = error.map(|status| status.message().to_owned());
         let request = || format!("range:<{}>", keys(&range.key, &range.range_end));
-        log_slow_apply("read-only range ", took, refusal, request);
+        log_slow_apply("read-only range ", took, error, request);
     }
 }
 
@@ -92,14 +92,14 @@ fn log_slow_apply(
     request: impl Fn() -> String,
 ) {
     METRICS.kv.slow_applies.add(1);
-    let Some(left_out) = APPLIES.take_line(Instant::now()) else { return };
+    let Some(omitted) = APPLIES.take_line(Instant::now()) else { return };
     tracing::warn!(
         ?took,
         "expected-duration" = ?APPLIES.duration(),
         prefix,
         request = request(),
         error,
-        omitted_lines = left_out,
+        omitted_lines = omitted,
         "apply request took too long"
     );
 }
@@ -109,12 +109,12 @@ pub fn log_slow_call(path: &str, took: Duration) {
     if !CALLS.is_exceeded(took) {
         return;
     }
-    let Some(left_out) = CALLS.take_line(Instant::now()) else { return };
+    let Some(omitted) = CALLS.take_line(Instant::now()) else { return };
     tracing::warn!(
         "time spent" = ?took,
         "expected-duration" = ?CALLS.duration(),
         "response type" = path,
-        omitted_lines = left_out,
+        omitted_lines = omitted,
         "request stats"
     );
 }
@@ -153,15 +153,15 @@ mod tests {
 
     #[test]
     fn slow_calls_are_logged_once_a_second_with_a_count() {
-        let bound = SlowThreshold::new();
-        assert!(!bound.is_exceeded(Duration::from_secs(u64::MAX / 2_000_000_000)));
-        bound.set(Duration::from_millis(1));
-        assert!(bound.is_exceeded(Duration::from_micros(1001)));
-        assert!(!bound.is_exceeded(Duration::from_millis(1)));
+        let threshold = SlowThreshold::new();
+        assert!(!threshold.is_exceeded(Duration::from_secs(u64::MAX / 2_000_000_000)));
+        threshold.set(Duration::from_millis(1));
+        assert!(threshold.is_exceeded(Duration::from_micros(1001)));
+        assert!(!threshold.is_exceeded(Duration::from_millis(1)));
         let start = Instant::now();
-        let at = |milliseconds| bound.take_line(start + Duration::from_millis(milliseconds));
-        let turns = [0, 1, 999, 1000, 1999, 2000, 3000].map(at);
-        assert_eq!(turns, [Some(0), None, None, Some(2), None, Some(1), Some(0)]);
+        let at = |milliseconds| threshold.take_line(start + Duration::from_millis(milliseconds));
+        let lines = [0, 1, 999, 1000, 1999, 2000, 3000].map(at);
+        assert_eq!(lines, [Some(0), None, None, Some(2), None, Some(1), Some(0)]);
     }
 
     #[test]

@@ -33,13 +33,13 @@ impl Directory {
         Directory { reserve, ..self }
     }
 
-    /// Returns the mount point of its disk, which was `before` at the last backup.
+    /// Returns the mount point of its disk, which was `last_mount_point` at the last backup.
     ///
     /// # Errors
     /// If the disk is not mounted.
-    pub fn mount_point(&self, before: Option<&Path>) -> anyhow::Result<PathBuf> {
+    pub fn mount_point(&self, last_mount_point: Option<&Path>) -> anyhow::Result<PathBuf> {
         let fstab = fs::read_to_string("/etc/fstab").unwrap_or_default();
-        mounts::check(&self.path, before, &fstab)
+        mounts::check(&self.path, last_mount_point, &fstab)
     }
 
     /// Removes what a crash has left, and checks that there is room for a backup of this size.

@@ -9,22 +9,24 @@ use anyhow::{anyhow, bail};
 /// Returns the mount point of the file system that has the directory.
 ///
 /// # Errors
-/// If the directory is missing, or if a mount point above it is empty: one of `fstab`, or `before`, which
-/// is that of the last backup.
+/// If the directory is missing, or if a mount point above it is empty: one of `fstab`, or that of the
+/// last backup.
 pub(super) fn check(
     directory: &Path,
-    before: Option<&Path>,
+    last_mount_point: Option<&Path>,
     fstab: &str,
 ) -> anyhow::Result<PathBuf> {
     let real = directory.canonicalize();
-    let place = real.as_deref().unwrap_or(directory);
+    let resolved = real.as_deref().unwrap_or(directory);
     let lines = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
     // A bind mount may have the device of its parent, so that it cannot be recognized.
     let fields = lines
         .filter(|line| !line.contains("bind"))
         .filter_map(|line| line.split_whitespace().nth(1));
     let listed = fields.map(|path| PathBuf::from(path.replace("\\040", " ")));
-    for expected in listed.chain(before.map(Path::to_owned)).filter(|it| place.starts_with(it)) {
+    for expected in
+        listed.chain(last_mount_point.map(Path::to_owned)).filter(|it| resolved.starts_with(it))
+    {
         if !is_mount_point(&expected) {
             bail!(
                 "no disk is mounted at {}; mount it, or give another --backup-to",
@@ -59,8 +61,8 @@ mod tests {
             "/dev/sda1 {} vfat nofail 0 0",
             usb.display().to_string().replace(' ', "\\040")
         );
-        let error = |dir: &str, before, fstab: &str| {
-            check(&usb.join(dir), before, fstab)
+        let error = |dir: &str, last_mount_point, fstab: &str| {
+            check(&usb.join(dir), last_mount_point, fstab)
                 .err()
                 .map(|error| error.to_string())
                 .unwrap_or_default()

@@ -58,11 +58,11 @@ impl Bucket {
     /// Checks that the access key may list and delete, and removes what stopped members of this cluster
     /// have left.
     pub fn prepare(&self, cluster_id: u64, now: i64) -> anyhow::Result<()> {
-        let is_left = |file: BackupFile| {
+        let is_abandoned = |file: BackupFile| {
             file.cluster_id == cluster_id && now - file.time > UNCHECKED_SECONDS_MAX
         };
         for name in unchecked(&self.objects()?) {
-            if BackupFile::parse(&name, 0).is_some_and(is_left) {
+            if BackupFile::parse(&name, 0).is_some_and(is_abandoned) {
                 self.remove_unchecked(&name)?;
             }
         }
@@ -115,12 +115,12 @@ impl Bucket {
                 }
                 _ => self.agent.run(request.body(())?),
             };
-            let (may_pass, error) = match result {
+            let (is_transient, error) = match result {
                 Ok(response) if response.status().is_success() => return Ok(response),
                 Ok(mut response) => {
                     let text = response.body_mut().read_to_string().unwrap_or_default();
                     let status = response.status();
-                    (status.is_server_error(), refusal(&status.to_string(), &text))
+                    (status.is_server_error(), response_error(&status.to_string(), &text))
                 }
                 Err(error) => {
                     let host = self.bucket.base_url().authority();
@@ -128,7 +128,7 @@ impl Bucket {
                     (true, anyhow!("no response from {host}: {reason}; check --backup-s3-endpoint"))
                 }
             };
-            if !may_pass || attempt == S3_ATTEMPTS {
+            if !is_transient || attempt == S3_ATTEMPTS {
                 return Err(error);
             }
             std::thread::sleep(S3_RETRY_PAUSE * attempt);
@@ -167,20 +167,20 @@ fn unchecked(objects: &[(String, u64)]) -> Vec<String> {
 
 const NOT_S3: &str = "the response is not one of S3; check --backup-s3-endpoint";
 
-/// AWS wants the bucket in the host's name, unless its certificate could not be valid for that. Other
-/// servers have it in the path.
+/// Puts the bucket into the host name for AWS, unless AWS's certificate would not be valid for that
+/// name. For other servers it is in the path.
 fn locate(name: &str, region: &str, endpoint: Option<String>) -> anyhow::Result<rusty_s3::Bucket> {
     let is_in_host = endpoint.is_none() && !name.contains(['.', '_']);
     let style = if is_in_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
     let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-    let wrong =
+    let invalid =
         "the endpoint of S3 is not valid; check --backup-s3-endpoint and --backup-s3-region";
-    let endpoint = format!("{}/", endpoint.trim_end_matches('/')).parse().context(wrong)?;
-    rusty_s3::Bucket::new(endpoint, style, name.to_owned(), region.to_owned()).context(wrong)
+    let endpoint = format!("{}/", endpoint.trim_end_matches('/')).parse().context(invalid)?;
+    rusty_s3::Bucket::new(endpoint, style, name.to_owned(), region.to_owned()).context(invalid)
 }
 
 /// Converts an error response of S3.
-fn refusal(status: &str, xml: &str) -> anyhow::Error {
+fn response_error(status: &str, xml: &str) -> anyhow::Error {
     let element = |name: &str| {
         let content = xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0;
         let line = content.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX);
@@ -279,7 +279,7 @@ impl Upload<'_> {
         let response = self.bucket.text(&action, action.clone().body().as_bytes())?;
         // S3 may report an error with the status 200.
         CompleteMultipartUploadResponse::parse(&response)
-            .map_err(|_| refusal("an unknown response", &response))?;
+            .map_err(|_| response_error("an unknown response", &response))?;
         Ok(self.bytes)
     }
 }
@@ -318,10 +318,10 @@ mod tests {
     fn an_error_of_s3_is_one_line_with_a_remedy() {
         let xml = "<Error><Code>ExpiredToken</Code><Message>It is\n too old.</Message></Error>";
         assert_eq!(
-            refusal("400 Bad Request", xml).to_string(),
+            response_error("400 Bad Request", xml).to_string(),
             "S3 returned ExpiredToken (It is too old); the access key is wrong or has expired: renew it"
         );
-        let full = refusal("507 Insufficient Storage", "<html>").to_string();
+        let full = response_error("507 Insufficient Storage", "<html>").to_string();
         assert!(
             full.starts_with("S3 returned 507 Insufficient Storage; free some space"),
             "{full}"

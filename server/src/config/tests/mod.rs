@@ -150,9 +150,10 @@ fn log_rotation_requires_a_single_file() {
     assert_eq!(error("--enable-log-rotation", ""), format!("1 --log-outputs: {why}"));
     let two = "--enable-log-rotation --log-outputs /log,/other";
     assert_eq!(error(two, ""), format!("2 --log-outputs: {why}"));
-    let wrong = error("--enable-log-rotation --log-outputs /log --log-rotation-config-json {", "");
+    let invalid =
+        error("--enable-log-rotation --log-outputs /log --log-rotation-config-json {", "");
     let start = "2 --log-rotation-config-json: improperly formatted log rotation config: ";
-    assert!(wrong.starts_with(start), "{wrong}");
+    assert!(invalid.starts_with(start), "{invalid}");
 }
 
 #[test]
@@ -174,12 +175,12 @@ fn tracing_options_have_the_defaults_of_etcd() {
 fn a_missing_peer_ca_causes_a_warning() {
     let own = "--name a --peer-cert-file c --peer-key-file k --initial-advertise-peer-urls https://a:1 \
                --initial-cluster a=https://a:1";
-    let said = |args: &str| {
+    let warns = |args: &str| {
         config(args, "").warnings.iter().any(|it| it.contains("without --peer-trusted-ca-file"))
     };
-    assert!(!said(own), "it is alone");
-    assert!(said(&format!("{own},b=https://b:1")));
-    assert!(!said(&format!("{own},b=https://b:1 --peer-trusted-ca-file ca")));
+    assert!(!warns(own), "it is alone");
+    assert!(warns(&format!("{own},b=https://b:1")));
+    assert!(!warns(&format!("{own},b=https://b:1 --peer-trusted-ca-file ca")));
 }
 
 /// A URL to listen on may lack the host and then means all addresses of the machine. Other URLs

@@ -109,9 +109,11 @@ impl<'a> Message<'a> {
 /// for which the member does not wait when it stops.
 pub(super) async fn send(config: &NotifyConfig, message: &Message<'_>) -> Result<(), String> {
     let request = message.request(config).map_err(|error| error.to_string())?;
-    let (done, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("kvd-notify".into());
-    thread.spawn(move || drop(done.send(post(request)))).map_err(|error| error.to_string())?;
+    let (result_sender, result) = oneshot::channel();
+    let builder = std::thread::Builder::new().name("kvd-notify".into());
+    builder
+        .spawn(move || drop(result_sender.send(post(request))))
+        .map_err(|error| error.to_string())?;
     result.await.map_err(|error| error.to_string())?
 }
 

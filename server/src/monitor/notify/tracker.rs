@@ -47,7 +47,7 @@ impl Tracker {
         let is_over = |last: &&SentNotification| {
             last.is_open && !problems.contains_key(&last.topic) && survey.has_data_for(&last.topic)
         };
-        let mut changes: Vec<Change> = sent.iter().filter(is_over).map(end_of).collect();
+        let mut changes: Vec<Change> = sent.iter().filter(is_over).map(resolution_of).collect();
         for (topic, finding) in problems {
             let last = sent.iter().find(|last| last.topic == topic);
             if last.is_none_or(|last| !last.is_open || finding.severity < last.severity) {
@@ -67,14 +67,15 @@ impl Tracker {
             let key = (after.topic.clone(), after.is_open);
             let since = before.get(&key).copied().unwrap_or(now);
             self.since.insert(key, since);
-            let is_long = after.is_open && after.topic.name == Topic::AWAY;
-            now - since >= if is_long { self.delay } else { self.delay / SHORT_DELAY_DIVISOR }
+            let needs_full_delay = after.is_open && after.topic.name == Topic::AWAY;
+            now - since
+                >= if needs_full_delay { self.delay } else { self.delay / SHORT_DELAY_DIVISOR }
         });
         changes
     }
 }
 
-fn end_of(last: &SentNotification) -> Change {
+fn resolution_of(last: &SentNotification) -> Change {
     let after = SentNotification { number: last.number + 1, is_open: false, ..last.clone() };
     Change { finding: None, after }
 }

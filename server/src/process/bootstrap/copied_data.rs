@@ -31,9 +31,10 @@ pub fn check_not_copied(
         advertised.iter().filter(|url| !listed.peer_urls.contains(&url.to_string())).cloned(),
     );
     // This process does not respond yet, so any response is from another one.
-    let asked = query_members(urls, limits::BOOTSTRAP_TIMEOUT, transport, Some(own))?;
+    let responses = query_members(urls, limits::BOOTSTRAP_TIMEOUT, transport, Some(own))?;
     let is_same = |process: &Process| process.member_id == own.member_id;
-    let original = asked.answers.iter().find(|answer| answer.process.as_ref().is_some_and(is_same));
+    let original =
+        responses.answers.iter().find(|answer| answer.process.as_ref().is_some_and(is_same));
     let (name, id) = (&listed.name, own.member_id);
     if let Some(original) = original {
         let why = format!(
@@ -66,8 +67,8 @@ pub async fn reaches_this_process(
     connector: Arc<Connector>,
 ) -> bool {
     for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let question = members(url, connector.clone(), Some(own));
-        let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, question).await;
+        let query = members(url, connector.clone(), Some(own));
+        let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, query).await;
         if answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.process == Some(own))) {
             return true;
         }

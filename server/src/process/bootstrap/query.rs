@@ -43,7 +43,7 @@ pub struct PeerAnswers {
     pub failed: Vec<String>,
 }
 
-/// Queries all URLs at the same time, and waits for all responses, but not longer than `within`.
+/// Queries all URLs at the same time, and waits for all responses, but not longer than `timeout`.
 ///
 /// Founders that start together query each other, and none can respond before its own query has
 /// ended. So connections to this member's listeners are closed at once meanwhile.
@@ -51,7 +51,7 @@ pub struct PeerAnswers {
 /// `own` is sent to the members, if this process is a member already.
 pub fn query_members(
     urls: Vec<Url>,
-    within: Duration,
+    timeout: Duration,
     transport: PeerTransport<'_>,
     own: Option<Process>,
 ) -> anyhow::Result<PeerAnswers> {
@@ -63,18 +63,18 @@ pub fn query_members(
         for listener in transport.listeners {
             tokio::spawn(close_connections(listener.share()?));
         }
-        let questions: Vec<_> = urls
+        let queries: Vec<_> = urls
             .into_iter()
             .map(|url| {
-                let question = members(url.clone(), transport.connector.clone(), own);
-                (url, tokio::spawn(tokio::time::timeout(within, question)))
+                let query = members(url.clone(), transport.connector.clone(), own);
+                (url, tokio::spawn(tokio::time::timeout(timeout, query)))
             })
             .collect();
-        for (url, question) in questions {
-            match question.await {
+        for (url, query) in queries {
+            match query.await {
                 Ok(Ok(Ok(answer))) => results.answers.push(answer),
                 Ok(Ok(Err(error))) => results.failed.push(format!("{url}: {error:#}")),
-                Ok(Err(_)) => results.failed.push(format!("{url}: no answer within {within:?}")),
+                Ok(Err(_)) => results.failed.push(format!("{url}: no answer within {timeout:?}")),
                 Err(error) => results.failed.push(format!("{url}: {error}")),
             }
         }

@@ -36,7 +36,7 @@ fn no_peers() -> PeerTransport<'static> {
     PeerTransport { listeners: &[], connector: &CONNECTOR }
 }
 
-fn refused<T: std::fmt::Debug>(result: anyhow::Result<T>) -> String {
+fn error_text<T: std::fmt::Debug>(result: anyhow::Result<T>) -> String {
     format!("{:#}", result.unwrap_err())
 }
 
@@ -58,7 +58,7 @@ fn answer(from: &str, cluster_id: u64, members: Vec<ListedMember>) -> MemberAnsw
     }
 }
 
-fn asked(answers: Vec<MemberAnswer>) -> PeerAnswers {
+fn peer_answers(answers: Vec<MemberAnswer>) -> PeerAnswers {
     PeerAnswers { answers, failed: Vec::new() }
 }
 
@@ -130,7 +130,7 @@ fn errors_explain_an_invalid_initial_cluster() {
              members as `kvctl member add` prints them",
         ),
     ] {
-        assert_eq!(refused(origin(&config("a", A, flags), None, false, no_peers())), want);
+        assert_eq!(error_text(origin(&config("a", A, flags), None, false, no_peers())), want);
     }
 }
 
@@ -179,12 +179,12 @@ fn a_restarted_member_keeps_its_id() {
 
 #[test]
 fn only_initial_members_repeat_an_interrupted_bootstrap() {
-    let whole = initial_origin(&founder("a", A)).unwrap();
-    let again = origin(&founder("a", A), Some(whole.identity), false, no_peers()).unwrap();
-    assert_eq!(again, whole);
+    let initial = initial_origin(&founder("a", A)).unwrap();
+    let repeated = origin(&founder("a", A), Some(initial.identity), false, no_peers()).unwrap();
+    assert_eq!(repeated, initial);
     let flags = format!("--initial-cluster {} --initial-cluster-state existing", list());
     let joiner = config("a", A, &flags);
-    assert_eq!(origin(&joiner, Some(whole.identity), false, no_peers()).unwrap().founders, None);
+    assert_eq!(origin(&joiner, Some(initial.identity), false, no_peers()).unwrap().founders, None);
     let other = Identity { cluster_id: 1, member_id: 2 };
     assert_eq!(origin(&founder("a", A), Some(other), false, no_peers()).unwrap().founders, None);
 }
@@ -194,7 +194,7 @@ fn an_initial_member_must_be_unknown_to_running_members() {
     let config = founder("a", A);
     let own = initial_origin(&config).unwrap().identity;
     let Identity { cluster_id, member_id } = own;
-    let check = |answers| check_unknown(&config, own, &asked(answers));
+    let check = |answers| check_unknown(&config, own, &peer_answers(answers));
     let add = "add it (kvctl member add a --peer-urls=http://127.0.0.1:11) and start it with an \
                empty data directory and --initial-cluster-state=existing";
 
@@ -204,7 +204,7 @@ fn an_initial_member_must_be_unknown_to_running_members() {
     let with = |member| [vec![member], others()].concat();
     check(vec![answer(B, cluster_id, with(listed(member_id, A)))]).unwrap();
 
-    let text = refused(check(vec![answer(B, cluster_id, with(started(listed(member_id, A))))]));
+    let text = error_text(check(vec![answer(B, cluster_id, with(started(listed(member_id, A))))]));
     assert_eq!(
         text,
         format!(
@@ -212,7 +212,7 @@ fn an_initial_member_must_be_unknown_to_running_members() {
              is lost; remove it (kvctl member remove {member_id:x}), then {add}"
         )
     );
-    let text = refused(check(vec![answer(B, cluster_id, others())]));
+    let text = error_text(check(vec![answer(B, cluster_id, others())]));
     assert_eq!(
         text,
         format!(
@@ -220,7 +220,7 @@ fn an_initial_member_must_be_unknown_to_running_members() {
              it, so it was removed; {add}"
         )
     );
-    let text = refused(check(vec![answer(B, 0xabc, vec![])]));
+    let text = error_text(check(vec![answer(B, 0xabc, vec![])]));
     assert_eq!(
         text,
         format!(
@@ -231,7 +231,7 @@ fn an_initial_member_must_be_unknown_to_running_members() {
     );
     // It was added, to that cluster or in place of a founder, and only the option for the state is wrong.
     for cluster in [0xabc, cluster_id] {
-        let text = refused(check(vec![answer(B, cluster, with(listed(9, A)))]));
+        let text = error_text(check(vec![answer(B, cluster, with(listed(9, A)))]));
         assert_eq!(
             text,
             format!(
@@ -246,7 +246,7 @@ fn an_initial_member_must_be_unknown_to_running_members() {
 fn a_joining_member_gets_its_id_from_the_cluster() {
     let flags = format!("--initial-cluster {} --initial-cluster-state existing", list());
     let config = config("c", C, &flags);
-    let joined = |answers| join(&config, &asked(answers));
+    let joined = |answers| join(&config, &peer_answers(answers));
     let two = || vec![started(listed(1, A)), started(listed(2, B))];
     let three = || [two(), vec![listed(3, "http://localhost:13")]].concat();
     let identity = Identity { cluster_id: 0xc, member_id: 3 };
@@ -255,20 +255,20 @@ fn a_joining_member_gets_its_id_from_the_cluster() {
     // One member that lists it is enough.
     assert_eq!(joined(vec![answer(A, 0xc, two()), answer(B, 0xc, three())]).unwrap(), identity);
 
-    let text = refused(joined(vec![answer(A, 0xc, two())]));
+    let text = error_text(joined(vec![answer(A, 0xc, two())]));
     assert!(text.contains("\"c\" with the URLs http://127.0.0.1:13 is not a member of cluster c"));
     assert!(text.contains("kvctl member add c --peer-urls=http://127.0.0.1:13"), "{text}");
 
     let four = [three(), vec![listed(4, "http://127.0.0.1:14")]].concat();
-    let text = refused(joined(vec![answer(A, 0xc, four)]));
+    let text = error_text(joined(vec![answer(A, 0xc, four)]));
     assert!(text.contains("no member with the URLs http://127.0.0.1:14 of member 4"), "{text}");
 
     let without_b = vec![started(listed(1, A)), listed(3, C)];
-    let text = refused(joined(vec![answer(A, 0xc, without_b)]));
+    let text = error_text(joined(vec![answer(A, 0xc, without_b)]));
     assert!(text.contains("lists 3 members, but http://127.0.0.1:11 lists 2"), "{text}");
 
     let known = [two(), vec![started(listed(3, C))]].concat();
-    let text = refused(joined(vec![answer(A, 0xc, known)]));
+    let text = error_text(joined(vec![answer(A, 0xc, known)]));
     assert!(text.contains("member 3 has already been bootstrapped"), "{text}");
 
     // A member that lags lists the replaced one, or has not seen this one start.
@@ -279,17 +279,17 @@ fn a_joining_member_gets_its_id_from_the_cluster() {
     };
     let replaced = with_third(|third| ListedMember { id: 9, ..started(third) });
     assert_eq!(joined(vec![replaced, answer(B, 0xc, three())]).unwrap().member_id, 3);
-    let text = refused(joined(vec![answer(B, 0xc, three()), with_third(started)]));
+    let text = error_text(joined(vec![answer(B, 0xc, three()), with_third(started)]));
     assert!(text.contains(&format!("3 has already been bootstrapped, according to {A}")), "{text}");
 
-    let text = refused(joined(vec![answer(A, 0xc, three()), answer(B, 0xd, three())]));
+    let text = error_text(joined(vec![answer(A, 0xc, three()), answer(B, 0xd, three())]));
     assert!(text.contains("of cluster c, but http://127.0.0.1:12 of cluster d"), "{text}");
 
     let etcd = MemberAnswer { is_kvd: false, ..answer(A, 0xc, three()) };
-    assert!(refused(joined(vec![etcd])).contains("is not a kvd"));
+    assert!(error_text(joined(vec![etcd])).contains("is not a kvd"));
 
-    let silent = vec![format!("{A}: connection refused")];
-    let nobody = PeerAnswers { answers: vec![answer(B, 0xc, vec![])], failed: silent };
-    let text = refused(join(&config, &nobody));
+    let failed = vec![format!("{A}: connection refused")];
+    let no_member_list = PeerAnswers { answers: vec![answer(B, 0xc, vec![])], failed };
+    let text = error_text(join(&config, &no_member_list));
     assert!(text.contains("(http://127.0.0.1:11: connection refused)"), "{text}");
 }

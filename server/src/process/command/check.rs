@@ -17,10 +17,10 @@ pub(super) struct Findings {
 }
 
 pub(super) fn report(settings: Settings, output: Output) -> Report {
-    let (rest, mut findings) = examine(&settings);
-    if let Some(UsableSettings { settings, config, excluded_options: left_out }) = rest {
+    let (usable, mut findings) = examine(&settings);
+    if let Some(UsableSettings { settings, config, excluded_options }) = usable {
         let mut found = preflight::run_checks(&settings, &config);
-        found.problems.retain(|problem| !mentions_any(problem, &left_out));
+        found.problems.retain(|problem| !mentions_any(problem, &excluded_options));
         findings.problems.append(&mut found.problems);
         findings.warnings.append(&mut found.warnings);
         findings.notes.append(&mut found.notes);
@@ -46,30 +46,27 @@ pub(super) struct UsableSettings {
 pub(super) fn examine(settings: &Settings) -> (Option<UsableSettings>, Findings) {
     let mut findings = Findings { problems: settings.problems.clone(), ..Findings::default() };
     let mut settings = settings.clone();
-    let mut left_out: Vec<&'static str> = Vec::new();
+    let mut excluded_options: Vec<&'static str> = Vec::new();
     loop {
         let error = match build::build(settings.clone()) {
             Ok(config) => {
                 findings.warnings.clone_from(&config.warnings);
                 findings.notes.clone_from(&config.notes);
-                return (
-                    Some(UsableSettings { settings, config, excluded_options: left_out }),
-                    findings,
-                );
+                return (Some(UsableSettings { settings, config, excluded_options }), findings);
             }
             Err(error) => error,
         };
-        let culprits = settings.options_at_fault(&error);
+        let at_fault = settings.options_at_fault(&error);
         // An error that is only a consequence of an option that was left out is not reported.
-        if !mentions_any(&error, &left_out) {
+        if !mentions_any(&error, &excluded_options) {
             findings.problems.push(error);
         }
-        if culprits.is_empty() {
+        if at_fault.is_empty() {
             return (None, findings);
         }
-        for name in culprits {
+        for name in at_fault {
             settings.remove_given(name);
-            left_out.push(name);
+            excluded_options.push(name);
         }
     }
 }

@@ -152,7 +152,7 @@ struct CommandOptions {
 
 impl CommandOptions {
     fn read(command: Command, args: &[String]) -> Result<CommandOptions, Error> {
-        let mut asked =
+        let mut options =
             CommandOptions { output: Output::Text, given: false, server_args: Vec::new() };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
@@ -163,15 +163,15 @@ impl CommandOptions {
             match name {
                 "--output" | "-output" | "-o" => {
                     let value = value.or_else(|| args.next().map(String::as_str));
-                    asked.output = output(command, value.unwrap_or_default())?;
+                    options.output = output(command, value.unwrap_or_default())?;
                 }
                 "--given" | "-given" if command == Command::Show && value.is_none() => {
-                    asked.given = true;
+                    options.given = true;
                 }
-                _ => asked.server_args.push(arg.clone()),
+                _ => options.server_args.push(arg.clone()),
             }
         }
-        Ok(asked)
+        Ok(options)
     }
 }
 

@@ -147,8 +147,8 @@ fn as_json(rows: &[OptionRow<'_>]) -> String {
     format!("{:#}\n", json!({ "options": rows }))
 }
 
-/// Prints a config file with the same settings, for a reader with their origins as comments.
-fn as_yaml(rows: &[OptionRow<'_>], is_for_reader: bool) -> String {
+/// Returns the rows as a config file. With `with_comments`, each line names the origin of its value.
+fn as_yaml(rows: &[OptionRow<'_>], with_comments: bool) -> String {
     let mut out = String::new();
     // The keys of one section must be next to each other in the file, even where the table has them
     // in different places.
@@ -162,7 +162,7 @@ fn as_yaml(rows: &[OptionRow<'_>], is_for_reader: bool) -> String {
             let _ = writeln!(out, "# {}", group.title);
         }
         for row in plain {
-            write_key(row, row.option.key, 0, is_for_reader, &mut out);
+            write_key(row, row.option.key, 0, with_comments, &mut out);
         }
     }
     for row in rows.iter().filter(|row| is_written(row)) {
@@ -182,7 +182,7 @@ fn as_yaml(rows: &[OptionRow<'_>], is_for_reader: bool) -> String {
         }
         for row in rows {
             if let Some((_, key)) = row.option.key.rsplit_once('.').filter(|(s, _)| *s == section) {
-                write_key(row, key, path.len(), is_for_reader, &mut out);
+                write_key(row, key, path.len(), with_comments, &mut out);
             }
         }
         open = path;
@@ -196,13 +196,13 @@ fn is_written(row: &OptionRow<'_>) -> bool {
     row.option.name != "config-file" && !row.value.is_empty()
 }
 
-fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, is_for_reader: bool, out: &mut String) {
+fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, with_comments: bool, out: &mut String) {
     if !is_written(row) {
         return;
     }
     let indent = "  ".repeat(depth);
     // Written as a comment: a config file with the mask would use it as the value.
-    let hidden = if row.value == MASK { "# " } else { "" };
+    let comment_prefix = if row.value == MASK { "# " } else { "" };
     let remark = row.remark().map(|remark| format!(", {remark}")).unwrap_or_default();
     let value = match row.option.kind {
         Kind::Bool => value::boolean(&row.value).map_or(quoted(&row.value), |on| on.to_string()),
@@ -214,8 +214,8 @@ fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, is_for_reader: bool, 
         }
         _ => quoted(&row.value),
     };
-    let _ = match is_for_reader {
-        true => writeln!(out, "{indent}{hidden}{key}: {value}  # {}{remark}", row.origin()),
+    let _ = match with_comments {
+        true => writeln!(out, "{indent}{comment_prefix}{key}: {value}  # {}{remark}", row.origin()),
         false => writeln!(out, "{indent}{key}: {value}"),
     };
 }

@@ -28,18 +28,17 @@ pub fn check(config: &Config, discovery: &Discovery) -> anyhow::Result<()> {
 }
 
 /// Returns the configuration with the members that the discovery finds, if this member needs them.
-/// `known` is true if the member has an identity, `begun` if its log has entries.
 ///
 /// # Errors
 /// The lookup that failed, with the reason and a remedy.
 pub fn with_members<'a>(
     config: &'a Config,
-    known: bool,
-    begun: bool,
+    has_identity: bool,
+    has_entries: bool,
     connector: &Connector,
 ) -> anyhow::Result<Cow<'a, Config>> {
     let Some(discovery) = &config.discovery else { return Ok(Cow::Borrowed(config)) };
-    if begun || (known && config.initial_cluster_state == ClusterState::Existing) {
+    if has_entries || (has_identity && config.initial_cluster_state == ClusterState::Existing) {
         let option = discovery.option();
         tracing::info!("{option} is ignored: the member has been initialized already");
         return Ok(Cow::Borrowed(config));
@@ -74,8 +73,8 @@ fn listed_urls(config: &Config) -> Vec<Url> {
 /// Requires certificates for the domain instead of the hosts, if any public authority may have signed
 /// them. Forged records then cannot lead to hosts of another domain.
 fn expect_domain(config: &Config, dns: &DnsDiscovery, connector: &Connector) {
-    let urls = |member: &InitialMember| member.peer_urls.iter().any(Url::is_tls);
-    if config.peer_tls.trusted_ca.is_none() && config.initial_cluster.iter().any(urls) {
+    let uses_tls = |member: &InitialMember| member.peer_urls.iter().any(Url::is_tls);
+    if config.peer_tls.trusted_ca.is_none() && config.initial_cluster.iter().any(uses_tls) {
         connector.expect_name(dns.domain.trim_end_matches('.'));
     }
 }

@@ -127,7 +127,7 @@ impl Registry<'_> {
         }
     }
 
-    /// Reads the list, again and again if the service does not answer.
+    /// Reads the list. Retries until the service responds.
     ///
     /// # Errors
     /// If the operator has not prepared the list, or if it has no place for this member.

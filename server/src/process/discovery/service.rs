@@ -75,17 +75,17 @@ impl<'a> Service<'a> {
     pub async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let session = self.session().await?;
         let mut client = KvClient::new(session.channel.clone());
-        let answer = client.range(session.request(request));
-        let answer = timeout(self.options.request_timeout, answer).await;
-        self.checked(&session, answer.unwrap_or_else(|_| Err(timed_out())))
+        let response = client.range(session.request(request));
+        let response = timeout(self.options.request_timeout, response).await;
+        self.check_response(&session, response.unwrap_or_else(|_| Err(timed_out())))
     }
 
     pub async fn put(&mut self, request: PutRequest) -> Result<(), Error> {
         let session = self.session().await?;
         let mut client = KvClient::new(session.channel.clone());
-        let answer = client.put(session.request(request));
-        let answer = timeout(self.options.request_timeout, answer).await;
-        self.checked(&session, answer.unwrap_or_else(|_| Err(timed_out()))).map(drop)
+        let response = client.put(session.request(request));
+        let response = timeout(self.options.request_timeout, response).await;
+        self.check_response(&session, response.unwrap_or_else(|_| Err(timed_out()))).map(drop)
     }
 
     /// Waits until a key with this prefix changes at or after a revision, without a time limit.
@@ -114,16 +114,16 @@ impl<'a> Service<'a> {
             Err(Status::unavailable("the watch has ended"))
         };
         let changed = watch.await;
-        self.checked(&session, changed)
+        self.check_response(&session, changed)
     }
 
     /// Returns the answer. After an error, the next request goes to another endpoint.
-    fn checked<T>(
+    fn check_response<T>(
         &mut self,
         session: &Session,
-        answer: Result<tonic::Response<T>, Status>,
+        response: Result<tonic::Response<T>, Status>,
     ) -> Result<T, Error> {
-        answer.map(tonic::Response::into_inner).map_err(|status| {
+        response.map(tonic::Response::into_inner).map_err(|status| {
             self.session = None;
             let text = format!("{}: {}", session.endpoint, status.message());
             let is_permanent = matches!(status.code(), Code::PermissionDenied);
@@ -179,9 +179,9 @@ async fn authenticate(
 ) -> Result<Option<MetadataValue<Ascii>>, Error> {
     let request =
         AuthenticateRequest { name: login.user.clone(), password: login.password.clone() };
-    let answer = AuthClient::new(session.channel.clone()).authenticate(request).await;
-    match answer {
-        Ok(answer) => answer
+    let response = AuthClient::new(session.channel.clone()).authenticate(request).await;
+    match response {
+        Ok(response) => response
             .into_inner()
             .token
             .parse()

@@ -17,7 +17,7 @@ use crate::config::{Location, S3Options};
 const LOCAL_COPY: &str = "restoring.db";
 
 /// Remedy for a damaged backup.
-pub(super) const OLDER: &str = "--time chooses an older backup";
+pub(super) const OLDER_BACKUP_HINT: &str = "--time chooses an older backup";
 
 /// One backup or snapshot file.
 pub(super) struct BackupSource {
@@ -48,7 +48,8 @@ impl Drop for LocalFile {
 impl BackupSource {
     /// Returns the file that `from` names, or the newest backup there that is not after `time`.
     pub(super) fn find(from: &Location, time: Option<i64>, s3: &S3Options) -> anyhow::Result<Self> {
-        let only_many = || format!("--time chooses among several backups; {from} is a file");
+        let time_needs_directory =
+            || format!("--time chooses among several backups; {from} is a file");
         match from {
             Location::Directory(path) => {
                 let metadata = path.metadata().with_context(|| format!("cannot open {from}"))?;
@@ -56,13 +57,13 @@ impl BackupSource {
                     let file = choose(&Directory::new(path.clone()), from, time)?;
                     return Ok(Self::local(path.join(file.name()), file.bytes));
                 }
-                ensure!(time.is_none(), only_many());
+                ensure!(time.is_none(), time_needs_directory());
                 Ok(Self::local(path.clone(), metadata.len()))
             }
             Location::S3 { bucket, prefix } => {
                 let (parent, last) = prefix.rsplit_once('/').unwrap_or(("", prefix));
                 let is_file = BackupFile::parse(last, 0).is_some();
-                ensure!(!is_file || time.is_none(), only_many());
+                ensure!(!is_file || time.is_none(), time_needs_directory());
                 let target = Bucket::new(bucket, if is_file { parent } else { prefix }, s3)?;
                 let (file, shown) = if is_file {
                     let file = target.list()?.into_iter().find(|file| file.name() == last);
@@ -114,7 +115,7 @@ impl BackupSource {
         let copied = io::copy(&mut content, &mut file).and_then(|_| io::Write::flush(&mut file));
         copied.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof if is_encrypted => {
-                anyhow!("{} is damaged, and nothing was changed; {OLDER}", self.shown)
+                anyhow!("{} is damaged, and nothing was changed; {OLDER_BACKUP_HINT}", self.shown)
             }
             _ => anyhow!("cannot copy {}: {error}; nothing was changed", self.shown),
         })?;
@@ -140,7 +141,7 @@ fn decrypt(content: Box<dyn Read>, identity: &Path) -> anyhow::Result<Box<dyn Re
         Err(DecryptError::NoMatchingKeys) => Err(anyhow!(
             "the backup is not encrypted for the key in {shown}; give the secret key of a public key in --backup-encrypt-to"
         )),
-        Err(error) => Err(anyhow!("cannot decrypt the backup: {error}; {OLDER}")),
+        Err(error) => Err(anyhow!("cannot decrypt the backup: {error}; {OLDER_BACKUP_HINT}")),
     }
 }
 
@@ -165,7 +166,7 @@ fn choose(target: &dyn Target, from: &Location, time: Option<i64>) -> anyhow::Re
         highest.name()
     );
     if all.iter().any(|file| file.cluster_id != chosen.cluster_id) {
-        super::say(&format!(
+        super::print_line(&format!(
             "{from} has backups of several clusters. This one is of {:x}.",
             chosen.cluster_id
         ));

@@ -100,14 +100,14 @@ pub(super) fn own_address(arguments: &Arguments, machine: &Machine) -> anyhow::R
 fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
     let members = if machine.is_service_active() {
         let old = member_settings::check(&machine.previous)?;
-        let (listened, connector) = (&old.listen_peer_urls[0], Connector::new(&old.peer_tls)?);
+        let (listen_url, connector) = (&old.listen_peer_urls[0], Connector::new(&old.peer_tls)?);
         // By its address, because a small system may not resolve `localhost`.
-        let scheme = if listened.is_tls() { "https" } else { "http" };
-        let local = listened.listen_address().map(|it| Url::parse(&format!("{scheme}://{it}")));
-        let url = local.and_then(Result::ok).unwrap_or(listened.clone());
-        let question = bootstrap::members(url, Arc::new(connector), None);
-        let answer = runtime()?
-            .block_on(async { tokio::time::timeout(limits::JOIN_TIMEOUT, question).await });
+        let scheme = if listen_url.is_tls() { "https" } else { "http" };
+        let local = listen_url.listen_address().map(|it| Url::parse(&format!("{scheme}://{it}")));
+        let url = local.and_then(Result::ok).unwrap_or(listen_url.clone());
+        let query = bootstrap::members(url, Arc::new(connector), None);
+        let answer =
+            runtime()?.block_on(async { tokio::time::timeout(limits::JOIN_TIMEOUT, query).await });
         answer?
             .context("cannot ask the member for its cluster; stop kvd.service first")?
             .members

@@ -14,7 +14,7 @@ use super::address::{self, Address};
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
-use super::{TWO_MEMBERS, instructions, quoted, say};
+use super::{TWO_MEMBERS, instructions, print_line, quoted};
 use crate::config::Error;
 use crate::config::options;
 use crate::config::settings::Settings;
@@ -47,7 +47,7 @@ pub(super) fn run(
         peer_url: config.initial_advertise_peer_urls[0].to_string(),
         data: machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member }),
     };
-    let admission = runtime.block_on(ask_until_admitted(machine, member, &token, request))?;
+    let admission = runtime.block_on(request_admission(machine, member, &token, request))?;
     drop(runtime);
 
     machine.stop_service()?;
@@ -60,7 +60,7 @@ pub(super) fn run(
     {
         set(&mut settings, "auto-replace", format!("{delay:?}"));
     }
-    take_over(&mut settings, &admission.settings);
+    inherit_settings(&mut settings, &admission.settings);
     if let Some(old) = admission.replaces {
         set(&mut settings, "replace-member", format!("{old:x}"));
     }
@@ -77,7 +77,7 @@ pub(super) fn run(
 
 /// Sets the options that the cluster has sent, unless this machine has its own quota, or its own target for
 /// backups or notifications.
-fn take_over(settings: &mut Settings, sent: &BTreeMap<String, String>) {
+fn inherit_settings(settings: &mut Settings, sent: &BTreeMap<String, String>) {
     const QUOTA: &str = "quota-backend-bytes";
     if let Some(bytes) = sent.get(QUOTA).filter(|_| settings.given(QUOTA).is_none()) {
         set(settings, QUOTA, bytes);
@@ -95,9 +95,11 @@ fn take_over(settings: &mut Settings, sent: &BTreeMap<String, String>) {
         }
         match sent.get(target).filter(|_| !has_own) {
             Some(_) if target == "notify" => {
-                say("Like the other member, this one sends notifications.")
+                print_line("Like the other member, this one sends notifications.")
             }
-            Some(place) => say(&format!("Like the old member, this one makes backups in {place}.")),
+            Some(place) => {
+                print_line(&format!("Like the old member, this one makes backups in {place}."))
+            }
             None => {}
         }
     }
@@ -118,8 +120,10 @@ fn read_token(arguments: &Arguments) -> anyhow::Result<Token> {
     let (origin, text) = match (&arguments.token, &arguments.token_file) {
         (_, Some(file)) => {
             // `kvd init` may have been started at the same time.
-            let mut waiting = Waiting::default();
-            while !file.exists() && waiting.goes_on(&format!("{} does not exist", file.display())) {
+            let mut waiting = WaitReporter::default();
+            while !file.exists()
+                && waiting.should_continue(&format!("{} does not exist", file.display()))
+            {
                 std::thread::sleep(RETRY_PAUSE);
             }
             let text = text::read(file).with_context(|| {
@@ -155,14 +159,14 @@ async fn own_address(member: &Address) -> anyhow::Result<Address> {
     Ok(Address::of_ip(ip, None))
 }
 
-/// A wait for something that may not happen. Reports each reason once.
+/// Prints the reason for a wait whenever it changes, and limits the time of the wait.
 #[derive(Default)]
-struct Waiting {
+struct WaitReporter {
     since: Option<Instant>,
     reason: String,
 }
 
-impl Waiting {
+impl WaitReporter {
     fn report(&mut self, reason: &str) {
         if self.reason != reason {
             reason.clone_into(&mut self.reason);
@@ -172,24 +176,27 @@ impl Waiting {
     }
 
     /// Returns false once the wait has lasted too long.
-    fn goes_on(&mut self, reason: &str) -> bool {
+    fn should_continue(&mut self, reason: &str) -> bool {
         self.report(reason);
         self.since.get_or_insert_with(Instant::now).elapsed() < limits::JOIN_CONNECT_TIMEOUT
     }
 }
 
-/// Asks for as long as the cluster says that this machine has to wait.
-async fn ask_until_admitted(
+/// Repeats the request until the cluster admits or refuses this machine, or does not respond.
+async fn request_admission(
     machine: &Machine,
     member: &Address,
     token: &Token,
     mut request: JoinRequest,
 ) -> anyhow::Result<Admission> {
-    let (places, mut waiting) = (resolve(member).await?, Waiting::default());
+    let (addresses, mut waiting) = (resolve(member).await?, WaitReporter::default());
     let data = quoted(&machine.data_dir.join("member"));
     loop {
-        let answer =
-            tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, ask(&places, token, &request)).await;
+        let answer = tokio::time::timeout(
+            limits::JOIN_CONNECT_TIMEOUT,
+            send_request(&addresses, token, &request),
+        )
+        .await;
         match answer.unwrap_or_else(|timeout| Err(HandshakeError::Io(timeout.into()))) {
             Ok(JoinResponse::Admitted(admission)) => return Ok(admission),
             Ok(JoinResponse::UseToken(token)) => request.token = token,
@@ -222,7 +229,7 @@ async fn ask_until_admitted(
             ),
             Err(HandshakeError::Io(error)) => {
                 let why = format!("no response from {member}: {}", text::without_errno(&error));
-                if !waiting.goes_on(&why) {
+                if !waiting.should_continue(&why) {
                     return Err(anyhow!(
                         "{why}; check that kvd init has run there, and the address"
                     ));
@@ -233,12 +240,12 @@ async fn ask_until_admitted(
     }
 }
 
-pub(super) async fn ask(
-    places: &[SocketAddr],
+pub(super) async fn send_request(
+    addresses: &[SocketAddr],
     token: &Token,
     request: &JoinRequest,
 ) -> Result<JoinResponse, HandshakeError> {
-    let stream = TcpStream::connect(places).await.map_err(HandshakeError::Io)?;
+    let stream = TcpStream::connect(addresses).await.map_err(HandshakeError::Io)?;
     let mut stream = joining::connect(stream, token.authority).await?;
     messages::send(&mut stream, request).await.map_err(HandshakeError::Io)?;
     messages::receive(&mut stream).await.map_err(HandshakeError::Io)
@@ -254,7 +261,7 @@ fn move_old_data(machine: &Machine) -> anyhow::Result<()> {
         let log = from.join("wal").canonicalize()?;
         let moved = move_files(&log, &log.join(&name));
         moved.with_context(|| format!("cannot move the log in {}", log.display()))?;
-        say(&format!("The log of the old member is in {}.", quoted(&log.join(&name))));
+        print_line(&format!("The log of the old member is in {}.", quoted(&log.join(&name))));
     }
     machine.move_data_aside(&name)
 }

@@ -132,8 +132,9 @@ impl Machine {
             let cause = cause(error).unwrap_or_default();
             bail!("{cause}; stop the program that has the port, or give another --address");
         }
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.data_dir);
-        made.with_context(|| format!("cannot create {}; give --data-dir", self.data_dir.display()))
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.data_dir);
+        created
+            .with_context(|| format!("cannot create {}; give --data-dir", self.data_dir.display()))
     }
 
     /// Writes the config file. The service then has no other settings.
@@ -171,7 +172,7 @@ impl Machine {
     pub(super) fn move_data_aside(&self, name: &str) -> anyhow::Result<()> {
         let (from, to) = (self.data_dir.join("member"), self.data_dir.join(name));
         fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
-        super::say(&format!(
+        super::print_line(&format!(
             "The data of the old member is in {}. kvd does not use it.",
             quoted(&to)
         ));
@@ -189,10 +190,10 @@ impl Machine {
                 systemctl(&["enable", "kvd"]).and_then(|_| systemctl(&["restart", "kvd"]));
             started
                 .context("the member is set up, but does not start; journalctl -u kvd says why")?;
-            super::say(report);
+            super::print_line(report);
             return Ok(());
         }
-        super::say(report);
+        super::print_line(report);
         let program = std::env::current_exe().context("cannot find the file of this program")?;
         let error = Command::new(&program).arg("--config-file").arg(&self.config_file).exec();
         Err(error).with_context(|| format!("cannot run {}", program.display()))
@@ -222,7 +223,7 @@ fn system_data_dir(
 fn keep_copy(file: &Path) -> anyhow::Result<()> {
     let copy = file.with_added_extension(COPY_EXTENSION);
     fs::copy(file, &copy).with_context(|| format!("cannot write {}", copy.display()))?;
-    super::say(&format!(
+    super::print_line(&format!(
         "{} is rewritten; its old content is in {}.",
         file.display(),
         copy.display()

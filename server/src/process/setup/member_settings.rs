@@ -27,7 +27,7 @@ const CERTIFICATE_FILES: [(&str, &str); 8] = [
 ];
 
 /// Options that describe how the member was first started.
-const OF_THE_FIRST_START: [&str; 4] =
+const BOOTSTRAP_OPTIONS: [&str; 4] =
     ["initial-cluster", "initial-cluster-state", "replace-member", "force-new-cluster"];
 
 pub(super) fn set(settings: &mut Settings, name: &str, text: impl Into<String>) {
@@ -43,8 +43,8 @@ pub(super) fn previous_address(machine: &Machine) -> Option<Address> {
     Some(Address::of(&url))
 }
 
-/// Returns the options that the commands decide, with their values.
-fn decided(
+/// Returns the options that the commands always set, with their values.
+fn managed_options(
     arguments: &Arguments,
     machine: &Machine,
     address: &Address,
@@ -53,7 +53,7 @@ fn decided(
     let was_given = machine.previous.text("listen-client-urls") == address.client_url();
     let listen = address.to_listen(arguments.address.is_none() && !was_given);
     let file = |name: &str| machine.pki_dir().join(name).display().to_string();
-    let mut decided = vec![
+    let mut managed_options = vec![
         ("listen-client-urls", listen.client_url()),
         ("advertise-client-urls", address.client_url()),
         ("listen-peer-urls", listen.peer_url()),
@@ -61,13 +61,13 @@ fn decided(
         ("pki-dir", machine.pki_dir().display().to_string()),
         ("peer-cert-allowed-cn", pki::MEMBER_NAME.to_owned()),
     ];
-    decided.extend(CERTIFICATE_FILES.map(|(option, name)| (option, file(name))));
+    managed_options.extend(CERTIFICATE_FILES.map(|(option, name)| (option, file(name))));
     // The common name identifies members, from whichever address they connect.
     let switches =
         ["client-cert-auth", "peer-client-cert-auth", "peer-skip-client-san-verification"];
     let switches = switches.into_iter().chain(["auto-promote", "auto-update-peer-urls"]);
-    decided.extend(switches.map(|option| (option, "true".to_owned())));
-    decided
+    managed_options.extend(switches.map(|option| (option, "true".to_owned())));
+    managed_options
 }
 
 /// Returns the settings of a member at this address. They found a cluster, if it has no data.
@@ -85,14 +85,14 @@ pub(super) fn merge(
             own.origin
         );
     }
-    let decided = decided(arguments, machine, address);
-    let reserved = decided.iter().map(|(name, _)| *name);
-    let mut reserved = reserved.chain(OF_THE_FIRST_START).chain(["config-file"]);
+    let managed_options = managed_options(arguments, machine, address);
+    let reserved = managed_options.iter().map(|(name, _)| *name);
+    let mut reserved = reserved.chain(BOOTSTRAP_OPTIONS).chain(["config-file"]);
     if let Some(given) = reserved.find_map(|name| arguments.settings.given(name)) {
         let remedy = "leave it out, and give --address or edit the config file afterwards";
         return Err(Error::of_value(&given.origin, "is set by this command", remedy).into());
     }
-    OF_THE_FIRST_START.iter().for_each(|name| settings.remove_given(name));
+    BOOTSTRAP_OPTIONS.iter().for_each(|name| settings.remove_given(name));
     if machine.identity.is_none() && settings.given("auto-compaction-retention").is_none() {
         set(&mut settings, "auto-compaction-retention", "1h");
     }
@@ -106,7 +106,7 @@ pub(super) fn merge(
     }
     set(&mut settings, "name", machine.name.clone());
     set(&mut settings, "data-dir", machine.data_dir.display().to_string());
-    decided.into_iter().for_each(|(name, value)| set(&mut settings, name, value));
+    managed_options.into_iter().for_each(|(name, value)| set(&mut settings, name, value));
     Ok(settings)
 }
 

@@ -28,7 +28,7 @@ const TWO_MEMBERS: &str = "Two members keep the data twice, but stop when either
 pub fn run(args: &[String]) -> anyhow::Result<()> {
     let arguments = match Arguments::parse(args)? {
         Parsed::Help(text) => {
-            say(text);
+            print_line(text);
             return Ok(());
         }
         Parsed::Run(arguments) => *arguments,
@@ -42,7 +42,7 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
 }
 
 /// Prints a text. The command goes on if stdout is closed.
-fn say(text: &str) {
+fn print_line(text: &str) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
 }
@@ -66,12 +66,12 @@ fn instructions(machine: &Machine, config: &Config) -> String {
         }
         false => "Clients need these three files",
     };
-    let again = match machine.is_service {
+    let restart_hint = match machine.is_service {
         true => format!("The settings of kvd.service are in {settings}."),
         false => format!("After a stop, start this member with: kvd --config-file {settings}"),
     };
     format!(
         "{local}:\n\n  export KVCTL_ENDPOINTS={endpoint} KVCTL_CACERT={ca} KVCTL_CERT={cert} \
-         KVCTL_KEY={key}\n\n{again}"
+         KVCTL_KEY={key}\n\n{restart_hint}"
     )
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use store::datadir::DataDir;
 
 use super::address::Address;
-use super::join::{ask, resolve};
+use super::join::{resolve, send_request};
 use crate::config::{ClusterState, Config, InitialMember};
 use crate::http::client_runtime::runtime;
 use crate::join::messages::{Admission, JoinRequest, JoinResponse};
@@ -31,7 +31,7 @@ pub fn replace_if_data_is_lost(mut config: Config) -> anyhow::Result<Config> {
     }
     tracing::warn!("the data of this member is missing; asking the others to replace it");
     let token = Token::of_authority(&Authority::read(&dir)?)?;
-    let admission = runtime()?.block_on(ask_to_be_replaced(&config, &others, token))?;
+    let admission = runtime()?.block_on(request_replacement(&config, &others, token))?;
     config.initial_cluster =
         InitialMember::parse_list(&admission.initial_cluster).map_err(anyhow::Error::msg)?;
     config.initial_cluster_state = ClusterState::Existing;
@@ -40,8 +40,9 @@ pub fn replace_if_data_is_lost(mut config: Config) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// Asks one member for as long as it responds, because it measures the delay, and then the next.
-async fn ask_to_be_replaced(
+/// Sends the requests to one member for as long as it responds, because that member measures the
+/// delay of `--auto-replace`. Then the next member gets them.
+async fn request_replacement(
     config: &Config,
     others: &[Address],
     token: Token,
@@ -55,8 +56,9 @@ async fn ask_to_be_replaced(
     let (mut failures, mut reported) = (0, Vec::new());
     loop {
         let member = &others[failures % others.len()];
-        let asked = async { ask(&resolve(member).await.ok()?, &token, &request).await.ok() };
-        let answer = tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, asked).await;
+        let attempt =
+            async { send_request(&resolve(member).await.ok()?, &token, &request).await.ok() };
+        let answer = tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, attempt).await;
         let reason = match answer.ok().flatten() {
             Some(JoinResponse::Admitted(admission)) => return Ok(admission),
             Some(JoinResponse::UseToken(token)) => {

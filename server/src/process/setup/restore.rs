@@ -16,13 +16,13 @@ use store::mvcc::StoreOptions;
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
 use super::arguments::Arguments;
-use super::backup_source::{BackupSource, OLDER};
+use super::backup_source::{BackupSource, OLDER_BACKUP_HINT};
 use super::machine::Machine;
-use super::{init, member_settings, say};
+use super::{init, member_settings, print_line};
 use crate::config::{Config, Location, S3Options};
 
 /// Directory in the data directory in which the new data is built.
-const BUILDING: &str = "restoring";
+const STAGING_DIR: &str = "restoring";
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> anyhow::Result<()> {
     let address = init::own_address(arguments, machine)?;
@@ -37,17 +37,17 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
         source.shown
     );
     machine.check_can_start(&config)?;
-    say(&format!("Restoring {}.", source.shown));
+    print_line(&format!("Restoring {}.", source.shown));
     let file = source.fetch(arguments.identity.as_deref(), &machine.data_dir)?;
     let snapshot = Snapshot::open(&file.path, Checksum::Verify).map_err(|error| {
-        anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER}.")
+        anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER_BACKUP_HINT}.")
     })?;
     check_free_space(&machine.data_dir, needed_bytes(snapshot.packed_bytes()?))?;
 
     match &config.backup {
-        None => say("This member makes no backups; --backup-to schedules them."),
+        None => print_line("This member makes no backups; --backup-to schedules them."),
         Some(backup) if source.is_encrypted() && backup.recipients.is_none() => {
-            say(
+            print_line(
                 "Warning: this backup is encrypted, and new ones will not be; add --backup-encrypt-to.",
             );
         }
@@ -55,10 +55,10 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     }
 
     machine.stop_service()?;
-    let building = machine.data_dir.join(BUILDING);
-    remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
+    let staging_dir = machine.data_dir.join(STAGING_DIR);
+    remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
     let revision = snapshot.revision()?.max(old_revision(machine));
-    let keys = build(&snapshot, revision, &building, &config)
+    let keys = build(&snapshot, revision, &staging_dir, &config)
         .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
     // In the foreground, the member replaces this process, and nothing is dropped then.
     drop(file);
@@ -70,9 +70,9 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
         let free = names.find(|name| !machine.data_dir.join(name).exists());
         machine.move_data_aside(&free.expect("a number is free"))?;
     }
-    fs::rename(building.join("member"), &member).context("cannot move the restored data")?;
-    remove_all(&building).with_context(|| format!("cannot remove {}", building.display()))?;
-    say(&format!(
+    fs::rename(staging_dir.join("member"), &member).context("cannot move the restored data")?;
+    remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
+    print_line(&format!(
         "A new cluster has the data of the backup (keys: {keys}). Stop the other members of the old one, and \
          join them again."
     ));

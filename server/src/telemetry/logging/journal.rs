@@ -14,8 +14,8 @@ pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
 /// The journal, and this program's name there.
 pub(super) struct Journal {
     /// It is not connected, because a connection breaks when the journal restarts.
-    from: UnixDatagram,
-    to: PathBuf,
+    socket: UnixDatagram,
+    journal_path: PathBuf,
     /// Name of this program, by which `journalctl -t` finds its entries.
     program: String,
 }
@@ -24,7 +24,7 @@ impl Journal {
     /// Finds the journal. The error says that there is none.
     pub(super) fn open(socket: &Path) -> Result<Self, String> {
         let found = UnixDatagram::unbound().and_then(|trial| trial.connect(socket));
-        let from = found.and_then(|()| UnixDatagram::unbound()).map_err(|error| {
+        let unbound = found.and_then(|()| UnixDatagram::unbound()).map_err(|error| {
             format!(
                 "--log-outputs: can't find journal (dial unixgram {}: connect: {}); leave \
                  systemd/journal out, or run kvd as a service of systemd",
@@ -34,7 +34,11 @@ impl Journal {
         })?;
         let program = std::env::args_os().next().unwrap_or_default();
         let program = Path::new(&program).file_name().unwrap_or("kvd".as_ref());
-        Ok(Self { from, to: socket.to_owned(), program: program.to_string_lossy().into_owned() })
+        Ok(Self {
+            socket: unbound,
+            journal_path: socket.to_owned(),
+            program: program.to_string_lossy().into_owned(),
+        })
     }
 
     /// Sends a line that this source file logs as one entry.
@@ -51,7 +55,7 @@ impl Journal {
         let package = Path::new(file).parent().unwrap_or(Path::new(""));
         add_field(&mut entry, "PACKAGE", package.as_os_str().as_encoded_bytes());
         add_field(&mut entry, "MESSAGE", line.strip_suffix(b"\n").unwrap_or(line));
-        self.from.send_to(&entry, &self.to).map(drop)
+        self.socket.send_to(&entry, &self.journal_path).map(drop)
     }
 }
 

@@ -206,16 +206,16 @@ const UNKNOWN_VERSION: &str = "unknown";
 /// Counts a call of a client with this version. A new version takes the next free counter.
 fn client_version(version: Option<&str>, kind: MethodKind) {
     let version = version.filter(|text| text.len() <= 32).unwrap_or(UNKNOWN_VERSION);
-    let place = usize::from(!matches!(kind, MethodKind::Unary));
+    let kind_index = usize::from(!matches!(kind, MethodKind::Unary));
     for (known, counts) in &VERSIONS[..VERSIONS_MAX - 1] {
         if known.get_or_init(|| version.to_owned()) == version {
-            counts[place].fetch_add(1, Relaxed);
+            counts[kind_index].fetch_add(1, Relaxed);
             return;
         }
     }
     let (rest, counts) = &VERSIONS[VERSIONS_MAX - 1];
     rest.get_or_init(|| UNKNOWN_VERSION.to_owned());
-    counts[place].fetch_add(1, Relaxed);
+    counts[kind_index].fetch_add(1, Relaxed);
 }
 
 /// Returns kind of call, version and count. Counts of 0 are left out, as in etcd.
@@ -240,9 +240,9 @@ pub fn versions() -> Vec<(&'static str, String, u64)> {
 pub struct MessageScanner {
     header: [u8; 5],
     /// Received bytes of the header.
-    seen: usize,
+    header_bytes: usize,
     /// Missing bytes of the message.
-    left: usize,
+    remaining: usize,
     /// Length of the message in bytes.
     length: usize,
 }
@@ -252,20 +252,20 @@ impl MessageScanner {
     pub fn scan(&mut self, mut bytes: &[u8]) -> u64 {
         let mut count = 0;
         while !bytes.is_empty() {
-            if self.left > 0 {
-                let passed = self.left.min(bytes.len());
-                self.left -= passed;
-                bytes = &bytes[passed..];
+            if self.remaining > 0 {
+                let skipped = self.remaining.min(bytes.len());
+                self.remaining -= skipped;
+                bytes = &bytes[skipped..];
                 continue;
             }
-            self.header[self.seen] = bytes[0];
-            self.seen += 1;
+            self.header[self.header_bytes] = bytes[0];
+            self.header_bytes += 1;
             bytes = &bytes[1..];
-            if self.seen == self.header.len() {
+            if self.header_bytes == self.header.len() {
                 let [_, length @ ..] = self.header;
-                self.left = u32::from_be_bytes(length) as usize;
-                self.length = self.left;
-                self.seen = 0;
+                self.remaining = u32::from_be_bytes(length) as usize;
+                self.length = self.remaining;
+                self.header_bytes = 0;
                 count += 1;
             }
         }
@@ -274,9 +274,9 @@ impl MessageScanner {
 
     /// Returns the received bytes of the incomplete message, its header included.
     pub fn unfinished(&self) -> usize {
-        match self.left {
-            0 => self.seen,
-            left => self.header.len() + self.length - left,
+        match self.remaining {
+            0 => self.header_bytes,
+            remaining => self.header.len() + self.length - remaining,
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct Transfers {
 
 /// A transfer that is in progress. It counts as failed unless `succeeded` is called.
 pub struct Transfer {
-    of: &'static Transfers,
+    transfers: &'static Transfers,
     began: Instant,
     has_succeeded: bool,
 }
@@ -30,7 +30,7 @@ impl Transfers {
 
     pub fn begin(&'static self) -> Transfer {
         self.running.add(1);
-        Transfer { of: self, began: Instant::now(), has_succeeded: false }
+        Transfer { transfers: self, began: Instant::now(), has_succeeded: false }
     }
 
     pub fn is_used(&self) -> bool {
@@ -46,13 +46,13 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        self.of.running.subtract(1);
+        self.transfers.running.subtract(1);
         match self.has_succeeded {
             true => {
-                self.of.successes.add(1);
-                self.of.durations.record(self.began.elapsed());
+                self.transfers.successes.add(1);
+                self.transfers.durations.record(self.began.elapsed());
             }
-            false => self.of.failures.add(1),
+            false => self.transfers.failures.add(1),
         }
     }
 }
@@ -169,10 +169,10 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    pub const fn new(grid: Buckets) -> Histogram {
-        assert!(grid.bucket_count <= BUCKETS_MAX);
+    pub const fn new(bucket_bounds: Buckets) -> Histogram {
+        assert!(bucket_bounds.bucket_count <= BUCKETS_MAX);
         Histogram {
-            bucket_bounds: grid,
+            bucket_bounds,
             counts: [const { AtomicU64::new(0) }; BUCKETS_MAX + 1],
             sum: AtomicU64::new(0),
         }

@@ -261,8 +261,8 @@ impl Metrics {
     /// Counts an applied command and its duration.
     pub fn count_command(&self, command: &Command, applied: &ApplyResult, took: Duration) {
         let Some(op) = &command.op else { return };
-        let (place, success) = (index_of(op), usize::from(applied.outcome.is_ok()));
-        self.kv.applied[place][success].record(took);
+        let (op_index, success) = (index_of(op), usize::from(applied.outcome.is_ok()));
+        self.kv.applied[op_index][success].record(took);
         match (&applied.outcome, op) {
             (Ok(Response::Put(_)), _) => self.kv.puts.add(1),
             (Ok(Response::DeleteRange(_)), _) => self.kv.deletes.add(1),

@@ -64,15 +64,15 @@ impl MetricsPage {
         counts: &[u64],
         sum: f64,
     ) {
-        let mut below = 0;
-        for (place, count) in counts.iter().enumerate() {
-            below += count;
-            let bound = bounds.get(place).map_or("+Inf".to_owned(), f64::to_string);
+        let mut cumulative = 0;
+        for (index, count) in counts.iter().enumerate() {
+            cumulative += count;
+            let bound = bounds.get(index).map_or("+Inf".to_owned(), f64::to_string);
             let _ = write!(self.0, "{name}_bucket");
             self.labels(labels, Some(&bound));
-            let _ = writeln!(self.0, " {below}");
+            let _ = writeln!(self.0, " {cumulative}");
         }
-        for (suffix, value) in [("sum", sum), ("count", below as f64)] {
+        for (suffix, value) in [("sum", sum), ("count", cumulative as f64)] {
             let _ = write!(self.0, "{name}_{suffix}");
             self.labels(labels, None);
             let _ = writeln!(self.0, " {value}");
@@ -81,13 +81,13 @@ impl MetricsPage {
 
     fn labels(&mut self, labels: Labels<'_>, bound: Option<&str>) {
         let all = labels.iter().copied().chain(bound.map(|bound| ("le", bound)));
-        let mut before = '{';
+        let mut separator = '{';
         for (name, value) in all {
             let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-            let _ = write!(self.0, "{before}{name}=\"{value}\"");
-            before = ',';
+            let _ = write!(self.0, "{separator}{name}=\"{value}\"");
+            separator = ',';
         }
-        if before == ',' {
+        if separator == ',' {
             self.0.push('}');
         }
     }

@@ -46,17 +46,17 @@ impl<'a> PreflightContext<'a> {
     }
 
     fn warning(&mut self, option: &str, what: impl std::fmt::Display) {
-        let place = self.place(option);
-        self.findings.warnings.push(format!("{place}: {what}"));
+        let origin = self.origin(option);
+        self.findings.warnings.push(format!("{origin}: {what}"));
     }
 
     fn note(&mut self, option: &str, what: impl std::fmt::Display) {
-        let place = self.place(option);
-        self.findings.notes.push(format!("{place}: {what}"));
+        let origin = self.origin(option);
+        self.findings.notes.push(format!("{origin}: {what}"));
     }
 
     /// Returns the place where an option was given, or else the name of its flag.
-    fn place(&self, option: &str) -> String {
+    fn origin(&self, option: &str) -> String {
         match self.settings.given(option) {
             Some(given) => given.origin.to_string(),
             None => format!("--{option}"),
@@ -71,19 +71,19 @@ impl<'a> PreflightContext<'a> {
 
 /// Checks the data directory, the log files and the keys for tokens. Returns true if the member
 /// already has data.
-fn check_disk(site: &mut PreflightContext<'_>) -> bool {
-    let begun = data_dir(site);
-    check_log_outputs(site);
-    check_token_keys(site);
-    check_backups(site);
-    begun
+fn check_disk(context: &mut PreflightContext<'_>) -> bool {
+    let has_data = check_data_dir(context);
+    check_log_outputs(context);
+    check_token_keys(context);
+    check_backups(context);
+    has_data
 }
 
 /// The member starts with a target that does not work, so these are warnings. S3 is not asked.
-fn check_backups(site: &mut PreflightContext<'_>) {
-    let Some(backup) = &site.config.backup else {
-        if site.settings.given("backup-encrypt-to").is_some() {
-            site.warning("backup-encrypt-to", "has no effect without --backup-to");
+fn check_backups(context: &mut PreflightContext<'_>) {
+    let Some(backup) = &context.config.backup else {
+        if context.settings.given("backup-encrypt-to").is_some() {
+            context.warning("backup-encrypt-to", "has no effect without --backup-to");
         }
         return;
     };
@@ -95,35 +95,35 @@ fn check_backups(site: &mut PreflightContext<'_>) {
         Location::S3 { bucket, prefix } => Bucket::new(bucket, prefix, &backup.s3).map(drop),
     };
     if let Err(error) = checked {
-        site.warning("backup-to", format_args!("backups will fail: {error:#}"));
+        context.warning("backup-to", format_args!("backups will fail: {error:#}"));
     }
 }
 
-fn data_dir(site: &mut PreflightContext<'_>) -> bool {
-    let config = site.config;
+fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
+    let config = context.config;
     let path = config.data_dir.as_path();
-    let begun = match DataDir::read_identity(path) {
+    let has_data = match DataDir::read_identity(path) {
         Ok(identity) => identity.is_some(),
-        Err(DataDirError::Etcd { .. }) => return check_etcd_data(site),
+        Err(DataDirError::Etcd { .. }) => return check_etcd_data(context),
         Err(error) => {
             let text = error.to_string();
             let (why, remedy) = text.split_once(": ").unwrap_or((&text, "choose another one"));
-            site.problem("data-dir", why, remedy);
+            context.problem("data-dir", why, remedy);
             return false;
         }
     };
     if let Err(DataDirError::Locked { pid: Some(pid), .. }) = DataDir::check_unused(path) {
         let what = format!("{} is in use by process {pid} now", path.display());
-        site.note("data-dir", format_args!("{what}; this is expected if it is this member"));
+        context.note("data-dir", format_args!("{what}; this is expected if it is this member"));
     }
-    if let (false, Some(what)) = (begun, unused_data(config)) {
-        site.warning("data-dir", what);
+    if let (false, Some(what)) = (has_data, unused_data(config)) {
+        context.warning("data-dir", what);
     }
     if let Some(wal_dir) = &config.wal_dir {
-        check_directory(site, "wal-dir", wal_dir);
+        check_directory(context, "wal-dir", wal_dir);
     }
-    let Some(place) = check_directory(site, "data-dir", path) else { return begun };
-    if let Ok(disk) = statvfs(&place) {
+    let Some(existing) = check_directory(context, "data-dir", path) else { return has_data };
+    if let Ok(disk) = statvfs(&existing) {
         let (all, free) = (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize);
         let reserve = config.disk_reserve_bytes(all);
         if free < reserve {
@@ -132,90 +132,96 @@ fn data_dir(site: &mut PreflightContext<'_>) -> bool {
                 free >> 20,
                 reserve >> 20
             );
-            site.warning("data-dir", why);
+            context.warning("data-dir", why);
         }
     }
-    begun
+    has_data
 }
 
 /// Checks that a start can take over the data of etcd. Returns true if it can.
-fn check_etcd_data(site: &mut PreflightContext<'_>) -> bool {
-    match EtcdMember::find(site.config) {
+fn check_etcd_data(context: &mut PreflightContext<'_>) -> bool {
+    match EtcdMember::find(context.config) {
         Ok(_) => {
-            let path = site.config.data_dir.display();
-            site.note("data-dir", format_args!("{path} has the data of etcd, which kvd converts"));
+            let path = context.config.data_dir.display();
+            context
+                .note("data-dir", format_args!("{path} has the data of etcd, which kvd converts"));
             true
         }
         Err(error) => {
             let text = error.to_string();
             let (why, remedy) = text.split_once(": ").unwrap_or((&text, "choose another one"));
-            site.problem("data-dir", why, remedy);
+            context.problem("data-dir", why, remedy);
             false
         }
     }
 }
 
 /// Checks that a directory can be written, or created. Returns it, or its nearest parent that exists.
-fn check_directory(site: &mut PreflightContext<'_>, option: &str, path: &Path) -> Option<PathBuf> {
-    let place = nearest_existing(path)?;
-    if !place.is_dir() {
-        let why = format!("{} is not a directory", place.display());
-        site.problem(option, why, "give another path");
-    } else if let Err(error) = access(&place, Access::WRITE_OK | Access::EXEC_OK | Access::READ_OK)
+fn check_directory(
+    context: &mut PreflightContext<'_>,
+    option: &str,
+    path: &Path,
+) -> Option<PathBuf> {
+    let existing = nearest_existing(path)?;
+    if !existing.is_dir() {
+        let why = format!("{} is not a directory", existing.display());
+        context.problem(option, why, "give another path");
+    } else if let Err(error) =
+        access(&existing, Access::WRITE_OK | Access::EXEC_OK | Access::READ_OK)
     {
-        let why = format!("{} cannot be written ({error})", place.display());
-        let remedy = match place == path {
+        let why = format!("{} cannot be written ({error})", existing.display());
+        let remedy = match existing == path {
             true => "the user that runs kvd must own it (chown -R, chmod 700)".to_owned(),
             false => format!(
                 "create {} beforehand, accessible only to the user that runs kvd",
                 path.display()
             ),
         };
-        site.problem(option, why, remedy);
+        context.problem(option, why, remedy);
     }
-    Some(place)
+    Some(existing)
 }
 
 /// Returns the path, or its nearest parent directory that exists.
 fn nearest_existing(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
-    path.ancestors().find(|place| place.exists()).map(Path::to_owned)
+    path.ancestors().find(|existing| existing.exists()).map(Path::to_owned)
 }
 
-fn check_log_outputs(site: &mut PreflightContext<'_>) {
-    for output in &site.config.log.outputs {
+fn check_log_outputs(context: &mut PreflightContext<'_>) {
+    for output in &context.config.log.outputs {
         if let (LogOutput::Journal, Err(error)) = (output, logging::check_journal()) {
-            site.findings.problems.push(Error::parse(&error));
+            context.findings.problems.push(Error::parse(&error));
         }
         let LogOutput::File(path) = output else { continue };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        let place = if path.exists() { path } else { dir.unwrap_or(Path::new(".")) };
+        let existing = if path.exists() { path } else { dir.unwrap_or(Path::new(".")) };
         // The rotation creates the directory.
-        let created = nearest_existing(path).filter(|_| site.config.log.rotation.is_some());
-        let place = created.as_deref().unwrap_or(place);
-        if let Err(error) = access(place, Access::WRITE_OK) {
-            let why = format!("{} cannot be written ({error})", place.display());
+        let created = nearest_existing(path).filter(|_| context.config.log.rotation.is_some());
+        let existing = created.as_deref().unwrap_or(existing);
+        if let Err(error) = access(existing, Access::WRITE_OK) {
+            let why = format!("{} cannot be written ({error})", existing.display());
             let remedy = "choose a file in a directory that exists and may be written";
-            site.problem("log-outputs", why, remedy);
+            context.problem("log-outputs", why, remedy);
         }
     }
 }
 
 /// Checks that the keys of `--auth-token=jwt,...` can be read.
-fn check_token_keys(site: &mut PreflightContext<'_>) {
-    let text = site.settings.text("auth-token").to_owned();
+fn check_token_keys(context: &mut PreflightContext<'_>) {
+    let text = context.settings.text("auth-token").to_owned();
     for word in value::list(&text) {
         let Some(("pub-key" | "priv-key", path)) = word.split_once('=') else { continue };
         if let Err(error) = File::open(path) {
             let why = format!("{path} cannot be read ({error})");
-            site.problem("auth-token", why, "check the path and its rights");
+            context.problem("auth-token", why, "check the path and its rights");
         }
     }
 }
 
 /// Checks that the addresses to listen on can be bound, and that the advertised host names resolve.
-fn check_network(site: &mut PreflightContext<'_>) {
-    let config = site.config;
+fn check_network(context: &mut PreflightContext<'_>) {
+    let config = context.config;
     for (option, urls) in [
         ("listen-client-urls", &config.listen_client_urls),
         ("listen-client-http-urls", &config.http.listen_client_http_urls),
@@ -224,8 +230,8 @@ fn check_network(site: &mut PreflightContext<'_>) {
     ] {
         for url in urls {
             match url.socket_path() {
-                Some(path) => check_unix(site, option, path),
-                None => check_tcp(site, option, url),
+                Some(path) => check_unix(context, option, path),
+                None => check_tcp(context, option, url),
             }
         }
     }
@@ -236,55 +242,55 @@ fn check_network(site: &mut PreflightContext<'_>) {
         for url in urls.iter().filter(|url| url.socket_path().is_none()) {
             if let Err(error) = (url.host(), url.port()).to_socket_addrs() {
                 let what = format!("{} cannot be resolved here ({error})", url.host());
-                site.warning(option, what);
+                context.warning(option, what);
             }
         }
     }
 }
 
 /// Binds the address for a moment, because there is no other way to find out whether that works.
-fn check_tcp(site: &mut PreflightContext<'_>, option: &str, url: &Url) {
-    let options = TcpOptions::new(site.config.reuse_port, std::iter::empty());
+fn check_tcp(context: &mut PreflightContext<'_>, option: &str, url: &Url) {
+    let options = TcpOptions::new(context.config.reuse_port, std::iter::empty());
     let Err(error) = listen::try_bind_tcp(url, &options) else { return };
     let address = url.as_str().split_once("://").map_or("", |(_, address)| address);
     let why = format!("cannot listen on {address} ({error})");
     match error.kind() {
         // Most likely this is the running member that is about to be restarted.
-        io::ErrorKind::AddrInUse => site.warning(
+        io::ErrorKind::AddrInUse => context.warning(
             option,
             format_args!(
                 "a process listens on {address} now; this is expected if it is this member"
             ),
         ),
         io::ErrorKind::AddrNotAvailable => {
-            site.problem(option, why, "use an address of this machine");
+            context.problem(option, why, "use an address of this machine");
         }
-        _ => site.problem(option, why, "choose another address"),
+        _ => context.problem(option, why, "choose another address"),
     }
 }
 
-fn check_unix(site: &mut PreflightContext<'_>, option: &str, path: &Path) {
+fn check_unix(context: &mut PreflightContext<'_>, option: &str, path: &Path) {
     if UnixStream::connect(path).is_ok() {
         let what = format!("a process listens on {} now", path.display());
-        site.warning(option, format_args!("{what}; this is expected if it is this member"));
+        context.warning(option, format_args!("{what}; this is expected if it is this member"));
         return;
     }
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if let Err(error) = access(dir, Access::WRITE_OK | Access::EXEC_OK) {
         let why = format!("cannot create a socket in {} ({error})", dir.display());
-        site.problem(option, why, "choose a directory that exists and may be written");
+        context.problem(option, why, "choose a directory that exists and may be written");
     }
 }
 
 /// Checks the list of initial members. A member that already has data ignores the list.
-fn check_initial_cluster(site: &mut PreflightContext<'_>, begun: bool) {
-    let config = site.config;
+fn check_initial_cluster(context: &mut PreflightContext<'_>, has_data: bool) {
+    let config = context.config;
     let members = config.initial_cluster.len();
-    if begun {
+    if has_data {
         return;
     }
     if let Err(error) = bootstrap::check_list(config) {
-        site.findings.problems.push(Error::parse(&format!("{error:#}")));
+        context.findings.problems.push(Error::parse(&format!("{error:#}")));
     } else if members > 0 && members.is_multiple_of(2) {
         let why = format!(
             "{members} members tolerate the failure of {}, no more than {} members do; use an \
@@ -292,6 +298,6 @@ fn check_initial_cluster(site: &mut PreflightContext<'_>, begun: bool) {
             members / 2 - 1,
             members - 1
         );
-        site.warning("initial-cluster", why);
+        context.warning("initial-cluster", why);
     }
 }

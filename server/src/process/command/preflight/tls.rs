@@ -13,10 +13,10 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Time before its expiry at which a certificate gets a warning, long enough for a renewal by hand.
 const EXPIRES_SOON: Duration = DAY.saturating_mul(30);
 
-pub(super) fn check_tls(site: &mut PreflightContext<'_>, now: SystemTime) {
-    let config = site.config;
+pub(super) fn check_tls(context: &mut PreflightContext<'_>, now: SystemTime) {
+    let config = context.config;
     let (clients, peers) = (&config.client_tls, &config.peer_tls);
-    let before = site.findings.problems.len();
+    let before = context.findings.problems.len();
     for (cert_option, key_option, key_pair, urls) in [
         ("cert-file", "key-file", &clients.server_key_pair, &config.advertise_client_urls[..]),
         ("client-cert-file", "client-key-file", &clients.client_key_pair, &[]),
@@ -30,21 +30,21 @@ pub(super) fn check_tls(site: &mut PreflightContext<'_>, now: SystemTime) {
     ] {
         if let Some(key_pair) = key_pair {
             let own = OwnCertificate { cert_option, key_option, key_pair, urls };
-            check_own_certificate(site, &own, now);
+            check_own_certificate(context, &own, now);
         }
     }
     for option in ["trusted-ca-file", "peer-trusted-ca-file"] {
-        check_authorities(site, option, now);
+        check_authorities(context, option, now);
     }
     for option in ["client-crl-file", "peer-crl-file"] {
-        let read = site.path(option).map(|path| tls::revocations(Path::new(path)));
+        let read = context.path(option).map(|path| tls::revocations(Path::new(path)));
         if let Some(Err(error)) = read {
-            site.problem(option, format!("{error:#}"), "name a certificate revocation list");
+            context.problem(option, format!("{error:#}"), "name a certificate revocation list");
         }
     }
-    if site.findings.problems.len() == before {
-        check_tls_contexts(site);
-        check_issuer(site);
+    if context.findings.problems.len() == before {
+        check_tls_contexts(context);
+        check_issuer(context);
     }
 }
 
@@ -59,7 +59,7 @@ struct OwnCertificate<'a> {
 
 /// Checks a certificate of this member and its key.
 fn check_own_certificate(
-    site: &mut PreflightContext<'_>,
+    context: &mut PreflightContext<'_>,
     own: &OwnCertificate<'_>,
     now: SystemTime,
 ) {
@@ -67,7 +67,7 @@ fn check_own_certificate(
     let chain = match x509::certificates(&pair.cert) {
         Ok(chain) => chain,
         Err(error) => {
-            site.problem(cert_option, error.reason, error.remedy);
+            context.problem(cert_option, error.reason, error.remedy);
             return;
         }
     };
@@ -75,18 +75,18 @@ fn check_own_certificate(
         && file.mode() & 0o004 != 0
     {
         let what = format!("{} is readable by all users; run chmod 600 on it", pair.key.display());
-        site.warning(key_option, what);
+        context.warning(key_option, what);
     }
     if let Err(error) = x509::key_pair(&pair.cert, &pair.key) {
-        site.problem(key_option, error.reason, error.remedy);
+        context.problem(key_option, error.reason, error.remedy);
     }
     for (at, der) in chain.iter().enumerate() {
         let Some(certificate) = CertificateInfo::read(der) else {
             let why = format!("{} contains an invalid certificate", pair.cert.display());
-            site.problem(cert_option, why, "name a PEM file with certificates only");
+            context.problem(cert_option, why, "name a PEM file with certificates only");
             return;
         };
-        check_validity(site, cert_option, &pair.cert, &certificate, now);
+        check_validity(context, cert_option, &pair.cert, &certificate, now);
         if at > 0 {
             continue;
         }
@@ -100,13 +100,13 @@ fn check_own_certificate(
                 pair.cert.display(),
                 url.host()
             );
-            site.warning(cert_option, what);
+            context.warning(cert_option, what);
         }
     }
 }
 
 fn check_validity(
-    site: &mut PreflightContext<'_>,
+    context: &mut PreflightContext<'_>,
     option: &str,
     path: &Path,
     certificate: &CertificateInfo,
@@ -119,61 +119,61 @@ fn check_validity(
             "{path}: the certificate of \"{subject}\" is not valid before {since}: kvd starts \
              with it, but others reject it until then; check this machine's clock"
         );
-        site.warning(option, what);
+        context.warning(option, what);
     } else if certificate.not_after < now {
         let until = &certificate.not_after_text;
         let what = format!(
             "{path}: the certificate of \"{subject}\" expired on {until}: kvd starts with it, \
              but others reject it; renew it, and a running member reloads it"
         );
-        site.warning(option, what);
+        context.warning(option, what);
     } else if certificate.not_after < now + EXPIRES_SOON {
         let until = &certificate.not_after_text;
         let what = format!("{path}: the certificate of \"{subject}\" expires on {until}");
-        site.warning(option, what);
+        context.warning(option, what);
     }
 }
 
 /// Checks a bundle of authorities. Expired ones may stay in it for a while, but at least one should
 /// be valid.
-fn check_authorities(site: &mut PreflightContext<'_>, option: &str, now: SystemTime) {
-    let Some(path) = site.path(option).map(Path::new) else { return };
+fn check_authorities(context: &mut PreflightContext<'_>, option: &str, now: SystemTime) {
+    let Some(path) = context.path(option).map(Path::new) else { return };
     let all = match x509::certificates(path).and_then(|all| x509::authorities(path).map(|_| all)) {
         Ok(all) => all,
         Err(error) => {
-            site.problem(option, error.reason, error.remedy);
+            context.problem(option, error.reason, error.remedy);
             return;
         }
     };
     let all: Vec<CertificateInfo> = all.iter().filter_map(CertificateInfo::read).collect();
-    let good = |one: &CertificateInfo| one.not_before <= now && now <= one.not_after;
-    let (good, bad): (Vec<&CertificateInfo>, Vec<&CertificateInfo>) =
-        all.iter().partition(|one| good(one));
+    let is_valid = |one: &CertificateInfo| one.not_before <= now && now <= one.not_after;
+    let (valid, invalid): (Vec<&CertificateInfo>, Vec<&CertificateInfo>) =
+        all.iter().partition(|one| is_valid(one));
     let text = |one: &&CertificateInfo| {
         let CertificateInfo { subject, not_before_text, not_after_text, .. } = one;
         format!("\"{subject}\" is valid from {not_before_text} to {not_after_text} only")
     };
-    let what = bad.iter().map(text).collect::<Vec<_>>().join(", ");
-    if good.is_empty() {
+    let what = invalid.iter().map(text).collect::<Vec<_>>().join(", ");
+    if valid.is_empty() {
         let what = format!(
             "{}: no CA certificate is valid now: {what}. kvd accepts them, but others may not; \
              renew them, or check this machine's clock",
             path.display()
         );
-        site.warning(option, what);
-    } else if !bad.is_empty() {
+        context.warning(option, what);
+    } else if !invalid.is_empty() {
         let what = format!("{}: {what}", path.display());
-        site.warning(option, what);
+        context.warning(option, what);
     }
-    for one in good.iter().filter(|one| one.not_after < now + EXPIRES_SOON) {
+    for one in valid.iter().filter(|one| one.not_after < now + EXPIRES_SOON) {
         let what = format!("{}: {}", path.display(), text(one));
-        site.warning(option, what);
+        context.warning(option, what);
     }
 }
 
 /// Builds the TLS configurations as a start does, to find errors that no single file shows.
-fn check_tls_contexts(site: &mut PreflightContext<'_>) {
-    let (clients, peers) = (&site.config.client_tls, &site.config.peer_tls);
+fn check_tls_contexts(context: &mut PreflightContext<'_>) {
+    let (clients, peers) = (&context.config.client_tls, &context.config.peer_tls);
     let attempts = [
         (
             "cert-file",
@@ -196,15 +196,15 @@ fn check_tls_contexts(site: &mut PreflightContext<'_>) {
     ];
     for (option, error) in attempts {
         if let Some(Some(error)) = error {
-            site.problem(option, format!("{error:#}"), "correct the file it names");
+            context.problem(option, format!("{error:#}"), "correct the file it names");
         }
     }
 }
 
 /// Warns if this member's certificate does not lead to the authority that it expects from other
 /// members, because they usually check it against the same authority.
-fn check_issuer(site: &mut PreflightContext<'_>) {
-    let peers = &site.config.peer_tls;
+fn check_issuer(context: &mut PreflightContext<'_>) {
+    let peers = &context.config.peer_tls;
     let (Some(own), Some(ca)) = (&peers.server_key_pair, &peers.trusted_ca) else { return };
     let roots = x509::authorities(ca);
     if let (Ok(chain), Ok(roots)) = (x509::certificates(&own.cert), roots)
@@ -215,6 +215,6 @@ fn check_issuer(site: &mut PreflightContext<'_>) {
             own.cert.display(),
             ca.display()
         );
-        site.warning("peer-cert-file", what);
+        context.warning("peer-cert-file", what);
     }
 }
