@@ -139,18 +139,18 @@ impl Failure {
     }
 
     /// Called as etcdctl, replaces the message by a longer one that contains it.
-    pub(crate) fn with_etcdctl_message(self, tell: impl FnOnce(&str) -> String) -> Self {
+    pub(crate) fn with_etcdctl_message(self, wrap: impl FnOnce(&str) -> String) -> Self {
         match program::is_etcdctl() {
-            true => Self::server_error(self.exit, tell(self.text())),
+            true => Self::server_error(self.exit, wrap(self.text())),
             false => self,
         }
     }
 
     /// Appends what to do about the error if it is known, except when called as etcdctl.
     pub(crate) fn with_remedy(mut self) -> Self {
-        let said = self.line.strip_prefix("Error: ");
-        let said = said.map(|said| said.trim_start_matches("etcdserver: "));
-        let known = REMEDIES.iter().find(|(about, _)| said == Some(*about));
+        let message = self.line.strip_prefix("Error: ");
+        let message = message.map(|message| message.trim_start_matches("etcdserver: "));
+        let known = REMEDIES.iter().find(|(about, _)| message == Some(*about));
         let remedy = self.remedy.take().or_else(|| Some(known?.1.to_owned()));
         if let Some(remedy) = remedy.filter(|_| !program::is_etcdctl()) {
             self.line = format!("{}; {remedy}", self.line);

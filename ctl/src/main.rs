@@ -7,7 +7,7 @@
 //!
 //! From top to bottom, each module uses only those after it:
 //!
-//! - `cmd` has the commands, `health` collects the state of a whole cluster for some of them, and
+//! - `cmd` has the commands, `survey` collects the state of a whole cluster for some of them, and
 //!   `operations` has what several commands do.
 //! - `session` makes calls to an endpoint, and finds out why one does not respond.
 //! - `options` combines flags, variables and contexts; `arguments` parses command lines.
@@ -48,15 +48,15 @@ fn main() -> ExitCode {
 
 fn run() -> Result<(), Failure> {
     let mut args: Vec<_> = std::env::args_os().collect();
-    if let Some(asked) = completion::completion_args(&args) {
-        return completion::print_candidates(asked);
+    if let Some(words) = completion::completion_args(&args) {
+        return completion::print_candidates(words);
     }
     args = match program::is_etcdctl() {
         false => flags_behind_command(&Cli::command(), args, extensions::find_command),
         true => match etcdctl::parse_line(&args) {
             Ok(ParsedLine::Run(args)) => args,
             Ok(ParsedLine::Help(command)) => return help::etcdctl_page(&command),
-            Err(misuse) => return Err(help::etcdctl_misuse(&misuse)),
+            Err(usage_error) => return Err(help::etcdctl_usage_error(&usage_error)),
         },
     };
     let cli = match arguments::parse::<Cli>(&args) {

@@ -119,8 +119,8 @@ pub(crate) fn log_failed_call(endpoint: &str, method: &str, status: &Status) {
 }
 
 /// Position in the source of etcd's client.
-pub(crate) fn client_source(place: &str) -> String {
-    format!("v3@v{ETCDCTL_VERSION}/{place}")
+pub(crate) fn client_source(position: &str) -> String {
+    format!("v3@v{ETCDCTL_VERSION}/{position}")
 }
 
 /// Logs a message with fields, in their order, like etcdctl: as JSON, with the position in its

@@ -26,7 +26,7 @@ const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 )]
 pub(crate) struct Auth {
     #[command(subcommand)]
-    what: Option<AuthCommand>,
+    command: Option<AuthCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -36,14 +36,14 @@ enum AuthCommand {
         #[arg(hide = true)]
         args: Vec<String>,
         #[command(flatten)]
-        rehearsal: DryRun,
+        dry_run_args: DryRun,
     },
     /// Disable authentication: all clients have full access
     Disable {
         #[arg(hide = true)]
         args: Vec<String>,
         #[command(flatten)]
-        rehearsal: DryRun,
+        dry_run_args: DryRun,
     },
     /// Show whether authentication is enabled
     Status {
@@ -54,15 +54,15 @@ enum AuthCommand {
 
 impl Auth {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("auth"),
-            Some(AuthCommand::Enable { args, rehearsal }) => {
+            Some(AuthCommand::Enable { args, dry_run_args }) => {
                 expect_no_args("enable", &args)?;
-                enable(globals, rehearsal).await
+                enable(globals, dry_run_args).await
             }
-            Some(AuthCommand::Disable { args, rehearsal }) => {
+            Some(AuthCommand::Disable { args, dry_run_args }) => {
                 expect_no_args("disable", &args)?;
-                disable(globals, rehearsal).await
+                disable(globals, dry_run_args).await
             }
             Some(AuthCommand::Status { args }) => {
                 expect_no_args("status", &args)?;
@@ -80,9 +80,9 @@ fn expect_no_args(command: &str, args: &[String]) -> Result<(), Failure> {
 }
 
 /// Enables authentication. Grants the role root to the user root if it is missing.
-async fn enable(globals: &GlobalArgs, rehearsal: DryRun) -> Result<(), Failure> {
+async fn enable(globals: &GlobalArgs, dry_run_args: DryRun) -> Result<(), Failure> {
     let mut session = Session::open(globals.resolve()?).await?;
-    if rehearsal.dry_run {
+    if dry_run_args.dry_run {
         return dry_run::auth_enable(&mut session).await;
     }
     if let Err(failure) = send_enable(&mut session).await {
@@ -107,9 +107,9 @@ async fn send_enable(session: &mut Session) -> Result<(), Failure> {
     call.await.map(|_| ())
 }
 
-async fn disable(globals: &GlobalArgs, rehearsal: DryRun) -> Result<(), Failure> {
+async fn disable(globals: &GlobalArgs, dry_run_args: DryRun) -> Result<(), Failure> {
     let mut session = Session::open(globals.resolve()?).await?;
-    if rehearsal.dry_run {
+    if dry_run_args.dry_run {
         return dry_run::auth_disable(&mut session).await;
     }
     let request = pb::AuthDisableRequest {};

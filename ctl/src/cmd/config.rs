@@ -35,7 +35,7 @@ Examples:
 )]
 pub(crate) struct Config {
     #[command(subcommand)]
-    what: Option<ConfigCommand>,
+    command: Option<ConfigCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -64,7 +64,7 @@ enum ConfigCommand {
 
 impl Config {
     pub(super) fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("config"),
             Some(ConfigCommand::List) => list(globals),
             Some(ConfigCommand::Use { name, .. }) => use_context(name),
@@ -81,13 +81,13 @@ fn list(globals: &GlobalArgs) -> Result<(), Failure> {
     let mut listing = Listing::new(&["in_use", "name", "endpoints", "user"]);
     for (name, context) in &contexts.contexts {
         let is_used = contexts.current.as_ref() == Some(name);
-        let (tone, used) =
+        let (row_style, used) =
             if is_used { (RowStyle::Current, "yes") } else { (RowStyle::Plain, "no") };
         let value = |flag| context.get(flag).map_or(Cell::Missing, Cell::text);
         // The value may be `name:password`.
         let user = context.get("user").and_then(|user| user.split(':').next());
         let user = user.map_or(Cell::Missing, Cell::text);
-        listing.push(tone, vec![Cell::text(used), Cell::text(name), value("endpoints"), user]);
+        listing.push(row_style, vec![Cell::text(used), Cell::text(name), value("endpoints"), user]);
     }
     print::listing(style, &listing)
 }
@@ -154,10 +154,10 @@ fn show(globals: &GlobalArgs, name: Option<String>) -> Result<(), Failure> {
         Some(name) => {
             let contexts = Contexts::read()?;
             let context = contexts.get(&name)?;
-            let held = |Flag { name: flag, .. }: &Flag| {
+            let setting = |Flag { name: flag, .. }: &Flag| {
                 Some((*flag, context.get(*flag)?.clone(), format!("context {name}")))
             };
-            FLAGS.iter().filter_map(held).collect()
+            FLAGS.iter().filter_map(setting).collect()
         }
     };
     let mut listing = Listing::new(&["option", "value", "from"]);

@@ -46,19 +46,22 @@ pub(crate) struct Del {
     #[arg(long)]
     range: bool,
     #[command(flatten)]
-    care: DeleteConfirmation,
+    confirmation: DeleteConfirmation,
 }
 
 impl Del {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        let request =
-            if self.care.replaces_pause() { self.validated_request()? } else { self.request()? };
+        let request = if self.confirmation.replaces_pause() {
+            self.validated_request()?
+        } else {
+            self.request()?
+        };
         let options = globals.resolve()?;
         let style = options.style;
         style.check(AnswerKind::Keys)?;
         let mut session = Session::open(options).await?;
         let keys = Keys { key: request.key.clone(), range_end: request.range_end.clone() };
-        if !self.care.allows(&mut session, &[keys]).await? {
+        if !self.confirmation.allows(&mut session, &[keys]).await? {
             return Ok(());
         }
         let response = session.call(CallKind::Write, |to| {

@@ -31,7 +31,7 @@ Examples:
 )]
 pub(crate) struct Du {
     #[command(flatten)]
-    place: PrefixArgs,
+    prefix_args: PrefixArgs,
     /// Maximum number of levels and keys to show, the largest first [default: 1000]
     #[arg(long, value_name = "COUNT")]
     limit: Option<u32>,
@@ -42,7 +42,7 @@ impl Du {
         let options = globals.resolve()?;
         let json = options.style.is_json()?;
         let mut session = Session::open(options).await?;
-        let usage = match self.place.request(&mut session).await? {
+        let usage = match self.prefix_args.request(&mut session).await? {
             Some(mut request) => {
                 request.limit = self.limit.unwrap_or(0);
                 let response = request_sums(&mut session, &request).await?.unwrap_or_default();
@@ -68,7 +68,7 @@ impl Du {
 
     /// Reads the names of all keys at one revision, and counts them by level.
     async fn count(&self, session: &mut Session) -> Result<Usage, Failure> {
-        let mut prefix = self.place.prefix();
+        let mut prefix = self.prefix_args.prefix();
         let keys = Keys::of(&[OsString::from_vec(prefix.clone())], true, false)?;
         let mut pages = Pages::of_names(keys);
         let (mut levels, mut header) = (LevelCounts::default(), None);
@@ -81,7 +81,7 @@ impl Du {
             progress.update(levels.keys, levels.keys + pages.remaining);
         }
         drop(progress);
-        let (common, response) = levels.response(self.place.depth);
+        let (common, response) = levels.response(self.prefix_args.depth);
         let response = PrefixesResponse { header, ..response };
         prefix.extend_from_slice(&common);
         Usage::new(&prefix, response, UsageDetail::Keys)
@@ -159,8 +159,8 @@ impl PrefixArgs {
         let depth = self.depth.unwrap_or(1);
         let mut request = PrefixesRequest { prefix: self.prefix(), depth, ..Default::default() };
         for _ in 0..LEVELS_MAX {
-            let look = PrefixesRequest { limit: 1, ..request.clone() };
-            let Some(response) = request_sums(session, &look).await? else { return Ok(None) };
+            let probe = PrefixesRequest { limit: 1, ..request.clone() };
+            let Some(response) = request_sums(session, &probe).await? else { return Ok(None) };
             match response.prefixes.as_slice() {
                 [only]
                     if self.depth.is_none()

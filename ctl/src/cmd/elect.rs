@@ -8,7 +8,7 @@ use proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ResignReque
 
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Style};
-use crate::operations::lease::{LeaseSession, Signals, call_until_answered, interrupted};
+use crate::operations::lease::{LeaseSession, Signals, call_with_reconnect, interrupted};
 use crate::options::{GlobalArgs, Options};
 use crate::print;
 use crate::session::{CallKind, Session};
@@ -72,28 +72,28 @@ async fn campaign(options: Options, name: Vec<u8>, value: Vec<u8>) -> Result<(),
     let mut signals = Signals::new()?;
     let (mut lease_session, mut session) = LeaseSession::begin(options, TTL).await?;
     let lease = lease_session.lease;
-    let elected = call_until_answered(&mut session, |to| {
+    let elected = call_with_reconnect(&mut session, |to| {
         let (name, value) = (name.clone(), value.clone());
         async move { to.election().campaign(CampaignRequest { name, lease, value }).await }
     });
-    let waited = async {
+    let wait_or_signal = async {
         tokio::select! {
             elected = elected => Some(elected),
             () = signals.next() => None,
         }
     };
     let expired = || Failure::server_error(Exit::Error, "elect: session expired");
-    let leader = match lease_session.run_while_alive(waited).await?.ok_or_else(expired)? {
+    let leader = match lease_session.run_while_alive(wait_or_signal).await?.ok_or_else(expired)? {
         Some(elected) => elected?.leader.unwrap_or_default(),
         None => {
             // If this fails, the key is deleted with the lease.
-            let left = leave(&mut session, &name, lease);
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, left).await;
+            let leaving = leave(&mut session, &name, lease);
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, leaving).await;
             return Err(interrupted());
         }
     };
-    let own = read(&mut session, &leader.key).await?;
-    print::answer(style, &Answer::Get(&own))?;
+    let own_range = read(&mut session, &leader.key).await?;
+    print::answer(style, &Answer::Get(&own_range))?;
     lease_session.run_while_alive(signals.next()).await?.ok_or_else(expired)?;
     resign(&mut session, leader).await
 }
@@ -119,8 +119,8 @@ async fn resign(session: &mut Session, leader: LeaderKey) -> Result<(), Failure>
 /// Leaves the queue before being elected.
 async fn leave(session: &mut Session, name: &[u8], lease: i64) -> Result<(), Failure> {
     let key = [name, format!("/{lease:x}").as_bytes()].concat();
-    let own = read(session, &key).await?;
-    let created = own.kvs.first().and_then(|kv| kv.parse().ok()).map(|kv| kv.create_revision);
+    let own_range = read(session, &key).await?;
+    let created = own_range.kvs.first().and_then(|kv| kv.parse().ok()).map(|kv| kv.create_revision);
     match created {
         Some(rev) => resign(session, LeaderKey { name: name.to_vec(), key, rev, lease }).await,
         None => Ok(()),
@@ -140,13 +140,13 @@ async fn observe(options: Options, name: Vec<u8>) -> Result<(), Failure> {
 
 async fn print_leaders(style: Style, session: &mut Session, name: Vec<u8>) -> Result<(), Failure> {
     loop {
-        let mut told = call_until_answered(session, |to| {
+        let mut leaders = call_with_reconnect(session, |to| {
             let request = LeaderRequest { name: name.clone() };
             async move { to.election().observe(request).await }
         })
         .await?;
         // A member that shuts down ends the stream, with or without an error.
-        while let Ok(Some(leader)) = told.message().await {
+        while let Ok(Some(leader)) = leaders.message().await {
             let kvs = leader.kv.into_iter().collect();
             let range = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
             print::answer(style, &Answer::Get(&range))?;

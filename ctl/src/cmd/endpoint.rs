@@ -29,7 +29,7 @@ pub(crate) struct Endpoint {
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
-    what: Option<EndpointCommand>,
+    command: Option<EndpointCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -60,10 +60,10 @@ enum EndpointCommand {
 
 impl Endpoint {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        let Some(what) = &self.what else { return super::help::group("endpoint") };
+        let Some(command) = &self.command else { return super::help::group("endpoint") };
         let (EndpointCommand::Health { args }
         | EndpointCommand::Status { args }
-        | EndpointCommand::Hashkv { args, .. }) = what;
+        | EndpointCommand::Hashkv { args, .. }) = command;
         super::note_ignored(args, "name endpoints with --endpoints");
         let options = globals.resolve()?;
         options.style.check(AnswerKind::Endpoints)?;
@@ -72,7 +72,7 @@ impl Endpoint {
         } else {
             options.endpoints.clone()
         };
-        match what {
+        match command {
             EndpointCommand::Health { .. } => health(&options, endpoints).await,
             EndpointCommand::Status { .. } => status(&options, endpoints).await,
             EndpointCommand::Hashkv { rev, .. } => hash(&options, endpoints, *rev).await,
@@ -100,20 +100,20 @@ fn member_list_failure(failure: Failure) -> Failure {
 }
 
 /// Asks all endpoints at once. The results are in the order of the endpoints.
-async fn ask_all<T, F, Fut>(options: &Options, endpoints: Vec<String>, ask: F) -> Vec<T>
+async fn query_all<T, F, Fut>(options: &Options, endpoints: Vec<String>, query: F) -> Vec<T>
 where
     T: Send + 'static,
     F: Fn(Options, String) -> Fut,
     Fut: Future<Output = T> + Send + 'static,
 {
     join_ordered(
-        endpoints.into_iter().map(|endpoint| ask(options.for_endpoint(&endpoint), endpoint)),
+        endpoints.into_iter().map(|endpoint| query(options.for_endpoint(&endpoint), endpoint)),
     )
     .await
 }
 
 async fn health(options: &Options, endpoints: Vec<String>) -> Result<(), Failure> {
-    let list = ask_all(options, endpoints, health_of).await;
+    let list = query_all(options, endpoints, health_of).await;
     print::answer(options.style, &Answer::Health(&list))?;
     if options.style.format == Format::Simple {
         for health in list.iter().filter(|health| !health.healthy) {
@@ -166,7 +166,7 @@ fn unhealthy(endpoint: String, took: Duration, error: &str) -> Health {
 /// Active alarms, `None` if the request fails. A server without the alarm API has none.
 async fn active_alarms(session: &mut Session) -> Option<Vec<AlarmMember>> {
     let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
-    let ask = session.call(CallKind::Read, |to| async move {
+    let call = session.call(CallKind::Read, |to| async move {
         match to.maintenance().alarm(request).await {
             Err(status) if status.code() == Code::Unimplemented => {
                 Ok(tonic::Response::new(AlarmResponse::default()))
@@ -174,7 +174,7 @@ async fn active_alarms(session: &mut Session) -> Option<Vec<AlarmMember>> {
             answer => answer,
         }
     });
-    ask.await.ok().map(|response| response.alarms)
+    call.await.ok().map(|response| response.alarms)
 }
 
 fn alarm_text(alarms: &[AlarmMember]) -> String {
@@ -187,14 +187,14 @@ fn alarm_text(alarms: &[AlarmMember]) -> String {
 }
 
 async fn status(options: &Options, endpoints: Vec<String>) -> Result<(), Failure> {
-    let answers = ask_all(options, endpoints, status_of).await;
+    let answers = query_all(options, endpoints, status_of).await;
     let (list, failed) = split_results("status", answers);
     print::answer(options.style, &Answer::Status(&list))?;
     if failed.is_some() { Err(Failure::already_reported(Exit::Error)) } else { Ok(()) }
 }
 
 async fn status_of(options: Options, endpoint: String) -> EndpointResult<EndpointStatus> {
-    let asked = async {
+    let call = async {
         let mut session = Session::open(options).await?;
         let request = StatusRequest {};
         let status = session
@@ -203,15 +203,15 @@ async fn status_of(options: Options, endpoint: String) -> EndpointResult<Endpoin
         let header = status.header.ok_or_else(|| Failure::not_etcd(&endpoint))?;
         Ok((header, status))
     };
-    match asked.await {
+    match call.await {
         Ok((header, status)) => Ok(EndpointStatus { endpoint, header, status }),
         Err(failure) => Err((endpoint, failure)),
     }
 }
 
 async fn hash(options: &Options, endpoints: Vec<String>, revision: i64) -> Result<(), Failure> {
-    let ask = |options, endpoint| hash_of(options, endpoint, revision);
-    let (list, failed) = split_results("hash", ask_all(options, endpoints, ask).await);
+    let query = |options, endpoint| hash_of(options, endpoint, revision);
+    let (list, failed) = split_results("hash", query_all(options, endpoints, query).await);
     print::answer(options.style, &Answer::HashKv(&list))?;
     match failed {
         None => Ok(()),
@@ -226,7 +226,7 @@ async fn hash_of(
     endpoint: String,
     revision: i64,
 ) -> EndpointResult<EndpointHash> {
-    let asked = async {
+    let call = async {
         let mut session = Session::open(options).await?;
         let request = HashKvRequest { revision };
         let hash = session
@@ -235,7 +235,7 @@ async fn hash_of(
         let header = hash.header.ok_or_else(|| Failure::not_etcd(&endpoint))?;
         Ok((header, hash))
     };
-    match asked.await {
+    match call.await {
         Ok((header, hash)) => Ok(EndpointHash { endpoint, header, hash }),
         Err(failure) => Err((endpoint, failure)),
     }
@@ -245,9 +245,9 @@ async fn hash_of(
 type EndpointResult<T> = Result<T, (String, Failure)>;
 
 /// Prints each error. Returns the responses, and the text of the last error.
-fn split_results<T>(what: &str, asked: Vec<EndpointResult<T>>) -> (Vec<T>, Option<String>) {
+fn split_results<T>(what: &str, results: Vec<EndpointResult<T>>) -> (Vec<T>, Option<String>) {
     let (mut list, mut failed) = (Vec::new(), None);
-    for answer in asked {
+    for answer in results {
         match answer {
             Ok(answer) => list.push(answer),
             Err((endpoint, failure)) => {

@@ -88,14 +88,14 @@ pub(crate) fn etcdctl_page(names: &[&str]) -> Result<(), Failure> {
 
 /// Prints the error of an invalid etcdctl command line, with the usage where etcdctl shows it: the
 /// help page without the description.
-pub(crate) fn etcdctl_misuse(misuse: &UsageError) -> Failure {
-    print::note(&misuse.error);
-    let page = misuse.usage.as_deref().map(etcdctl_text).unwrap_or_default();
+pub(crate) fn etcdctl_usage_error(usage_error: &UsageError) -> Failure {
+    print::note(&usage_error.error);
+    let page = usage_error.usage.as_deref().map(etcdctl_text).unwrap_or_default();
     if let Some(at) = page.find("Usage:") {
         print::note(page[at..].trim_end());
     }
-    if misuse.line_after {
+    if usage_error.line_after {
         print::note("");
     }
-    Failure::already_reported(Exit::Program(misuse.exit))
+    Failure::already_reported(Exit::Program(usage_error.exit))
 }

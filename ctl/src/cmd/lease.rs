@@ -24,7 +24,7 @@ use crate::{go, print};
 )]
 pub(crate) struct Lease {
     #[command(subcommand)]
-    what: Option<LeaseCommand>,
+    command: Option<LeaseCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -42,7 +42,7 @@ enum LeaseCommand {
         #[arg(value_name = "ID", hide = true)]
         args: Vec<String>,
         #[command(flatten)]
-        rehearsal: DryRun,
+        dry_run_args: DryRun,
     },
     /// Shows the remaining TTL of a lease
     #[command(override_usage = "kvctl lease timetolive [OPTIONS] <ID>")]
@@ -71,11 +71,11 @@ enum LeaseCommand {
 
 impl Lease {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("lease"),
             Some(LeaseCommand::Grant { args }) => grant(globals, &args).await,
-            Some(LeaseCommand::Revoke { args, rehearsal }) => {
-                revoke(globals, &args, rehearsal).await
+            Some(LeaseCommand::Revoke { args, dry_run_args }) => {
+                revoke(globals, &args, dry_run_args).await
             }
             Some(LeaseCommand::Timetolive { args, keys }) => {
                 time_to_live(globals, &args, keys).await
@@ -109,10 +109,14 @@ async fn grant(globals: &GlobalArgs, args: &[String]) -> Result<(), Failure> {
     print::answer(style, &Answer::LeaseGranted(&granted))
 }
 
-async fn revoke(globals: &GlobalArgs, args: &[String], rehearsal: DryRun) -> Result<(), Failure> {
+async fn revoke(
+    globals: &GlobalArgs,
+    args: &[String],
+    dry_run_args: DryRun,
+) -> Result<(), Failure> {
     let id = id_of(args, "lease revoke command needs 1 argument; name the lease ID")?;
     let (style, mut session) = open(globals, AnswerKind::LeaseRevoked).await?;
-    if rehearsal.dry_run {
+    if dry_run_args.dry_run {
         return dry_run::lease_revoke(&mut session, id).await;
     }
     let request = pb::LeaseRevokeRequest { id };

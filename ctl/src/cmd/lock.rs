@@ -12,7 +12,7 @@ use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use super::int;
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind};
-use crate::operations::lease::{LeaseSession, Signals, call_until_answered, interrupted};
+use crate::operations::lease::{LeaseSession, Signals, call_with_reconnect, interrupted};
 use crate::options::GlobalArgs;
 use crate::session::{CallKind, Session};
 use crate::{go, print};
@@ -56,14 +56,14 @@ impl Lock {
         let ttl = if self.ttl > 0 { self.ttl } else { DEFAULT_TTL };
         let (mut lease_session, mut session) = LeaseSession::begin(options, ttl).await?;
         let name = name.clone().into_vec();
-        let held = acquire(&mut lease_session, &mut session, &mut signals, name).await?;
+        let lock_response = acquire(&mut lease_session, &mut session, &mut signals, name).await?;
 
         if let [program, args @ ..] = program {
-            let ran = run(&mut lease_session, program, args, &held).await;
-            let unlocked = unlock(&mut session, held.key).await;
-            return ran.and(unlocked);
+            let run_result = run(&mut lease_session, program, args, &lock_response).await;
+            let unlocked = unlock(&mut session, lock_response.key).await;
+            return run_result.and(unlocked);
         }
-        let request = RangeRequest { key: held.key.clone(), ..RangeRequest::default() };
+        let request = RangeRequest { key: lock_response.key.clone(), ..RangeRequest::default() };
         let get = session.call(CallKind::Read, |to| {
             let request = request.clone();
             async move { to.kv().range(request).await }
@@ -74,7 +74,7 @@ impl Lock {
         }
         print::answer(style, &Answer::Get(&range))?;
         match lease_session.run_while_alive(signals.next()).await? {
-            Some(()) => unlock(&mut session, held.key).await,
+            Some(()) => unlock(&mut session, lock_response.key).await,
             None => Err(Failure::server_error(Exit::Error, "session expired")),
         }
     }
@@ -91,18 +91,18 @@ async fn acquire(
 ) -> Result<LockResponse, Failure> {
     let lease = lease_session.lease;
     let key = [&name[..], format!("/{lease:x}").as_bytes()].concat();
-    let lock = call_until_answered(session, |to| {
+    let lock = call_with_reconnect(session, |to| {
         let request = LockRequest { name: name.clone(), lease };
         async move { to.lock().lock(request).await }
     });
-    let waited = async {
+    let wait_or_signal = async {
         tokio::select! {
-            held = lock => Some(held),
+            result = lock => Some(result),
             () = signals.next() => None,
         }
     };
-    match lease_session.run_while_alive(waited).await? {
-        Some(Some(held)) => held,
+    match lease_session.run_while_alive(wait_or_signal).await? {
+        Some(Some(result)) => result,
         Some(None) => {
             // If this fails, the key is deleted with the lease.
             let _ = tokio::time::timeout(LEAVE_TIMEOUT, unlock(session, key)).await;
@@ -126,12 +126,12 @@ async fn run(
     lease_session: &mut LeaseSession,
     program: &OsString,
     args: &[OsString],
-    held: &LockResponse,
+    lock_response: &LockResponse,
 ) -> Result<(), Failure> {
     let mut command = tokio::process::Command::new(program);
     command.args(args).stdin(Stdio::null());
-    let revision = held.header.as_ref().map_or(0, |header| header.revision).to_string();
-    let key = OsString::from_vec(held.key.clone());
+    let revision = lock_response.header.as_ref().map_or(0, |header| header.revision).to_string();
+    let key = OsString::from_vec(lock_response.key.clone());
     for (name, value) in [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", revision.into())] {
         // Variables of kvctl's own environment take precedence, as in etcdctl.
         if std::env::var_os(name).is_none() {
@@ -143,20 +143,20 @@ async fn run(
         Failure::new(Exit::Error, format!("cannot run {program:?}: {error}"))
             .etcdctl(go::start_error(&program, &error))
     })?;
-    let ended = match lease_session.run_while_alive(child.wait()).await? {
-        Some(ended) => ended,
+    let wait_result = match lease_session.run_while_alive(child.wait()).await? {
+        Some(wait_result) => wait_result,
         None => child.wait().await,
     };
-    match ended {
+    match wait_result {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(ended_with(status)),
+        Ok(status) => Err(exit_failure(status)),
         Err(error) => {
             Err(Failure::new(Exit::Error, format!("cannot wait for the program: {error}")))
         }
     }
 }
 
-fn ended_with(status: ExitStatus) -> Failure {
+fn exit_failure(status: ExitStatus) -> Failure {
     // A program ended by a signal has no exit code: -1, of which a process keeps one byte.
     let code = status.code().unwrap_or(-1) as u8;
     Failure::server_error(Exit::Program(code), go::exit_message(status))

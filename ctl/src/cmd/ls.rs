@@ -11,7 +11,7 @@ use super::du::request_sums;
 use crate::failure::{Exit, Failure};
 use crate::format::{Cell, Format, Listing, RowStyle, parse, printable};
 use crate::keys::bytes;
-use crate::operations::key_tree::{Entry, Tree as Found, bytes_of, directory};
+use crate::operations::key_tree::{Entry, Tree as KeyTree, bytes_of, directory};
 use crate::options::GlobalArgs;
 use crate::print::{self, Progress, Unit};
 use crate::session::{CallKind, Session};
@@ -91,7 +91,7 @@ impl Ls {
         let are_names = self.recursive || !std::io::stdout().is_terminal();
         if style.format == Format::Simple && are_names {
             print_names(own.as_slice())?;
-            return check(print_found(&mut session, &top, levels).await?);
+            return check(print_tree_names(&mut session, &top, levels).await?);
         }
         let found = read_tree(&mut session, &top, levels, self.sizes.sizes).await?;
         check(found.entries()[0].keys)?;
@@ -150,8 +150,12 @@ async fn key(session: &mut Session, key: &[u8]) -> Result<Option<Entry>, Failure
 }
 
 /// Prints names as they are read, and returns the number of keys.
-async fn print_found(session: &mut Session, top: &[u8], levels: usize) -> Result<i64, Failure> {
-    let mut found = Found::new(top, levels, false);
+async fn print_tree_names(
+    session: &mut Session,
+    top: &[u8],
+    levels: usize,
+) -> Result<i64, Failure> {
+    let mut found = KeyTree::new(top, levels, false);
     while found.read_page(session).await? {
         print_names(&found.take_new())?;
     }
@@ -169,13 +173,13 @@ async fn read_tree(
     top: &[u8],
     levels: usize,
     sizes: bool,
-) -> Result<Found, Failure> {
+) -> Result<KeyTree, Failure> {
     let depth = u32::try_from(levels).unwrap_or(u32::MAX);
     let request = PrefixesRequest { prefix: top.to_vec(), depth, ..PrefixesRequest::default() };
     let sums = request_sums(session, &request).await?;
     // If there are many prefixes, the server returns only the largest.
     let reads_values = sizes && sums.as_ref().is_none_or(|sums| sums.omitted > 0);
-    let mut found = Found::new(top, levels, reads_values);
+    let mut found = KeyTree::new(top, levels, reads_values);
     let mut progress = Progress::new("reading", Unit::Keys);
     while found.read_page(session).await? {
         let done = found.entries()[0].keys.unsigned_abs();
@@ -190,9 +194,9 @@ async fn read_tree(
 fn listing(entries: &[&Entry], mut name: impl FnMut(&Entry) -> String) -> Listing {
     let mut listing = Listing::new(&["keys", "size", "name"]);
     for entry in entries {
-        let tone = if entry.is_directory { RowStyle::Directory } else { RowStyle::Plain };
+        let row_style = if entry.is_directory { RowStyle::Directory } else { RowStyle::Plain };
         let size = entry.bytes.map_or(Cell::Missing, Cell::Bytes);
-        listing.push(tone, vec![Cell::Count(entry.keys), size, Cell::Text(name(entry))]);
+        listing.push(row_style, vec![Cell::Count(entry.keys), size, Cell::Text(name(entry))]);
     }
     listing
 }

@@ -34,7 +34,7 @@ members differ. A disarmed alarm is raised again while its cause persists."
 )]
 pub(crate) struct Alarm {
     #[command(subcommand)]
-    what: Option<AlarmCommand>,
+    command: Option<AlarmCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -53,8 +53,8 @@ enum AlarmCommand {
 
 impl Alarm {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        let Some(what) = self.what else { return super::help::group("alarm") };
-        let (name, args) = match &what {
+        let Some(command) = self.command else { return super::help::group("alarm") };
+        let (name, args) = match &command {
             AlarmCommand::List { args } => ("list", args),
             AlarmCommand::Disarm { args } => ("disarm", args),
         };
@@ -67,7 +67,7 @@ impl Alarm {
         style.check(AnswerKind::Keys)?;
         let mut session = Session::open(options).await?;
         let list = request_alarms(&mut session, AlarmRequest::default()).await?;
-        let answer = match what {
+        let answer = match command {
             AlarmCommand::List { .. } => list,
             AlarmCommand::Disarm { .. } => disarm(&mut session, list).await?,
         };
@@ -157,7 +157,7 @@ pub(crate) struct Compaction {
     #[arg(long)]
     physical: bool,
     #[command(flatten)]
-    rehearsal: DryRun,
+    dry_run_args: DryRun,
 }
 
 impl Compaction {
@@ -173,7 +173,7 @@ impl Compaction {
         })?;
         let request = CompactionRequest { revision, physical: self.physical };
         let mut session = Session::open(globals.resolve()?).await?;
-        if self.rehearsal.dry_run {
+        if self.dry_run_args.dry_run {
             return dry_run::compaction(&mut session, revision).await;
         }
         session.call(CallKind::Write, |to| async move { to.kv().compact(request).await }).await?;
@@ -185,7 +185,7 @@ impl Compaction {
 #[command(infer_subcommands = true)]
 pub(crate) struct Downgrade {
     #[command(subcommand)]
-    what: Option<DowngradeCommand>,
+    command: Option<DowngradeCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -211,7 +211,7 @@ enum DowngradeCommand {
 
 impl Downgrade {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        let (action, what, version) = match self.what {
+        let (action, what, version) = match self.command {
             None => return super::help::group("downgrade"),
             Some(DowngradeCommand::Validate { args }) => {
                 (DowngradeAction::Validate, "validate", target(&args)?)

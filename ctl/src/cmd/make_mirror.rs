@@ -23,7 +23,7 @@ use super::int;
 use crate::failure::{Exit, Failure};
 use crate::go;
 use crate::keys::Keys;
-use crate::operations::lease::call_until_answered;
+use crate::operations::lease::call_with_reconnect;
 use crate::operations::watch_stream::{WatchUpdate, Watches};
 use crate::options::{GlobalArgs, Login, Options, checked_tls};
 use crate::print::{self, Progress, Unit};
@@ -113,23 +113,23 @@ impl MakeMirror {
         let options = globals.resolve()?;
         let to = Session::open(self.destination.options(&options, destination)?).await?;
         let from = Session::open(options.clone()).await?;
-        let renamed = match self.no_dest_prefix {
+        let new_prefix = match self.no_dest_prefix {
             false if self.dest_prefix.is_empty() => self.prefix.clone(),
             _ => self.dest_prefix.clone(),
         };
         let copied = Arc::new(AtomicU64::new(0));
-        let total = tokio::spawn(print_total(copied.clone()));
+        let total_printer = tokio::spawn(print_total(copied.clone()));
         let mut mirror = Mirror {
             keys: Keys::of(&[self.prefix.clone().into()], true, false)?,
             prefix_len: self.prefix.len(),
-            new_prefix: renamed.into_bytes(),
+            new_prefix: new_prefix.into_bytes(),
             operations_max: self.max_txn_ops,
             to,
             copied,
         };
-        let ended = mirror.run(from, self.rev).await;
-        total.abort();
-        ended
+        let result = mirror.run(from, self.rev).await;
+        total_printer.abort();
+        result
     }
 }
 
@@ -204,13 +204,13 @@ impl Mirror {
             ..WatchCreateRequest::default()
         });
         loop {
-            for heard in watches.next().await? {
-                match heard {
-                    WatchUpdate::Events(_, watched) => {
-                        self.copy_events(watched.events.unwrap_or_default()).await?;
+            for update in watches.next().await? {
+                match update {
+                    WatchUpdate::Events(_, batch) => {
+                        self.copy_events(batch.events.unwrap_or_default()).await?;
                     }
                     WatchUpdate::Progress(_) => {}
-                    WatchUpdate::Canceled(_, watched, reason) if watched.compact_revision > 0 => {
+                    WatchUpdate::Canceled(_, batch, reason) if batch.compact_revision > 0 => {
                         let message = format!(
                             "the source no longer has the changes from revision {next} on \
                              ({reason}); start again with an empty destination"
@@ -236,7 +236,7 @@ impl Mirror {
         let mut progress = Progress::new("copying", Unit::Keys);
         let mut done = 0;
         loop {
-            let page = call_until_answered(from, |to| {
+            let page = call_with_reconnect(from, |to| {
                 let request = request.clone();
                 async move { to.kv().range(request).await }
             });
@@ -324,7 +324,7 @@ impl Mirror {
         match single {
             _ if count == 0 => return Ok(()),
             Some(Request::RequestPut(put)) => {
-                let put = call_until_answered(&mut self.to, |to| {
+                let put = call_with_reconnect(&mut self.to, |to| {
                     let put = put.clone();
                     async move { to.kv().put(put).await }
                 });
@@ -335,7 +335,7 @@ impl Mirror {
                 let operation = |request| RequestOp { request: Some(request) };
                 let success = operations.into_iter().map(operation).collect();
                 let request = TxnRequest { success, ..TxnRequest::default() };
-                let txn = call_until_answered(&mut self.to, |to| {
+                let txn = call_with_reconnect(&mut self.to, |to| {
                     let request = request.clone();
                     async move { to.kv().txn(request).await }
                 });

@@ -31,7 +31,7 @@ Examples:
 )]
 pub(crate) struct Member {
     #[command(subcommand)]
-    what: Option<MemberCommand>,
+    command: Option<MemberCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -57,7 +57,7 @@ enum MemberCommand {
         #[arg(value_name = "ID", hide = true)]
         args: Vec<String>,
         #[command(flatten)]
-        rehearsal: DryRun,
+        dry_run_args: DryRun,
     },
     /// Updates the peer URLs of a member
     #[command(override_usage = "kvctl member update [OPTIONS] <ID>")]
@@ -93,13 +93,13 @@ enum MemberCommand {
 
 impl Member {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("member"),
             Some(MemberCommand::Add { args, peer_urls, learner }) => {
                 add(globals, &args, peer_urls, learner).await
             }
-            Some(MemberCommand::Remove { args, rehearsal }) => {
-                remove(globals, &args, rehearsal).await
+            Some(MemberCommand::Remove { args, dry_run_args }) => {
+                remove(globals, &args, dry_run_args).await
             }
             Some(MemberCommand::Update { args, peer_urls }) => {
                 update(globals, &args, peer_urls).await
@@ -149,11 +149,15 @@ async fn add(
     print::answer(style, &Answer::MemberAdded(&MemberAdded { name, peer_urls, response }))
 }
 
-async fn remove(globals: &GlobalArgs, args: &[String], rehearsal: DryRun) -> Result<(), Failure> {
+async fn remove(
+    globals: &GlobalArgs,
+    args: &[String],
+    dry_run_args: DryRun,
+) -> Result<(), Failure> {
     let member = member_of(args)?;
     let (style, mut session) = open(globals, AnswerKind::Change, None).await?;
     let id = member.find(&mut session).await?;
-    if rehearsal.dry_run {
+    if dry_run_args.dry_run {
         return dry_run::member_remove(&mut session, id).await;
     }
     let request = pb::MemberRemoveRequest { id };

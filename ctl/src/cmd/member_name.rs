@@ -16,14 +16,14 @@ impl<'a> MemberName<'a> {
         Self(word)
     }
 
-    /// Fails with `wrong_id` if the word can be neither an ID nor a name.
+    /// Fails with `invalid_id` if the word can be neither an ID nor a name.
     pub(super) fn parse(
         word: &'a str,
-        wrong_id: impl FnOnce(String) -> Failure,
+        invalid_id: impl FnOnce(String) -> Failure,
     ) -> Result<Self, Failure> {
         let may_be_name = !program::is_etcdctl() && !word.is_empty() && !word.starts_with("0x");
         match go::parse_uint(word) {
-            Err(why) if !may_be_name => Err(wrong_id(why.to_string())),
+            Err(why) if !may_be_name => Err(invalid_id(why.to_string())),
             _ => Ok(Self(word)),
         }
     }

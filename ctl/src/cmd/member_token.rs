@@ -23,7 +23,7 @@ Examples:
   kvctl member token revoke 3f2a9c01")]
 pub(super) struct MemberToken {
     #[command(subcommand)]
-    what: TokenCommand,
+    command: TokenCommand,
 }
 
 #[derive(Subcommand, Debug)]
@@ -79,7 +79,7 @@ async fn open(globals: &GlobalArgs) -> Result<(Session, bool), Failure> {
 impl MemberToken {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let (mut session, is_json) = open(globals).await?;
-        match self.what {
+        match self.command {
             TokenCommand::Create { lifetime, uses } => {
                 let request = CreateTokenRequest { ttl: lifetime.ttl.as_secs(), uses, replaces: 0 };
                 create(&mut session, request, is_json).await

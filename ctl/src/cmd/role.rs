@@ -29,7 +29,7 @@ use crate::session::CallKind;
 )]
 pub(crate) struct Role {
     #[command(subcommand)]
-    what: Option<RoleCommand>,
+    command: Option<RoleCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -46,7 +46,7 @@ enum RoleCommand {
         #[arg(hide = true)]
         args: Vec<String>,
         #[command(flatten)]
-        rehearsal: DryRun,
+        dry_run_args: DryRun,
     },
     /// Shows the permissions of a role
     #[command(override_usage = "kvctl role get <ROLE>")]
@@ -123,10 +123,12 @@ fn unexpected(flag: &str) -> Failure {
 
 impl Role {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("role"),
             Some(RoleCommand::Add { args }) => add(globals, args).await,
-            Some(RoleCommand::Delete { args, rehearsal }) => delete(globals, args, rehearsal).await,
+            Some(RoleCommand::Delete { args, dry_run_args }) => {
+                delete(globals, args, dry_run_args).await
+            }
             Some(RoleCommand::Get { args }) => get(globals, args).await,
             Some(RoleCommand::List { args }) => list(globals, args).await,
             Some(RoleCommand::GrantPermission { args, range }) => {
@@ -149,10 +151,14 @@ async fn add(globals: &GlobalArgs, args: Vec<String>) -> Result<(), Failure> {
     print_change(style, format!("Role {name} created"), header)
 }
 
-async fn delete(globals: &GlobalArgs, args: Vec<String>, rehearsal: DryRun) -> Result<(), Failure> {
+async fn delete(
+    globals: &GlobalArgs,
+    args: Vec<String>,
+    dry_run_args: DryRun,
+) -> Result<(), Failure> {
     let [role] = expect_args(args, "role delete command requires role name as its argument")?;
     let (style, mut session) = open(globals, AnswerKind::Keys).await?;
-    if rehearsal.dry_run {
+    if dry_run_args.dry_run {
         return dry_run::role_delete(&mut session, &role).await;
     }
     let make = || pb::AuthRoleDeleteRequest { role: role.clone() };

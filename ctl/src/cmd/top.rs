@@ -39,7 +39,7 @@ Examples:
 )]
 pub(crate) struct Top {
     #[command(flatten)]
-    place: PrefixArgs,
+    prefix_args: PrefixArgs,
     /// Interval over which rates are measured
     #[arg(long, default_value = "2s", value_parser = go::parse_duration, value_name = "TIME")]
     interval: Duration,
@@ -56,14 +56,14 @@ impl Top {
             return Err(Failure::bad_arguments("--interval is too short; pass 100ms or more"));
         }
         let mut session = Session::open(options).await?;
-        let request = self.place.request(&mut session).await?;
+        let request = self.prefix_args.request(&mut session).await?;
         let request = request.ok_or_else(|| unsupported(&session))?;
         let request =
             PrefixesRequest { limit: PREFIXES_MAX, order: Order::Writes.into(), ..request };
-        let mut looks = UsagePoller { session, request, before: None };
+        let mut poller = UsagePoller { session, request, before: None };
         match self.once || json || !Screen::is_available() {
-            true => looks.print(self.interval, self.once, json).await,
-            false => looks.draw(self.interval).await,
+            true => poller.print(self.interval, self.once, json).await,
+            false => poller.draw(self.interval).await,
         }
     }
 }
@@ -119,10 +119,10 @@ impl UsagePoller {
     async fn draw(&mut self, interval: Duration) -> Result<(), Failure> {
         let mut usage = self.next().await?;
         let screen = Screen::open()?;
-        let mut end = screen.quit_events()?;
-        let mut trouble = None;
+        let mut quit_events = screen.quit_events()?;
+        let mut last_error = None;
         loop {
-            let head = trouble.unwrap_or_else(|| {
+            let head = last_error.unwrap_or_else(|| {
                 let (endpoint, every) = (self.session.endpoint(), go::format_duration(interval));
                 format!("{endpoint}, revision {}, every {every}; q quits", usage.revision())
             });
@@ -141,9 +141,9 @@ impl UsagePoller {
             };
             let next = tokio::select! {
                 next = next => next,
-                () = end.wait() => return Ok(()),
+                () = quit_events.wait() => return Ok(()),
             };
-            trouble = match next {
+            last_error = match next {
                 Ok(next) => {
                     usage = next;
                     None
@@ -197,8 +197,8 @@ impl Screen {
     }
 
     fn open() -> Result<Self, Failure> {
-        let typed = tcgetattr(std::io::stdin()).ok();
-        if let Some(before) = &typed {
+        let saved_mode = tcgetattr(std::io::stdin()).ok();
+        if let Some(before) = &saved_mode {
             let mut without_echo = before.clone();
             without_echo.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
             // A process that these keys suspend or kill could not restore the screen.
@@ -207,7 +207,7 @@ impl Screen {
             // If this fails, typed characters are shown, which does no harm.
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &without_echo);
         }
-        let screen = Self { input_mode: typed };
+        let screen = Self { input_mode: saved_mode };
         print::data(ENTER)?;
         Ok(screen)
     }
@@ -218,8 +218,8 @@ impl Screen {
         let (pressed, key) = mpsc::channel(1);
         // The thread ends with the process, since a blocking read cannot be cancelled.
         std::thread::spawn(move || {
-            let mut typed = std::io::stdin().lock().bytes();
-            if typed.any(|byte| matches!(byte, Ok(b'q' | b'Q'))) {
+            let mut input = std::io::stdin().lock().bytes();
+            if input.any(|byte| matches!(byte, Ok(b'q' | b'Q'))) {
                 // The receiver is gone if the command ends for another reason.
                 let _ = pressed.blocking_send(());
             }
@@ -250,8 +250,8 @@ impl Drop for Screen {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
         let _ = print::data(LEAVE);
-        if let Some(typed) = &self.input_mode {
-            let _ = tcsetattr(std::io::stdin(), OptionalActions::Flush, typed);
+        if let Some(saved_mode) = &self.input_mode {
+            let _ = tcsetattr(std::io::stdin(), OptionalActions::Flush, saved_mode);
         }
     }
 }

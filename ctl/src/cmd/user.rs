@@ -25,7 +25,7 @@ use crate::{go, print};
 )]
 pub(crate) struct User {
     #[command(subcommand)]
-    what: Option<UserCommand>,
+    command: Option<UserCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -50,7 +50,7 @@ enum UserCommand {
         #[arg(hide = true)]
         args: Vec<String>,
         #[command(flatten)]
-        rehearsal: DryRun,
+        dry_run_args: DryRun,
     },
     /// Shows the roles of a user
     #[command(override_usage = "kvctl user get [OPTIONS] <NAME>")]
@@ -115,7 +115,7 @@ impl PasswordArgs {
 
 impl User {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("user"),
             Some(UserCommand::Add { args, interactive, new_user_password, no_password }) => {
                 let [argument] =
@@ -126,7 +126,9 @@ impl User {
                 };
                 add(globals, name, password, no_password).await
             }
-            Some(UserCommand::Delete { args, rehearsal }) => delete(globals, args, rehearsal).await,
+            Some(UserCommand::Delete { args, dry_run_args }) => {
+                delete(globals, args, dry_run_args).await
+            }
             Some(UserCommand::Get { args, detail }) => get(globals, args, detail).await,
             Some(UserCommand::List { args }) => list(globals, args).await,
             Some(UserCommand::Passwd { args, interactive }) => {
@@ -175,10 +177,14 @@ async fn add(
     print_change(style, format!("User {name} created"), call.await?.header)
 }
 
-async fn delete(globals: &GlobalArgs, args: Vec<String>, rehearsal: DryRun) -> Result<(), Failure> {
+async fn delete(
+    globals: &GlobalArgs,
+    args: Vec<String>,
+    dry_run_args: DryRun,
+) -> Result<(), Failure> {
     let [name] = expect_args(args, "user delete command requires user name as its argument")?;
     let (style, mut session) = open(globals, AnswerKind::Keys).await?;
-    if rehearsal.dry_run {
+    if dry_run_args.dry_run {
         return dry_run::user_delete(&mut session, &name).await;
     }
     let make = || pb::AuthUserDeleteRequest { name: name.clone() };

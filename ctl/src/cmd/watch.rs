@@ -44,7 +44,7 @@ pub(crate) struct Watch {
     #[arg(short, long)]
     interactive: bool,
     #[command(flatten)]
-    one: WatchArgs,
+    watch_args: WatchArgs,
 }
 
 /// Arguments of one watch, on the command line or on an interactive line.
@@ -80,7 +80,7 @@ struct WatchLine {
     #[arg(short, long)]
     interactive: bool,
     #[command(flatten)]
-    one: WatchArgs,
+    watch_args: WatchArgs,
 }
 
 /// `WATCH_KEY` and `WATCH_RANGE_END` of the environment.
@@ -97,7 +97,7 @@ impl Watch {
             None
         } else {
             let separator_is_last = std::env::args_os().next_back().is_some_and(|arg| arg == "--");
-            Some(self.one.request(&variables, separator_is_last)?)
+            Some(self.watch_args.request(&variables, separator_is_last)?)
         };
         let options = globals.resolve()?;
         let style = options.style;
@@ -207,9 +207,9 @@ impl WatchPrinter {
                         return Err(Failure::new(Exit::InvalidInput, message));
                     }
                 },
-                heard = self.watches.next() => {
-                    let heard = heard?;
-                    self.print_updates(heard).await?;
+                updates = self.watches.next() => {
+                    let updates = updates?;
+                    self.print_updates(updates).await?;
                 }
             }
         }
@@ -232,7 +232,7 @@ impl WatchPrinter {
                         None => failure,
                     }
                 })?;
-                match line.one.request(variables, separator_is_last) {
+                match line.watch_args.request(variables, separator_is_last) {
                     Ok((request, command)) => self.add(request, command),
                     // etcdctl finds this error only when it creates the watch, and continues.
                     Err(failure) if failure.text().starts_with(PREFIX_AND_RANGE) => {
@@ -250,20 +250,20 @@ impl WatchPrinter {
         Ok(())
     }
 
-    async fn print_updates(&mut self, heard: Vec<WatchUpdate>) -> Result<(), Failure> {
-        for heard in heard {
-            match heard {
-                WatchUpdate::Events(id, watched) => {
-                    print::answer(self.style, &Answer::Watch(&watched))?;
-                    self.run_command(id, &watched).await?;
+    async fn print_updates(&mut self, updates: Vec<WatchUpdate>) -> Result<(), Failure> {
+        for update in updates {
+            match update {
+                WatchUpdate::Events(id, batch) => {
+                    print::answer(self.style, &Answer::Watch(&batch))?;
+                    self.run_command(id, &batch).await?;
                 }
-                WatchUpdate::Progress(watched) => {
-                    print::line(&format!("progress notify: {}", watched.header.revision))?;
-                    print::answer(self.style, &Answer::Watch(&watched))?;
+                WatchUpdate::Progress(batch) => {
+                    print::line(&format!("progress notify: {}", batch.header.revision))?;
+                    print::answer(self.style, &Answer::Watch(&batch))?;
                 }
-                WatchUpdate::Canceled(id, watched, reason) => {
+                WatchUpdate::Canceled(id, batch, reason) => {
                     print::note(&format!("watch was canceled ({reason})"));
-                    print::answer(self.style, &Answer::Watch(&watched))?;
+                    print::answer(self.style, &Answer::Watch(&batch))?;
                     self.commands.remove(&id);
                 }
             }
@@ -272,13 +272,13 @@ impl WatchPrinter {
     }
 
     /// Runs the watcher's command for each event, one after the other.
-    async fn run_command(&self, id: WatcherId, watched: &WatchBatch) -> Result<(), Failure> {
+    async fn run_command(&self, id: WatcherId, batch: &WatchBatch) -> Result<(), Failure> {
         let Some([program, args @ ..]) = self.commands.get(&id).map(Vec::as_slice) else {
             return Ok(());
         };
-        for event in watched.events.iter().flatten() {
+        for event in batch.events.iter().flatten() {
             let mut command = tokio::process::Command::new(program);
-            command.args(args).envs(event_variables(watched.header.revision, event));
+            command.args(args).envs(event_variables(batch.header.revision, event));
             // kvctl's own standard input contains requests, or belongs to its caller.
             command.stdin(Stdio::null());
             let shown = program.to_string_lossy();
@@ -336,12 +336,12 @@ fn stdin_lines() -> mpsc::Receiver<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn one(line: &str) -> WatchArgs {
-        arguments::parse::<WatchLine>(&split_line(line.as_bytes()).unwrap()).unwrap().one
+    fn watch_args(line: &str) -> WatchArgs {
+        arguments::parse::<WatchLine>(&split_line(line.as_bytes()).unwrap()).unwrap().watch_args
     }
 
     fn check(line: &str, key: &[u8], range_end: &[u8], command: &[&str]) {
-        let (request, run) = one(line).request(&KeyVariables::default(), false).unwrap();
+        let (request, run) = watch_args(line).request(&KeyVariables::default(), false).unwrap();
         assert_eq!(
             (request.key.as_slice(), request.range_end.as_slice()),
             (key, range_end),
@@ -363,13 +363,13 @@ mod tests {
     #[test]
     fn environment_variables_can_set_the_watched_keys() {
         let variables = KeyVariables { key: Some("a".into()), range_end: Some("c".into()) };
-        let (request, command) = one("--rev 3 -- run").request(&variables, false).unwrap();
+        let (request, command) = watch_args("--rev 3 -- run").request(&variables, false).unwrap();
         assert_eq!(
             (request.key, request.range_end, request.start_revision),
             (b"a".into(), b"c".into(), 3)
         );
         assert_eq!(command, ["run"]);
-        let conflict = one("b -- run").request(&variables, false).unwrap_err();
+        let conflict = watch_args("b -- run").request(&variables, false).unwrap_err();
         assert!(conflict.line.contains("conflicting environment key"), "{}", conflict.line);
     }
 
@@ -377,7 +377,7 @@ mod tests {
     fn invalid_arguments_have_the_exit_code_of_etcdctl() {
         let none = KeyVariables::default();
         for (line, last) in [("--rev 1", false), ("a b --prefix", false), ("a --", true)] {
-            let failure = one(line).request(&none, last).unwrap_err();
+            let failure = watch_args(line).request(&none, last).unwrap_err();
             assert_eq!(failure.exit, Exit::BadArguments, "{line}");
         }
     }

@@ -24,7 +24,7 @@ pub(super) fn render(hex: bool, answer: &Answer<'_>) -> Result<Vec<u8>, Failure>
         Answer::Put(response) => out.put(response)?,
         Answer::Delete(response) => out.delete(response)?,
         Answer::Txn(response) => out.txn(response)?,
-        Answer::Watch(watched) => out.watch(watched)?,
+        Answer::Watch(batch) => out.watch(batch)?,
         Answer::LeaseGranted(granted) => {
             out.header(header(granted.header.as_ref())?);
             out.lease_id(granted.id);
@@ -172,9 +172,9 @@ impl Fields {
         Ok(())
     }
 
-    fn watch(&mut self, watched: &WatchBatch) -> Result<(), Failure> {
-        self.header(&watched.header);
-        for event in watched.events.iter().flatten() {
+    fn watch(&mut self, batch: &WatchBatch) -> Result<(), Failure> {
+        self.header(&batch.header);
+        for event in batch.events.iter().flatten() {
             self.field(
                 "Type",
                 match event.r#type() {

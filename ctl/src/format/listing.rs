@@ -41,9 +41,9 @@ impl Listing {
         Self { columns: columns.to_vec(), rows: Vec::new() }
     }
 
-    pub(crate) fn push(&mut self, tone: RowStyle, cells: Vec<Cell>) {
+    pub(crate) fn push(&mut self, row_style: RowStyle, cells: Vec<Cell>) {
         assert_eq!(cells.len(), self.columns.len(), "a row has a cell for each column");
-        self.rows.push((tone, cells));
+        self.rows.push((row_style, cells));
     }
 
     /// Renders the listing. The text contains escape codes for colours.
@@ -59,7 +59,7 @@ impl Listing {
             let mut cells = self.rows.iter().map(|(_, cells)| &cells[column]);
             cells.any(|cell| matches!(cell, Cell::Count(_) | Cell::Bytes(_)))
         };
-        let paints = self.rows.iter().map(|(tone, _)| tone.paint());
+        let paints = self.rows.iter().map(|(row_style, _)| row_style.paint());
         let lines = columns(&rows, is_number).into_iter();
         let painted = lines.zip([Paint::new().bold()].into_iter().chain(paints));
         painted.map(|(line, paint)| format!("{paint}{line}{paint:#}\n")).collect()

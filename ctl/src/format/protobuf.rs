@@ -12,7 +12,7 @@ pub(super) fn render(answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
         Answer::Put(response) => Ok(response.encode_to_vec()),
         Answer::Delete(response) => Ok(response.encode_to_vec()),
         Answer::Txn(response) => Ok(response.encode_to_vec()),
-        Answer::Watch(watched) => Ok(watch_response(watched).encode_to_vec()),
+        Answer::Watch(batch) => Ok(watch_response(batch).encode_to_vec()),
         // etcdctl encodes only the header of these responses.
         Answer::LeaseGranted(granted) => Ok(header(granted.header.as_ref())?.encode_to_vec()),
         Answer::LeaseKept(kept) => Ok(header(kept.header.as_ref())?.encode_to_vec()),
@@ -38,12 +38,12 @@ pub(super) fn render(answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
 }
 
 /// Returns the message as Go's client keeps it: without watch ID and reason.
-fn watch_response(watched: &WatchBatch) -> WatchResponse {
+fn watch_response(batch: &WatchBatch) -> WatchResponse {
     WatchResponse {
-        header: Some(watched.header),
-        events: watched.events.clone().unwrap_or_default(),
-        compact_revision: watched.compact_revision,
-        canceled: watched.canceled,
+        header: Some(batch.header),
+        events: batch.events.clone().unwrap_or_default(),
+        compact_revision: batch.compact_revision,
+        canceled: batch.canceled,
         ..WatchResponse::default()
     }
 }

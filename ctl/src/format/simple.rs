@@ -22,7 +22,7 @@ pub(super) fn render(style: Style, answer: &Answer<'_>) -> Result<Vec<u8>, Failu
         Answer::Put(response) => out.put(response)?,
         Answer::Delete(response) => out.delete(response)?,
         Answer::Txn(response) => out.txn(response)?,
-        Answer::Watch(watched) => out.watch(watched)?,
+        Answer::Watch(batch) => out.watch(batch)?,
         Answer::LeaseGranted(granted) => {
             let ttl = granted.ttl;
             out.line(&format!("lease {} granted with TTL({ttl}s)", lease_id(granted.id)));
@@ -136,8 +136,8 @@ impl Simple {
         Ok(())
     }
 
-    fn watch(&mut self, watched: &WatchBatch) -> Result<(), Failure> {
-        for event in watched.events.iter().flatten() {
+    fn watch(&mut self, batch: &WatchBatch) -> Result<(), Failure> {
+        for event in batch.events.iter().flatten() {
             self.line(match event.r#type() {
                 EventType::Put => "PUT",
                 EventType::Delete => "DELETE",

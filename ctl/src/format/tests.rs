@@ -104,14 +104,13 @@ fn watch_responses_in_json_have_the_field_names_of_go() {
         })),
         prev_kv: None,
     };
-    let watched =
-        WatchBatch { header: HEADER, events: Some(vec![delete]), ..WatchBatch::default() };
+    let batch = WatchBatch { header: HEADER, events: Some(vec![delete]), ..WatchBatch::default() };
     assert_eq!(
-        render(Format::Json, &Answer::Watch(&watched)),
+        render(Format::Json, &Answer::Watch(&batch)),
         r#"{"Header":{"cluster_id":2961762449054095690,"member_id":11201878611396189134,"revision":3,"raft_term":2},"Events":[{"type":1,"kv":{"key":"YQ==","mod_revision":4}}],"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}
 "#
     );
-    assert_eq!(render(Format::Simple, &Answer::Watch(&watched)), "DELETE\na\n\n");
+    assert_eq!(render(Format::Simple, &Answer::Watch(&batch)), "DELETE\na\n\n");
     let refused = WatchBatch { canceled: true, ..WatchBatch::default() };
     assert_eq!(
         render(Format::Json, &Answer::Watch(&refused)),

@@ -23,7 +23,7 @@ pub(crate) enum UsageDetail {
 
 #[derive(Debug)]
 pub(crate) struct Usage {
-    known: UsageDetail,
+    detail: UsageDetail,
     member_id: u64,
     revision: i64,
     total: PrefixUsage,
@@ -36,7 +36,7 @@ impl Usage {
     pub(crate) fn new(
         prefix: &[u8],
         response: PrefixesResponse,
-        known: UsageDetail,
+        detail: UsageDetail,
     ) -> Result<Self, Failure> {
         let header = header(response.header.as_ref())?;
         let (member_id, revision) = (header.member_id, header.revision);
@@ -46,7 +46,7 @@ impl Usage {
         };
         let total = whole(response.total.unwrap_or_default());
         let prefixes = response.prefixes.into_iter().map(whole).collect();
-        Ok(Self { known, member_id, revision, total, prefixes, omitted: response.omitted })
+        Ok(Self { detail, member_id, revision, total, prefixes, omitted: response.omitted })
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -60,13 +60,13 @@ impl Usage {
         if json {
             return self.json(&prefixes);
         }
-        let header: &[&str] = match self.known {
+        let header: &[&str] = match self.detail {
             UsageDetail::Keys => &["KEYS", "SHARE", "PREFIX"],
             _ => &["SIZE", "HISTORY", "KEYS", "SHARE", "PREFIX"],
         };
         let cells = |usage: &PrefixUsage, name| {
             let keys = [usage.keys.to_string(), share(usage, &self.total), name];
-            match self.known {
+            match self.detail {
                 UsageDetail::Keys => keys.to_vec(),
                 _ => [&sizes(usage)[..], &keys].concat(),
             }
@@ -103,7 +103,7 @@ impl Usage {
 
     /// Returns writes and written bytes per second.
     fn rates(&self, of: &PrefixUsage) -> Option<(f64, f64)> {
-        let UsageDetail::Rates { per_second } = self.known else { return None };
+        let UsageDetail::Rates { per_second } = self.detail else { return None };
         let per_second = per_second?;
         Some((of.writes as f64 * per_second, of.written_bytes as f64 * per_second))
     }
@@ -111,7 +111,7 @@ impl Usage {
     fn json(&self, prefixes: &[&PrefixUsage]) -> Result<String, Failure> {
         let row = |usage: &PrefixUsage| {
             let rates = self.rates(usage);
-            let has_sizes = self.known != UsageDetail::Keys;
+            let has_sizes = self.detail != UsageDetail::Keys;
             Row {
                 prefix: printable(&usage.name),
                 keys: usage.keys,
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use proto::etcdserverpb::ResponseHeader;
 
-    fn usage(known: UsageDetail) -> Usage {
+    fn usage(detail: UsageDetail) -> Usage {
         let of = |name: &str, depth, keys, live_bytes, writes| PrefixUsage {
             name: name.into(),
             depth,
@@ -220,7 +220,7 @@ mod tests {
             ],
             ..PrefixesResponse::default()
         };
-        Usage::new(b"/r/", response, known).unwrap()
+        Usage::new(b"/r/", response, detail).unwrap()
     }
 
     #[test]
@@ -243,8 +243,8 @@ mod tests {
      5.0    500 B   700 B     70 B     1  /r/a/y
      0.0      0 B   300 B     30 B     1  /r/a/x
 ";
-        let known = UsageDetail::Rates { per_second: Some(0.5) };
-        assert_eq!(usage(known).by_writes(false).unwrap(), table);
+        let detail = UsageDetail::Rates { per_second: Some(0.5) };
+        assert_eq!(usage(detail).by_writes(false).unwrap(), table);
         let unknown = usage(UsageDetail::Rates { per_second: None }).by_writes(false).unwrap();
         assert!(unknown.contains("\n       -        -  4.0 kB "), "{unknown}");
     }

@@ -72,9 +72,9 @@ pub(crate) fn exit_message(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or_default());
     };
-    let place = usize::try_from(signal - 1).ok();
+    let index = usize::try_from(signal - 1).ok();
     let core = if status.core_dumped() { " (core dumped)" } else { "" };
-    match place.and_then(|place| SIGNALS.get(place)) {
+    match index.and_then(|index| SIGNALS.get(index)) {
         Some(name) => format!("signal: {name}{core}"),
         None => format!("signal: signal {signal}{core}"),
     }

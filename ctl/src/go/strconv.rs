@@ -133,7 +133,7 @@ fn digits(input: &[u8], length: usize, radix: u32) -> Option<u32> {
 
 /// `strconv.ParseInt(text, radix, 64)`. Radix 0 reads the prefix (`0x`, `0o`, `0b`, `0`) and allows `_`.
 pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
-    let wrong = |why| format!("parsing {}: {why}", quote(text.as_bytes()));
+    let parse_error = |why| format!("parsing {}: {why}", quote(text.as_bytes()));
     let (negative, magnitude) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -142,19 +142,20 @@ pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     let (radix, digits) =
         if radix == 0 { prefixed(magnitude) } else { (radix, magnitude.to_owned()) };
     if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
-        return Err(wrong("invalid syntax"));
+        return Err(parse_error("invalid syntax"));
     }
     let sign = if negative { "-" } else { "" };
-    i64::from_str_radix(&format!("{sign}{digits}"), radix).map_err(|_| wrong("value out of range"))
+    i64::from_str_radix(&format!("{sign}{digits}"), radix)
+        .map_err(|_| parse_error("value out of range"))
 }
 
 /// `strconv.ParseUint(text, 16, 64)`: hex digits, and no sign or prefix.
 pub(crate) fn parse_uint(text: &str) -> Result<u64, String> {
-    let wrong = |why| format!("parsing {}: {why}", quote(text.as_bytes()));
+    let parse_error = |why| format!("parsing {}: {why}", quote(text.as_bytes()));
     if text.is_empty() || !text.chars().all(|c| c.is_ascii_hexdigit()) {
-        return Err(wrong("invalid syntax"));
+        return Err(parse_error("invalid syntax"));
     }
-    u64::from_str_radix(text, 16).map_err(|_| wrong("value out of range"))
+    u64::from_str_radix(text, 16).map_err(|_| parse_error("value out of range"))
 }
 
 /// Returns the radix that a literal's prefix names, and its digits.

@@ -27,7 +27,7 @@ pub(crate) struct DeleteConfirmation {
     #[arg(short, long, help_heading = EXTENSION_HEADING)]
     yes: bool,
     #[command(flatten)]
-    rehearsal: DryRun,
+    dry_run_args: DryRun,
 }
 
 /// Option of commands that can show their effects in advance.
@@ -55,7 +55,7 @@ impl DeleteConfirmation {
                 && std::io::stdout().is_terminal()
                 && std::io::stderr().is_terminal()
         };
-        match self.rehearsal.dry_run {
+        match self.dry_run_args.dry_run {
             true => PreDeleteStep::PreviewOnly,
             false if self.yes || program::is_etcdctl() || !is_interactive() => {
                 PreDeleteStep::Nothing
@@ -144,11 +144,11 @@ impl DeletePreview {
     }
 
     /// Formats `would delete 12 keys:`, and a line for each of the first keys.
-    pub(crate) fn describe(&self, does: &str) -> String {
+    pub(crate) fn describe(&self, action: &str) -> String {
         let of = |count| if count == 1 { "key" } else { "keys" };
         let mut text = match self.count {
-            0 => return format!("{does} nothing: there are no such keys"),
-            count => format!("{does} {count} {}:", of(count)),
+            0 => return format!("{action} nothing: there are no such keys"),
+            count => format!("{action} {count} {}:", of(count)),
         };
         for key in &self.sample {
             text = format!("{text}\n  {key}");
@@ -172,9 +172,9 @@ async fn confirm(session: &mut Session) -> Result<(), Failure> {
     // The member may have failed while the user decided. This read is repeated at another endpoint,
     // which the deletion then uses; the deletion itself could not be repeated. Other errors are
     // ignored here, since the deletion reports them.
-    let lives = session
+    let probe = session
         .call(CallKind::Read, |to| async move { to.maintenance().status(StatusRequest {}).await });
-    let _ = lives.await;
+    let _ = probe.await;
     Ok(())
 }
 
@@ -186,9 +186,9 @@ mod tests {
     fn the_preview_counts_and_lists_keys_to_delete() {
         assert_eq!(DeletePreview::new(&["a"]).describe("would delete"), "would delete 1 key:\n  a");
         let twelve: Vec<String> = (0..12).map(|n| format!("k{n}")).collect();
-        let told = DeletePreview::new(&twelve).describe("this deletes");
-        assert!(told.starts_with("this deletes 12 keys:\n  k0\n"), "{told}");
-        assert!(told.ends_with("\n  k9\n  and 2 more"), "{told}");
+        let description = DeletePreview::new(&twelve).describe("this deletes");
+        assert!(description.starts_with("this deletes 12 keys:\n  k0\n"), "{description}");
+        assert!(description.ends_with("\n  k9\n  and 2 more"), "{description}");
         let none: [&str; 0] = [];
         assert_eq!(
             DeletePreview::new(&none).describe("would delete"),

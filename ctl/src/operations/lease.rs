@@ -40,10 +40,11 @@ impl LeaseSession {
             to.lease().lease_grant(request).await
         });
         let lease = grant.await?.id;
-        let mut keeper = Session::open(options).await?;
-        let keeping =
-            Box::pin(async move { keep_alive_until_end(&mut keeper, lease, |_| Ok(())).await });
-        Ok((Self { lease, keep_alive: keeping }, session))
+        let mut keep_alive_session = Session::open(options).await?;
+        let keep_alive = Box::pin(async move {
+            keep_alive_until_end(&mut keep_alive_session, lease, |_| Ok(())).await
+        });
+        Ok((Self { lease, keep_alive }, session))
     }
 
     /// Returns the result of `work`, or `None` if the lease ends first.
@@ -61,7 +62,7 @@ impl LeaseSession {
 
 /// Makes a call that waits for other clients, and that may be repeated. If the connection is lost,
 /// the next endpoint is used.
-pub(crate) async fn call_until_answered<T, F, Fut>(
+pub(crate) async fn call_with_reconnect<T, F, Fut>(
     session: &mut Session,
     make: F,
 ) -> Result<T, Failure>
@@ -129,21 +130,21 @@ const KEEPALIVES_PER_TTL: u32 = 3;
 pub(crate) async fn keep_alive_until_end(
     session: &mut Session,
     id: i64,
-    mut kept: impl FnMut(&pb::LeaseKeepAliveResponse) -> Result<(), Failure>,
+    mut on_response: impl FnMut(&pb::LeaseKeepAliveResponse) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut until = Instant::now() + INITIAL_TTL;
-    let mut keeping = KeepAliveStream::open(session.connection(), id);
+    let mut deadline = Instant::now() + INITIAL_TTL;
+    let mut stream = KeepAliveStream::open(session.connection(), id);
     loop {
-        let status = match tokio::time::timeout_at(until.into(), keeping.next()).await {
+        let status = match tokio::time::timeout_at(deadline.into(), stream.next()).await {
             // There was no response within the TTL, so the lease has expired.
             Err(_) => return Ok(()),
             Ok(Ok(response)) if response.ttl <= 0 => return Ok(()),
             Ok(Ok(response)) => {
-                kept(&response)?;
+                on_response(&response)?;
                 let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-                until = Instant::now() + ttl;
+                deadline = Instant::now() + ttl;
                 tokio::time::sleep(ttl / KEEPALIVES_PER_TTL).await;
-                keeping.ask(id).await;
+                stream.send(id).await;
                 continue;
             }
             Ok(Err(status)) => status,
@@ -153,8 +154,8 @@ pub(crate) async fn keep_alive_until_end(
         print::kvctl_note(&format!("{endpoint} did not renew the lease: {why}; retrying"));
         tokio::time::sleep(RECONNECT_PAUSE).await;
         // All endpoints may be unreachable. The lease's TTL keeps running meanwhile.
-        let _ = tokio::time::timeout_at(until.into(), session.reopen()).await;
-        keeping = KeepAliveStream::open(session.connection(), id);
+        let _ = tokio::time::timeout_at(deadline.into(), session.reopen()).await;
+        stream = KeepAliveStream::open(session.connection(), id);
     }
 }
 
@@ -184,7 +185,7 @@ impl KeepAliveStream {
         Self { requests, opening: Some(opening), responses: None }
     }
 
-    async fn ask(&self, id: i64) {
+    async fn send(&self, id: i64) {
         // The error of a broken stream is returned by `next`.
         let _ = self.requests.send(pb::LeaseKeepAliveRequest { id }).await;
     }

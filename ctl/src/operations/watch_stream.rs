@@ -51,7 +51,7 @@ pub(crate) struct Watches {
     /// The end of the last stream, until its watchers are created again or canceled.
     lost: Option<LostStream>,
     /// A watcher that was rejected because of the stream's token, and the server's message.
-    refused: Option<(WatcherId, String)>,
+    rejected: Option<(WatcherId, String)>,
     /// True once a server has answered. Before that, a break is an error, and the stream is not
     /// opened again, unless the member had no leader and another endpoint has one.
     established: bool,
@@ -86,8 +86,8 @@ struct Stream {
 impl Watches {
     pub(crate) fn new(session: Session) -> Self {
         let (watchers, established) = (BTreeMap::new(), false);
-        let (stream, lost, refused) = (None, None, None);
-        Self { session, watchers, last_id: 0, stream, lost, refused, established }
+        let (stream, lost, rejected) = (None, None, None);
+        Self { session, watchers, last_id: 0, stream, lost, rejected, established }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -125,9 +125,9 @@ impl Watches {
     /// Waits for the next updates. If the future is dropped while it waits, nothing is lost.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchUpdate>, Failure> {
         loop {
-            let heard = if self.lost.is_some() {
+            let updates = if self.lost.is_some() {
                 self.recover().await?
-            } else if let Some((id, reason)) = self.refused.clone() {
+            } else if let Some((id, reason)) = self.rejected.clone() {
                 self.retry_rejected(id, reason).await
             } else {
                 let Some(stream) = &mut self.stream else {
@@ -147,8 +147,8 @@ impl Watches {
                     }
                 }
             };
-            if !heard.is_empty() {
-                return Ok(heard);
+            if !updates.is_empty() {
+                return Ok(updates);
             }
         }
     }
@@ -160,14 +160,14 @@ impl Watches {
         }
         if response.canceled {
             let reason = cancel_text(&response);
-            let watched = WatchBatch {
+            let batch = WatchBatch {
                 header,
                 events: Some(response.events),
                 compact_revision: response.compact_revision,
                 canceled: true,
             };
             let id = self.find(response.watch_id);
-            return id.map(|id| self.remove(id, watched, reason)).into_iter().collect();
+            return id.map(|id| self.remove(id, batch, reason)).into_iter().collect();
         }
         let progress = response.events.is_empty();
         let after = response.events.iter().filter_map(|event| event.kv.as_ref()?.parse().ok());
@@ -178,30 +178,30 @@ impl Watches {
             None if progress => self.watchers.keys().copied().collect(),
             None => Vec::new(),
         };
-        let hear = |id| {
+        let to_update = |id| {
             let watcher = self.watchers.get_mut(&id)?;
             watcher.request.start_revision = watcher.request.start_revision.max(last + 1);
             let events = Some(response.events.clone());
-            let watched = WatchBatch { header, events, ..WatchBatch::default() };
+            let batch = WatchBatch { header, events, ..WatchBatch::default() };
             Some(if progress {
-                WatchUpdate::Progress(watched)
+                WatchUpdate::Progress(batch)
             } else {
-                WatchUpdate::Events(id, watched)
+                WatchUpdate::Events(id, batch)
             })
         };
-        ids.into_iter().filter_map(hear).collect()
+        ids.into_iter().filter_map(to_update).collect()
     }
 
     fn created(&mut self, response: WatchResponse) -> Vec<WatchUpdate> {
         let id = self.stream.as_mut().and_then(|stream| stream.creating.pop_front());
         let Some(id) = id else { return Vec::new() };
         if response.canceled && is_token_error(&response.cancel_reason) {
-            self.refused = Some((id, response.cancel_reason));
+            self.rejected = Some((id, response.cancel_reason));
             return Vec::new();
         }
         if response.canceled {
-            let watched = WatchBatch { canceled: true, ..WatchBatch::default() };
-            return vec![self.remove(id, watched, response.cancel_reason)];
+            let batch = WatchBatch { canceled: true, ..WatchBatch::default() };
+            return vec![self.remove(id, batch, response.cancel_reason)];
         }
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.server_id = Some(response.watch_id);
@@ -217,16 +217,16 @@ impl Watches {
     /// If there is no new token, the watcher is canceled.
     async fn retry_rejected(&mut self, id: WatcherId, reason: String) -> Vec<WatchUpdate> {
         let renewed = self.session.can_retry(&reason).await;
-        self.refused = None;
+        self.rejected = None;
         if renewed {
-            self.begin();
+            self.open_stream();
             return Vec::new();
         }
         vec![self.remove(id, WatchBatch { canceled: true, ..WatchBatch::default() }, reason)]
     }
 
     /// Opens a stream, and creates all watchers on it, each from its next revision.
-    fn begin(&mut self) {
+    fn open_stream(&mut self) {
         let mut stream = Stream::open(self.session.connection());
         for (id, watcher) in &mut self.watchers {
             watcher.server_id = None;
@@ -240,9 +240,9 @@ impl Watches {
         watchers.find(|(_, watcher)| watcher.server_id == Some(server_id)).map(|(id, _)| *id)
     }
 
-    fn remove(&mut self, id: WatcherId, watched: WatchBatch, reason: String) -> WatchUpdate {
+    fn remove(&mut self, id: WatcherId, batch: WatchBatch, reason: String) -> WatchUpdate {
         self.watchers.remove(&id);
-        WatchUpdate::Canceled(id, watched, reason)
+        WatchUpdate::Canceled(id, batch, reason)
     }
 
     /// Opens the stream again, or cancels all watchers if the server rejects them. If the future is
@@ -254,10 +254,10 @@ impl Watches {
         let endpoint = self.session.endpoint().to_owned();
         let connection = connection_error(&status);
         // etcdctl ends if its member has no leader, even if another endpoint has one.
-        let found = status.message() == NO_LEADER && self.session.find_better().await;
-        let passing = matches!(status.code(), Code::Unavailable | Code::Internal)
-            && (found || status.message() != NO_LEADER);
-        if connection.is_none() && !passing {
+        let has_switched = status.message() == NO_LEADER && self.session.switch_endpoint().await;
+        let is_transient = matches!(status.code(), Code::Unavailable | Code::Internal)
+            && (has_switched || status.message() != NO_LEADER);
+        if connection.is_none() && !is_transient {
             self.lost = None;
             let reason = server_text(&status);
             let ids: Vec<WatcherId> = self.watchers.keys().copied().collect();
@@ -267,18 +267,18 @@ impl Watches {
                 .map(|id| self.remove(id, canceled(), reason.clone()))
                 .collect());
         }
-        if !self.established && !found {
+        if !self.established && !has_switched {
             return Err(self.session.failure(&status).await);
         }
         let reason = connection.unwrap_or_else(|| status.message().to_owned());
         if self.lost.as_mut().is_some_and(|lost| !std::mem::replace(&mut lost.is_reported, true)) {
             print::kvctl_note(&format!("lost the watch at {endpoint} ({reason}); reconnecting"));
         }
-        if !found {
+        if !has_switched {
             self.reopen().await?;
         }
         print::kvctl_note(&format!("resumed the watch at {}", self.session.endpoint()));
-        self.begin();
+        self.open_stream();
         Ok(Vec::new())
     }
 
@@ -342,13 +342,13 @@ async fn receive_all(
     mut responses: tonic::Streaming<WatchResponse>,
     to: &mpsc::UnboundedSender<(Result<WatchResponse, Status>, Option<BytesPermit>)>,
 ) -> Status {
-    let room = Arc::new(Semaphore::new(BYTES_AHEAD));
+    let permits = Arc::new(Semaphore::new(BYTES_AHEAD));
     loop {
         match responses.message().await {
             Ok(Some(response)) => {
                 let bytes = response.encoded_len().min(BYTES_AHEAD) as u32;
-                let room = room.clone().acquire_many_owned(bytes).await.ok();
-                if to.send((Ok(response), room)).is_err() {
+                let permits = permits.clone().acquire_many_owned(bytes).await.ok();
+                if to.send((Ok(response), permits)).is_err() {
                     return Status::cancelled("the command has ended");
                 }
             }

@@ -52,7 +52,7 @@ impl GlobalArgs {
     /// Returns the values that apply if neither the command line nor the environment sets a flag.
     pub(super) fn defaults(&self, env: &mut Environment) -> Result<Defaults, Failure> {
         let named = env.option("context", self.context.clone(), super::text)?;
-        let said = |flag: &str| self.flag_value(flag).is_some() || env.text(flag).is_some();
+        let is_set = |flag: &str| self.flag_value(flag).is_some() || env.text(flag).is_some();
         let by_variable = |flag: &str| env.text(flag).map(|(_, value)| value.to_owned());
         let mut defaults = match named {
             Some(name) => Contexts::read()?.defaults(&name)?,
@@ -76,7 +76,7 @@ impl GlobalArgs {
         };
         FLAGS
             .iter()
-            .filter(|flag| said(flag.name))
+            .filter(|flag| is_set(flag.name))
             .for_each(|flag| flag.remove_invalidated(&mut defaults.values));
         Ok(defaults)
     }
@@ -108,8 +108,8 @@ impl GlobalArgs {
 
 /// True if one of these values determines where to connect to. A flag that is `false` does not.
 fn selects_cluster(value: impl Fn(&str) -> Option<String>) -> bool {
-    let leads = |flag: &str| value(flag).is_some_and(|value| value != "false");
-    leads("discovery-srv") || FLAGS.iter().any(|flag| flag.selects_cluster && leads(flag.name))
+    let is_set = |flag: &str| value(flag).is_some_and(|value| value != "false");
+    is_set("discovery-srv") || FLAGS.iter().any(|flag| flag.selects_cluster && is_set(flag.name))
 }
 
 #[cfg(test)]

@@ -126,7 +126,8 @@ impl Environment {
         }
         for (variable, value) in &self.variables {
             let name = variable.trim_start_matches("ETCDCTL_");
-            let is_used = !value.is_empty() && self.requested.iter().any(|asked| asked == name);
+            let is_used = !value.is_empty()
+                && self.requested.iter().any(|requested_name| requested_name == name);
             if !is_used && !name.starts_with("WATCH_") {
                 let fields = [("environment-variable", format!("{variable}={value}").into())];
                 let what = "unrecognized environment variable";
@@ -143,7 +144,8 @@ impl Environment {
     fn unknown(&self) -> Vec<&str> {
         let known = |variable: &str| {
             let name = variable.split_once('_').map_or("", |(_, name)| name);
-            NON_FLAG_VARIABLES.contains(&name) || self.requested.iter().any(|asked| asked == name)
+            NON_FLAG_VARIABLES.contains(&name)
+                || self.requested.iter().any(|requested_name| requested_name == name)
         };
         self.variables.keys().map(String::as_str).filter(|variable| !known(variable)).collect()
     }

@@ -23,11 +23,11 @@ pub(crate) fn prompt_password(prompt: &str) -> Result<String, Failure> {
         }
         return Ok(line.trim_end_matches(['\r', '\n']).to_owned());
     };
-    let mut silent = before.clone();
+    let mut without_echo = before.clone();
     // Signals would end kvctl before it can restore the echo, so their keys are read like all
     // others.
-    silent.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-    tcsetattr(&stdin, OptionalActions::Flush, &silent).map_err(cannot_read)?;
+    without_echo.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
+    tcsetattr(&stdin, OptionalActions::Flush, &without_echo).map_err(cannot_read)?;
     let typed = read_keys(stdin.lock());
     tcsetattr(&stdin, OptionalActions::Flush, &before).map_err(cannot_read)?;
     print::prompt("\n")?;

@@ -38,8 +38,8 @@ struct CallState {
 }
 
 impl AuthInterceptor {
-    fn with<T>(&self, look: impl FnOnce(&mut CallState) -> T) -> T {
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, access: impl FnOnce(&mut CallState) -> T) -> T {
+        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -47,9 +47,9 @@ impl Interceptor for AuthInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let method = request.extensions().get::<GrpcMethod<'_>>();
         let method = method.map(|of| format!("/{}/{}", of.service(), of.method()));
-        let token = self.with(|called| {
-            called.method = method.unwrap_or_default();
-            called.token.clone()
+        let token = self.with(|state| {
+            state.method = method.unwrap_or_default();
+            state.token.clone()
         });
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);
@@ -62,7 +62,7 @@ impl Interceptor for AuthInterceptor {
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     service: Service,
-    caller: AuthInterceptor,
+    interceptor: AuthInterceptor,
     request_bytes_max: usize,
     answer_bytes_max: usize,
 }
@@ -79,10 +79,10 @@ macro_rules! service {
 
 impl Connection {
     pub(super) fn new(options: &Options, channel: Channel) -> Self {
-        let caller = AuthInterceptor::default();
+        let interceptor = AuthInterceptor::default();
         Self {
-            service: InterceptedService::new(channel, caller.clone()),
-            caller,
+            service: InterceptedService::new(channel, interceptor.clone()),
+            interceptor,
             request_bytes_max: options.request_bytes_max,
             answer_bytes_max: options.answer_bytes_max,
         }
@@ -113,19 +113,19 @@ impl Connection {
 
     /// Returns the method of the last call.
     pub(super) fn last_method(&self) -> String {
-        self.caller.with(|called| called.method.clone())
+        self.interceptor.with(|state| state.method.clone())
     }
 
     /// Returns the token that is sent with every call.
     pub(super) fn token(&self) -> Option<String> {
-        let token = self.caller.with(|called| called.token.clone());
+        let token = self.interceptor.with(|state| state.token.clone());
         token.and_then(|token| token.to_str().map(str::to_owned).ok())
     }
 
     /// Sets the token for all further calls. Fails if it has characters that cannot be sent.
     pub(super) fn set_token(&self, token: &str) -> Result<(), InvalidMetadataValue> {
         let token = MetadataValue::try_from(token)?;
-        self.caller.with(|called| called.token = Some(token));
+        self.interceptor.with(|state| state.token = Some(token));
         Ok(())
     }
 
@@ -140,15 +140,15 @@ impl Connection {
 
 /// True if a login was rejected only because none is needed: authentication is disabled, or the
 /// server does not implement it.
-pub(super) fn needs_no_login(refused: &Status) -> bool {
-    refused.message() == "etcdserver: authentication is not enabled"
-        || refused.code() == Code::Unimplemented
+pub(super) fn needs_no_login(status: &Status) -> bool {
+    status.message() == "etcdserver: authentication is not enabled"
+        || status.code() == Code::Unimplemented
 }
 
 /// True if a call was rejected only because of its token: it has expired, or none was needed when
 /// the connection was opened. The call had no effect.
-pub(crate) fn is_token_error(words: &str) -> bool {
-    ["invalid auth token", OLD_REVISION, "user name is empty"].contains(&reason(words))
+pub(crate) fn is_token_error(message: &str) -> bool {
+    ["invalid auth token", OLD_REVISION, "user name is empty"].contains(&reason(message))
 }
 
 /// Error of a request if users or roles change after its arrival and before its execution. The
@@ -156,11 +156,11 @@ pub(crate) fn is_token_error(words: &str) -> bool {
 const OLD_REVISION: &str = "revision of auth store is old";
 
 /// True if a call was rejected only because users or roles changed meanwhile.
-pub(crate) fn is_auth_revision_error(words: &str) -> bool {
-    reason(words) == OLD_REVISION
+pub(crate) fn is_auth_revision_error(message: &str) -> bool {
+    reason(message) == OLD_REVISION
 }
 
 /// Returns the message without the code, which the text of a rejected watch contains.
-fn reason(words: &str) -> &str {
-    words.rsplit_once("etcdserver: ").map_or(words, |(_, words)| words)
+fn reason(message: &str) -> &str {
+    message.rsplit_once("etcdserver: ").map_or(message, |(_, message)| message)
 }

@@ -25,28 +25,28 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOCK_TOLERANCE_S: u64 = 60;
 
 /// Advice for an endpoint that does not answer.
-pub(crate) const IS_KVD_THERE: &str = "start kvd there, or pass other --endpoints";
+pub(crate) const START_SERVER_ADVICE: &str = "start kvd there, or pass other --endpoints";
 
 /// Advice for an endpoint that is slow.
-const WAIT_LONGER: &str = "see 'kvctl doctor', or raise --command-timeout";
+const SLOW_SERVER_ADVICE: &str = "see 'kvctl doctor', or raise --command-timeout";
 
 /// Advice for two clocks that differ.
-const SET_THE_CLOCK: &str =
+const CLOCK_ADVICE: &str =
     "correct the wrong clock: run 'timedatectl set-ntp true' on that machine";
 
 /// Advice for an endpoint that was unavailable for a moment.
-const IT_ANSWERS_NOW: &str = "it answers now: try again";
+const RETRY_ADVICE: &str = "it answers now: try again";
 
 /// True if the server was found to respond, only too late.
 pub(crate) fn is_alive(cause: &Diagnosis) -> bool {
-    [IT_ANSWERS_NOW, WAIT_LONGER].contains(&cause.advice.as_str())
+    [RETRY_ADVICE, SLOW_SERVER_ADVICE].contains(&cause.advice.as_str())
 }
 
 /// Returns the diagnosis for a change that was sent and not answered. It adds that the change may
 /// have been made, unless client and server could not communicate at all.
 pub(crate) fn of_unanswered_change(cause: Diagnosis) -> Diagnosis {
     match cause.advice.as_str() {
-        IS_KVD_THERE | IT_ANSWERS_NOW | WAIT_LONGER => {
+        START_SERVER_ADVICE | RETRY_ADVICE | SLOW_SERVER_ADVICE => {
             let advice = format!("the change may have been made; {}", cause.advice);
             Diagnosis { advice, ..cause }
         }
@@ -56,37 +56,37 @@ pub(crate) fn of_unanswered_change(cause: Diagnosis) -> Diagnosis {
 
 /// Returns the diagnosis for an error without further checks.
 pub(crate) fn of_reason(reason: &str) -> Diagnosis {
-    Diagnosis::new(reason, connection_advice(reason).unwrap_or(IS_KVD_THERE))
+    Diagnosis::new(reason, connection_advice(reason).unwrap_or(START_SERVER_ADVICE))
 }
 
 /// Finds out why a connection to an endpoint failed with the error `reason`.
 pub(crate) async fn of_connection(options: &Options, endpoint: &str, reason: &str) -> Diagnosis {
-    let known = of_reason(reason);
+    let fallback = of_reason(reason);
     if program::is_etcdctl() {
-        return known;
+        return fallback;
     }
-    let until = Instant::now() + DIAGNOSIS_TIMEOUT;
+    let deadline = Instant::now() + DIAGNOSIS_TIMEOUT;
     let found = match possible_cause(reason) {
         Some(PossibleCause::Authority) => {
-            timeout_at(until, diagnose_authority(options, endpoint, reason)).await.ok().flatten()
+            timeout_at(deadline, diagnose_authority(options, endpoint, reason)).await.ok().flatten()
         }
         Some(PossibleCause::Clock) => {
-            timeout_at(until, diagnose_clock(options, endpoint, reason)).await.ok().flatten()
+            timeout_at(deadline, diagnose_clock(options, endpoint, reason)).await.ok().flatten()
         }
         Some(PossibleCause::ServerClock) => diagnose_server_clock(options, reason),
         None if is_self_explanatory(reason) => None,
-        None => match repeat_call(options, endpoint, until).await {
-            Ok(_) => Some(Diagnosis::new(reason, IT_ANSWERS_NOW)),
+        None => match repeat_call(options, endpoint, deadline).await {
+            Ok(_) => Some(Diagnosis::new(reason, RETRY_ADVICE)),
             Err(cause) => Some(cause),
         },
     };
-    found.unwrap_or(known)
+    found.unwrap_or(fallback)
 }
 
 /// Finds out why a call over a working connection is not answered in time.
 pub(crate) async fn of_timeout(options: &Options, endpoint: &str) -> Diagnosis {
     if program::is_etcdctl() {
-        return Diagnosis::new("it may be overloaded or have no leader", WAIT_LONGER);
+        return Diagnosis::new("it may be overloaded or have no leader", SLOW_SERVER_ADVICE);
     }
     match repeat_call(options, endpoint, Instant::now() + DIAGNOSIS_TIMEOUT).await {
         Err(cause) => cause,
@@ -95,7 +95,7 @@ pub(crate) async fn of_timeout(options: &Options, endpoint: &str) -> Diagnosis {
         }
         Ok(_) => Diagnosis::new(
             "it responds to status requests, but is slow or waits for other members",
-            WAIT_LONGER,
+            SLOW_SERVER_ADVICE,
         ),
     }
 }
@@ -111,26 +111,26 @@ fn is_self_explanatory(reason: &str) -> bool {
 async fn repeat_call(
     options: &Options,
     endpoint: &str,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Option<StatusResponse>, Diagnosis> {
     let address = transport::address(&options.tls, endpoint);
     if let Some((address, _)) = &address {
-        connect(address, until).await?;
+        connect(address, deadline).await?;
     }
     // Errors of the certificate are known from the call that failed.
     let unchecked = options.with_any_certificate();
-    match timeout_at(until, request_status(&unchecked, endpoint)).await {
+    match timeout_at(deadline, request_status(&unchecked, endpoint)).await {
         Ok(Ok(status)) => Ok(status),
         Err(_) => Err(Diagnosis::new(
             "it accepts connections but does not respond",
             "its process is starting, suspended or overloaded: see its log on its machine",
         )),
         Ok(Err(reason)) => {
-            let is_meant = match address {
-                Some((_, false)) => speaks_tls(&unchecked, endpoint, until).await,
+            let requires_tls = match address {
+                Some((_, false)) => speaks_tls(&unchecked, endpoint, deadline).await,
                 _ => false,
             };
-            Err(if is_meant {
+            Err(if requires_tls {
                 let advice = "write https:// before the address and pass --cacert";
                 Diagnosis::new("it requires TLS, and the connection did not use it", advice)
             } else {
@@ -140,15 +140,18 @@ async fn repeat_call(
     }
 }
 
-async fn speaks_tls(options: &Options, endpoint: &str, until: Instant) -> bool {
+async fn speaks_tls(options: &Options, endpoint: &str, deadline: Instant) -> bool {
     let secure = format!("https://{}", scheme(endpoint).1);
-    matches!(timeout_at(until, transport::connect_for_page(&options.tls, &secure)).await, Ok(Ok(_)))
+    matches!(
+        timeout_at(deadline, transport::connect_for_page(&options.tls, &secure)).await,
+        Ok(Ok(_))
+    )
 }
 
 /// Looks up the name, and connects.
-async fn connect(address: &Address, until: Instant) -> Result<(), Diagnosis> {
+async fn connect(address: &Address, deadline: Instant) -> Result<(), Diagnosis> {
     let found = lookup_host((address.host.as_str(), address.port));
-    let found = match timeout_at(until, found).await {
+    let found = match timeout_at(deadline, found).await {
         Ok(Ok(found)) => found.collect::<Vec<_>>(),
         Ok(Err(error)) => return Err(of_reason(&root_cause(&error))),
         Err(_) => {
@@ -159,7 +162,7 @@ async fn connect(address: &Address, until: Instant) -> Result<(), Diagnosis> {
             ));
         }
     };
-    match timeout_at(until, TcpStream::connect(found.as_slice())).await {
+    match timeout_at(deadline, TcpStream::connect(found.as_slice())).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(of_reason(&root_cause(&error))),
         Err(_) => Err(Diagnosis::new(
@@ -175,9 +178,9 @@ async fn request_status(
     options: &Options,
     endpoint: &str,
 ) -> Result<Option<StatusResponse>, String> {
-    let way = transport::route(&options.tls, options.keepalive, endpoint)
+    let route = transport::route(&options.tls, options.keepalive, endpoint)
         .map_err(|error| error.reason)?;
-    let channel = way.connect().await.map_err(|error| root_cause(&error))?;
+    let channel = route.connect().await.map_err(|error| root_cause(&error))?;
     match MaintenanceClient::new(channel).status(StatusRequest {}).await {
         Ok(status) => Ok(Some(status.into_inner())),
         Err(status) if status.code() == Code::Unimplemented => {
@@ -189,9 +192,9 @@ async fn request_status(
 
 /// Finds out which authority signed the server's certificate, and which ones are in `--cacert`.
 async fn diagnose_authority(options: &Options, endpoint: &str, reason: &str) -> Option<Diagnosis> {
-    let visit =
+    let connection =
         match transport::connect_for_page(&options.with_any_certificate().tls, endpoint).await {
-            Ok(visit) => visit,
+            Ok(connection) => connection,
             // Any authority is accepted here, so the error is about the server's own signature.
             Err(why) if possible_cause(&why) == Some(PossibleCause::Authority) => {
                 let why = "the server's certificate has a key that kvctl does not support";
@@ -202,20 +205,24 @@ async fn diagnose_authority(options: &Options, endpoint: &str, reason: &str) -> 
             }
             Err(_) => return None,
         };
-    let Certificate { subject, issuer, .. } = visit.certificate?;
-    let known = transport::certificates_in(options.tls.cacert.as_ref()?).ok()?;
-    let known: Vec<String> = known.into_iter().map(|authority| authority.subject).collect();
-    let (what, advice) = if subject == issuer && !known.contains(&issuer) {
-        let what = format!("it is self-signed, and --cacert contains {}", known.join(" and "));
+    let Certificate { subject, issuer, .. } = connection.certificate?;
+    let authorities = transport::certificates_in(options.tls.cacert.as_ref()?).ok()?;
+    let authorities: Vec<String> =
+        authorities.into_iter().map(|authority| authority.subject).collect();
+    let (what, advice) = if subject == issuer && !authorities.contains(&issuer) {
+        let what =
+            format!("it is self-signed, and --cacert contains {}", authorities.join(" and "));
         (what, "pass its own file as --cacert if you trust it")
-    } else if known.contains(&issuer) {
+    } else if authorities.contains(&issuer) {
         let what = format!(
             "it was signed by {issuer}, and the CA of this name in --cacert has another key"
         );
         (what, "get the current certificate of the server's CA")
     } else {
-        let what =
-            format!("it was signed by {issuer}, and --cacert contains {}", known.join(" and "));
+        let what = format!(
+            "it was signed by {issuer}, and --cacert contains {}",
+            authorities.join(" and ")
+        );
         (what, "pass the certificate of the CA that signed it")
     };
     Some(Diagnosis::new(format!("{reason}: {what}"), advice))
@@ -224,9 +231,9 @@ async fn diagnose_authority(options: &Options, endpoint: &str, reason: &str) -> 
 /// Finds out whether the dates of a certificate seem wrong because a clock is: compares this
 /// machine's clock with the server's.
 async fn diagnose_clock(options: &Options, endpoint: &str, reason: &str) -> Option<Diagnosis> {
-    let visit =
+    let connection =
         transport::connect_for_page(&options.with_any_certificate().tls, endpoint).await.ok()?;
-    let theirs = visit.get("/version").await.ok()?.date?;
+    let theirs = connection.get("/version").await.ok()?.date?;
     let ours = unix_seconds();
     let apart = theirs.abs_diff(ours);
     if apart < CLOCK_TOLERANCE_S {
@@ -238,16 +245,16 @@ async fn diagnose_clock(options: &Options, endpoint: &str, reason: &str) -> Opti
     let (apart, behind) =
         (text::humanize_duration(apart), if ours < theirs { "behind" } else { "ahead of" });
     let reason = format!("{reason}: this machine's clock is {apart} {behind} the server's");
-    Some(Diagnosis { server_time: Some(theirs), ..Diagnosis::new(reason, SET_THE_CLOCK) })
+    Some(Diagnosis { server_time: Some(theirs), ..Diagnosis::new(reason, CLOCK_ADVICE) })
 }
 
 /// Finds out whether the server rejects the client's certificate for its dates, although these are
 /// valid by this machine's clock.
 fn diagnose_server_clock(options: &Options, reason: &str) -> Option<Diagnosis> {
     let own = transport::certificates_in(options.tls.cert.as_ref()?).ok()?.into_iter().next()?;
-    let is_good = (own.begins..own.ends).contains(&unix_seconds());
+    let is_valid = (own.begins..own.ends).contains(&unix_seconds());
     let reason = format!("{reason} according to the server's clock, but not to this machine's");
-    is_good.then(|| Diagnosis::new(reason, SET_THE_CLOCK))
+    is_valid.then(|| Diagnosis::new(reason, CLOCK_ADVICE))
 }
 
 /// Returns the time of this machine's clock in seconds since 1970.

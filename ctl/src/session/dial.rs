@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use crate::failure::{Exit, Failure, NO_ANSWER, connection_error, root_cause};
 use crate::options::{Login, Options};
 use crate::session::connection::needs_no_login;
-use crate::session::diagnosis::{self, Diagnosis, IS_KVD_THERE};
+use crate::session::diagnosis::{self, Diagnosis, START_SERVER_ADVICE};
 use crate::session::{Connection, ENDPOINT_SEARCH_PAUSE, join_ordered, timed_out, with_limit};
 use crate::{go, print, program};
 
@@ -43,7 +43,7 @@ enum EndpointQuality {
     Limited(&'static str),
 }
 
-/// A connection. `trouble` lists the problems of all endpoints if there was no better one.
+/// A connection. `problems` lists the problems of all endpoints if there was no better one.
 #[derive(Debug)]
 pub(super) struct DialedEndpoint {
     pub(super) at: usize,
@@ -74,27 +74,27 @@ pub(crate) struct EndpointError {
 impl NoEndpoint {
     /// Returns the same errors, after a diagnosis of those that are not certain.
     pub(crate) async fn diagnosed(self, options: &Options) -> Self {
-        let Self::All(wrong) = self else { return self };
-        let examine = |wrong: EndpointError| {
+        let Self::All(errors) = self else { return self };
+        let diagnose = |error: EndpointError| {
             let options = options.clone();
             async move {
-                if wrong.is_certain {
-                    return wrong;
+                if error.is_certain {
+                    return error;
                 }
-                let EndpointError { endpoint, cause, .. } = &wrong;
+                let EndpointError { endpoint, cause, .. } = &error;
                 let cause = diagnosis::of_connection(&options, endpoint, &cause.reason).await;
-                EndpointError { cause, ..wrong }
+                EndpointError { cause, ..error }
             }
         };
-        Self::All(join_ordered(wrong.into_iter().map(examine)).await)
+        Self::All(join_ordered(errors.into_iter().map(diagnose)).await)
     }
 
     pub(crate) fn failure(self, options: &Options) -> Failure {
-        let mut wrong = match self {
+        let mut errors = match self {
             Self::User(failure) => return failure,
-            Self::All(wrong) => wrong,
+            Self::All(errors) => errors,
         };
-        if let [EndpointError { login, .. }] = wrong.as_mut_slice()
+        if let [EndpointError { login, .. }] = errors.as_mut_slice()
             && let Some(failure) = login.take()
         {
             return failure;
@@ -102,15 +102,16 @@ impl NoEndpoint {
         // etcdctl connects during the call, unless it has to log in first. The exit code depends on
         // that.
         let exit = if options.login.is_some() { Exit::BadConnection } else { Exit::Error };
-        let text = match wrong.as_slice() {
+        let text = match errors.as_slice() {
             [EndpointError { endpoint, cause: Diagnosis { reason, advice, .. }, .. }] => {
                 format!("cannot reach {endpoint}: {reason}; {advice}")
             }
             several => {
-                let first =
-                    several.first().map_or(IS_KVD_THERE, |wrong| wrong.cause.advice.as_str());
-                let is_common = several.iter().all(|wrong| wrong.cause.advice == first);
-                let advice = if is_common { first } else { IS_KVD_THERE };
+                let first = several
+                    .first()
+                    .map_or(START_SERVER_ADVICE, |error| error.cause.advice.as_str());
+                let is_common = several.iter().all(|error| error.cause.advice == first);
+                let advice = if is_common { first } else { START_SERVER_ADVICE };
                 format!("cannot reach any endpoint: {}; {advice}", list(several))
             }
         };
@@ -118,8 +119,8 @@ impl NoEndpoint {
     }
 }
 
-fn list(wrong: &[EndpointError]) -> String {
-    let each = wrong.iter().map(|of| format!("{} ({})", of.endpoint, of.cause.reason));
+fn list(errors: &[EndpointError]) -> String {
+    let each = errors.iter().map(|of| format!("{} ({})", of.endpoint, of.cause.reason));
     each.collect::<Vec<_>>().join(", ")
 }
 
@@ -136,9 +137,9 @@ pub(super) async fn connect(
     let mut found = DialAttempts::default();
     let mut next = order.next();
     loop {
-        if let Some((place, at)) = next {
+        if let Some((rank, at)) = next {
             let options = options.clone();
-            attempts.spawn(async move { (place, (at, connect_to(&options, at).await)) });
+            attempts.spawn(async move { (rank, (at, connect_to(&options, at).await)) });
             next = order.next();
         }
         let attempt = tokio::select! {
@@ -146,8 +147,8 @@ pub(super) async fn connect(
             () = tokio::time::sleep(NEXT_ENDPOINT_DELAY), if next.is_some() => continue,
         };
         match attempt {
-            Some(Ok((place, attempt))) => {
-                if let ControlFlow::Break(chosen) = found.add(options, place, attempt) {
+            Some(Ok((rank, attempt))) => {
+                if let ControlFlow::Break(chosen) = found.add(options, rank, attempt) {
                     return chosen;
                 }
             }
@@ -161,38 +162,38 @@ pub(super) async fn connect(
 /// Waits for a server that is starting, like etcdctl: up to the command timeout, or up to the dial
 /// timeout if it has to log in.
 pub(super) async fn wait(options: &Options) -> Result<DialedEndpoint, NoEndpoint> {
-    let patience = match options.login {
+    let timeout = match options.login {
         Some(_) => options.dial_timeout,
         None => options.command_timeout,
     };
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
-        let wrong = match connect(options, 0..options.endpoints.len()).await {
-            Err(NoEndpoint::All(wrong)) if wrong.iter().all(|of| of.login.is_none()) => wrong,
-            decided => return decided,
+        let errors = match connect(options, 0..options.endpoints.len()).await {
+            Err(NoEndpoint::All(errors)) if errors.iter().all(|of| of.login.is_none()) => errors,
+            result => return result,
         };
         if Instant::now() + ENDPOINT_SEARCH_PAUSE >= deadline {
-            let why = list(&wrong);
+            let why = list(&errors);
             let status = Status::deadline_exceeded(format!("latest balancer error: {why}"));
             print::log_failed_call(&options.endpoints[0], "", &status);
-            return Err(NoEndpoint::All(wrong));
+            return Err(NoEndpoint::All(errors));
         }
         tokio::time::sleep(ENDPOINT_SEARCH_PAUSE).await;
     }
 }
 
-/// Attempts that gave no fully usable endpoint, by their place in the order.
+/// Attempts that gave no fully usable endpoint, by their rank in the order.
 #[derive(Default)]
 struct DialAttempts {
     limited: Vec<(usize, usize, Connection)>,
-    wrong: Vec<(usize, EndpointError)>,
+    errors: Vec<(usize, EndpointError)>,
 }
 
 impl DialAttempts {
     fn add(
         &mut self,
         options: &Options,
-        place: usize,
+        rank: usize,
         (at, attempt): Attempt,
     ) -> ControlFlow<Result<DialedEndpoint, NoEndpoint>> {
         let (mut is_certain, mut login) = (false, None);
@@ -200,9 +201,9 @@ impl DialAttempts {
             Ok((connection, EndpointQuality::Full)) => {
                 return ControlFlow::Break(Ok(DialedEndpoint { at, connection, problems: None }));
             }
-            Ok((connection, EndpointQuality::Limited(lacking))) => {
-                self.limited.push((place, at, connection));
-                diagnosis::of_reason(lacking)
+            Ok((connection, EndpointQuality::Limited(deficiency))) => {
+                self.limited.push((rank, at, connection));
+                diagnosis::of_reason(deficiency)
             }
             Err(DialError::User(failure)) => {
                 return ControlFlow::Break(Err(NoEndpoint::User(failure)));
@@ -221,20 +222,20 @@ impl DialAttempts {
         if options.debug {
             print::kvctl_note(&format!("skipped the endpoint {endpoint}: {}", cause.reason));
         }
-        self.wrong.push((place, EndpointError { endpoint, cause, is_certain, login }));
+        self.errors.push((rank, EndpointError { endpoint, cause, is_certain, login }));
         ControlFlow::Continue(())
     }
 
     /// Returns the first endpoint with a deficiency, or all errors if there is none.
     fn choose(mut self) -> Result<DialedEndpoint, NoEndpoint> {
-        self.wrong.sort_by_key(|(place, _)| *place);
-        self.limited.sort_by_key(|(place, ..)| *place);
-        let wrong: Vec<EndpointError> = self.wrong.into_iter().map(|(_, wrong)| wrong).collect();
+        self.errors.sort_by_key(|(rank, _)| *rank);
+        self.limited.sort_by_key(|(rank, ..)| *rank);
+        let errors: Vec<EndpointError> = self.errors.into_iter().map(|(_, error)| error).collect();
         match self.limited.into_iter().next() {
             Some((_, at, connection)) => {
-                Ok(DialedEndpoint { at, connection, problems: Some(list(&wrong)) })
+                Ok(DialedEndpoint { at, connection, problems: Some(list(&errors)) })
             }
-            None => Err(NoEndpoint::All(wrong)),
+            None => Err(NoEndpoint::All(errors)),
         }
     }
 }
@@ -244,10 +245,10 @@ async fn connect_to(
     at: usize,
 ) -> Result<(Connection, EndpointQuality), DialError> {
     let endpoint = &options.endpoints[at];
-    let written = transport::route(&options.tls, options.keepalive, endpoint)
+    let route = transport::route(&options.tls, options.keepalive, endpoint)
         .map_err(|error| DialError::InvalidEndpoint(error.reason, error.remedy))?;
     let deadline = tokio::time::Instant::now() + options.dial_timeout;
-    let channel = match tokio::time::timeout_at(deadline, written.connect()).await {
+    let channel = match tokio::time::timeout_at(deadline, route.connect()).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Err(DialError::Connection(root_cause(&error))),
         Err(_) => return Err(dial_timed_out(options, "connection")),
@@ -265,9 +266,9 @@ async fn connect_to(
         return Ok((connection, EndpointQuality::Full));
     }
     let probe = tokio::time::timeout(options.dial_timeout, endpoint_quality(&connection)).await;
-    let worth =
+    let quality =
         probe.map_err(|_| dial_timed_out(options, "answer"))?.map_err(DialError::Connection)?;
-    Ok((connection, worth))
+    Ok((connection, quality))
 }
 
 fn dial_timed_out(options: &Options, what: &str) -> DialError {

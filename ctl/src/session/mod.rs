@@ -43,7 +43,7 @@ pub(crate) enum CallKind {
 }
 
 impl CallKind {
-    fn is_made_once(self) -> bool {
+    fn is_at_most_once(self) -> bool {
         matches!(self, Self::Write | Self::UnboundedWrite)
     }
 }
@@ -69,7 +69,7 @@ impl Session {
         };
         match reached {
             Ok(session) => Ok(session),
-            Err(unreached) => Err(unreached.diagnosed(&options).await.failure(&options)),
+            Err(no_endpoint) => Err(no_endpoint.diagnosed(&options).await.failure(&options)),
         }
     }
 
@@ -98,9 +98,9 @@ impl Session {
     /// With a login, that takes a new token, which replaces the old one; it fails if the server
     /// does not accept the login any longer. Without a token, the rejection must be due to a change
     /// of users or roles.
-    pub(crate) async fn can_retry(&mut self, refused: &str) -> bool {
+    pub(crate) async fn can_retry(&mut self, rejection: &str) -> bool {
         let Some(login) = &self.options.login else {
-            return self.has_no_token() && is_auth_revision_error(refused);
+            return self.has_no_token() && is_auth_revision_error(rejection);
         };
         let limit = Some(self.options.command_timeout);
         let renewed =
@@ -135,7 +135,7 @@ impl Session {
 
     /// Connects to another endpoint that can serve all calls, if there is one. An election may be
     /// in progress, so it tries for as long as the command timeout.
-    pub(crate) async fn find_better(&mut self) -> bool {
+    pub(crate) async fn switch_endpoint(&mut self) -> bool {
         let others = (0..self.options.endpoints.len()).filter(|at| *at != self.dialed.at);
         let others: Vec<usize> = others.collect();
         let deadline = Instant::now() + self.options.command_timeout;
@@ -175,7 +175,7 @@ impl Session {
             (Err(status), Some(login)) if is_token_error(status.message()) => {
                 self.log_failed(status);
                 match connection.log_in(login).await {
-                    Err(refused) if !needs_no_login(&refused) => Err(refused),
+                    Err(login_error) if !needs_no_login(&login_error) => Err(login_error),
                     _ => make(connection.clone()).await,
                 }
             }
@@ -205,15 +205,16 @@ impl Session {
                 Err(waited) => return Err(self.timeout_failure(call, waited).await),
             };
             self.log_failed(&status);
-            let elsewhere = (!call.is_made_once() || never_sent(&status))
+            let may_fail_over = (!call.is_at_most_once() || never_sent(&status))
                 && (status.code() == Code::Unavailable || connection_error(&status).is_some());
             tried.push((self.dialed.at, status));
-            let is_left = |at: &usize| tried.iter().all(|(tried, _)| tried != at);
-            let left: Vec<usize> = (0..self.options.endpoints.len()).filter(is_left).collect();
-            if !elsewhere || left.is_empty() {
+            let is_untried = |at: &usize| tried.iter().all(|(tried, _)| tried != at);
+            let untried: Vec<usize> =
+                (0..self.options.endpoints.len()).filter(is_untried).collect();
+            if !may_fail_over || untried.is_empty() {
                 return Err(self.failed_call(call, &tried, None).await);
             }
-            match dial::connect(&self.options, left).await {
+            match dial::connect(&self.options, untried).await {
                 Ok(dialed) => self.dialed = dialed,
                 Err(others) => return Err(self.failed_call(call, &tried, Some(others)).await),
             }
@@ -251,30 +252,35 @@ impl Session {
         if let Some((at, status)) = answered {
             return self.with_user(Failure::of_call(endpoint(*at), status)).await;
         }
-        let examine = |(at, status): &(usize, Status)| {
+        let diagnose = |(at, status): &(usize, Status)| {
             let (options, endpoint) = (self.options.clone(), endpoint(*at).to_owned());
             let reason = connection_error(status).unwrap_or_default();
-            let is_lost = call.is_made_once() && !never_sent(status);
+            let may_have_applied = call.is_at_most_once() && !never_sent(status);
             async move {
                 let cause = diagnosis::of_connection(&options, &endpoint, &reason).await;
-                (endpoint, if is_lost { diagnosis::of_unanswered_change(cause) } else { cause })
+                (
+                    endpoint,
+                    if may_have_applied { diagnosis::of_unanswered_change(cause) } else { cause },
+                )
             }
         };
-        let silent = join_ordered(tried.iter().map(examine)).await;
-        if let ([(endpoint, Diagnosis { reason, advice, .. })], None) = (silent.as_slice(), &others)
+        let unanswered = join_ordered(tried.iter().map(diagnose)).await;
+        if let ([(endpoint, Diagnosis { reason, advice, .. })], None) =
+            (unanswered.as_slice(), &others)
         {
             let why = format!("no answer from {endpoint}: {reason}; {advice}");
             return Failure::new(Exit::Error, why).etcdctl(NO_ANSWER);
         }
-        let each = silent.iter().map(|(endpoint, cause)| format!("{endpoint} ({})", cause.reason));
-        let silent = format!("no answer from {}", each.collect::<Vec<_>>().join(", "));
+        let each =
+            unanswered.iter().map(|(endpoint, cause)| format!("{endpoint} ({})", cause.reason));
+        let unanswered = format!("no answer from {}", each.collect::<Vec<_>>().join(", "));
         let rest = match others {
             Some(others) => others.failure(&self.options).text().to_owned(),
             None => {
                 "check that these are kvd's client ports, and whether they require TLS".to_owned()
             }
         };
-        Failure::new(Exit::Error, format!("{silent}; {rest}")).etcdctl(NO_ANSWER)
+        Failure::new(Exit::Error, format!("{unanswered}; {rest}")).etcdctl(NO_ANSWER)
     }
 
     /// Adds the user's name to a rejection that does not contain it: the common name of the
@@ -310,13 +316,13 @@ impl Session {
     /// Returns the error of a call that the endpoint in use did not answer in time.
     async fn timeout_failure(&self, call: CallKind, waited: Duration) -> Failure {
         let cause = match &self.dialed.problems {
-            Some(trouble) => {
-                let reason = format!("no endpoint can serve the request: {trouble}");
+            Some(problems) => {
+                let reason = format!("no endpoint can serve the request: {problems}");
                 Diagnosis::new(reason, "a quorum of members must run")
             }
             None => {
                 let cause = diagnosis::of_timeout(&self.options, self.endpoint()).await;
-                if call.is_made_once() { diagnosis::of_unanswered_change(cause) } else { cause }
+                if call.is_at_most_once() { diagnosis::of_unanswered_change(cause) } else { cause }
             }
         };
         timed_out(self.endpoint(), waited, &cause)

@@ -44,14 +44,16 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
     };
     let options = &match log_in_once(options).await? {
         Ok(options) => options,
-        Err(strays) => return Ok(Survey { unmatched_endpoints: strays, ..survey }),
+        Err(unmatched) => {
+            return Ok(Survey { unmatched_endpoints: unmatched, ..survey });
+        }
     };
     let mut seen = EndpointAnswers::default();
-    let mut asking = JoinSet::new();
+    let mut probes = JoinSet::new();
     for endpoint in &options.endpoints {
-        asking.spawn(probe_endpoint(options.clone(), endpoint.clone()));
+        probes.spawn(probe_endpoint(options.clone(), endpoint.clone()));
     }
-    seen.first(&mut asking).await?;
+    seen.wait_for_first(&mut probes).await?;
     let (cluster, found) = loop {
         let Some(cluster) = seen.cluster(&options.endpoints) else {
             seen.unreachable
@@ -60,13 +62,13 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
         };
         let mut searches = Vec::new();
         for member in members(options, &seen.answers, cluster).await? {
-            let is_its = |answer: &&MemberAnswer| answer.header.member_id == member.id;
-            let known = seen.answers.iter().find(is_its).cloned();
+            let is_from_member = |answer: &&MemberAnswer| answer.header.member_id == member.id;
+            let known = seen.answers.iter().find(is_from_member).cloned();
             searches.push(find_member(options.clone(), member, known, seen.unreachable.clone()));
         }
-        let late = std::mem::take(&mut asking).join_all();
+        let late = std::mem::take(&mut probes).join_all();
         let (found, late) = tokio::join!(join_ordered(searches), late);
-        late.into_iter().try_for_each(|asked| asked.map(|asked| seen.add(asked)))?;
+        late.into_iter().try_for_each(|result| result.map(|result| seen.add(result)))?;
         // Late answers may show that most endpoints lead to another cluster.
         if seen.cluster(&options.endpoints) == Some(cluster) {
             break (cluster, found);
@@ -92,7 +94,7 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
     survey
         .unmatched_endpoints
         .extend(seen.answers.into_iter().map(|answer| non_member(answer, cluster)));
-    survey.unmatched_endpoints.sort_by_key(|stray| position(&options.endpoints, &stray.endpoint));
+    survey.unmatched_endpoints.sort_by_key(|it| position(&options.endpoints, &it.endpoint));
     survey.mark_lagging(|_, endpoint| applied_index(options.for_endpoint(&endpoint))).await;
     Ok(survey)
 }
@@ -122,16 +124,16 @@ async fn log_in_once(
     if options.login.is_none() || options.token.is_some() {
         return Ok(Ok(options.clone()));
     }
-    let unreached = match Session::reach(options.clone()).await {
+    let no_endpoint = match Session::reach(options.clone()).await {
         Ok(session) => return Ok(Ok(session.authenticated_options())),
-        Err(unreached) => unreached.diagnosed(options).await,
+        Err(no_endpoint) => no_endpoint.diagnosed(options).await,
     };
-    match unreached {
+    match no_endpoint {
         NoEndpoint::User(failure) => Err(failure),
-        NoEndpoint::All(wrong) => {
+        NoEndpoint::All(errors) => {
             let unreachable =
                 |EndpointError { endpoint, cause, .. }| UnreachableEndpoint { endpoint, cause };
-            Ok(Err(wrong.into_iter().map(unreachable).collect()))
+            Ok(Err(errors.into_iter().map(unreachable).collect()))
         }
     }
 }
@@ -149,7 +151,7 @@ async fn members(
     answers.sort_by_key(|MemberAnswer { status, .. }| {
         Reverse((!status.is_learner, status.leader != 0, status.raft_applied_index))
     });
-    let mut refused = Failure::no_endpoints();
+    let mut last_failure = Failure::no_endpoints();
     for answer in answers {
         let list = async {
             let mut session = Session::open(options.for_endpoint(&answer.endpoint)).await?;
@@ -157,10 +159,10 @@ async fn members(
         };
         match list.await {
             Ok(list) => return Ok(list.members),
-            Err(failure) => refused = failure,
+            Err(failure) => last_failure = failure,
         }
     }
-    Err(refused)
+    Err(last_failure)
 }
 
 /// Finds the answer of a member: that of a given endpoint, or else from its client URLs, which are
@@ -176,18 +178,18 @@ async fn find_member(
         Some(answer) => Ok(answer),
         None => {
             let mut answer = Err(no_client_url());
-            for asked in
+            for result in
                 join_ordered(urls.iter().map(|url| probe_url(&options, url, &unreachable))).await
             {
-                let asked = asked?.and_then(|answer| match answer.header.member_id == id {
+                let result = result?.and_then(|answer| match answer.header.member_id == id {
                     true => Ok(answer),
                     false => Err(other_member(answer)),
                 });
                 // An error replaces only the initial one, which has no endpoint.
-                if asked.is_ok()
+                if result.is_ok()
                     || matches!(&answer, Err(UnreachableEndpoint { endpoint, .. }) if endpoint.is_empty())
                 {
-                    answer = asked;
+                    answer = result;
                 }
                 if answer.is_ok() {
                     break;
@@ -205,13 +207,13 @@ fn probe_url(
     url: &str,
     unreachable: &[UnreachableEndpoint],
 ) -> impl Future<Output = ProbeResult> + 'static {
-    let asked = unreachable
+    let earlier_failure = unreachable
         .iter()
         .find(|unreachable| without_scheme(&unreachable.endpoint) == without_scheme(url))
         .cloned();
     let (options, url) = (options.clone(), url.to_owned());
     async move {
-        match asked {
+        match earlier_failure {
             Some(unreachable) => Ok(Err(unreachable)),
             None => probe_endpoint(options, url).await,
         }

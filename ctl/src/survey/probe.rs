@@ -32,8 +32,8 @@ pub(super) struct EndpointAnswers {
 }
 
 impl EndpointAnswers {
-    pub(super) fn add(&mut self, asked: Result<MemberAnswer, UnreachableEndpoint>) {
-        match asked {
+    pub(super) fn add(&mut self, result: Result<MemberAnswer, UnreachableEndpoint>) {
+        match result {
             Ok(answer) => self.answers.push(answer),
             Err(unreachable) => self.unreachable.push(unreachable),
         }
@@ -41,21 +41,24 @@ impl EndpointAnswers {
 
     /// Waits until one endpoint has answered and the others had `GRACE_PERIOD` to do so, or until
     /// all have failed.
-    pub(super) async fn first(&mut self, asking: &mut JoinSet<ProbeResult>) -> Result<(), Failure> {
-        let mut until = None;
+    pub(super) async fn wait_for_first(
+        &mut self,
+        probes: &mut JoinSet<ProbeResult>,
+    ) -> Result<(), Failure> {
+        let mut deadline = None;
         loop {
-            let next = asking.join_next();
-            let asked = match until {
+            let next = probes.join_next();
+            let result = match deadline {
                 None => next.await,
-                Some(until) => match timeout_at(until, next).await {
-                    Ok(asked) => asked,
+                Some(deadline) => match timeout_at(deadline, next).await {
+                    Ok(result) => result,
                     Err(_) => return Ok(()),
                 },
             };
-            let Some(asked) = asked else { return Ok(()) };
-            self.add(asked.expect("no task panics: that ends the process")?);
-            if until.is_none() && !self.answers.is_empty() {
-                until = Some(Instant::now() + GRACE_PERIOD);
+            let Some(result) = result else { return Ok(()) };
+            self.add(result.expect("no task panics: that ends the process")?);
+            if deadline.is_none() && !self.answers.is_empty() {
+                deadline = Some(Instant::now() + GRACE_PERIOD);
             }
         }
     }
@@ -93,7 +96,7 @@ pub(super) async fn unmatched_endpoints(
     let all = unknown.iter().map(|unreachable| unreachable.endpoint.clone()).chain(urls);
     let mut found = join_ordered(all.map(addresses)).await;
     let of_members = found.split_off(unknown.len()).concat();
-    let is_stray = |(unreachable, found): &(UnreachableEndpoint, Vec<SocketAddr>)| {
+    let is_unmatched = |(unreachable, found): &(UnreachableEndpoint, Vec<SocketAddr>)| {
         let host =
             without_scheme(&unreachable.endpoint).split(['.', ':']).next().unwrap_or_default();
         match found.is_empty() {
@@ -101,8 +104,8 @@ pub(super) async fn unmatched_endpoints(
             false => found.iter().all(|address| !of_members.contains(address)),
         }
     };
-    let strays = unknown.into_iter().zip(found).filter(is_stray);
-    strays.map(|(unreachable, _)| unreachable).collect()
+    let unmatched = unknown.into_iter().zip(found).filter(is_unmatched);
+    unmatched.map(|(unreachable, _)| unreachable).collect()
 }
 
 /// Returns the addresses of an endpoint, none if its name cannot be looked up.
@@ -156,7 +159,7 @@ pub(super) async fn probe_endpoint(options: Options, endpoint: String) -> ProbeR
         ));
     };
     let limit = response_timeout(&options);
-    let (certificate, clock, numbers) = match tokio::time::timeout(limit, http_data(&options)).await
+    let (certificate, clock, metrics) = match tokio::time::timeout(limit, http_data(&options)).await
     {
         Ok(page) => page,
         Err(_) => (None, None, Err("the request for /metrics timed out".to_owned())),
@@ -169,7 +172,7 @@ pub(super) async fn probe_endpoint(options: Options, endpoint: String) -> ProbeR
         certificate,
         peer_certificate: None,
         clock,
-        metrics: numbers,
+        metrics,
     }))
 }
 
@@ -178,11 +181,11 @@ async fn connect(options: &Options) -> Result<Result<Session, Diagnosis>, Failur
     let dial_timeout = options.dial_timeout.min(PROBE_TIMEOUT);
     let mut first = Options { dial_timeout, ..options.clone() };
     loop {
-        let unreached = match Session::reach(first.clone()).await {
+        let no_endpoint = match Session::reach(first.clone()).await {
             Ok(session) => return Ok(Ok(session)),
-            Err(unreached) => unreached,
+            Err(no_endpoint) => no_endpoint,
         };
-        let cause = match unreached.diagnosed(options).await {
+        let cause = match no_endpoint.diagnosed(options).await {
             NoEndpoint::User(failure) => return Err(failure),
             NoEndpoint::All(wrong) => {
                 wrong.into_iter().next().map(|EndpointError { cause, .. }| cause)
@@ -251,20 +254,20 @@ pub(super) async fn status(
 async fn http_data(
     options: &Options,
 ) -> (Option<Certificate>, Option<ClockOffset>, Result<MemberMetrics, String>) {
-    let visit = match transport::connect_for_page(&options.tls, &options.endpoints[0]).await {
-        Ok(visit) => visit,
+    let connection = match transport::connect_for_page(&options.tls, &options.endpoints[0]).await {
+        Ok(connection) => connection,
         Err(why) => return (None, None, Err(format!("cannot connect for /metrics: {why}"))),
     };
-    let certificate = visit.certificate.clone();
+    let certificate = connection.certificate.clone();
     let before = unix_seconds();
-    match visit.get("/metrics").await {
+    match connection.get("/metrics").await {
         Ok(page) => {
             let after = unix_seconds();
-            let numbers = match page.status {
+            let metrics = match page.status {
                 200 => MemberMetrics::read(&page.text, after),
                 status => Err(format!("/metrics returned the status {status}")),
             };
-            (certificate, page.date.map(|date| ClockOffset::new(date, before, after)), numbers)
+            (certificate, page.date.map(|date| ClockOffset::new(date, before, after)), metrics)
         }
         Err(why) => (certificate, None, Err(format!("the request for /metrics failed: {why}"))),
     }

@@ -47,8 +47,8 @@ pub(crate) fn parse_line(args: &[OsString]) -> Result<ParsedLine, UsageError> {
 pub(crate) fn argument_error(command: &str, words: &[OsString]) -> Option<String> {
     let words: Vec<OsString> =
         std::iter::once(command.into()).chain(words.iter().cloned()).collect();
-    let misuse = parse_command(&words).err()?;
-    Some(misuse.error.trim_start_matches("Error: ").to_owned())
+    let usage_error = parse_command(&words).err()?;
+    Some(usage_error.error.trim_start_matches("Error: ").to_owned())
 }
 
 /// `etcdctl help [command]`, given as `-- command`.

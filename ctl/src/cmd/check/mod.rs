@@ -36,7 +36,7 @@ Examples:
 )]
 pub(crate) struct Check {
     #[command(subcommand)]
-    what: Option<CheckCommand>,
+    command: Option<CheckCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -54,7 +54,7 @@ enum CheckCommand {
 
 impl Check {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        match self.what {
+        match self.command {
             None => super::help::group("check"),
             Some(CheckCommand::Perf(perf)) => perf.run(globals).await,
             Some(CheckCommand::Datascale(datascale)) => datascale.run(globals).await,
@@ -202,10 +202,10 @@ struct LoadResult {
 /// Opens connections for so many clients, spread over the endpoints.
 async fn open_connections(options: &Options, clients: usize) -> Result<Vec<Connection>, Failure> {
     let mut connections = Vec::new();
-    for place in 0..clients.min(CONNECTIONS_MAX) {
+    for index in 0..clients.min(CONNECTIONS_MAX) {
         let mut options = options.clone();
         let count = options.endpoints.len().max(1);
-        options.endpoints.rotate_left(place % count);
+        options.endpoints.rotate_left(index % count);
         connections.push(Session::open(options).await?.connection().clone());
     }
     Ok(connections)
@@ -223,8 +223,8 @@ async fn run_clients(
     let schedule = Arc::new(Mutex::new(schedule));
     let done = Arc::new(AtomicU64::new(0));
     let mut workers = JoinSet::new();
-    for place in 0..clients {
-        let connection = connections[place % connections.len()].clone();
+    for index in 0..clients {
+        let connection = connections[index % connections.len()].clone();
         workers.spawn(work(connection, rows.clone(), schedule.clone(), done.clone()));
     }
     let mut progress = Progress::new("writing", Unit::Keys);

@@ -53,9 +53,9 @@ impl Perf {
         let mut signals = Signals::new()?;
         let rows =
             RowGenerator { prefix: self.prefix.clone(), key_length: 256, value_length: 1024 };
-        let pace = SteadySchedule::new(rate, self.duration);
+        let schedule = SteadySchedule::new(rate, self.duration);
         let outcome = tokio::select! {
-            outcome = run_clients(&connections, clients, &rows, pace) => Some(outcome),
+            outcome = run_clients(&connections, clients, &rows, schedule) => Some(outcome),
             () = signals.next() => None,
         };
         match delete_keys(&mut session, &self.prefix).await {
@@ -79,27 +79,27 @@ impl Perf {
 /// skipped.
 struct SteadySchedule {
     next: Instant,
-    every: Duration,
+    interval: Duration,
     end: Instant,
 }
 
 impl SteadySchedule {
     fn new(rate: u32, duration: Duration) -> Self {
         let next = Instant::now();
-        Self { next, every: Duration::from_secs(1) / rate, end: next + duration }
+        Self { next, interval: Duration::from_secs(1) / rate, end: next + duration }
     }
 }
 
 impl Schedule for SteadySchedule {
     fn next(&mut self) -> Option<Instant> {
         let due = self.next.max(Instant::now());
-        self.next = due + self.every;
+        self.next = due + self.interval;
         (due < self.end).then_some(due)
     }
 
     fn count(&self) -> u64 {
         let left = self.end.saturating_duration_since(self.next);
-        (left.as_secs_f64() / self.every.as_secs_f64()) as u64
+        (left.as_secs_f64() / self.interval.as_secs_f64()) as u64
     }
 }
 
@@ -155,14 +155,14 @@ mod tests {
     /// After a delay the next put is due at once, and the missed ones are skipped.
     #[test]
     fn a_schedule_is_steady_and_ends() {
-        let mut pace = SteadySchedule::new(1000, Duration::from_secs(1));
-        assert_eq!(pace.count(), 1000);
-        let first = pace.next().unwrap();
-        assert!(pace.next().unwrap() >= first + Duration::from_millis(1));
-        pace.next = first.checked_sub(Duration::from_secs(1)).unwrap();
-        let (late, next) = (pace.next().unwrap(), pace.next().unwrap());
+        let mut schedule = SteadySchedule::new(1000, Duration::from_secs(1));
+        assert_eq!(schedule.count(), 1000);
+        let first = schedule.next().unwrap();
+        assert!(schedule.next().unwrap() >= first + Duration::from_millis(1));
+        schedule.next = first.checked_sub(Duration::from_secs(1)).unwrap();
+        let (late, next) = (schedule.next().unwrap(), schedule.next().unwrap());
         assert!(late >= first && next >= late + Duration::from_millis(1));
-        pace.next = pace.end;
-        assert_eq!(pace.next(), None);
+        schedule.next = schedule.end;
+        assert_eq!(schedule.next(), None);
     }
 }

@@ -78,9 +78,9 @@ fn cluster_candidates(
     let mut found = Vec::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (Ok(runtime), Ok(options)) = (runtime, globals.resolve()) else { return found };
-    let asked = collect(options, kind, current.as_bytes(), &mut found);
+    let collecting = collect(options, kind, current.as_bytes(), &mut found);
     // After a timeout, the candidates found until then are returned.
-    let _ = runtime.block_on(async { tokio::time::timeout(CLUSTER_TIMEOUT, asked).await });
+    let _ = runtime.block_on(async { tokio::time::timeout(CLUSTER_TIMEOUT, collecting).await });
     runtime.shutdown_background();
     found
 }

@@ -67,11 +67,11 @@ pub(crate) fn completion_args(args: &[OsString]) -> Option<&[OsString]> {
 }
 
 /// Prints one candidate per line. For zsh and fish, a tab and its description follow.
-pub(crate) fn print_candidates(asked: &[OsString]) -> Result<(), Failure> {
-    let Some((shell, rest)) = asked.split_first() else { return Ok(()) };
+pub(crate) fn print_candidates(args: &[OsString]) -> Result<(), Failure> {
+    let Some((shell, rest)) = args.split_first() else { return Ok(()) };
     let mut out = String::new();
     if shell == "bash" {
-        let Some(typed) = BashLine::in_bash(rest) else { return Ok(()) };
+        let Some(typed) = BashLine::parse(rest) else { return Ok(()) };
         for (value, _) in candidates(&typed.words) {
             out.push_str(&typed.insertion(&value));
             out.push('\n');
@@ -89,8 +89,8 @@ fn candidates(words: &[OsString]) -> Vec<(String, String)> {
     let Some((current, before)) = words.split_last() else { return Vec::new() };
     let line = TypedArgs::read(before);
     let mut command = with_completers(commands(), "", &Arc::new(line));
-    let here = std::env::current_dir().ok();
-    let found = complete(&mut command, words.to_vec(), before.len(), here.as_deref());
+    let current_dir = std::env::current_dir().ok();
+    let found = complete(&mut command, words.to_vec(), before.len(), current_dir.as_deref());
     let wants_flags = current.as_encoded_bytes().starts_with(b"-");
     let shown = |candidate: CompletionCandidate| {
         let value = candidate.get_value().to_str()?.to_owned();
@@ -202,7 +202,7 @@ struct BashLine {
 }
 
 impl BashLine {
-    fn in_bash(arguments: &[OsString]) -> Option<Self> {
+    fn parse(arguments: &[OsString]) -> Option<Self> {
         let [line, replaced] = arguments else { return None };
         let (line, replaced) = (line.to_str()?, replaced.to_str()?);
         // A NUL at the cursor distinguishes an empty last word from a missing one. A quote may be
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     fn check(line: &str, replaced: &str, words: &[&str], value: &str, inserted: &str) {
-        let typed = BashLine::in_bash(&[line.into(), replaced.into()]).unwrap();
+        let typed = BashLine::parse(&[line.into(), replaced.into()]).unwrap();
         assert_eq!(typed.words, words, "{line}");
         assert_eq!(typed.insertion(value), inserted, "{line}");
     }

@@ -30,7 +30,7 @@ use target::{PartFile, Writer, is_stream};
 )]
 pub(crate) struct Snapshot {
     #[command(subcommand)]
-    what: Option<SnapshotCommand>,
+    command: Option<SnapshotCommand>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -48,7 +48,7 @@ enum SnapshotCommand {
 
 impl Snapshot {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        let Some(SnapshotCommand::Save { args }) = self.what else {
+        let Some(SnapshotCommand::Save { args }) = self.command else {
             return super::help::group("snapshot");
         };
         let [path] = args.as_slice() else {
@@ -89,7 +89,7 @@ pub(crate) async fn save(options: &Options, path: &Path) -> Result<String, Failu
         "created temporary db file",
         &[("path", shown(&writer.path))],
     );
-    let (begun, left) = (Instant::now(), writer.failure_note);
+    let (begun, failure_note) = (Instant::now(), writer.failure_note);
     let limit = options.command_timeout_set;
     let fetched = async {
         let fetch = fetch(options, writer);
@@ -97,20 +97,20 @@ pub(crate) async fn save(options: &Options, path: &Path) -> Result<String, Failu
             None => fetch.await,
             Some(limit) => match tokio::time::timeout(limit, fetch).await {
                 Ok(fetched) => fetched,
-                Err(_) => Err(too_slow(endpoint, limit)),
+                Err(_) => Err(timeout_failure(endpoint, limit)),
             },
         }
     };
     let (writer, version) = tokio::select! {
         fetched = fetched => fetched?,
         () = signals.next() => {
-            let message = format!("interrupted; {left}");
+            let message = format!("interrupted; {failure_note}");
             return Err(Failure::new(Exit::Interrupted, message));
         }
     };
     let size = writer.size;
-    let kept = tokio::task::spawn_blocking(move || part.sync_and_rename(&writer));
-    kept.await.expect("no task panics: that ends the process")?;
+    let renaming = tokio::task::spawn_blocking(move || part.sync_and_rename(&writer));
+    renaming.await.expect("no task panics: that ends the process")?;
     let fields = [
         ("endpoint", endpoint.as_str().into()),
         ("size", go::humanize_bytes(size).into()),
@@ -122,7 +122,7 @@ pub(crate) async fn save(options: &Options, path: &Path) -> Result<String, Failu
     Ok(version)
 }
 
-fn too_slow(endpoint: &str, limit: std::time::Duration) -> Failure {
+fn timeout_failure(endpoint: &str, limit: std::time::Duration) -> Failure {
     let limit = go::format_duration(limit);
     let message = format!(
         "{endpoint} did not send the whole snapshot within {limit}; raise --command-timeout, or \

@@ -18,11 +18,11 @@ use crate::failure::{Exit, Failure, root_cause};
 /// True if a path leads to a file that is open already (`/dev/stdout`), or keeps no data: a pipe, a
 /// terminal.
 pub(super) fn is_stream(path: &Path) -> bool {
-    let keeps_none = fs::metadata(path).is_ok_and(|found| {
+    let is_pipe_or_device = fs::metadata(path).is_ok_and(|found| {
         let kind = found.file_type();
         kind.is_fifo() || kind.is_char_device() || kind.is_socket()
     });
-    keeps_none || is_open(path)
+    is_pipe_or_device || is_open(path)
 }
 
 /// True if a path leads to a file descriptor of this process.
@@ -84,8 +84,8 @@ impl PartFile {
                 .etcdctl(format!("could not open {path} (open {path}: {why})"))
         })?;
         let (size, hash, tail) = (0, digest::Context::new(&SHA256), Vec::new());
-        let left = if is_stream { INCOMPLETE } else { NOTHING };
-        let writer = Writer { path: path.clone(), file, size, hash, tail, failure_note: left };
+        let failure_note = if is_stream { INCOMPLETE } else { NOTHING };
+        let writer = Writer { path: path.clone(), file, size, hash, tail, failure_note };
         let path = if is_stream { PathBuf::new() } else { path };
         Ok((Self { path, target: target.to_owned() }, writer))
     }

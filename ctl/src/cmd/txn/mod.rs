@@ -142,7 +142,7 @@ fn trim(line: &[u8]) -> &[u8] {
 
 fn read_compare(line: &[u8]) -> Result<Compare, Failure> {
     comparison::parse(line)
-        .map_err(|wrong| Failure::new(Exit::InvalidInput, wrong.why).etcdctl(wrong.in_etcdctl))
+        .map_err(|error| Failure::new(Exit::InvalidInput, error.why).etcdctl(error.in_etcdctl))
 }
 
 fn read_operation(line: &[u8]) -> Result<RequestOp, Failure> {

@@ -75,10 +75,10 @@ impl ExecWatch {
             watch(Keys::below(&directory(key)));
         }
         while !watches.is_empty() {
-            for heard in watches.next().await? {
-                match heard {
-                    WatchUpdate::Events(_, watched) => {
-                        for event in watched.events.iter().flatten() {
+            for update in watches.next().await? {
+                match update {
+                    WatchUpdate::Events(_, batch) => {
+                        for event in batch.events.iter().flatten() {
                             run(program, args, event).await?;
                         }
                     }
@@ -108,15 +108,15 @@ async fn run(program: &OsStr, args: &[OsString], event: &Event) -> Result<(), Fa
         // An environment variable cannot contain a NUL.
         .env("ETCD_WATCH_KEY", OsStr::from_bytes(until_nul(&kv.key)))
         .env("ETCD_WATCH_VALUE", OsStr::from_bytes(until_nul(&kv.value)));
-    let mut ended = command.status().await;
-    if ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::ArgumentListTooLong) {
+    let mut status_result = command.status().await;
+    if status_result.as_ref().is_err_and(|error| error.kind() == ErrorKind::ArgumentListTooLong) {
         // Linux limits a variable to 128 KiB.
         let (key, bytes) = (printable(&kv.key), kv.value.len());
         let what = format!("the value of {key} is too long for a variable ({bytes} bytes)");
         print::kvctl_note(&format!("{what}: ETCD_WATCH_VALUE is not set; 'kvctl get' shows it"));
-        ended = command.env_remove("ETCD_WATCH_VALUE").status().await;
+        status_result = command.env_remove("ETCD_WATCH_VALUE").status().await;
     }
-    ended.map(drop).map_err(|error| {
+    status_result.map(drop).map_err(|error| {
         let program = program.to_string_lossy();
         let why = crate::failure::root_cause(&error);
         let message = format!("cannot run {program}: {why}; check the command after the key");

@@ -44,7 +44,7 @@ pub(crate) struct Rm {
     #[arg(long, value_name = "REV", value_parser = int)]
     with_index: Option<i64>,
     #[command(flatten)]
-    care: DeleteConfirmation,
+    confirmation: DeleteConfirmation,
 }
 
 #[derive(Args, Debug)]
@@ -53,7 +53,7 @@ pub(crate) struct Rmdir {
     /// The directory, with or without a slash at its end
     name: OsString,
     #[command(flatten)]
-    care: DeleteConfirmation,
+    confirmation: DeleteConfirmation,
 }
 
 /// Extent of a removal.
@@ -66,7 +66,8 @@ enum Extent {
 
 impl Rmdir {
     pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
-        remove(globals, bytes(&self.name), Extent::EmptyDirectory, Vec::new(), self.care).await
+        remove(globals, bytes(&self.name), Extent::EmptyDirectory, Vec::new(), self.confirmation)
+            .await
     }
 }
 
@@ -82,7 +83,7 @@ impl Rm {
             (false, true) => Extent::EmptyDirectory,
             (false, false) => Extent::Key,
         };
-        remove(globals, key, extent, conditions, self.care).await
+        remove(globals, key, extent, conditions, self.confirmation).await
     }
 }
 
@@ -91,7 +92,7 @@ async fn remove(
     key: &[u8],
     extent: Extent,
     mut conditions: Vec<Compare>,
-    care: DeleteConfirmation,
+    confirmation: DeleteConfirmation,
 ) -> Result<(), Failure> {
     let dir = directory(key);
     if matches!(key, [] | b"/") {
@@ -115,18 +116,19 @@ async fn remove(
             vec![single_key(key.strip_suffix(b"/").unwrap_or(key)), Keys::below(&dir)]
         }
     };
-    let is_rehearsal = care.before() == PreDeleteStep::PreviewOnly;
-    if !is_rehearsal && !care.allows(&mut session, &preview).await? {
+    let is_dry_run = confirmation.before() == PreDeleteStep::PreviewOnly;
+    if !is_dry_run && !confirmation.allows(&mut session, &preview).await? {
         return Ok(());
     }
-    let act = |keys: Keys| match is_rehearsal {
+    let to_request = |keys: Keys| match is_dry_run {
         true => Request::RequestRange(DeletePreview::preview_request(keys)),
         false => {
             let Keys { key, range_end } = keys;
             Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
         }
     };
-    let done = transact(&mut session, conditions, preview.into_iter().map(act).collect()).await?;
+    let done =
+        transact(&mut session, conditions, preview.into_iter().map(to_request).collect()).await?;
     let (deleted, found) = deletion_result(&done);
     let why = match extent {
         _ if found.count > 0 => return print::line(&found.describe("would delete")),

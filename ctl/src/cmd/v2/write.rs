@@ -80,24 +80,25 @@ impl Set {
                 .chain(index.map(|index| is(TargetUnion::ModRevision(index))))
                 .collect()
         };
-        let refused = "it does not match --swap-with-value or --swap-with-index; see 'kvctl get'";
-        self.pair.write(globals, "set", conditions, refused).await
+        let rejection_reason =
+            "it does not match --swap-with-value or --swap-with-index; see 'kvctl get'";
+        self.pair.write(globals, "set", conditions, rejection_reason).await
     }
 }
 
 impl Mk {
     pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let conditions = |key: &[u8]| vec![are_absent(single_key(key))];
-        let refused = "it exists already; 'kvctl set' or 'kvctl update' changes it";
-        self.pair.write(globals, "make", conditions, refused).await
+        let rejection_reason = "it exists already; 'kvctl set' or 'kvctl update' changes it";
+        self.pair.write(globals, "make", conditions, rejection_reason).await
     }
 }
 
 impl Update {
     pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let conditions = |key: &[u8]| vec![are_present(single_key(key))];
-        let refused = "there is no such key; 'kvctl set' or 'kvctl mk' creates it";
-        self.pair.write(globals, "update", conditions, refused).await
+        let rejection_reason = "there is no such key; 'kvctl set' or 'kvctl mk' creates it";
+        self.pair.write(globals, "update", conditions, rejection_reason).await
     }
 }
 
@@ -105,9 +106,9 @@ impl KeyValueArgs {
     async fn write(
         &self,
         globals: &GlobalArgs,
-        what: &str,
+        verb: &str,
         conditions: impl Fn(&[u8]) -> Vec<Compare>,
-        refused: &str,
+        rejection_reason: &str,
     ) -> Result<(), Failure> {
         let (key, value) = match self.args.as_slice() {
             [key] => (bytes(key), read_stdin()?),
@@ -125,7 +126,7 @@ impl KeyValueArgs {
             match written.succeeded {
                 true => Ok(written),
                 false => {
-                    let message = format!("cannot {what} {}: {refused}", printable(key));
+                    let message = format!("cannot {verb} {}: {rejection_reason}", printable(key));
                     Err(Failure::new(Exit::Error, message))
                 }
             }

@@ -30,7 +30,7 @@ pub(super) fn render(hex: bool, answer: &Answer<'_>) -> Result<Vec<u8>, Failure>
         Answer::Put(response) => encode(&Put::of(response)?),
         Answer::Delete(response) => encode(&Delete::of(response)?),
         Answer::Txn(response) => encode(&Txn::of(response)?),
-        Answer::Watch(watched) => encode(&Watch::of(watched)?),
+        Answer::Watch(batch) => encode(&Watch::of(batch)?),
         Answer::LeaseGranted(granted) => encode(&lease::Granted::of(granted)?),
         Answer::LeaseRevoked(revoked) => encode(&lease::Revoked::of(&revoked.response)?),
         Answer::LeaseKept(kept) => encode(&lease::KeptAlive::of(kept)?),

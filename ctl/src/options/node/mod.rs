@@ -2,7 +2,7 @@
 //! with its certificates, else the member of a kvd cluster that runs on this machine as
 //! `kvd.service`: its address and certificates, from its own configuration.
 //!
-//! The store is in the API server's options if one was configured ([`CHOSEN`]), else in the files
+//! The store is in the API server's options if one was configured ([`CONFIGURED`]), else in the files
 //! that a distribution's own store has ([`BUILT_IN`]). kine's sockets are ignored, because kine is
 //! no etcd. Only root can read most of these files, so other users usually get no settings.
 
@@ -27,7 +27,7 @@ const API_SERVER: [&str; 4] =
     ["--etcd-servers", "--etcd-cafile", "--etcd-certfile", "--etcd-keyfile"];
 
 /// In order of precedence: in k3s a flag overrides a variable, and a variable the file.
-const CHOSEN: [ApiServerStore; 6] = [
+const CONFIGURED: [ApiServerStore; 6] = [
     ApiServerStore {
         distribution: "kubeadm",
         file: "/etc/kubernetes/manifests/kube-apiserver.yaml",
@@ -82,7 +82,7 @@ const CHOSEN: [ApiServerStore; 6] = [
 
 /// A store that runs on the node itself. It exists if its certificates do.
 struct BuiltIn {
-    who: &'static str,
+    distribution: &'static str,
     cacert: &'static str,
     cert: &'static str,
     key: &'static str,
@@ -91,25 +91,25 @@ struct BuiltIn {
 const BUILT_IN: [BuiltIn; 4] = [
     // A node that runs only the store has no API server, and so no options of it.
     BuiltIn {
-        who: "kubeadm",
+        distribution: "kubeadm",
         cacert: "/etc/kubernetes/pki/etcd/ca.crt",
         cert: "/etc/kubernetes/pki/etcd/healthcheck-client.crt",
         key: "/etc/kubernetes/pki/etcd/healthcheck-client.key",
     },
     BuiltIn {
-        who: "k3s",
+        distribution: "k3s",
         cacert: "/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt",
         cert: "/var/lib/rancher/k3s/server/tls/etcd/client.crt",
         key: "/var/lib/rancher/k3s/server/tls/etcd/client.key",
     },
     BuiltIn {
-        who: "RKE2",
+        distribution: "RKE2",
         cacert: "/var/lib/rancher/rke2/server/tls/etcd/server-ca.crt",
         cert: "/var/lib/rancher/rke2/server/tls/etcd/client.crt",
         key: "/var/lib/rancher/rke2/server/tls/etcd/client.key",
     },
     BuiltIn {
-        who: "k0s",
+        distribution: "k0s",
         cacert: "/var/lib/k0s/pki/etcd/ca.crt",
         cert: "/var/lib/k0s/pki/apiserver-etcd-client.crt",
         key: "/var/lib/k0s/pki/apiserver-etcd-client.key",
@@ -123,9 +123,9 @@ const FLAGS: [&str; 4] = ["endpoints", "cacert", "cert", "key"];
 /// Returns the settings for the store of the node whose files are below `root`, which is `/` except
 /// in tests. Empty if there is no store.
 pub(crate) fn find(root: &Path) -> Defaults {
-    let chosen = CHOSEN.iter().find_map(|chosen| chosen.read_defaults(root));
+    let configured = CONFIGURED.iter().find_map(|configured| configured.read_defaults(root));
     let built_in = || BUILT_IN.iter().find_map(|built_in| built_in.find_certificates(root));
-    chosen.or_else(|| member_defaults(root)).or_else(built_in).unwrap_or_default()
+    configured.or_else(|| member_defaults(root)).or_else(built_in).unwrap_or_default()
 }
 
 impl ApiServerStore {
@@ -157,7 +157,7 @@ impl BuiltIn {
         let values = [BUILT_IN_ENDPOINT, self.cacert, self.cert, self.key];
         let values = FLAGS.iter().zip(values).map(|(flag, value)| ((*flag).into(), value.into()));
         let dir = Path::new(self.cacert).parent().unwrap_or(Path::new("/")).display();
-        Some(Defaults { origin: format!("{}: {dir}", self.who), values: values.collect() })
+        Some(Defaults { origin: format!("{}: {dir}", self.distribution), values: values.collect() })
     }
 }
 
@@ -171,8 +171,8 @@ const SERVICE_FILE: &str = "/etc/default/kvd";
 /// Config file that `kvd.service` reads if no other one is configured.
 const CONFIG_FILE: &str = "/etc/kvd/kvd.yaml";
 
-/// Returns the settings to connect to the member. `None` if there is none, or if it listens at the
-/// default address, which kvctl uses anyway.
+/// Returns the settings to connect to the member. `None` if there is none, or if it sets no client
+/// URLs to listen at: it then has the default address, which kvctl uses anyway.
 fn member_defaults(root: &Path) -> Option<Defaults> {
     let member = Member::read(root)?;
     let endpoint = member.endpoint()?;

@@ -90,10 +90,10 @@ spec:
 
 #[test]
 fn a_built_in_etcd_is_found_by_its_certificates() {
-    for BuiltIn { who, cacert, cert, key } in BUILT_IN {
+    for BuiltIn { distribution, cacert, cert, key } in BUILT_IN {
         let dir = cacert.rsplit_once('/').unwrap().0;
         let expected = ["https://127.0.0.1:2379", cacert, cert, key];
-        check(&[(cacert, ""), (cert, ""), (key, "")], &format!("{who}: {dir}"), expected);
+        check(&[(cacert, ""), (cert, ""), (key, "")], &format!("{distribution}: {dir}"), expected);
         check(&[(cacert, ""), (cert, "")], "", NOTHING);
     }
 }
