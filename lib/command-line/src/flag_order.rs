@@ -91,14 +91,14 @@ impl Search<'_> {
 impl ReorderedArgs {
     /// Returns the whole command line, or `None` if the command lacks a flag found before its name.
     fn finish(self, command: &Command, rest: &[OsString]) -> Option<Vec<OsString>> {
-        let Self { ordered_args: mut sorted, pending_flags: moved } = self;
-        for (flag, value) in moved {
+        let Self { ordered_args: mut args, pending_flags: flags_to_move } = self;
+        for (flag, value) in flags_to_move {
             flags(command, &flag).find(|takes_next| *takes_next == value.is_some())?;
-            sorted.push(flag);
-            sorted.extend(value);
+            args.push(flag);
+            args.extend(value);
         }
-        sorted.extend_from_slice(rest);
-        Some(sorted)
+        args.extend_from_slice(rest);
+        Some(args)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Number of flushes that a meaningful percentile needs.
-const FLUSHES_MIN: f64 = 100.0;
+/// Number of fsyncs that a meaningful percentile needs.
+const FSYNCS_MIN: f64 = 100.0;
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
@@ -84,8 +84,8 @@ impl MemberMetrics {
     /// # Errors
     /// Says what is missing.
     pub fn read(page: &str, now: i64) -> Result<Self, String> {
-        let mut numbers = Self::default();
-        let mut flushes = Vec::new();
+        let mut metrics = Self::default();
+        let mut fsync_buckets = Vec::new();
         let mut disk = Disk::default();
         for line in page.lines().filter(|line| !line.starts_with('#')) {
             let Some((name, value)) = line.rsplit_once(' ') else { continue };
@@ -93,48 +93,48 @@ impl MemberMetrics {
             if let Some(bound) =
                 between(name, "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"", "\"}")
             {
-                flushes.push((bound.parse().unwrap_or(f64::INFINITY), value));
+                fsync_buckets.push((bound.parse().unwrap_or(f64::INFINITY), value));
             }
             let lost = between(name, "kvd_network_peer_lost_data{Remote=\"", "\"}");
             if let Some(id) = lost.filter(|_| value > 0.0) {
-                numbers.lost_data = u64::from_str_radix(id, 16).ok();
+                metrics.lost_data = u64::from_str_radix(id, 16).ok();
             }
             if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
-                numbers.kvd_version = Some(version.to_owned());
+                metrics.kvd_version = Some(version.to_owned());
             }
             if let Some(reason) = between(name, "kvd_backup_failed{reason=\"", "\"}") {
-                numbers.backups.error = Some(unescape(reason));
+                metrics.backups.error = Some(unescape(reason));
             }
             if let Some(reason) = between(name, "kvd_notify_failed{reason=\"", "\"}") {
-                numbers.notify_error = Some(unescape(reason));
+                metrics.notify_error = Some(unescape(reason));
             }
             match name {
-                "kvd_backup_interval_seconds" => numbers.backups.interval = Some(value),
+                "kvd_backup_interval_seconds" => metrics.backups.interval = Some(value),
                 "kvd_backup_last_success_timestamp_seconds" if value > 0.0 => {
-                    numbers.backups.age = Some(now as f64 - value);
+                    metrics.backups.age = Some(now as f64 - value);
                 }
-                "etcd_server_leader_changes_seen_total" => numbers.elections = value,
-                "process_start_time_seconds" => numbers.uptime = now as f64 - value,
-                "kvd_history_bytes" => numbers.history_bytes = Some(value as i64),
-                "kvd_election_timeout_seconds" => numbers.election_timeout = Some(value),
-                "kvd_certificate_lifetime_seconds" => numbers.certificate_lifetime = Some(value),
+                "etcd_server_leader_changes_seen_total" => metrics.elections = value,
+                "process_start_time_seconds" => metrics.uptime = now as f64 - value,
+                "kvd_history_bytes" => metrics.history_bytes = Some(value as i64),
+                "kvd_election_timeout_seconds" => metrics.election_timeout = Some(value),
+                "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),
                 "kvd_disk_free_bytes" => disk.free = value,
                 "kvd_disk_reserve_bytes" => disk.reserve = value,
-                "kvd_disk_written_bytes_total" => numbers.wear_mut().written = value,
-                "kvd_disk_written_bytes_per_day" => numbers.wear_mut().per_day = Some(value),
-                "kvd_disk_endurance_bytes" => numbers.wear_mut().endurance = Some(value),
+                "kvd_disk_written_bytes_total" => metrics.wear_mut().written = value,
+                "kvd_disk_written_bytes_per_day" => metrics.wear_mut().per_day = Some(value),
+                "kvd_disk_endurance_bytes" => metrics.wear_mut().endurance = Some(value),
                 _ => {}
             }
-            numbers.is_kvd |= name.starts_with("kvd_");
+            metrics.is_kvd |= name.starts_with("kvd_");
         }
-        if flushes.is_empty() {
+        if fsync_buckets.is_empty() {
             return Err("/metrics has no fsync times of the log".to_owned());
         }
-        numbers.fsync_p99 = quantile(0.99, &flushes);
-        numbers.fsync_p999 = quantile(0.999, &flushes);
+        metrics.fsync_p99 = quantile(0.99, &fsync_buckets);
+        metrics.fsync_p999 = quantile(0.999, &fsync_buckets);
         // An older kvd does not report its disk. If it does, the reserve is above zero.
-        numbers.disk = Some(disk).filter(|disk| disk.reserve > 0.0);
-        Ok(numbers)
+        metrics.disk = Some(disk).filter(|disk| disk.reserve > 0.0);
+        Ok(metrics)
     }
 
     fn wear_mut(&mut self) -> &mut Wear {
@@ -156,7 +156,7 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
 /// evenly, as in Prometheus. `None` if there are too few values.
 fn quantile(share: f64, buckets: &[(f64, f64)]) -> Option<f64> {
     let (_, all) = *buckets.last()?;
-    if all < FLUSHES_MIN {
+    if all < FSYNCS_MIN {
         return None;
     }
     let rank = share * all;
@@ -192,25 +192,25 @@ process_start_time_seconds 1.7e+09
 
     #[test]
     fn member_metrics_are_parsed() {
-        let numbers = MemberMetrics::read(PAGE, 1_700_000_060).unwrap();
-        assert!((numbers.fsync_p99.unwrap() - 0.003).abs() < 1e-9, "{numbers:?}");
-        assert_eq!((numbers.elections, numbers.uptime, numbers.is_kvd), (3.0, 60.0, false));
+        let metrics = MemberMetrics::read(PAGE, 1_700_000_060).unwrap();
+        assert!((metrics.fsync_p99.unwrap() - 0.003).abs() < 1e-9, "{metrics:?}");
+        assert_eq!((metrics.elections, metrics.uptime, metrics.is_kvd), (3.0, 60.0, false));
         let ours = format!(
             "{PAGE}kvd_network_peer_lost_data{{Remote=\"a\"}} 0\n\
              kvd_network_peer_lost_data{{Remote=\"1f\"}} 1\n"
         );
-        let numbers = MemberMetrics::read(&ours, 0).unwrap();
-        assert_eq!((numbers.is_kvd, numbers.lost_data), (true, Some(0x1f)));
-        assert_eq!(numbers.history_bytes, None);
-        let numbers = MemberMetrics::read(&format!("{PAGE}kvd_history_bytes 7\n"), 0).unwrap();
-        assert_eq!((numbers.is_kvd, numbers.history_bytes), (true, Some(7)));
-        assert_eq!(numbers.disk, None);
+        let metrics = MemberMetrics::read(&ours, 0).unwrap();
+        assert_eq!((metrics.is_kvd, metrics.lost_data), (true, Some(0x1f)));
+        assert_eq!(metrics.history_bytes, None);
+        let metrics = MemberMetrics::read(&format!("{PAGE}kvd_history_bytes 7\n"), 0).unwrap();
+        assert_eq!((metrics.is_kvd, metrics.history_bytes), (true, Some(7)));
+        assert_eq!(metrics.disk, None);
         let ours = format!("{PAGE}kvd_wal_flushes_total 7\n");
         assert!(MemberMetrics::read(&ours, 0).unwrap().is_kvd);
-        let numbers =
+        let metrics =
             MemberMetrics::read(&format!("{PAGE}kvd_election_timeout_seconds 1\n"), 0).unwrap();
-        assert_eq!(numbers.election_timeout, Some(1.0));
-        assert!((numbers.fsync_p999.unwrap() - 0.0039).abs() < 1e-9, "{numbers:?}");
+        assert_eq!(metrics.election_timeout, Some(1.0));
+        assert!((metrics.fsync_p999.unwrap() - 0.0039).abs() < 1e-9, "{metrics:?}");
         let disk = "kvd_disk_free_bytes 5\nkvd_disk_reserve_bytes 7\n";
         let disk = MemberMetrics::read(&format!("{PAGE}{disk}"), 0).unwrap().disk;
         assert_eq!(disk, Some(Disk { free: 5.0, reserve: 7.0 }));

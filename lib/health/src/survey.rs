@@ -122,8 +122,9 @@ impl Survey {
     /// that has expired by this clock has expired, whichever clock is wrong.
     pub fn earliest_time(&self) -> i64 {
         let members = self.answers().filter_map(|answer| Some(self.now + answer.clock?.max_offset));
-        let strays = self.unmatched_endpoints.iter().filter_map(|stray| stray.cause.server_time);
-        members.chain(strays).min().map_or(self.now, |earliest| earliest.min(self.now))
+        let unmatched_times =
+            self.unmatched_endpoints.iter().filter_map(|unmatched| unmatched.cause.server_time);
+        members.chain(unmatched_times).min().map_or(self.now, |earliest| earliest.min(self.now))
     }
 
     /// Returns the highest applied index of all members.
@@ -160,5 +161,5 @@ impl Member {
 
 /// Returns an endpoint without its scheme.
 pub fn without_scheme(endpoint: &str) -> &str {
-    endpoint.split_once("://").map_or(endpoint, |(_, place)| place).trim_end_matches('/')
+    endpoint.split_once("://").map_or(endpoint, |(_, address)| address).trim_end_matches('/')
 }

@@ -22,7 +22,7 @@ use crate::{root_cause, tls};
 /// A gRPC channel to one endpoint.
 #[derive(Clone, Debug)]
 pub struct Channel {
-    pub(crate) calls: transport::Channel,
+    pub(crate) inner: transport::Channel,
     pub(crate) tls_errors: TlsErrors,
 }
 
@@ -32,19 +32,20 @@ impl Service<Request<Body>> for Channel {
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.calls.poll_ready(cx).map_err(|error| with_tls_reason(error, &self.tls_errors))
+        self.inner.poll_ready(cx).map_err(|error| with_tls_reason(error, &self.tls_errors))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (call, tls_errors) = (self.calls.call(request), self.tls_errors.clone());
+        let (call, tls_errors) = (self.inner.call(request), self.tls_errors.clone());
         Box::pin(async move { call.await.map_err(|error| with_tls_reason(error, &tls_errors)) })
     }
 }
 
 fn with_tls_reason(error: transport::Error, tls_errors: &TlsErrors) -> BoxError {
     let reason = root_cause(&error);
-    let says_little = reason == "connection closed" || reason.starts_with("operation was canceled");
-    match tls_errors.last().filter(|_| says_little) {
+    let is_unspecific =
+        reason == "connection closed" || reason.starts_with("operation was canceled");
+    match tls_errors.last().filter(|_| is_unspecific) {
         Some(reason) => reason.into(),
         None => error.into(),
     }
@@ -102,8 +103,8 @@ impl EndpointConnector {
             return Ok(OpenedStream { stream, certificate: None });
         };
         let secured = connector.connect(name, plain).await?;
-        let shown = secured.get_ref().1.peer_certificates();
-        let certificate = shown.and_then(|shown| shown.first().cloned());
+        let chain = secured.get_ref().1.peer_certificates();
+        let certificate = chain.and_then(|chain| chain.first().cloned());
         let stream = TokioIo::new(TlsErrorRecorder { bytes: Box::new(secured), errors });
         Ok(OpenedStream { stream, certificate })
     }

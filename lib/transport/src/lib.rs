@@ -54,8 +54,8 @@ impl EndpointRoute {
             let connector = connector.clone();
             async move { connector.open().await.map(|opened| opened.stream) }
         };
-        let calls = self.endpoint.connect_with_connector(tower::service_fn(open)).await?;
-        Ok(Channel { calls, tls_errors })
+        let inner = self.endpoint.connect_with_connector(tower::service_fn(open)).await?;
+        Ok(Channel { inner, tls_errors })
     }
 }
 

@@ -66,8 +66,8 @@ pub async fn connect_for_page(tls: &TlsOptions, endpoint: &str) -> Result<PageCo
         true => Some(tls::connector(tls, &host, "http/1.1").map_err(|error| error.reason)?),
         false => None,
     };
-    let link = EndpointConnector { to, tls, tls_errors: TlsErrors::default() };
-    let opened = link.open().await.map_err(|error| root_cause(&error))?;
+    let connector = EndpointConnector { to, tls, tls_errors: TlsErrors::default() };
+    let opened = connector.open().await.map_err(|error| root_cause(&error))?;
     let certificate = opened.certificate.as_ref().and_then(Certificate::read);
     Ok(PageConnection { certificate, opened, name })
 }
@@ -78,14 +78,14 @@ impl PageConnection {
     /// # Errors
     /// The reason why there is none.
     pub async fn get(self, path: &str) -> Result<Page, String> {
-        let lost = |error: hyper::Error| root_cause(&error);
+        let to_reason = |error: hyper::Error| root_cause(&error);
         let (mut requests, connection) =
-            http1::handshake(self.opened.stream).await.map_err(lost)?;
+            http1::handshake(self.opened.stream).await.map_err(to_reason)?;
         // The request below returns the error of the connection.
         tokio::spawn(async move { drop(connection.await) });
         let request = Request::get(path).header(HOST, self.name).body(String::new());
         let request = request.map_err(|error| error.to_string())?;
-        let answer = requests.send_request(request).await.map_err(lost)?;
+        let answer = requests.send_request(request).await.map_err(to_reason)?;
         let date = answer.headers().get(DATE).and_then(|date| seconds_of(date.to_str().ok()?));
         let status = answer.status().as_u16();
         let text = read(answer.into_body()).await?;

@@ -22,7 +22,7 @@ const WORN_DAYS_LEFT: f64 = 90.0;
 /// Free space below which there is a warning, as a multiple of the reserve. The member's log warns
 /// at the same limit.
 const DISK_LOW_RESERVES: f64 = 2.0;
-/// Text in the status of a member that rejects writes for want of disk space.
+/// Text in the status of a member that rejects writes because its disk is nearly full.
 const DISK_FULL: &str = "disk is nearly full";
 /// Unused bytes of etcd's file from which on a defragmentation is advised, if they are also half of
 /// the file.
@@ -91,7 +91,7 @@ impl MemberAnswer {
     /// the smaller of both.
     pub fn counted_bytes(&self) -> i64 {
         match &self.metrics {
-            Ok(numbers) if !numbers.is_kvd => self.status.db_size,
+            Ok(metrics) if !metrics.is_kvd => self.status.db_size,
             _ => self.status.db_size_in_use,
         }
     }
@@ -141,7 +141,7 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
 
 /// Finds data directories whose disk is full, or nearly full.
 pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
-    let of = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let disk = answer.disk();
         let is_full = answer.status.errors.iter().any(|error| error.contains(DISK_FULL));
         let is_low = disk.is_some_and(|disk| disk.free < DISK_LOW_RESERVES * disk.reserve);
@@ -169,11 +169,11 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
         );
         Some(Finding::new(severity, what, why, fix).notify("disk-space", Some(member)))
     };
-    survey.answering().filter_map(of).collect()
+    survey.answering().filter_map(to_finding).collect()
 }
 
 pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
-    let of = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let p99 = answer.fsync_p99().ok().filter(|p99| *p99 > FSYNC_S_MAX)?;
         let what = format!(
             "slow disk: high 99th percentile of the log's fsync time at {} ({:.0} ms)",
@@ -185,12 +185,12 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
                    measures it; an SSD instead of an SD card helps most";
         Some(Finding::new(Severity::Warning, what, why, fix).notify(Topic::SLOW_DISK, Some(member)))
     };
-    survey.answering().filter_map(of).collect()
+    survey.answering().filter_map(to_finding).collect()
 }
 
 /// Finds cards near the end of the endurance in their `--card-tbw`.
 pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
-    let of = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let (wear, title) = (answer.wear()?, member.title());
         let is_worn = wear.written >= WORN_SHARE * wear.endurance?
             || wear.days_left().is_some_and(|days| days < WORN_DAYS_LEFT);
@@ -201,18 +201,18 @@ pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
         let finding = Finding::new(Severity::Warning, what, why, fix);
         is_worn.then(|| finding.notify("wear", Some(member)))
     };
-    survey.answering().filter_map(of).collect()
+    survey.answering().filter_map(to_finding).collect()
 }
 
 /// Finds members of etcd with much unused space in their file. Only etcd keeps such space until it
 /// is defragmented.
 pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
-    let wasteful = survey.answering().filter(|(_, answer)| {
+    let fragmented_members = survey.answering().filter(|(_, answer)| {
         let unused = answer.status.db_size - answer.status.db_size_in_use;
-        let is_etcd = answer.metrics.as_ref().is_ok_and(|numbers| !numbers.is_kvd);
+        let is_etcd = answer.metrics.as_ref().is_ok_and(|metrics| !metrics.is_kvd);
         is_etcd && unused >= UNUSED_BYTES && unused >= answer.status.db_size / 2
     });
-    let of = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let size = |bytes: i64| humanize_bytes(bytes.cast_unsigned());
         let status = &answer.status;
         let what = format!(
@@ -228,7 +228,7 @@ pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
         );
         Finding::new(Severity::Advice, what, why, fix)
     };
-    wasteful.map(of).collect()
+    fragmented_members.map(to_finding).collect()
 }
 
 /// Old versions of keys count against the quota until a compaction removes them.

@@ -9,7 +9,7 @@ const ELECTIONS_PER_HOUR_MAX: f64 = 3.0;
 const ELECTIONS_MAX: f64 = 5.0;
 
 /// Share of the election timeout that the 99.9th percentile of fsync times may take.
-const FLUSH_SHARE_MAX: f64 = 0.4;
+const FSYNC_SHARE_MAX: f64 = 0.4;
 
 const WITHOUT_A_LEADER: &str =
     "without a leader, writes and linearizable reads fail, and serializable reads may be stale";
@@ -33,18 +33,18 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
         return Vec::new();
     }
     let voters = voters(survey);
-    let mut gone: Vec<String> = voters
+    let mut stopped: Vec<String> = voters
         .iter()
         .filter(|member| !survey.is_running(member))
         .map(|member| member.title())
         .collect();
-    gone.sort();
-    let fix = if gone.len() * 2 >= voters.len() {
+    stopped.sort();
+    let fix = if stopped.len() * 2 >= voters.len() {
         format!(
             "start {}, each on its machine: systemctl start {}; if a majority is lost permanently, \
              create a new cluster from the data of a remaining member ({}), or from a backup (kvd \
              restore --help)",
-            join_names(&gone),
+            join_names(&stopped),
             survey.service_name(),
             new_cluster(survey)
         )
@@ -62,11 +62,11 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
 /// Finds members that have started once and do not answer.
 pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
     let voters = voters(survey);
-    let left = voters.iter().filter(|member| survey.is_running(member)).count();
-    let spare = left.checked_sub(voters.len() / 2 + 1);
+    let running = voters.iter().filter(|member| survey.is_running(member)).count();
+    let spare = running.checked_sub(voters.len() / 2 + 1);
     let mut findings = Vec::new();
-    let is_away = |member: &&Member| !member.name.is_empty() && !survey.is_running(member);
-    for member in survey.members.iter().filter(is_away) {
+    let is_down = |member: &&Member| !member.name.is_empty() && !survey.is_running(member);
+    for member in survey.members.iter().filter(is_down) {
         let Err(unreachable) = &member.answer else { continue };
         let (severity, why) = match spare {
             _ if member.is_learner => (
@@ -157,7 +157,7 @@ fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) ->
 /// Finds members that answer and report no leader, while others report one.
 pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
     let Some(leader) = survey.leader() else { return Vec::new() };
-    let alone = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let title = member.title();
         let what = format!("{title} has no leader, while other members have one");
         let why = "writes through this member fail, and it does not count towards the quorum";
@@ -169,23 +169,25 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
         let finding = Finding::new(Severity::Urgent, what, why, fix);
         (answer.status.leader == 0).then(|| finding.notify(Topic::AWAY, Some(member)))
     };
-    survey.answering().filter_map(alone).collect()
+    survey.answering().filter_map(to_finding).collect()
 }
 
 pub(super) fn unmatched_endpoints(survey: &Survey) -> Vec<Finding> {
-    let strays = survey.unmatched_endpoints.iter().filter(|_| !survey.members.is_empty());
-    let of = |stray: &UnreachableEndpoint| {
-        let what =
-            format!("no member answers at the endpoint {}: {}", stray.endpoint, stray.cause.reason);
+    let endpoints = survey.unmatched_endpoints.iter().filter(|_| !survey.members.is_empty());
+    let to_finding = |unmatched: &UnreachableEndpoint| {
+        let what = format!(
+            "no member answers at the endpoint {}: {}",
+            unmatched.endpoint, unmatched.cause.reason
+        );
         let why = "commands lose time with it, and have one endpoint less to fail over to";
-        Finding::new(Severity::Warning, what, why, &stray.cause.advice)
+        Finding::new(Severity::Warning, what, why, &unmatched.cause.advice)
     };
-    strays.map(of).collect()
+    endpoints.map(to_finding).collect()
 }
 
 pub(super) fn lagging(survey: &Survey) -> Vec<Finding> {
     let newest = survey.applied();
-    let of = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let behind = newest - answer.status.raft_applied_index;
         let what = format!(
             "{} has been {behind} log entries behind for more than a second",
@@ -196,22 +198,22 @@ pub(super) fn lagging(survey: &Survey) -> Vec<Finding> {
                    processor or network is too slow";
         Finding::new(Severity::Warning, what, why, fix)
     };
-    survey.answering().filter(|(_, answer)| answer.is_lagging).map(of).collect()
+    survey.answering().filter(|(_, answer)| answer.is_lagging).map(to_finding).collect()
 }
 
 /// Finds frequent changes of the leader.
 pub(super) fn elections(survey: &Survey) -> Vec<Finding> {
-    let often = survey.answering().filter_map(|(member, answer)| {
-        let numbers = answer.metrics.as_ref().ok()?;
-        let allowed = (numbers.uptime / 3600.0 * ELECTIONS_PER_HOUR_MAX).max(ELECTIONS_MAX);
-        (numbers.elections > allowed).then_some((member, numbers))
+    let above_limit = survey.answering().filter_map(|(member, answer)| {
+        let metrics = answer.metrics.as_ref().ok()?;
+        let allowed = (metrics.uptime / 3600.0 * ELECTIONS_PER_HOUR_MAX).max(ELECTIONS_MAX);
+        (metrics.elections > allowed).then_some((member, metrics))
     });
-    let Some((member, numbers)) =
-        often.max_by(|(_, a), (_, b)| a.elections.total_cmp(&b.elections))
+    let Some((member, metrics)) =
+        above_limit.max_by(|(_, a), (_, b)| a.elections.total_cmp(&b.elections))
     else {
         return Vec::new();
     };
-    let (count, since) = (numbers.elections, humanize_duration(numbers.uptime as u64));
+    let (count, since) = (metrics.elections, humanize_duration(metrics.uptime as u64));
     let what = format!("{} has seen {count} new leaders in {since}", member.title());
     let why = "during an election writes wait, and clients may get errors";
     let fix = "look for slow disks and lost packets between the members; if these cannot be \
@@ -223,30 +225,30 @@ pub(super) fn elections(survey: &Survey) -> Vec<Finding> {
 /// synced.
 pub(super) fn election_timeouts(survey: &Survey) -> Vec<Finding> {
     let slow = survey.answering().filter_map(|(member, answer)| {
-        let numbers = answer.metrics.as_ref().ok()?;
-        let (flush, timeout) = (numbers.fsync_p999?, numbers.election_timeout?);
-        (flush > timeout * FLUSH_SHARE_MAX).then_some((member, flush, timeout))
+        let metrics = answer.metrics.as_ref().ok()?;
+        let (fsync, timeout) = (metrics.fsync_p999?, metrics.election_timeout?);
+        (fsync > timeout * FSYNC_SHARE_MAX).then_some((member, fsync, timeout))
     });
-    let Some((member, flush, timeout)) = slow.max_by(|(_, a, _), (_, b, _)| a.total_cmp(b)) else {
+    let Some((member, fsync, timeout)) = slow.max_by(|(_, a, _), (_, b, _)| a.total_cmp(b)) else {
         return Vec::new();
     };
     let what = format!(
         "the slowest fsyncs of {} take {:.0} ms, and its election timeout is {:.0} ms",
         member.title(),
-        flush * 1000.0,
+        fsync * 1000.0,
         timeout * 1000.0
     );
     let why = "elections wait for these fsyncs, so the cluster has no leader for longer";
     let fix = format!(
         "set --election-timeout={:.0} on all members, one after the other, or use a faster disk",
-        (flush / FLUSH_SHARE_MAX * 10.0).ceil() * 100.0
+        (fsync / FSYNC_SHARE_MAX * 10.0).ceil() * 100.0
     );
     vec![Finding::new(Severity::Warning, what, why, fix)]
 }
 
 pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
     let new = survey.members.iter().filter(|member| member.name.is_empty());
-    let of = |member: &Member| {
+    let to_finding = |member: &Member| {
         let (id, urls) = (member.id, member.peer_urls.join(", "));
         let what = format!("the member {id:x} at {urls} was added and has never started");
         let (severity, why) = match member.is_learner || awaits_second_member(survey) {
@@ -258,21 +260,21 @@ pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
         );
         Finding::new(severity, what, why, fix)
     };
-    new.map(of).collect()
+    new.map(to_finding).collect()
 }
 
 /// Finds learners that have all data and are not promoted.
 pub(super) fn learners(survey: &Survey) -> Vec<Finding> {
     let ready =
         survey.answering().filter(|(member, answer)| member.is_learner && !answer.is_lagging);
-    let of = |(member, _): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, _): (&Member, &MemberAnswer)| {
         let what =
             format!("{} has caught up with the leader and is still a learner", member.title());
         let why = "it has no vote, so it does not help when other members fail";
         let fix = format!("kvctl member promote {:x}", member.id);
         Finding::new(Severity::Warning, what, why, fix)
     };
-    ready.map(of).collect()
+    ready.map(to_finding).collect()
 }
 
 pub(super) fn versions(survey: &Survey) -> Vec<Finding> {
@@ -295,14 +297,14 @@ pub(super) fn versions(survey: &Survey) -> Vec<Finding> {
 }
 
 pub(super) fn failed_notifications(survey: &Survey) -> Vec<Finding> {
-    let of = |(member, answer): (&Member, &MemberAnswer)| {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let reason = answer.metrics.as_ref().ok()?.notify_error.as_ref()?;
         let what = format!("{} cannot send a notification: {reason}", member.title());
         let why = "problems of the cluster may go unnoticed";
         let fix = "check the URL in its --notify, and the server there; the member tries again";
         Some(Finding::new(Severity::Warning, what, why, fix).notify("notify", Some(member)))
     };
-    survey.answering().filter_map(of).collect()
+    survey.answering().filter_map(to_finding).collect()
 }
 
 pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {

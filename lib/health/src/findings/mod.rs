@@ -71,7 +71,7 @@ impl Finding {
         Self { severity, what: what.into(), why: why.into(), fix: fix.into(), topic: None }
     }
 
-    /// Marks a finding that needs a person.
+    /// Marks a finding that causes a notification.
     fn notify(self, name: &str, member: Option<&Member>) -> Self {
         let topic = Topic { name: name.to_owned(), member: member.map(|member| member.id) };
         Self { topic: Some(topic), ..self }
@@ -155,7 +155,7 @@ impl Survey {
     /// Name of the members' program, which is also that of its service.
     fn service_name(&self) -> &'static str {
         let is_etcd = |answer: &crate::MemberAnswer| {
-            answer.metrics.as_ref().is_ok_and(|numbers| !numbers.is_kvd)
+            answer.metrics.as_ref().is_ok_and(|metrics| !metrics.is_kvd)
         };
         if self.answers().any(is_etcd) { "etcd" } else { "kvd" }
     }

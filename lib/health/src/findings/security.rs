@@ -148,8 +148,8 @@ pub(super) fn unprotected_endpoints(survey: &Survey) -> Vec<Finding> {
 
 /// True if only this machine can reach the endpoint.
 fn is_local(endpoint: &str) -> bool {
-    let place = without_scheme(endpoint);
-    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+    let authority = without_scheme(endpoint);
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     endpoint.starts_with("unix") || host == "localhost" || address.is_ok_and(|ip| ip.is_loopback())
 }

@@ -25,7 +25,7 @@ fn cluster() -> Survey {
 }
 
 fn answer(member_id: u64) -> MemberAnswer {
-    let numbers = MemberMetrics {
+    let metrics = MemberMetrics {
         backups: Default::default(),
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
         notify_error: None,
@@ -58,22 +58,22 @@ fn answer(member_id: u64) -> MemberAnswer {
         certificate: None,
         peer_certificate: None,
         clock: Some(ClockOffset { min_offset: -1, max_offset: 1 }),
-        metrics: Ok(numbers),
+        metrics: Ok(metrics),
     }
 }
 
-fn make_unreachable(survey: &mut Survey, place: usize, reason: &str) {
-    let endpoint = format!("http://10.0.0.{}:2379", place + 1);
-    survey.members[place].answer = Err(UnreachableEndpoint {
+fn make_unreachable(survey: &mut Survey, index: usize, reason: &str) {
+    let endpoint = format!("http://10.0.0.{}:2379", index + 1);
+    survey.members[index].answer = Err(UnreachableEndpoint {
         endpoint,
         cause: Diagnosis::new(reason, "start kvd there, or pass other --endpoints"),
     });
 }
 
 fn each(survey: &mut Survey, change: impl Fn(usize, &mut MemberAnswer)) {
-    for (place, member) in survey.members.iter_mut().enumerate() {
+    for (index, member) in survey.members.iter_mut().enumerate() {
         if let Ok(answer) = &mut member.answer {
-            change(place, answer);
+            change(index, answer);
         }
     }
 }
@@ -117,7 +117,7 @@ fn unreachable_members_are_reported() {
         "kvctl member remove 3, then kvctl member add n3 --peer-urls http://10.0.0.3:2380",
     );
     expect_finding(
-        |survey| each(survey, |place, answer| answer.status.leader *= u64::from(place != 1)),
+        |survey| each(survey, |index, answer| answer.status.leader *= u64::from(index != 1)),
         urgent,
         "n2 has no leader, while other members have one",
         "check that it reaches n1",
@@ -130,9 +130,9 @@ fn unreachable_members_are_reported() {
     );
     expect_finding(
         |survey| {
-            each(survey, |place, answer| {
-                answer.is_lagging = place == 2;
-                answer.status.raft_applied_index -= 400 * u64::from(place == 2);
+            each(survey, |index, answer| {
+                answer.is_lagging = index == 2;
+                answer.status.raft_applied_index -= 400 * u64::from(index == 2);
             });
         },
         warning,
@@ -168,7 +168,7 @@ fn abnormal_members_are_reported() {
     );
     expect_finding(
         |survey| {
-            each(survey, |place, answer| answer.status.version = format!("3.{}.9", 6 + 2 * place))
+            each(survey, |index, answer| answer.status.version = format!("3.{}.9", 6 + 2 * index))
         },
         Severity::Warning,
         "not all members run 3.10.9: n1 (3.6.9) and n2 (3.8.9)",
@@ -234,9 +234,9 @@ fn exceeded_quotas_are_reported() {
 fn an_uncompacted_history_is_reported() {
     let history = |bytes: i64| {
         move |survey: &mut Survey| {
-            each(survey, |place, answer| {
-                let numbers = answer.metrics.as_mut().unwrap();
-                numbers.history_bytes = Some(bytes + place as i64);
+            each(survey, |index, answer| {
+                let metrics = answer.metrics.as_mut().unwrap();
+                metrics.history_bytes = Some(bytes + index as i64);
             });
         }
     };
@@ -257,9 +257,9 @@ fn an_uncompacted_history_is_reported() {
 fn nearly_full_disks_are_reported() {
     let free = |free: f64| {
         move |survey: &mut Survey| {
-            each(survey, |place, answer| {
+            each(survey, |index, answer| {
                 let disk = answer.metrics.as_mut().unwrap().disk.as_mut().unwrap();
-                disk.free = if place == 1 { free } else { disk.free };
+                disk.free = if index == 1 { free } else { disk.free };
             });
         }
     };
@@ -268,9 +268,9 @@ fn nearly_full_disks_are_reported() {
     let full = |survey: &mut Survey| {
         free(200e6)(survey);
         let error = "etcdserver: disk is nearly full, writes are refused";
-        each(survey, |place, answer| {
+        each(survey, |index, answer| {
             answer.status.errors =
-                Some(error.to_owned()).filter(|_| place == 1).into_iter().collect();
+                Some(error.to_owned()).filter(|_| index == 1).into_iter().collect();
         });
     };
     let what = "the disk of n2 is full: 200 MB are free";
@@ -286,26 +286,26 @@ fn nearly_full_disks_are_reported() {
 #[test]
 fn slow_disks_and_frequent_elections_are_reported() {
     let slow = |survey: &mut Survey| {
-        each(survey, |place, answer| {
-            answer.metrics.as_mut().unwrap().fsync_p99 = Some(0.08 * place as f64);
+        each(survey, |index, answer| {
+            answer.metrics.as_mut().unwrap().fsync_p99 = Some(0.08 * index as f64);
         });
     };
     let what = "slow disk: high 99th percentile of the log's fsync time at n3 (160 ms)";
     expect_finding(slow, Severity::Warning, what, "kvutl disk-test");
     let slowest = |survey: &mut Survey| {
-        each(survey, |place, answer| {
-            answer.metrics.as_mut().unwrap().fsync_p999 = Some(0.25 * place as f64);
+        each(survey, |index, answer| {
+            answer.metrics.as_mut().unwrap().fsync_p999 = Some(0.25 * index as f64);
         });
     };
     let what = "the slowest fsyncs of n3 take 500 ms, and its election timeout is 1000 ms";
     expect_finding(slowest, Severity::Warning, what, "--election-timeout=1300 ");
-    let restless = |survey: &mut Survey| {
-        each(survey, |place, answer| {
-            answer.metrics.as_mut().unwrap().elections = 20.0 * (1 + place) as f64;
+    let frequent_elections = |survey: &mut Survey| {
+        each(survey, |index, answer| {
+            answer.metrics.as_mut().unwrap().elections = 20.0 * (1 + index) as f64;
         });
     };
     let what = "n3 has seen 60 new leaders in 10 hours";
-    expect_finding(restless, Severity::Warning, what, "--election-timeout");
+    expect_finding(frequent_elections, Severity::Warning, what, "--election-timeout");
 }
 
 fn certificate(days: i64) -> Certificate {
@@ -321,8 +321,8 @@ fn certificate(days: i64) -> Certificate {
 fn expiring_certificates_are_reported() {
     let of_one = |days: i64| {
         move |survey: &mut Survey| {
-            each(survey, |place, answer| {
-                answer.certificate = Some(certificate(if place == 1 { days } else { 300 }));
+            each(survey, |index, answer| {
+                answer.certificate = Some(certificate(if index == 1 { days } else { 300 }));
             });
         }
     };
@@ -344,8 +344,8 @@ fn expiring_certificates_are_reported() {
 #[test]
 fn clock_differences_are_reported() {
     let apart = |survey: &mut Survey| {
-        each(survey, |place, answer| {
-            let ahead = if place == 0 { 600 } else { 0 };
+        each(survey, |index, answer| {
+            let ahead = if index == 0 { 600 } else { 0 };
             answer.clock = Some(ClockOffset { min_offset: ahead - 1, max_offset: ahead + 1 });
         });
     };
@@ -411,7 +411,7 @@ fn a_card_is_worn_by_its_total_or_by_its_rate() {
 }
 
 #[test]
-fn a_member_without_a_report_is_not_away() {
+fn a_member_without_a_report_counts_as_running() {
     let mut survey = cluster();
     make_unreachable(&mut survey, 1, "it sends no report");
     make_unreachable(&mut survey, 2, "it sends no report");
