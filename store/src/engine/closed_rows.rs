@@ -117,8 +117,8 @@ impl ClosedEngineRows {
         let first = leaf.rows.partition_point(|(key, _)| is_before(key));
         let last = leaf.rows.partition_point(|(key, _)| is_within(key));
         let rows = leaf.rows.get(first..last).unwrap_or_default().to_vec();
-        let behind = (Bound::Excluded(&low_key[..]), Bound::Unbounded);
-        let next = leaves.range::<[u8], _>(behind).next();
+        let after = (Bound::Excluded(&low_key[..]), Bound::Unbounded);
+        let next = leaves.range::<[u8], _>(after).next();
         let next = next.filter(|(low_key, _)| is_within(low_key));
         let next = next.map(|(low_key, _)| Bound::Included(Bytes::copy_from_slice(low_key)));
         Ok(ScanStep { rows, next })
@@ -251,10 +251,10 @@ mod tests {
         let found = keys.clone().map(|key| reader.get(&key).unwrap());
         drop((reader, engine));
 
-        let frozen = SledEngine::open_read_only(&db).unwrap().unwrap();
+        let closed = SledEngine::open_read_only(&db).unwrap().unwrap();
         for (range, expected) in ranges.iter().zip(expected) {
-            assert!(rows(&frozen, *range) == expected, "{range:?}");
+            assert!(rows(&closed, *range) == expected, "{range:?}");
         }
-        assert_eq!(keys.map(|key| frozen.get(&key).unwrap()), found);
+        assert_eq!(keys.map(|key| closed.get(&key).unwrap()), found);
     }
 }

@@ -26,9 +26,9 @@ struct EngineFixture {
 }
 
 impl EngineFixture {
-    /// With `settled`, the files are as maintenance leaves them, otherwise as a crash after a flush
+    /// With `is_maintained`, the files are as maintenance leaves them, otherwise as a crash after a flush
     /// does.
-    fn new(settled: bool) -> Self {
+    fn new(is_maintained: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let engine = SledEngine::open(&dir.path().join("db"), SledOptions::default()).unwrap();
         let mut random = StdRng::seed_from_u64(3);
@@ -47,7 +47,7 @@ impl EngineFixture {
             engine.flush().unwrap();
             flushed.push(rows.clone());
         }
-        if settled {
+        if is_maintained {
             engine.maintain().unwrap();
             flushed.drain(..flushed.len() - 1);
         }
@@ -74,11 +74,11 @@ impl EngineFixture {
         files
     }
 
-    /// Damages a copy with `harm` and returns the outcome.
-    fn outcome_after(&self, harm: impl FnOnce(&Path)) -> Outcome {
+    /// Damages a copy with `damage` and returns the outcome.
+    fn outcome_after(&self, damage: impl FnOnce(&Path)) -> Outcome {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(self.dir.path(), copy.path());
-        harm(copy.path());
+        damage(copy.path());
         let (send, outcome) = std::sync::mpsc::channel();
         let dir = copy.path().join("db");
         std::thread::spawn(move || {
@@ -107,19 +107,19 @@ enum Outcome {
 /// Reads all rows without sled, then with it. Either both succeed and give the same rows, or both
 /// fail.
 fn read_all(dir: &Path) -> Result<Rows, Fatal> {
-    let frozen = SledEngine::open_read_only(dir).map_err(Fatal::from);
-    let frozen = frozen.and_then(|rows| rows.map_or(Ok(Rows::new()), |rows| read(&rows)));
+    let closed = SledEngine::open_read_only(dir).map_err(Fatal::from);
+    let closed = closed.and_then(|rows| rows.map_or(Ok(Rows::new()), |rows| read(&rows)));
     let opened = SledEngine::open(dir, SledOptions::default()).map_err(Fatal::from);
     let opened = opened.and_then(|engine| {
         // Any change opens sled, even an empty one.
         engine.apply(WriteBatch::default())?;
         read(&*engine.reader())
     });
-    match (&frozen, &opened) {
-        (Ok(frozen), Ok(opened)) => assert!(frozen == opened, "both read the same"),
+    match (&closed, &opened) {
+        (Ok(closed), Ok(opened)) => assert!(closed == opened, "both read the same"),
         (Err(_), Err(_)) => {}
-        (frozen, opened) => {
-            panic!("{:?} without sled, {:?} with it", frozen.as_ref().err(), opened.as_ref().err())
+        (closed, opened) => {
+            panic!("{:?} without sled, {:?} with it", closed.as_ref().err(), opened.as_ref().err())
         }
     }
     opened
@@ -137,11 +137,11 @@ fn read(reader: &dyn Reader) -> Result<Rows, Fatal> {
 
 #[test]
 fn a_missing_file_is_detected() {
-    for settled in [true, false] {
-        let victim = EngineFixture::new(settled);
-        for file in victim.files() {
+    for is_maintained in [true, false] {
+        let fixture = EngineFixture::new(is_maintained);
+        for file in fixture.files() {
             let outcome =
-                victim.outcome_after(|dir| std::fs::remove_file(dir.join(&file)).unwrap());
+                fixture.outcome_after(|dir| std::fs::remove_file(dir.join(&file)).unwrap());
             assert_eq!(outcome, Outcome::Refused, "{file:?}");
         }
     }
@@ -149,14 +149,14 @@ fn a_missing_file_is_detected() {
 
 #[test]
 fn a_truncated_file_is_detected() {
-    for settled in [true, false] {
-        let victim = EngineFixture::new(settled);
-        for file in victim.files() {
-            let bytes = std::fs::read(victim.dir.path().join(&file)).unwrap();
+    for is_maintained in [true, false] {
+        let fixture = EngineFixture::new(is_maintained);
+        for file in fixture.files() {
+            let bytes = std::fs::read(fixture.dir.path().join(&file)).unwrap();
             for length in [0, 1, bytes.len() / 2, bytes.len() - 1] {
                 let damage =
                     |dir: &Path| std::fs::write(dir.join(&file), &bytes[..length]).unwrap();
-                let outcome = victim.outcome_after(damage);
+                let outcome = fixture.outcome_after(damage);
                 // A slab may have nothing but free slots.
                 let slab = file.starts_with("db/slabs");
                 if !slab {
@@ -170,16 +170,16 @@ fn a_truncated_file_is_detected() {
 #[test]
 fn a_flipped_bit_is_detected_or_harmless() {
     let mut random = StdRng::seed_from_u64(11);
-    for settled in [true, false] {
-        let victim = EngineFixture::new(settled);
-        for file in victim.files() {
-            let bytes = std::fs::read(victim.dir.path().join(&file)).unwrap();
+    for is_maintained in [true, false] {
+        let fixture = EngineFixture::new(is_maintained);
+        for file in fixture.files() {
+            let bytes = std::fs::read(fixture.dir.path().join(&file)).unwrap();
             for _ in 0..4 {
                 let mut flipped = bytes.clone();
                 let at = random.random_range(0..bytes.len());
                 flipped[at] ^= 1 << random.random_range(0..8);
-                let harm = |dir: &Path| std::fs::write(dir.join(&file), &flipped).unwrap();
-                let outcome = victim.outcome_after(harm);
+                let damage = |dir: &Path| std::fs::write(dir.join(&file), &flipped).unwrap();
+                let outcome = fixture.outcome_after(damage);
                 // Damage to free slots is harmless.
                 let slab = file.starts_with("db/slabs");
                 if !slab {
@@ -193,11 +193,11 @@ fn a_flipped_bit_is_detected_or_harmless() {
 #[test]
 fn a_missing_newest_log_without_rows_is_accepted() {
     // Its name is not durable before the first flush. Without it sled would delete its snapshot.
-    let victim = EngineFixture::new(true);
+    let fixture = EngineFixture::new(true);
     let dir = tempfile::tempdir().unwrap();
-    let engine = SledEngine::open(&victim.dir.path().join("db"), SledOptions::default()).unwrap();
+    let engine = SledEngine::open(&fixture.dir.path().join("db"), SledOptions::default()).unwrap();
     engine.apply(WriteBatch::default()).unwrap();
-    copy_dir(victim.dir.path(), dir.path());
+    copy_dir(fixture.dir.path(), dir.path());
     let metadata = dir.path().join("db/metadata");
     for entry in std::fs::read_dir(&metadata).unwrap() {
         let path = entry.unwrap().path();
@@ -207,7 +207,7 @@ fn a_missing_newest_log_without_rows_is_accepted() {
         }
     }
     for _ in 0..3 {
-        assert_eq!(read_all(&dir.path().join("db")).unwrap(), *victim.flushed.last().unwrap());
+        assert_eq!(read_all(&dir.path().join("db")).unwrap(), *fixture.flushed.last().unwrap());
     }
 }
 
@@ -236,7 +236,7 @@ fn an_interrupted_first_opening_is_no_damage() {
 }
 
 #[test]
-fn a_log_that_decays_between_two_checkpoints_is_detected() {
+fn a_log_that_is_damaged_between_two_checkpoints_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let db = dir.path().join("db");
     let engine = SledEngine::open(&db, SledOptions::default()).unwrap();
@@ -256,8 +256,8 @@ fn a_log_that_decays_between_two_checkpoints_is_detected() {
 
 #[test]
 fn an_engine_stays_closed_after_an_error() {
-    let victim = EngineFixture::new(true);
-    let db = victim.dir.path().join("db");
+    let fixture = EngineFixture::new(true);
+    let db = fixture.dir.path().join("db");
     let engine = SledEngine::open(&db, SledOptions::default()).unwrap();
     for entry in std::fs::read_dir(db.join("slabs")).unwrap() {
         let path = entry.unwrap().path();
@@ -274,14 +274,14 @@ fn an_engine_stays_closed_after_an_error() {
     assert!(engine.maintain().is_err());
     drop((engine, reader));
     // Opening it again would only fail at the same row.
-    let again = SledEngine::open(&db, SledOptions::default()).err().unwrap();
-    assert!(matches!(again, OpenError::Damaged(_)), "{again}");
+    let error = SledEngine::open(&db, SledOptions::default()).err().unwrap();
+    assert!(matches!(error, OpenError::Damaged(_)), "{error}");
 }
 
 /// Dropping the engine would otherwise write unflushed rows, and end the process if that fails.
 #[test]
 fn an_abandoned_engine_does_not_change_its_files() {
-    for given_up in [true, false] {
+    for is_abandoned in [true, false] {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let engine = SledEngine::open(&dir.path().join("db"), SledOptions::default()).unwrap();
         let put = |key: &'static str| {
@@ -291,13 +291,13 @@ fn an_abandoned_engine_does_not_change_its_files() {
         put("flushed").unwrap();
         engine.flush().unwrap();
         put("later").unwrap();
-        if given_up {
+        if is_abandoned {
             engine.abandon();
             assert!(put("refused").is_err());
         }
         drop(engine);
         copy_dir(dir.path(), copy.path());
         let rows = read_all(&copy.path().join("db")).unwrap();
-        assert_eq!(rows.len(), if given_up { 1 } else { 2 });
+        assert_eq!(rows.len(), if is_abandoned { 1 } else { 2 });
     }
 }

@@ -46,20 +46,20 @@ impl FlushMark {
     /// Overwrites the record in place, so that a power failure leaves the old one or the new one.
     pub(super) fn save(self, dir: &Path) -> Result<(), OpenError> {
         let path = dir.join(NAME);
-        let mut note = [self.log.to_le_bytes(), self.bytes.to_le_bytes()].concat();
-        note.extend(crc32fast::hash(&note).to_le_bytes());
+        let mut record = [self.log.to_le_bytes(), self.bytes.to_le_bytes()].concat();
+        record.extend(crc32fast::hash(&record).to_le_bytes());
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
-        file.and_then(|file| file.write_all_at(&note, 0)).map_err(io_error("write", &path))
+        file.and_then(|file| file.write_all_at(&record, 0)).map_err(io_error("write", &path))
     }
 
     pub(super) fn load(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(NAME);
-        let note = read(&path)?;
-        let number = |at: usize| note.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
+        let record = read(&path)?;
+        let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let (Some(log), Some(bytes)) = (number(0), number(8)) else {
             return Err(damaged(&path, "is too short"));
         };
-        if note[BODY_BYTES..] != crc32fast::hash(&note[..BODY_BYTES]).to_le_bytes() {
+        if record[BODY_BYTES..] != crc32fast::hash(&record[..BODY_BYTES]).to_le_bytes() {
             return Err(damaged(&path, "fails its checksum"));
         }
         Ok(Self { log, bytes })

@@ -169,18 +169,18 @@ impl Metadata {
         let mut snapshots = BTreeSet::new();
         let mut logs = BTreeSet::new();
         for name in names(dir)? {
-            let (kind, ids) = match name.split_once('_') {
+            let (hex_id, ids) = match name.split_once('_') {
                 Some(("snapshot", id)) => (id, &mut snapshots),
                 Some(("log", id)) => (id, &mut logs),
                 // Unfinished snapshots, which sled removes, and a warning for users.
                 _ if name.ends_with(".tmp") || name.starts_with("DO_NOT") => continue,
                 _ => return Err(damaged(&dir.join(name), "is not a file of the engine")),
             };
-            if kind.ends_with(".tmp") {
+            if hex_id.ends_with(".tmp") {
                 continue;
             }
-            match u64::from_str_radix(kind, 16) {
-                Ok(id) if kind.len() == 16 => ids.insert(id),
+            match u64::from_str_radix(hex_id, 16) {
+                Ok(id) if hex_id.len() == 16 => ids.insert(id),
                 _ => return Err(damaged(&dir.join(name), "is not a file of the engine")),
             };
         }
@@ -215,8 +215,9 @@ impl Metadata {
                 map.apply(changes)?;
                 rest = after;
             }
-            let torn = Some(log) == self.logs.last();
-            if !rest.is_empty() && (!torn || (1..rest.len()).any(|at| frame(&rest[at..]).is_some()))
+            let is_last = Some(log) == self.logs.last();
+            if !rest.is_empty()
+                && (!is_last || (1..rest.len()).any(|at| frame(&rest[at..]).is_some()))
             {
                 return Err(damaged(&path, "is damaged in the middle"));
             }

@@ -156,8 +156,8 @@ pub struct LayeredEngine {
 }
 
 impl LayeredEngine {
-    pub fn new(below: Arc<dyn Reader>) -> Self {
-        Self { base: below, overlay: Arc::default() }
+    pub fn new(base: Arc<dyn Reader>) -> Self {
+        Self { base, overlay: Arc::default() }
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Bytes, Option<Bytes>>> {
@@ -174,8 +174,8 @@ impl LayeredEngine {
         if is_empty_range(range) {
             return None;
         }
-        let above = self.read();
-        above.range::<[u8], _>(range).next().map(|(key, change)| (key.clone(), change.clone()))
+        let overlay = self.read();
+        overlay.range::<[u8], _>(range).next().map(|(key, change)| (key.clone(), change.clone()))
     }
 }
 
@@ -221,8 +221,8 @@ impl Reader for LayeredEngine {
         let from = range.0.map(Bytes::copy_from_slice);
         let mut changes = OverlayCursor { engine: self, from, ended: false };
         self.base.scan(range, &mut |key, value| {
-            let covered = changes.visit(Bound::Included(key), visit);
-            if !covered && !changes.ended {
+            let is_overridden = changes.visit(Bound::Included(key), visit);
+            if !is_overridden && !changes.ended {
                 changes.ended = visit(key, value).is_break();
             }
             match changes.ended {
@@ -274,15 +274,15 @@ mod tests {
     proptest! {
         #[test]
         fn the_upper_layer_overrides_the_lower_one(
-            below in prop::collection::btree_map(0..30_u8, 0..9_u8, 0..20),
+            base_rows in prop::collection::btree_map(0..30_u8, 0..9_u8, 0..20),
             changes in prop::collection::vec((0..30_u8, prop::option::of(10..19_u8)), 0..30),
             (first, last) in (0..30_u8, 0..30_u8),
         ) {
-            let mut model: Model = below.iter().map(|(k, v)| (key(*k), key(*v))).collect();
+            let mut model: Model = base_rows.iter().map(|(k, v)| (key(*k), key(*v))).collect();
             let puts = model.clone();
-            let bottom = MemoryEngine::new();
-            bottom.apply(WriteBatch::from_iter(puts)).unwrap();
-            let engine = LayeredEngine::new(bottom.reader().into());
+            let base = MemoryEngine::new();
+            base.apply(WriteBatch::from_iter(puts)).unwrap();
+            let engine = LayeredEngine::new(base.reader().into());
             for (n, value) in changes {
                 match value {
                     Some(value) => {
@@ -312,9 +312,9 @@ mod tests {
 
     #[test]
     fn a_visitor_can_end_the_scan_in_either_layer() {
-        let bottom = MemoryEngine::new();
-        bottom.apply(WriteBatch::from_iter([(key(1), key(1)), (key(3), key(3))])).unwrap();
-        let engine = LayeredEngine::new(bottom.reader().into());
+        let base = MemoryEngine::new();
+        base.apply(WriteBatch::from_iter([(key(1), key(1)), (key(3), key(3))])).unwrap();
+        let engine = LayeredEngine::new(base.reader().into());
         engine.apply(WriteBatch::from_iter([(key(2), key(2)), (key(4), key(4))])).unwrap();
         for count in 1..=4 {
             let mut seen = 0;

@@ -191,11 +191,11 @@ impl Engine for SledEngine {
         let shared = &self.shared;
         let value_bytes: usize = batch.values.iter().map(|(_, row)| KEY_BYTES + row.len()).sum();
         let bytes = (batch.bytes_without_values() + value_bytes) as u64;
-        let WriteBatch { puts: others, values } = batch;
+        let WriteBatch { puts, values } = batch;
         shared.open_if_closed()?;
         shared.change_values("write", |files, dir| files.append(dir, &values))?;
         let mut rows = ::sled::Batch::default();
-        others.iter().for_each(|(key, value)| rows.insert(&key[..], &value[..]));
+        puts.iter().for_each(|(key, value)| rows.insert(&key[..], &value[..]));
         shared.write("write", |tree| tree.apply_batch(rows))?;
         shared.dirty_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
@@ -530,7 +530,7 @@ impl Shared {
         result.map_err(|error| Fatal::Engine(error.to_string()))
     }
 
-    /// Handles the error of a read without sled in the same way. That error names its file.
+    /// Handles the error of a read without sled like [`Self::with_tree`]. The error has a path already.
     fn read_failed(&self, error: Fatal) -> Fatal {
         let is_damaged = !matches!(&error, Fatal::Io { source, .. } if !is_damage(source));
         let text = match error {
@@ -589,7 +589,7 @@ fn wait_for_readers<T>(mut source: Arc<T>) -> T {
 impl Handles {
     /// Checks and opens the files. On return, everything in them and all new files are durable.
     fn open_durably(dir: &Path, options: &SledOptions) -> Result<Self, OpenError> {
-        // They may have decayed since the last opening, and sled would silently drop rows then.
+        // They may have been damaged since the last opening, and sled would silently drop rows then.
         integrity::EngineFiles::find(dir, LEAF_ROWS as u64)?;
         let is_new = integrity::is_new(dir)?;
         match is_new {

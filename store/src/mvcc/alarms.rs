@@ -61,14 +61,14 @@ fn members(tables: &Tables) -> Vec<AlarmMember> {
 
 /// Activates, deactivates or lists alarms.
 pub(super) fn apply(state: &mut State, revision: i64, request: &AlarmRequest) -> AlarmResponse {
-    let named = AlarmMember { member_id: request.member_id, alarm: request.alarm };
-    let key = Bytes::from(named.encode_to_vec());
-    let is_kind = request.alarm != AlarmType::None as i32;
+    let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
+    let key = Bytes::from(alarm.encode_to_vec());
+    let has_type = request.alarm != AlarmType::None as i32;
     let alarms = match request.action() {
         AlarmAction::Get => list(&state.tables, request.alarm),
-        AlarmAction::Activate if is_kind => {
+        AlarmAction::Activate if has_type => {
             state.tables.entry(BUCKET.into()).or_default().insert(key, Bytes::new());
-            vec![named]
+            vec![alarm]
         }
         AlarmAction::Deactivate => {
             let table = state.tables.get_mut(BUCKET);
@@ -76,7 +76,7 @@ pub(super) fn apply(state: &mut State, revision: i64, request: &AlarmRequest) ->
             if state.tables.get(BUCKET).is_some_and(BTreeMap::is_empty) {
                 state.tables.remove(BUCKET);
             }
-            removed.then_some(named).into_iter().collect()
+            removed.then_some(alarm).into_iter().collect()
         }
         AlarmAction::Activate => Vec::new(),
     };

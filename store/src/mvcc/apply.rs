@@ -80,14 +80,14 @@ fn row_bytes(rows: &[EncodedKeyValue]) -> usize {
 
 fn txn_bytes(txn: &TxnResponse) -> usize {
     use response_op::Response;
-    let of = |op: &ResponseOp| match &op.response {
+    let op_bytes = |op: &ResponseOp| match &op.response {
         Some(Response::ResponseRange(range)) => row_bytes(&range.kvs),
         Some(Response::ResponsePut(put)) => row_bytes(put.prev_kv.as_slice()),
         Some(Response::ResponseDeleteRange(deleted)) => row_bytes(&deleted.prev_kvs),
         Some(Response::ResponseTxn(nested)) => txn_bytes(nested),
         None => 0,
     };
-    txn.responses.iter().map(of).sum()
+    txn.responses.iter().map(op_bytes).sum()
 }
 
 /// Position of the apply thread.
@@ -119,9 +119,10 @@ impl Store {
     /// # Errors
     /// When the engine fails. The entry may be partly applied then, and the process must stop.
     pub fn apply(&self, id: LogId, input: ApplyInput<'_>) -> Result<ApplyResult, Fatal> {
-        let mut cursor = self.cursor.lock().expect("a panic while applying ends the process");
-        assert!(id > cursor.applied, "entries are applied in order, each once");
-        let mut write = CommandWriter::begin(self, cursor.revision);
+        let mut position =
+            self.apply_position.lock().expect("a panic while applying ends the process");
+        assert!(id > position.applied, "entries are applied in order, each once");
+        let mut write = CommandWriter::begin(self, position.revision);
         let outcome = match input {
             ApplyInput::Blank => Ok(Response::None),
             ApplyInput::Membership(membership) => {
@@ -144,7 +145,7 @@ impl Store {
         };
         let (revision, deferred) = (write.revision(), write.deferred.take());
         let events = write.finish(id);
-        *cursor = ApplyPosition { applied: id, revision };
+        *position = ApplyPosition { applied: id, revision };
         Ok(ApplyResult { outcome, events, deferred })
     }
 }
@@ -174,8 +175,8 @@ fn check_permitted(
         return Ok(());
     }
     write.release();
-    let nobody = internal::Caller::default();
-    let caller = command.caller.as_ref().unwrap_or(&nobody);
+    let anonymous = internal::Caller::default();
+    let caller = command.caller.as_ref().unwrap_or(&anonymous);
     store.check_needs(&store.auth(), caller, &Need::of_command(op))
 }
 
@@ -222,8 +223,8 @@ fn run(
 
 fn change_auth(write: &mut CommandWriter<'_>, id: LogId, op: &Op) -> Outcome {
     let header = header(write.revision());
-    let done = write.store.auth.apply(op).expect("all other commands were handled above");
-    done.map(|()| match op {
+    let result = write.store.auth.apply(op).expect("all other commands were handled above");
+    result.map(|()| match op {
         Op::IssueToken(request) => {
             let token = format!("{}.{}", request.letters, id.index);
             Response::Token(AuthenticateResponse { header: Some(header), token })

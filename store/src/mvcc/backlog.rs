@@ -84,9 +84,9 @@ impl RemovalBacklog {
     }
 
     /// Returns how many bytes may be rewritten before the engine must be maintained: at least
-    /// `least`.
-    pub(super) fn portion_bytes(&self, least: u64) -> u64 {
-        (self.stored_bytes / PORTIONS_OF_ENGINE).clamp(least, least * PORTION_FACTOR_MAX)
+    /// `bytes_min`.
+    pub(super) fn portion_bytes(&self, bytes_min: u64) -> u64 {
+        (self.stored_bytes / PORTIONS_OF_ENGINE).clamp(bytes_min, bytes_min * PORTION_FACTOR_MAX)
     }
 
     /// Takes the next rows to remove from the backlog: as many as rewrite `bytes_max` bytes, at
@@ -98,11 +98,15 @@ impl RemovalBacklog {
         };
         let (mut end, mut bytes) = (start, 0);
         while let Some(first) = self.records.get(end).filter(|_| bytes < bytes_max) {
-            let here = bucket(*first);
-            let together = self.records[end..].iter().take_while(|record| bucket(**record) == here);
-            let count = together.count();
-            let apart = count as u64 * (ROW_BYTES + NEIGHBOURS_BYTES);
-            bytes += self.stored_bytes_by_bucket.get(&here).map_or(0, |held| apart.min(*held));
+            let current_bucket = bucket(*first);
+            let in_bucket =
+                self.records[end..].iter().take_while(|record| bucket(**record) == current_bucket);
+            let count = in_bucket.count();
+            let bytes_if_scattered = count as u64 * (ROW_BYTES + NEIGHBOURS_BYTES);
+            bytes += self
+                .stored_bytes_by_bucket
+                .get(&current_bucket)
+                .map_or(0, |stored| bytes_if_scattered.min(*stored));
             end += count;
         }
         self.next = self.records.get(end).map_or(Revision::default(), Record::revision);
@@ -116,9 +120,9 @@ impl RemovalBacklog {
 
     fn remove_stored_row(&mut self, record: Record) {
         let key = bucket(record);
-        let Some(held) = self.stored_bytes_by_bucket.get_mut(&key) else { return };
-        *held = held.saturating_sub(ROW_BYTES);
-        if *held == 0 {
+        let Some(stored) = self.stored_bytes_by_bucket.get_mut(&key) else { return };
+        *stored = stored.saturating_sub(ROW_BYTES);
+        if *stored == 0 {
             self.stored_bytes_by_bucket.remove(&key);
         }
         self.stored_bytes = self.stored_bytes.saturating_sub(ROW_BYTES);

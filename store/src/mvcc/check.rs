@@ -108,8 +108,8 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
 /// Checks the number of operations, and each of them. A nested transaction may have as many
 /// operations as its parent leaves of the budget.
 fn operations(request: &TxnRequest, budget: usize, nested_max: usize) -> Result<(), Refusal> {
-    let most = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let rest = budget.checked_sub(most).ok_or(Refusal::TooManyOps)?;
+    let op_count = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let rest = budget.checked_sub(op_count).ok_or(Refusal::TooManyOps)?;
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(Refusal::EmptyKey);
     }
@@ -288,12 +288,12 @@ mod tests {
             deletes.extend(more);
             for key in 0..40_u8 {
                 let key = vec![key];
-                let held = first.iter().chain(&second).any(|(start, end)| match &end[..] {
+                let is_deleted = first.iter().chain(&second).any(|(start, end)| match &end[..] {
                     [] => key == *start,
                     [0] => false,
                     end => key >= *start && &key[..] < end,
                 });
-                prop_assert_eq!(deletes.contains(&key), held);
+                prop_assert_eq!(deletes.contains(&key), is_deleted);
             }
         }
     }

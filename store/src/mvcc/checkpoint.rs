@@ -92,7 +92,7 @@ impl CheckpointState {
         applied: LogId,
         backlog: RemovalBacklog,
         auth: &auth::StoredAuth,
-        is_cut_off: bool,
+        has_interrupted_checkpoint: bool,
     ) -> Self {
         let (rewritten, maintained, retired) = Default::default();
         let auth_rows = auth.rows;
@@ -105,7 +105,7 @@ impl CheckpointState {
             rewritten,
             maintained,
             is_maintenance_delayed: false,
-            has_interrupted_checkpoint: is_cut_off,
+            has_interrupted_checkpoint,
             retired,
         }
     }
@@ -127,8 +127,8 @@ impl Store {
 
     /// Frees some of the disk space that removed rows take. Returns false if there is none.
     pub fn free_unused_space(&self) -> Result<bool, Fatal> {
-        let work = self.checkpointing.lock().expect("a panic ends the process");
-        if work.retired || !self.engine.has_unused_space() {
+        let checkpointing = self.checkpointing.lock().expect("a panic ends the process");
+        if checkpointing.retired || !self.engine.has_unused_space() {
             return Ok(false);
         }
         self.engine.maintain().map(|()| true)
@@ -140,22 +140,22 @@ impl Store {
         self.checkpoint_if(|_| true).map(|_| ())
     }
 
-    /// Runs `work`, which changes the engine's files, while no checkpoint writes to them.
-    pub fn without_checkpoint<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _none = self.checkpointing.lock().expect("a panic ends the process");
-        work()
+    /// Runs `change`, which changes the engine's files, while no checkpoint writes to them.
+    pub fn without_checkpoint<T>(&self, change: impl FnOnce() -> T) -> T {
+        let _guard = self.checkpointing.lock().expect("a panic ends the process");
+        change()
     }
 
     /// Rewrites the engine's files, so that they take no more space than the rows need. Checkpoints
     /// wait meanwhile, and applying waits as soon as there is no memory for more rows. After an
     /// error the engine is unchanged, unless the next checkpoint fails, too.
     pub fn defragment(&self) -> Result<(), Fatal> {
-        let mut work = self.checkpointing.lock().expect("a panic ends the process");
-        if work.retired {
+        let mut checkpointing = self.checkpointing.lock().expect("a panic ends the process");
+        if checkpointing.retired {
             return Ok(());
         }
-        while !work.backlog.is_empty() {
-            self.remove_dropped(&mut work)?;
+        while !checkpointing.backlog.is_empty() {
+            self.remove_dropped(&mut checkpointing)?;
         }
         self.engine.rewrite()
     }
@@ -164,51 +164,53 @@ impl Store {
     /// a checkpoint in progress, and maintains the engine: one that is open would write when it is
     /// dropped.
     pub fn retire(&self) -> Result<(), Fatal> {
-        let mut work = self.checkpointing.lock().expect("a panic ends the process");
-        work.retired = true;
-        self.maintain_if_delayed(&mut work)
+        let mut checkpointing = self.checkpointing.lock().expect("a panic ends the process");
+        checkpointing.retired = true;
+        self.maintain_if_delayed(&mut checkpointing)
     }
 
     /// Like [`Store::checkpoint`], but first asks `durable` whether the log is durable up to the
     /// last entry that the checkpoint would contain. If not, nothing is written, the result is
     /// false, and the next call tries again.
     pub fn checkpoint_if(&self, durable: impl FnOnce(LogId) -> bool) -> Result<bool, Fatal> {
-        let mut work = self.checkpointing.lock().expect("a panic ends the process");
-        if work.retired {
+        let mut checkpointing = self.checkpointing.lock().expect("a panic ends the process");
+        if checkpointing.retired {
             return Ok(true);
         }
-        let Some(frozen) = self.freeze(&work) else { return Ok(true) };
+        let Some(frozen) = self.freeze(&checkpointing) else { return Ok(true) };
         if !durable(frozen.meta.applied) {
             return Ok(false);
         }
-        if std::mem::take(&mut work.has_interrupted_checkpoint) {
-            work.rewritten += self.remove_above(frozen.above)?;
+        if std::mem::take(&mut checkpointing.has_interrupted_checkpoint) {
+            checkpointing.rewritten += self.remove_above(frozen.above)?;
         }
-        self.write_rows(&frozen, &mut work)?;
-        work.backlog.extend(frozen.dropped.iter().copied());
+        self.write_rows(&frozen, &mut checkpointing)?;
+        checkpointing.backlog.extend(frozen.dropped.iter().copied());
         let mut batch = WriteBatch::default();
-        work.backlog.put_list(&mut batch);
+        checkpointing.backlog.put_list(&mut batch);
         for (id, lease) in &frozen.leases {
-            work.rewritten += leases::put_row(&mut batch, *id, *lease) as u64;
+            checkpointing.rewritten += leases::put_row(&mut batch, *id, *lease) as u64;
         }
-        let gone = put_auth(&mut batch, &frozen.auth, &mut work);
+        let surplus_auth_rows = put_auth(&mut batch, &frozen.auth, &mut checkpointing);
         frozen.meta.put_rows(&mut batch);
         self.engine.apply(batch)?;
         self.engine.flush()?;
-        self.remove(leases::removed_lease_rows(&frozen.leases).chain(auth::surplus_rows(gone)))?;
-        work.applied = frozen.meta.applied;
+        self.remove(
+            leases::removed_lease_rows(&frozen.leases).chain(auth::surplus_rows(surplus_auth_rows)),
+        )?;
+        checkpointing.applied = frozen.meta.applied;
         let frozen_bytes = frozen.rows.bytes();
         let released = self.state_mut().frozen.take();
         drop((released, frozen));
-        let removed = self.remove_dropped(&mut work)?;
-        work.is_maintenance_delayed = true;
+        let removed = self.remove_dropped(&mut checkpointing)?;
+        checkpointing.is_maintenance_delayed = true;
         // Only what writes nothing may be delayed: the disk can be full by then.
         let has_writes = self.engine.stats().dirty_bytes > 0 || self.engine.has_unused_space();
         if has_writes || !self.is_under_load() {
-            self.maintain(&mut work)?;
+            self.maintain(&mut checkpointing)?;
         }
-        let left = work.backlog.len();
-        let maintained = std::mem::take(&mut work.maintained);
+        let left = checkpointing.backlog.len();
+        let maintained = std::mem::take(&mut checkpointing.maintained);
         tracing::debug!(frozen_bytes, removed, left, maintained, "checkpoint");
         Ok(true)
     }
@@ -224,24 +226,27 @@ impl Store {
         self.maintain_if_delayed(&mut self.checkpointing.lock().expect("a panic ends the process"))
     }
 
-    fn maintain_if_delayed(&self, work: &mut CheckpointState) -> Result<(), Fatal> {
-        if work.is_maintenance_delayed { self.maintain(work) } else { Ok(()) }
+    fn maintain_if_delayed(&self, checkpointing: &mut CheckpointState) -> Result<(), Fatal> {
+        if checkpointing.is_maintenance_delayed { self.maintain(checkpointing) } else { Ok(()) }
     }
 
-    fn maintain(&self, work: &mut CheckpointState) -> Result<(), Fatal> {
-        (work.rewritten, work.is_maintenance_delayed) = (0, false);
-        work.maintained += 1;
+    fn maintain(&self, checkpointing: &mut CheckpointState) -> Result<(), Fatal> {
+        (checkpointing.rewritten, checkpointing.is_maintenance_delayed) = (0, false);
+        checkpointing.maintained += 1;
         self.engine.maintain()
     }
 
     /// Sets aside what is to be written. `None` if the engine has everything.
-    fn freeze(&self, work: &CheckpointState) -> Option<Arc<FrozenRecent>> {
+    fn freeze(&self, checkpointing: &CheckpointState) -> Option<Arc<FrozenRecent>> {
         let _between_commands = self.between_commands();
         let mut state = self.state_mut();
         if state.frozen.is_some() {
             return state.frozen.clone();
         }
-        if state.applied == work.applied && state.dropped.is_empty() && work.backlog.is_empty() {
+        if state.applied == checkpointing.applied
+            && state.dropped.is_empty()
+            && checkpointing.backlog.is_empty()
+        {
             return None;
         }
         assert!(state.pending.is_empty(), "commands are applied whole");
@@ -262,7 +267,11 @@ impl Store {
     }
 
     /// Writes the frozen rows that no compaction has dropped.
-    fn write_rows(&self, frozen: &FrozenRecent, work: &mut CheckpointState) -> Result<(), Fatal> {
+    fn write_rows(
+        &self,
+        frozen: &FrozenRecent,
+        checkpointing: &mut CheckpointState,
+    ) -> Result<(), Fatal> {
         let mut batch = VersionBatch::default();
         for events in frozen.rows.all() {
             let has_all_rows = frozen.rows.has_all_rows(events);
@@ -273,7 +282,7 @@ impl Store {
                 if !is_kept || at.main % 100 == 0 && injected(Bug::LosesRowAtCheckpoint) {
                     continue;
                 }
-                work.backlog.add_stored_row(match event.kind {
+                checkpointing.backlog.add_stored_row(match event.kind {
                     EventType::Delete => batch.put(at, true, &rows::tombstone_row(&event.kv)),
                     EventType::Put => batch.put(at, false, &event.kv),
                 });
@@ -281,40 +290,46 @@ impl Store {
                     self.cache().insert(at, event.kv.clone());
                 }
                 if batch.is_full() {
-                    self.write_batch(batch.take(), work)?;
+                    self.write_batch(batch.take(), checkpointing)?;
                 }
             }
         }
         let rest = batch.take();
-        if rest.is_empty() { Ok(()) } else { self.write_batch(rest, work) }
+        if rest.is_empty() { Ok(()) } else { self.write_batch(rest, checkpointing) }
     }
 
-    fn write_batch(&self, batch: WriteBatch, work: &mut CheckpointState) -> Result<(), Fatal> {
+    fn write_batch(
+        &self,
+        batch: WriteBatch,
+        checkpointing: &mut CheckpointState,
+    ) -> Result<(), Fatal> {
         let rewritten = batch.bytes_without_values() as u64;
-        let bound = work.backlog.portion_bytes(self.options.rewrite_bytes as u64);
-        if work.rewritten > 0 && work.rewritten + rewritten > bound {
-            self.maintain(work)?;
+        let bound = checkpointing.backlog.portion_bytes(self.options.rewrite_bytes as u64);
+        if checkpointing.rewritten > 0 && checkpointing.rewritten + rewritten > bound {
+            self.maintain(checkpointing)?;
         }
-        work.rewritten += rewritten;
+        checkpointing.rewritten += rewritten;
         self.engine.apply(batch)
     }
 
     /// Removes rows of the backlog from the engine. Returns how many.
-    fn remove_dropped(&self, work: &mut CheckpointState) -> Result<usize, Fatal> {
+    fn remove_dropped(&self, checkpointing: &mut CheckpointState) -> Result<usize, Fatal> {
         let (mut portions, mut removed) = (0, 0);
-        while !work.backlog.is_empty() && (portions < PORTIONS_MIN || !self.checkpoint_due()) {
-            let bound = work.backlog.portion_bytes(self.options.rewrite_bytes as u64);
-            let portion = work.backlog.portion(bound);
-            if work.rewritten > 0 && work.rewritten + portion.bytes > bound {
-                self.maintain(work)?;
+        while !checkpointing.backlog.is_empty()
+            && (portions < PORTIONS_MIN || !self.checkpoint_due())
+        {
+            let bound = checkpointing.backlog.portion_bytes(self.options.rewrite_bytes as u64);
+            let portion = checkpointing.backlog.portion(bound);
+            if checkpointing.rewritten > 0 && checkpointing.rewritten + portion.bytes > bound {
+                self.maintain(checkpointing)?;
             }
-            work.rewritten += portion.bytes;
+            checkpointing.rewritten += portion.bytes;
             portions += 1;
             removed += portion.records.len();
             self.remove_versions(&portion.records)?;
         }
-        if work.backlog.is_empty() {
-            self.engine.delete_many(&work.backlog.take_list())?;
+        if checkpointing.backlog.is_empty() {
+            self.engine.delete_many(&checkpointing.backlog.take_list())?;
         }
         Ok(removed)
     }
@@ -360,26 +375,31 @@ impl Store {
 
     fn remove(&self, mut keys: impl Iterator<Item = Bytes>) -> Result<(), Fatal> {
         loop {
-            let some: Vec<Bytes> = keys.by_ref().take(REMOVE_ROWS).collect();
-            if some.is_empty() {
+            let chunk: Vec<Bytes> = keys.by_ref().take(REMOVE_ROWS).collect();
+            if chunk.is_empty() {
                 return Ok(());
             }
-            self.engine.delete_many(&some)?;
+            self.engine.delete_many(&chunk)?;
         }
     }
 }
 
 /// Adds users and roles if they have changed. Returns the numbers of their rows that are not needed
 /// after this.
-fn put_auth(batch: &mut WriteBatch, auth: &Arc<Auth>, work: &mut CheckpointState) -> Range<u32> {
-    let is_written = work.auth.as_ref().is_some_and(|written| Arc::ptr_eq(written, auth));
-    let is_unused = work.auth.is_none() && work.auth_rows == 0 && **auth == Auth::default();
+fn put_auth(
+    batch: &mut WriteBatch,
+    auth: &Arc<Auth>,
+    checkpointing: &mut CheckpointState,
+) -> Range<u32> {
+    let is_written = checkpointing.auth.as_ref().is_some_and(|written| Arc::ptr_eq(written, auth));
+    let is_unused =
+        checkpointing.auth.is_none() && checkpointing.auth_rows == 0 && **auth == Auth::default();
     if is_written || is_unused {
         return 0..0;
     }
     let (rows, bytes) = auth::put_rows(batch, auth);
-    work.rewritten += bytes as u64;
-    work.auth = Some(auth.clone());
-    let before = std::mem::replace(&mut work.auth_rows, rows);
+    checkpointing.rewritten += bytes as u64;
+    checkpointing.auth = Some(auth.clone());
+    let before = std::mem::replace(&mut checkpointing.auth_rows, rows);
     rows..before.max(rows)
 }

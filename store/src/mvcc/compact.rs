@@ -38,18 +38,18 @@ impl PendingCompactions {
         if finished >= compacted {
             return Self::default();
         }
-        let untaken = known.iter().filter(|it| it.hash.is_none());
+        let unhashed = known.iter().filter(|it| it.hash.is_none());
         let job = |it: &CompactionHash| CompactionJob {
             previous: it.previous,
             target: it.revision,
             hashed: true,
         };
-        let mut due: VecDeque<CompactionJob> = untaken.map(job).collect();
-        if due.is_empty() {
+        let mut jobs: VecDeque<CompactionJob> = unhashed.map(job).collect();
+        if jobs.is_empty() {
             // Some rows may be removed already, so the hash cannot be taken.
-            due.push_back(CompactionJob { previous: finished, target: compacted, hashed: false });
+            jobs.push_back(CompactionJob { previous: finished, target: compacted, hashed: false });
         }
-        Self(due)
+        Self(jobs)
     }
 
     /// Adds a compaction. It is not merged with pending ones, because members compare the hash of
@@ -143,11 +143,11 @@ impl Store {
     /// Takes the hashes of the pending compactions, unless a removal must wait as in
     /// [`Store::compact_step`]. A snapshot file does not have the rows that are needed to take them later.
     pub fn take_compaction_hashes(&self) -> Result<(), Fatal> {
-        let is_untaken = || {
+        let has_unhashed = || {
             let state = self.state();
             state.pending_compactions.unhashed(&state.hashes).next().is_some()
         };
-        while is_untaken() && self.compact_step()? {}
+        while has_unhashed() && self.compact_step()? {}
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl Store {
         for (key_bytes, record) in dropped {
             freed.extend(state.drop_row(key_bytes, record));
         }
-        let slice = match next {
+        let outcome = match next {
             Some(next) => SliceOutcome::More(next),
             None => {
                 state.compaction_finished = target;
@@ -181,7 +181,7 @@ impl Store {
         drop(state);
         drop(freed);
         self.state.yield_to_waiting();
-        slice
+        outcome
     }
 }
 

@@ -19,7 +19,7 @@ use crate::mutants::{Bug, injected};
 pub(super) struct CompareWork {
     /// Reads the keys of the condition, if the index is not enough to decide it.
     range: RangeWork,
-    verdict: Option<bool>,
+    result: Option<bool>,
 }
 
 impl CompareWork {
@@ -30,13 +30,13 @@ impl CompareWork {
             range_end: compare.range_end.clone(),
             ..RangeRequest::default()
         };
-        let verdict = decide_in_memory(state, compare, revision);
-        let range = match verdict {
+        let result = decide_in_memory(state, compare, revision);
+        let range = match result {
             Some(_) => RangeWork::empty(revision),
             None => RangeWork::begin(state, &request, revision, -1)
                 .expect("the current revision is neither compacted nor in the future"),
         };
-        Self { range, verdict }
+        Self { range, result }
     }
 
     pub(super) fn step(&mut self, store: &Store, compare: &Compare) -> Result<Step<bool>, Fatal> {
@@ -50,8 +50,8 @@ impl CompareWork {
         compare: &Compare,
         blocking: Blocking,
     ) -> Result<Option<Step<bool>>, Fatal> {
-        if let Some(verdict) = self.verdict {
-            return Ok(Some(Step::Done(verdict)));
+        if let Some(result) = self.result {
+            return Ok(Some(Step::Done(result)));
         }
         let step = self.range.step_if(store, blocking)?;
         Ok(step.map(|step| match step {
@@ -79,9 +79,9 @@ pub(super) fn decide_in_memory(state: &State, compare: &Compare, revision: i64) 
         Ok(CompareTarget::Lease) => record.is_leased(),
         _ => false,
     };
-    let facts =
+    let fields =
         KeyValueFields { generation: generation?, main: record.main, ..KeyValueFields::default() };
-    (!needs_row).then(|| holds(compare, &facts, b""))
+    (!needs_row).then(|| holds(compare, &fields, b""))
 }
 
 /// True if the condition holds for all keys. Without any key, it must hold for a key whose numbers

@@ -35,7 +35,7 @@ use crate::Revision;
 /// Keys that are deleted while the lock is held once. The tests have few keys, and need several steps.
 const STEP_DELETIONS: usize = if cfg!(test) { 1 } else { STEP_KEYS };
 
-/// The deferred deletion, as the state has it.
+/// Progress of the deferred deletion.
 #[derive(Debug)]
 pub(super) struct Deletion {
     pub(super) main: i64,
@@ -86,7 +86,7 @@ impl Deletion {
         match (op, &self.remaining) {
             (Op::Put(put), _) => overlaps(&put.key, &[]),
             (Op::DeleteRange(delete), _) => overlaps(&delete.key, &delete.range_end),
-            (Op::Txn(txn), _) => any_keys(txn, &overlaps),
+            (Op::Txn(txn), _) => any_span(txn, &overlaps),
             (Op::LeaseRevoke(revoke), Remaining::Range { from, end }) => {
                 let span = KeySpan::Range { start: from, end: end.as_deref() };
                 leases.handle(revoke.id).is_some_and(|lease| leases.has_key_in(lease, span))
@@ -98,17 +98,17 @@ impl Deletion {
     }
 }
 
-/// True if `wanted` holds for the key and range end of a condition or an operation.
-fn any_keys(txn: &TxnRequest, wanted: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-    let is_wanted = |op: &RequestOp| match &op.request {
-        Some(Request::RequestRange(range)) => wanted(&range.key, &range.range_end),
-        Some(Request::RequestPut(put)) => wanted(&put.key, &[]),
-        Some(Request::RequestDeleteRange(delete)) => wanted(&delete.key, &delete.range_end),
-        Some(Request::RequestTxn(nested)) => any_keys(nested, wanted),
+/// True if `predicate` holds for the key and range end of a condition or an operation.
+fn any_span(txn: &TxnRequest, predicate: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
+    let op_matches = |op: &RequestOp| match &op.request {
+        Some(Request::RequestRange(range)) => predicate(&range.key, &range.range_end),
+        Some(Request::RequestPut(put)) => predicate(&put.key, &[]),
+        Some(Request::RequestDeleteRange(delete)) => predicate(&delete.key, &delete.range_end),
+        Some(Request::RequestTxn(nested)) => any_span(nested, predicate),
         None => false,
     };
-    txn.compare.iter().any(|compare| wanted(&compare.key, &compare.range_end))
-        || txn.success.iter().chain(&txn.failure).any(is_wanted)
+    txn.compare.iter().any(|compare| predicate(&compare.key, &compare.range_end))
+        || txn.success.iter().chain(&txn.failure).any(op_matches)
 }
 
 impl State {
@@ -195,7 +195,7 @@ impl Store {
         if !self.state.has_deletion() || self.state().history_end() >= upto {
             return;
         }
-        let _only_one = self.deleting.lock().expect("a panic ends the process");
+        let _guard = self.deleting.lock().expect("a panic ends the process");
         while self.deletion_step(upto) {
             self.state.yield_to_waiting();
         }

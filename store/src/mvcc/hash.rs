@@ -101,13 +101,13 @@ impl Store {
         if revision > state.revision {
             return Err(Refusal::FutureRevision);
         }
-        let (compacted, counts) = match previous {
+        let (compacted, present_keys) = match previous {
             Some(previous) => (previous, PresentKeys::LiveOrJustDeleted),
             None => (state.compacted, PresentKeys::Live),
         };
         // As in etcd, the hash of a compaction at 0 comes before the current one.
         let revision = if revision == 0 && previous.is_none() { state.revision } else { revision };
-        let work = Ok(HashWork::new(revision, compacted, counts));
+        let work = Ok(HashWork::new(revision, compacted, present_keys));
         Ok(HashKvRead { store, work, _pin: Some(self.pin(compacted)) })
     }
 
@@ -133,8 +133,8 @@ impl Store {
         meta.tables.insert("lease".into(), leases.collect());
         self.auth().put_tables(&mut meta.tables);
         let scheduled = row_key(Revision::new(meta.compacted, 0), false);
-        let marks = [("scheduledCompactRev".into(), scheduled.into())];
-        meta.tables.insert("meta".into(), marks.into());
+        let meta_table = [("scheduledCompactRev".into(), scheduled.into())];
+        meta.tables.insert("meta".into(), meta_table.into());
         let mut crc = 0;
         let mut rest = Vec::new();
         for (bucket, table) in meta.tables {
@@ -186,7 +186,7 @@ impl HashRead {
 pub(super) struct HashWork {
     revision: i64,
     compacted: i64,
-    counts: PresentKeys,
+    present_keys: PresentKeys,
     crc: u32,
     stage: Stage,
 }
@@ -211,9 +211,9 @@ enum Stage {
 }
 
 impl HashWork {
-    pub(super) fn new(revision: i64, compacted: i64, counts: PresentKeys) -> Self {
+    pub(super) fn new(revision: i64, compacted: i64, present_keys: PresentKeys) -> Self {
         let (crc, stage) = (crc32c::crc32c(b"key"), Stage::Live(Vec::new()));
-        Self { revision, compacted, counts, crc, stage }
+        Self { revision, compacted, present_keys, crc, stage }
     }
 
     pub(super) fn step(&mut self, store: &Store) -> Result<Step<HashKv>, Fatal> {
@@ -221,9 +221,9 @@ impl HashWork {
         match &mut self.stage {
             Stage::Live(from) => {
                 store.finish_deletion(revision);
-                let counts = self.counts;
+                let present_keys = self.present_keys;
                 let mut live =
-                    PresentKeySearch { revision, counts, found: false, budget: STEP_KEYS };
+                    PresentKeySearch { revision, present_keys, found: false, budget: STEP_KEYS };
                 let next = store.state().index.walk(from, None, &mut live);
                 match next {
                     Some(next) if !live.found => *from = next,
@@ -248,7 +248,7 @@ impl HashWork {
                             hash: self.crc,
                             compact_revision: compacted,
                             hash_revision: revision,
-                            is_of_compaction: self.counts == PresentKeys::LiveOrJustDeleted,
+                            is_of_compaction: self.present_keys == PresentKeys::LiveOrJustDeleted,
                         }));
                     }
                 }
@@ -277,14 +277,14 @@ fn row_key(at: Revision, tombstone: bool) -> Vec<u8> {
 
 struct PresentKeySearch {
     revision: i64,
-    counts: PresentKeys,
+    present_keys: PresentKeys,
     found: bool,
     budget: usize,
 }
 
 impl<'s> IndexVisitor<'s> for PresentKeySearch {
     fn slot(&mut self, _key: KeyParts<'s>, slot: &'s Slot) -> ControlFlow<()> {
-        let just_deleted = self.counts == PresentKeys::LiveOrJustDeleted;
+        let just_deleted = self.present_keys == PresentKeys::LiveOrJustDeleted;
         self.found = slot.at(self.revision).is_some_and(|(record, _)| {
             !record.is_tombstone() || just_deleted && record.revision().main == self.revision
         });

@@ -80,7 +80,7 @@ impl Store {
         blocking: Blocking,
     ) -> Result<Option<History>, ReadError> {
         let mut history = History { events: Vec::new(), next: from.max(1), current: 0 };
-        let mut room = limits;
+        let mut remaining = limits;
         let _pin = {
             let state = self.state();
             if from < state.compacted {
@@ -89,22 +89,23 @@ impl Store {
             self.pin(state.compacted)
         };
         for step in 0..STEPS_MAX {
-            let Some((revisions, next)) = self.history_step(history.next, room, span, blocking)?
+            let Some((revisions, next)) =
+                self.history_step(history.next, remaining, span, blocking)?
             else {
                 return Ok((step > 0).then_some(history));
             };
             history.next = next;
             for events in revisions {
-                if room.is_used_up() {
+                if remaining.is_used_up() {
                     history.next = events.main;
                     break;
                 }
-                room.revisions -= 1;
-                room.bytes = room.bytes.saturating_sub(bytes_of(&events));
+                remaining.revisions -= 1;
+                remaining.bytes = remaining.bytes.saturating_sub(bytes_of(&events));
                 history.events.push(events);
             }
             history.current = self.state().history_end();
-            if room.is_used_up() || history.next > history.current {
+            if remaining.is_used_up() || history.next > history.current {
                 break;
             }
         }
@@ -115,11 +116,11 @@ impl Store {
     fn history_step(
         &self,
         from: i64,
-        room: HistoryLimits,
+        remaining: HistoryLimits,
         span: KeySpan<'_>,
         blocking: Blocking,
     ) -> Result<Option<HistoryStep>, Fatal> {
-        let count = room.revisions.min(STEP_REVISIONS);
+        let count = remaining.revisions.min(STEP_REVISIONS);
         let state = self.state();
         let below_ram = state.revision_below_ram();
         if from > below_ram {
@@ -129,7 +130,7 @@ impl Store {
         drop(state);
         let (rows, next) = match changes {
             Some(mut changes) => {
-                changes.keep_bytes(room.bytes);
+                changes.keep_bytes(remaining.bytes);
                 let revisions: Vec<_> = changes.records.iter().map(Record::revision).collect();
                 let rows = rows::read_versions(&*self.reader, &revisions, blocking)?;
                 let Some(rows) = rows else { return Ok(None) };

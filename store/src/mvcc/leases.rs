@@ -333,7 +333,7 @@ pub(super) fn removed_lease_rows(changes: &LeaseChanges) -> impl Iterator<Item =
 
 /// Decodes a row of the engine: the id, and the lease, or `None` for an empty row, whose lease is
 /// gone.
-pub(super) fn scanned_row(key: &[u8], row: &[u8]) -> Result<(i64, Option<Lease>), Fatal> {
+pub(super) fn decode_row(key: &[u8], row: &[u8]) -> Result<(i64, Option<Lease>), Fatal> {
     let malformed = || Fatal::Engine(format!("the row of a lease is malformed ({key:02x?})"));
     let mut body = rows::check_crc(key, row)?;
     let id = key.get(1..).and_then(|id| id.try_into().ok()).ok_or_else(malformed)?;

@@ -35,10 +35,10 @@ pub(super) fn apply_membership(state: &mut State, id: LogId, membership: &intern
         }
     };
     state.members = membership.nodes.iter().map(member).collect();
-    for gone in known {
+    for former in known {
         let removed = state.tables.entry(REMOVED.into()).or_default();
-        removed.insert(removed_key(gone.id), Bytes::from_static(b"removed"));
-        alarms::clear_no_space(state, gone.id);
+        removed.insert(removed_key(former.id), Bytes::from_static(b"removed"));
+        alarms::clear_no_space(state, former.id);
     }
     state.membership = Some((id, membership.clone()));
 }

@@ -45,20 +45,25 @@ impl Store {
         }
         let counters = meta.counters;
         let auth = restore_auth(&mut meta, &*reader)?;
-        let is_cut_off = has_rows_above(&*reader, meta.revision).map_err(unreadable)?;
+        let is_interrupted = has_rows_above(&*reader, meta.revision).map_err(unreadable)?;
         let mut state = State::new(meta);
         restore_leases(&mut state, &*reader).map_err(unreadable)?;
         let backlog = rebuild_index(&mut state, &*reader).map_err(unreadable)?;
         prune(&mut state);
         let found = state.counters();
         if counters.is_some_and(|counters| counters != found) {
-            let what = format!("the rows add up to {found:?}, the meta row says {counters:?}");
-            return Err(OpenError::Damaged(what));
+            let message = format!("the rows add up to {found:?}, the meta row says {counters:?}");
+            return Err(OpenError::Damaged(message));
         }
         let (applied, revision) = (state.applied, state.revision);
         Ok(Arc::new(Self {
-            checkpointing: Mutex::new(CheckpointState::new(applied, backlog, &auth, is_cut_off)),
-            cursor: Mutex::new(ApplyPosition { applied, revision }),
+            checkpointing: Mutex::new(CheckpointState::new(
+                applied,
+                backlog,
+                &auth,
+                is_interrupted,
+            )),
+            apply_position: Mutex::new(ApplyPosition { applied, revision }),
             deleting: Mutex::default(),
             compacting: Mutex::new(None),
             state: StateLock::new(state),
@@ -90,18 +95,18 @@ fn has_rows_above(reader: &dyn Reader, revision: i64) -> Result<bool, Fatal> {
 /// Reads users and roles. If the engine has no rows of them, they may still be in the tables that
 /// came with a snapshot file.
 fn restore_auth(meta: &mut Meta, reader: &dyn Reader) -> Result<auth::StoredAuth, OpenError> {
-    let tabled = Auth::take_tables(&mut meta.tables);
+    let from_tables = Auth::take_tables(&mut meta.tables);
     let malformed = || OpenError::Damaged("the tables of users and roles are malformed".into());
     let mut restored = auth::restore(reader).map_err(unreadable)?;
     if restored.rows == 0 {
-        restored.auth = Arc::new(tabled.ok_or_else(malformed)?);
+        restored.auth = Arc::new(from_tables.ok_or_else(malformed)?);
     }
     Ok(restored)
 }
 
 fn restore_leases(state: &mut State, reader: &dyn Reader) -> Result<(), Fatal> {
     rows::scan(reader, (&[rows::LEASE_ROWS], &[rows::LEASE_ROWS + 1]), |key, row| {
-        let (id, lease) = leases::scanned_row(key, row)?;
+        let (id, lease) = leases::decode_row(key, row)?;
         state.leases.restore(id, lease);
         Ok(ControlFlow::Continue(()))
     })
@@ -134,12 +139,13 @@ pub(crate) fn put_stored_row(
     tombstone: bool,
     value: Bytes,
 ) -> Result<(), Fatal> {
-    let refused = |why| Err(Fatal::Engine(format!("the row of revision {at} {why}")));
+    let refused = |reason| Err(Fatal::Engine(format!("the row of revision {at} {reason}")));
     let fields = rows::fields(&value).filter(|fields| {
-        let bare = fields.main == 0 && fields.generation.version == 0 && fields.value.is_empty();
-        let whole = fields.main == at.main;
+        let has_only_key =
+            fields.main == 0 && fields.generation.version == 0 && fields.value.is_empty();
+        let has_its_revision = fields.main == at.main;
         // `etcdutl snapshot restore --bump-revision` adds an empty row.
-        value.is_empty() || if tombstone { bare } else { whole }
+        value.is_empty() || if tombstone { has_only_key } else { has_its_revision }
     });
     let Some(fields) = fields.filter(|_| Record::can_be_at(at)) else {
         return refused("is not a key-value pair etcd would write");

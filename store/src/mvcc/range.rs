@@ -81,7 +81,7 @@ pub(super) struct RangeWork {
     candidates: Vec<Candidate>,
     /// Number of live keys found.
     count: i64,
-    /// Bytes of the keys and rows in `found`.
+    /// Bytes of the keys and rows in `candidates`.
     bytes: usize,
 }
 
@@ -200,8 +200,8 @@ impl RangeWork {
 
     fn begin_walk(&mut self, state: &State, key: &[u8], range_end: &[u8]) {
         match range_end {
-            [] => self.gather_one(state, key),
-            end => self.gather(state, key, span_end(end)),
+            [] => self.collect_key(state, key),
+            end => self.collect_range(state, key, span_end(end)),
         }
     }
 
@@ -233,10 +233,10 @@ impl RangeWork {
                 store.finish_deletion(self.plan.revision);
                 self.begin_walk(&store.state(), &key, &range_end);
             }
-            Stage::Walk { from, end } => self.gather(&store.state(), &from, end.as_deref()),
+            Stage::Walk { from, end } => self.collect_range(&store.state(), &from, end.as_deref()),
             Stage::FetchForSort(next) => {
                 match self.fetch(store, next..usize::MAX, false, blocking)? {
-                    Fetched::All => self.arrange(),
+                    Fetched::All => self.filter_and_sort(),
                     Fetched::Until(next) => self.stage = Stage::FetchForSort(next),
                     Fetched::Blocked(next) => {
                         (self.stage, blocked) = (Stage::FetchForSort(next), true)
@@ -258,7 +258,7 @@ impl RangeWork {
         })
     }
 
-    fn gather_one(&mut self, state: &State, key: &[u8]) {
+    fn collect_key(&mut self, state: &State, key: &[u8]) {
         let found = state.index.find(key).and_then(|slot| slot.at(self.plan.revision));
         if let Some((record, generation)) = found.filter(|(record, _)| !record.is_tombstone()) {
             self.count = 1;
@@ -274,9 +274,9 @@ impl RangeWork {
         self.finish_walk();
     }
 
-    fn gather(&mut self, state: &State, from: &[u8], end: Option<&[u8]>) {
-        let mut gather = CandidateCollector { work: self, state, budget: STEP_KEYS };
-        match state.index.walk(from, end, &mut gather) {
+    fn collect_range(&mut self, state: &State, from: &[u8], end: Option<&[u8]>) {
+        let mut collector = CandidateCollector { work: self, state, budget: STEP_KEYS };
+        match state.index.walk(from, end, &mut collector) {
             Some(from) => self.stage = Stage::Walk { from, end: end.map(<[u8]>::to_vec) },
             None => self.finish_walk(),
         }
@@ -284,24 +284,25 @@ impl RangeWork {
 
     /// Called when all candidates are collected: decides which rows to read next.
     fn finish_walk(&mut self) {
-        let by = self.plan.sort.map(|(target, _)| target);
-        let needs_lineage = matches!(by, Some(SortTarget::Version | SortTarget::Create))
-            || self.plan.filter.by_create();
-        let unknown = |candidate: &Candidate| {
+        let sort_target = self.plan.sort.map(|(target, _)| target);
+        let needs_generation =
+            matches!(sort_target, Some(SortTarget::Version | SortTarget::Create))
+                || self.plan.filter.by_create();
+        let needs_row = |candidate: &Candidate| {
             candidate.is_in_engine()
-                && (by == Some(SortTarget::Value)
-                    || needs_lineage && candidate.generation.is_none())
+                && (sort_target == Some(SortTarget::Value)
+                    || needs_generation && candidate.generation.is_none())
         };
-        match self.candidates.iter().any(unknown) {
+        match self.candidates.iter().any(needs_row) {
             true => self.stage = Stage::FetchForSort(0),
-            false => self.arrange(),
+            false => self.filter_and_sort(),
         }
     }
 
-    fn arrange(&mut self) {
+    fn filter_and_sort(&mut self) {
         let RangePlan { limit, sort, filter, .. } = self.plan;
         if filter != Filter::NONE {
-            self.candidates.retain(|candidate| filter.admits(candidate));
+            self.candidates.retain(|candidate| filter.matches(candidate));
         }
         if let Some((target, order)) = sort {
             self.candidates.sort_by(|a, b| match order {
@@ -318,8 +319,8 @@ impl RangeWork {
             };
             self.plan.limit = self.candidates.iter().take(limit).take_while(fits).count();
         }
-        let away = self.candidates.iter().take(self.plan.limit).any(Candidate::is_in_engine);
-        self.stage = if away { Stage::Fetch(0) } else { Stage::Done };
+        let needs_fetch = self.candidates.iter().take(self.plan.limit).any(Candidate::is_in_engine);
+        self.stage = if needs_fetch { Stage::Fetch(0) } else { Stage::Done };
     }
 
     /// Reads the rows at `positions`, as many as one step may.
@@ -412,7 +413,7 @@ impl RangePlan {
         // One key beyond the limit shows that there are more. If a sort target is given without an
         // order, etcd only sorts the first `limit + 1` keys, so the response depends on this
         // number.
-        let gather = match (request.count_only, order) {
+        let candidates_max = match (request.count_only, order) {
             (true, _) => 0,
             (false, SortOrder::None) if filter == Filter::NONE => limit.saturating_add(1),
             _ => usize::MAX,
@@ -426,7 +427,7 @@ impl RangePlan {
             current,
             limit,
             bytes_max: usize::MAX,
-            candidates_max: gather,
+            candidates_max,
             keys_only: request.keys_only,
             sort,
             filter,
@@ -441,7 +442,7 @@ impl Filter {
         self.min_create != 0 || self.max_create != 0
     }
 
-    fn admits(&self, candidate: &Candidate) -> bool {
+    fn matches(&self, candidate: &Candidate) -> bool {
         let within = |revision: i64, min: i64, max: i64| {
             (min == 0 || revision >= min) && (max == 0 || revision <= max)
         };

@@ -95,19 +95,19 @@ impl TxnRead {
                         responses: std::mem::take(&mut self.responses),
                     })));
                 };
-                let mut under_way = match work.take() {
+                let mut range_work = match work.take() {
                     Some(work) => work,
                     None => {
                         let (state, at) = (self.store.state(), self.revision);
                         RangeWork::begin(&state, range, at, self.compacted)?
                     }
                 };
-                match under_way.step_if(&self.store, blocking)? {
+                match range_work.step_if(&self.store, blocking)? {
                     None => {
-                        *work = Some(under_way);
+                        *work = Some(range_work);
                         return Ok(None);
                     }
-                    Some(Step::More) => *work = Some(under_way),
+                    Some(Step::More) => *work = Some(range_work),
                     Some(Step::Done(response)) => {
                         self.bytes +=
                             response.kvs.iter().map(|kv| kv.as_bytes().len()).sum::<usize>();
@@ -123,11 +123,11 @@ impl TxnRead {
 
     /// Approximate bytes that the read holds in memory.
     pub fn held_bytes(&self) -> usize {
-        let under_way = match &self.stage {
+        let range_bytes = match &self.stage {
             Stage::Run(_, _, Some(work)) => work.held_bytes(),
             _ => 0,
         };
-        self.bytes + under_way
+        self.bytes + range_bytes
     }
 
     /// Called when the conditions are decided: checks the operations of the branch that is taken.

@@ -104,11 +104,11 @@ impl Portion {
         let keys = Vec::with_capacity(self.keys.len());
         let mut sorted = Self { keys, versions: Vec::with_capacity(self.versions.len()) };
         let order: Vec<usize> = sorted_positions(self.versions.len(), |it| self.key(it)).collect();
-        for (place, &position) in order.iter().enumerate() {
-            if let Some(&later) = order.get(place + 2 * PREFETCH_VERSIONS) {
+        for (rank, &position) in order.iter().enumerate() {
+            if let Some(&later) = order.get(rank + 2 * PREFETCH_VERSIONS) {
                 prefetch(&self.versions[later]);
             }
-            if let Some(&later) = order.get(place + PREFETCH_VERSIONS) {
+            if let Some(&later) = order.get(rank + PREFETCH_VERSIONS) {
                 prefetch_start(self.key(later));
             }
             sorted.push(self.key(position), self.versions[position].1);

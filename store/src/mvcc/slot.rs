@@ -38,8 +38,8 @@ impl Record {
         let sub = u32::try_from(at.sub).expect("a transaction holds fewer than 2^30 changes");
         assert!(sub <= SUB, "a transaction holds fewer than 2^30 changes");
         let value_bytes = u32::try_from(value_bytes).expect("a value is shorter than 4 GiB");
-        let place = if leased { sub | LEASED } else { sub };
-        Self { main: at.main, sub_and_flags: place, value_bytes }
+        let sub_and_flags = if leased { sub | LEASED } else { sub };
+        Self { main: at.main, sub_and_flags, value_bytes }
     }
 
     pub(super) fn tombstone(at: Revision) -> Self {
@@ -221,19 +221,19 @@ impl Slot {
             record.main < main && (record.is_tombstone() || injected(Bug::CompactsLiveRow))
         };
         if let Some(older) = &mut self.older {
-            let mut goes = if self.newest.main <= main {
+            let mut to_drop = if self.newest.main <= main {
                 older.records.len()
             } else {
                 let at_or_below = older.records.partition_point(|record| record.main <= main);
                 let last = at_or_below.checked_sub(1).and_then(|last| older.records.get(last));
                 at_or_below - usize::from(last.is_some_and(|last| !dead(last)))
             };
-            while goes > 0 {
+            while to_drop > 0 {
                 if *budget == 0 {
                     return CompactedSlot::Unfinished;
                 }
                 *budget -= 1;
-                goes -= 1;
+                to_drop -= 1;
                 dropped(older.pop_front().expect("counted above"));
             }
             if older.records.is_empty() {

@@ -59,7 +59,7 @@ pub struct Store {
     pub(super) options: StoreOptions,
     pub(super) checkpointing: Mutex<CheckpointState>,
     /// Locked while a command is applied, so that a checkpoint never has a part of one.
-    pub(super) cursor: Mutex<ApplyPosition>,
+    pub(super) apply_position: Mutex<ApplyPosition>,
     pub(super) compacting: Mutex<Option<RunningCompaction>>,
     /// Locked by the thread that finishes a deferred deletion, so that others sleep meanwhile.
     pub(super) deleting: Mutex<()>,
@@ -138,13 +138,13 @@ impl Store {
         let frozen = state.frozen.as_ref().map_or(0, |frozen| frozen.rows.bytes());
         // Tools that raise the revision of a snapshot add a row with an empty key. It is not a key
         // of a client.
-        let marks = u64::from(state.index.find(b"").is_some_and(Slot::is_live));
+        let empty_keys = u64::from(state.index.find(b"").is_some_and(Slot::is_live));
         let cache = self.cache();
         let (cache_hits, cache_misses) = cache.hits_and_misses();
         Sizes {
             live_bytes: state.live_bytes,
             history_bytes: state.history_bytes,
-            keys: state.index.live() - marks,
+            keys: state.index.live() - empty_keys,
             recent_bytes: (state.recent_bytes() + frozen) as u64,
             cache_bytes: cache.bytes() as u64,
             cache_hits,
@@ -159,7 +159,7 @@ impl Store {
         self.state.backlog_bytes()
     }
 
-    /// Statistics of the engine. Accesses its files.
+    /// Statistics of the engine. Does not access the disk.
     pub fn engine_stats(&self) -> EngineStats {
         self.engine.stats()
     }
@@ -214,9 +214,9 @@ impl Store {
         loop {
             // Without the lock, so that commands are applied meanwhile.
             self.finish_deletion(i64::MAX);
-            let cursor = self.cursor.lock().expect("a panic ends the process");
+            let apply_position = self.apply_position.lock().expect("a panic ends the process");
             if !self.state.has_deletion() {
-                return cursor;
+                return apply_position;
             }
         }
     }

@@ -30,27 +30,27 @@ impl CommandWriter<'_> {
         request: &TxnRequest,
     ) -> Result<Result<TxnResponse, Refusal>, Fatal> {
         self.release();
-        let path = decide(self.store, request, self.revision_before)?;
+        let branch = decide(self.store, request, self.revision_before)?;
         let state = self.state();
-        if state.alarms.no_space && grows(state, &path) {
+        if state.alarms.no_space && grows(state, &branch) {
             return Ok(Err(Refusal::NoSpace));
         }
-        if let Err(refusal) = check(self.state(), &path, &mut Vec::new()) {
+        if let Err(refusal) = check(self.state(), &branch, &mut Vec::new()) {
             return Ok(Err(refusal));
         }
-        let mut response = self.run(&path)?;
+        let mut response = self.run(&branch)?;
         response.header = Some(header(self.revision()));
         Ok(Ok(response))
     }
 
     /// Runs the operations of a branch. The header stays empty, as in nested responses.
-    fn run(&mut self, path: &TakenBranch<'_>) -> Result<TxnResponse, Fatal> {
-        let mut responses = Vec::with_capacity(path.ops.len());
-        let mut nested = path.nested.iter();
-        for (place, op) in path.ops.iter().enumerate() {
+    fn run(&mut self, branch: &TakenBranch<'_>) -> Result<TxnResponse, Fatal> {
+        let mut responses = Vec::with_capacity(branch.ops.len());
+        let mut nested = branch.nested.iter();
+        for (position, op) in branch.ops.iter().enumerate() {
             let response = match &op.request {
                 None => None,
-                _ if place == 2 && injected(Bug::LeavesOperationOut) => None,
+                _ if position == 2 && injected(Bug::LeavesOperationOut) => None,
                 Some(Request::RequestRange(request)) => {
                     let response = self.range(request)?.expect("its revision was checked");
                     Some(Response::ResponseRange(response))
@@ -63,14 +63,14 @@ impl CommandWriter<'_> {
                     Some(Response::ResponseDeleteRange(self.delete_request(request)?))
                 }
                 Some(Request::RequestTxn(_)) => {
-                    let path = nested.next().expect("a path was decided for each");
-                    Some(Response::ResponseTxn(self.run(path)?))
+                    let branch = nested.next().expect("a path was decided for each");
+                    Some(Response::ResponseTxn(self.run(branch)?))
                 }
             };
             responses.push(ResponseOp { response });
         }
         let header = Some(ResponseHeader::default());
-        Ok(TxnResponse { header, succeeded: path.succeeded, responses })
+        Ok(TxnResponse { header, succeeded: branch.succeeded, responses })
     }
 }
 
@@ -99,8 +99,8 @@ fn decide<'r>(
 fn holds(store: &Store, compare: &Compare, revision: i64) -> Result<bool, Fatal> {
     let mut work = CompareWork::begin(&store.state(), compare, revision);
     loop {
-        if let Step::Done(verdict) = work.step(store, compare)? {
-            return Ok(verdict);
+        if let Step::Done(result) = work.step(store, compare)? {
+            return Ok(result);
         }
     }
 }
@@ -108,12 +108,12 @@ fn holds(store: &Store, compare: &Compare, revision: i64) -> Result<bool, Fatal>
 /// True if a put of the branch makes the data larger. Each put is compared with the state before
 /// the transaction: no key is put twice, or put after its deletion. Only deletes without an end may
 /// precede a put of the same key, and are ignored here.
-fn grows(state: &State, path: &TakenBranch<'_>) -> bool {
-    let puts = path
+fn grows(state: &State, branch: &TakenBranch<'_>) -> bool {
+    let puts = branch
         .ops
         .iter()
         .any(|op| matches!(&op.request, Some(Request::RequestPut(put)) if put_grows(state, put)));
-    puts || path.nested.iter().any(|nested| grows(state, nested))
+    puts || branch.nested.iter().any(|nested| grows(state, nested))
 }
 
 /// Refuses a transaction that would fail half-way. `deleted` collects the start keys of the deletes
@@ -121,11 +121,11 @@ fn grows(state: &State, path: &TakenBranch<'_>) -> bool {
 /// etcd crashes in this case.
 fn check<'r>(
     state: &State,
-    path: &TakenBranch<'r>,
+    branch: &TakenBranch<'r>,
     deleted: &mut Vec<&'r [u8]>,
 ) -> Result<(), Refusal> {
-    let mut nested = path.nested.iter();
-    for op in path.ops {
+    let mut nested = branch.nested.iter();
+    for op in branch.ops {
         match &op.request {
             Some(Request::RequestRange(request)) => {
                 check_range(request, state.revision, state.compacted)?;

@@ -195,12 +195,12 @@ impl UsageVisitor {
 
     /// Adds to the usage of the last open level.
     fn add_usage(&mut self, more: &PrefixUsage) {
-        let (_, here) = self.open.last_mut().expect("the first is never left");
-        here.keys += more.keys;
-        here.live_bytes += more.live_bytes;
-        here.history_bytes += more.history_bytes;
-        here.writes += more.writes;
-        here.written_bytes += more.written_bytes;
+        let (_, level) = self.open.last_mut().expect("the first is never left");
+        level.keys += more.keys;
+        level.live_bytes += more.live_bytes;
+        level.history_bytes += more.history_bytes;
+        level.writes += more.writes;
+        level.written_bytes += more.written_bytes;
     }
 
     /// Adds a level or key inside the last open level to the result, if it is one of the largest so

@@ -19,8 +19,7 @@ const REMOVED: u32 = 1 << 31;
 /// Length of the footer u32, CRC-32 of the footer u32.
 const TRAILER_BYTES: usize = 8;
 
-/// What the engine's row about a value file has: the length and the checksum of the footer of a
-/// complete file.
+/// The length of a complete value file and the checksum of its footer, as stored in sled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seal {
     pub(super) file_bytes: u64,
@@ -91,7 +90,7 @@ impl ValueFile {
         (main >> (64 - SUB_BITS) == 0).then_some(main << SUB_BITS | sub)
     }
 
-    pub(super) fn can_add(&self, at: Revision) -> bool {
+    pub(super) fn can_pack(&self, at: Revision) -> bool {
         self.pack(at).is_some()
     }
 

@@ -16,7 +16,7 @@ const SHORT_BYTES: u64 = 4 << 20;
 /// Number of short files next to each other that are merged. With fewer, the same rows would be
 /// copied often.
 pub(super) const SHORT_FILES: usize = 8;
-/// Each file stays open.
+/// Number of files above which large ones are merged, too, because each file stays open.
 pub(super) const FILES_MAX: usize = 256;
 /// Maximum bytes of rows that a merge of small files copies, except those of a single file.
 const MERGE_BYTES_MAX: u64 = 32 << 20;
@@ -25,25 +25,25 @@ impl ValueFiles {
     /// True if [`Self::merge_some`] would free something.
     pub(in crate::engine) fn can_merge(&self) -> bool {
         let files = self.files();
-        files.iter().any(|file| file.live_bytes == 0) || choose(&files).is_some()
+        files.iter().any(|file| file.live_bytes == 0) || files_to_merge(&files).is_some()
     }
 
     /// Copies the remaining rows of some files to a new one. The old ones are removed after the next
-    /// flush. Does nothing if the disk is full.
+    /// flush. Gives up, without an error, if the disk becomes full while rows are copied.
     pub(in crate::engine) fn merge_some(&self, dir: &Path) -> io::Result<()> {
         self.drop_empty();
-        let Some(places) = choose(&self.files()) else { return Ok(()) };
+        let Some(range) = files_to_merge(&self.files()) else { return Ok(()) };
         let (number, file) = self.create(dir)?;
-        let mut merged = ValueFile::new(number, file, self.files()[places.start].first());
-        match self.copy_rows(places.clone(), &mut merged) {
+        let mut merged = ValueFile::new(number, file, self.files()[range.start].first());
+        match self.copy_rows(range.clone(), &mut merged) {
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
                 return self.disk.remove(&path_of(dir, number));
             }
             copied => copied?,
         }
         let mut files = self.files_mut();
-        let before: Vec<ValueFile> = files.splice(places, [merged]).collect();
-        self.unflushed().obsolete.extend(before.iter().map(|file| file.number));
+        let replaced: Vec<ValueFile> = files.splice(range, [merged]).collect();
+        self.unflushed().obsolete.extend(replaced.iter().map(|file| file.number));
         Ok(())
     }
 
@@ -69,11 +69,12 @@ impl ValueFiles {
     }
 }
 
-/// Returns the places of the files to merge next: one that has lost half of its rows, with its
+/// Returns the range of the files to merge next: one that has lost half of its rows, with its
 /// short neighbours, or many short ones, or any neighbours if there are too many files.
-fn choose(files: &[ValueFile]) -> Option<Range<usize>> {
-    let is_crowded = files.len() > FILES_MAX;
-    small_neighbours(files).or_else(|| is_crowded.then(|| cheapest_neighbours(files)).flatten())
+fn files_to_merge(files: &[ValueFile]) -> Option<Range<usize>> {
+    let has_too_many_files = files.len() > FILES_MAX;
+    small_neighbours(files)
+        .or_else(|| has_too_many_files.then(|| cheapest_neighbours(files)).flatten())
 }
 
 fn small_neighbours(files: &[ValueFile]) -> Option<Range<usize>> {
@@ -84,7 +85,7 @@ fn small_neighbours(files: &[ValueFile]) -> Option<Range<usize>> {
         let (mut end, mut bytes) = (start, 0);
         while let Some(file) = files.get(end).filter(|file| file.seal.is_some() && is_small(file))
             && (end == start
-                || bytes + file.live_bytes <= MERGE_BYTES_MAX && file.can_follow(&files[start]))
+                || bytes + file.live_bytes <= MERGE_BYTES_MAX && file.can_merge_with(&files[start]))
         {
             bytes += file.live_bytes;
             end += 1;
@@ -104,25 +105,25 @@ fn cheapest_neighbours(files: &[ValueFile]) -> Option<Range<usize>> {
     let mut cheapest: Option<(u64, Range<usize>)> = None;
     for (start, first) in files.iter().enumerate() {
         let mut bytes = 0;
-        for (place, file) in files.iter().enumerate().skip(start) {
+        for (last, file) in files.iter().enumerate().skip(start) {
             bytes += file.live_bytes;
-            let fits = bytes <= FILE_BYTES_MAX.into() && file.can_follow(first);
+            let fits = bytes <= FILE_BYTES_MAX.into() && file.can_merge_with(first);
             if file.seal.is_none() || !fits {
                 break;
             }
-            let Some(cost) = bytes.checked_div((place - start) as u64) else { continue };
+            let Some(cost) = bytes.checked_div((last - start) as u64) else { continue };
             if cheapest.as_ref().is_none_or(|(least, _)| cost < *least) {
-                cheapest = Some((cost, start..place + 1));
+                cheapest = Some((cost, start..last + 1));
             }
         }
     }
-    cheapest.map(|(_, places)| places)
+    cheapest.map(|(_, range)| range)
 }
 
 impl ValueFile {
     /// True if one file can have the rows of both.
-    fn can_follow(&self, first: &Self) -> bool {
+    fn can_merge_with(&self, first: &Self) -> bool {
         let last = self.len().checked_sub(1).map_or(self.first(), |last| self.revision(last));
-        first.can_add(last)
+        first.can_pack(last)
     }
 }

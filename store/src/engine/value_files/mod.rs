@@ -17,7 +17,7 @@
 //! - The files are in order of revision. Where two overlap after a crash, the later one has all rows
 //!   from its first revision on, so the end of the earlier one is ignored.
 //! - A removed row stays in its file until the file is merged with others. Which rows are removed
-//!   is only in memory: a store that is opened says which ones it has ([`ValueCheck`]).
+//!   is only in memory: opening a store removes those without a key row again ([`ValueCheck`]).
 
 mod file;
 mod merge;
@@ -64,8 +64,8 @@ pub(super) struct ValueFiles {
 /// Changes that no flush has made durable.
 #[derive(Default)]
 struct Unflushed {
-    /// Files that were sealed, and those that are not needed after the flush.
     sealed: Vec<(u32, Seal)>,
+    /// Files to remove after the flush.
     obsolete: Vec<u32>,
     next_number: u32,
     /// True once the directory exists and has no files from a crash.
@@ -98,7 +98,7 @@ pub(super) fn revision_of(key: &[u8]) -> Revision {
     lowest_revision(key)
 }
 
-/// Returns the lowest revision whose key is not below `key`, which may be cut.
+/// Returns the lowest revision whose key is not below `key`, which may be only a prefix.
 fn lowest_revision(key: &[u8]) -> Revision {
     let mut numbers = [0; KEY_BYTES - 1];
     let part = key.get(1..).unwrap_or_default();
@@ -163,9 +163,9 @@ impl ValueFiles {
         }
         // Of two that begin with the same revision, the later one is valid.
         files.sort_by_key(|file| (file.first(), file.number));
-        for place in 1..files.len() {
-            let next = files[place].first();
-            files[place - 1].truncate(next);
+        for index in 1..files.len() {
+            let next = files[index].first();
+            files[index - 1].truncate(next);
         }
         let next_number = files.iter().map(|file| file.number + 1).max().unwrap_or(0);
         let unflushed = Mutex::new(Unflushed { next_number, ..Unflushed::default() });
@@ -191,11 +191,14 @@ impl ValueFiles {
         self.truncate(*first);
         let mut rest = rows;
         while let Some((first, _)) = rest.first() {
-            let (file, start, rows_now) = self.prepare_write(dir, *first, rest)?;
-            let (now, later) = rest.split_at(rows_now);
-            let starts = write_rows(&*file, start, now)?;
-            self.files_mut().last_mut().expect("the file was just written").extend(now, &starts);
-            rest = later;
+            let (file, start, count) = self.prepare_write(dir, *first, rest)?;
+            let (written, remaining) = rest.split_at(count);
+            let starts = write_rows(&*file, start, written)?;
+            self.files_mut()
+                .last_mut()
+                .expect("the file was just written")
+                .extend(written, &starts);
+            rest = remaining;
         }
         Ok(())
     }
@@ -219,10 +222,10 @@ impl ValueFiles {
         first: Revision,
         rows: &[(Revision, Bytes)],
     ) -> io::Result<(Arc<dyn DiskFile>, u32, usize)> {
-        let takes = |file: &ValueFile| {
-            file.seal.is_none() && file.row_bytes() < FILE_BYTES_MAX && file.can_add(first)
+        let has_room = |file: &ValueFile| {
+            file.seal.is_none() && file.row_bytes() < FILE_BYTES_MAX && file.can_pack(first)
         };
-        if !self.files().last().is_some_and(takes) {
+        if !self.files().last().is_some_and(has_room) {
             let (number, file) = self.create(dir)?;
             self.files_mut().push(ValueFile::new(number, file, first));
         }
@@ -230,7 +233,7 @@ impl ValueFiles {
         let last = files.last().expect("there is one");
         let mut end = last.row_bytes();
         let fitting = rows.iter().take_while(|(at, row)| {
-            let fits = end < FILE_BYTES_MAX && last.can_add(*at);
+            let fits = end < FILE_BYTES_MAX && last.can_pack(*at);
             end = end.saturating_add((row.len() + CRC_BYTES) as u32);
             fits
         });
@@ -255,11 +258,12 @@ impl ValueFiles {
         let values = dir.join(DIR);
         self.disk.create_dir(&values)?;
         self.disk.sync_dir(dir)?;
-        let mut named: Vec<PathBuf> = obsolete.iter().map(|number| path_of(dir, *number)).collect();
-        named.extend(self.files().iter().map(|file| path_of(dir, file.number)));
+        let mut in_use: Vec<PathBuf> =
+            obsolete.iter().map(|number| path_of(dir, *number)).collect();
+        in_use.extend(self.files().iter().map(|file| path_of(dir, file.number)));
         for name in self.disk.list(&values)? {
             let path = values.join(name);
-            if !named.contains(&path) {
+            if !in_use.contains(&path) {
                 self.disk.remove(&path)?;
             }
         }
@@ -281,15 +285,15 @@ impl ValueFiles {
     pub(super) fn seal(&self, dir: &Path) -> io::Result<FileRowChanges> {
         self.drop_empty();
         let mut sealed = Vec::new();
-        for (place, file) in self.files().iter().enumerate().filter(|(_, it)| it.seal.is_none()) {
-            sealed.push((place, file.number, file.seal()?));
+        for (index, file) in self.files().iter().enumerate().filter(|(_, it)| it.seal.is_none()) {
+            sealed.push((index, file.number, file.seal()?));
         }
         if !sealed.is_empty() {
             self.disk.sync_dir(&dir.join(DIR))?;
         }
         let (mut files, mut unflushed) = (self.files_mut(), self.unflushed());
-        for (place, number, seal) in sealed {
-            files[place].set_sealed(seal);
+        for (index, number, seal) in sealed {
+            files[index].set_sealed(seal);
             unflushed.sealed.push((number, seal));
         }
         let is_obsolete = |number: &u32| unflushed.obsolete.contains(number);
@@ -341,7 +345,7 @@ impl ValueFiles {
         blocking: Blocking,
     ) -> io::Result<ValueRead> {
         let (files, mut found) = (self.files(), Vec::with_capacity(revisions.len()));
-        // Two passes: a place has a counted reference, and counting waits for all earlier reads of memory.
+        // Two passes: a place clones an `Arc`, and that atomic operation waits for all earlier loads.
         for at in revisions {
             let Some(row) = find(&files, *at) else { return Ok(ValueRead::Missing(*at)) };
             found.push(row);
@@ -381,10 +385,10 @@ impl ValueFiles {
         let Range { start: mut from, end } = range;
         while from < end {
             let files = self.files();
-            let place = files.partition_point(|file| file.first() <= from).saturating_sub(1);
-            let Some(file) = files.get(place) else { break };
+            let index = files.partition_point(|file| file.first() <= from).saturating_sub(1);
+            let Some(file) = files.get(index) else { break };
             let (places, next) = file.places(file.position(from), end, limit);
-            let next = match files.get(place + 1) {
+            let next = match files.get(index + 1) {
                 _ if next < file.len() => file.revision(next),
                 Some(next_file) => next_file.first(),
                 None => end,
@@ -407,8 +411,8 @@ impl ValueFiles {
 
 /// Returns the file and the position in it of a row that is not removed.
 fn find(files: &[ValueFile], at: Revision) -> Option<(usize, usize)> {
-    let place = files.partition_point(|file| file.first() <= at).checked_sub(1)?;
-    Some((place, files[place].find(at)?))
+    let index = files.partition_point(|file| file.first() <= at).checked_sub(1)?;
+    Some((index, files[index].find(at)?))
 }
 
 fn place_of(files: &[ValueFile], at: Revision) -> Option<RowPlace> {

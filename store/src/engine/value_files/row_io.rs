@@ -135,8 +135,8 @@ pub(super) fn checked_body(at: Revision, row: &[u8]) -> io::Result<&[u8]> {
     match row.split_last_chunk::<CRC_BYTES>() {
         Some((body, crc)) if u32::from_le_bytes(*crc) == crc_of(at, body) => Ok(body),
         _ => {
-            let what = format!("the value of revision {at} fails its checksum");
-            Err(io::Error::new(io::ErrorKind::InvalidData, what))
+            let message = format!("the value of revision {at} fails its checksum");
+            Err(io::Error::new(io::ErrorKind::InvalidData, message))
         }
     }
 }

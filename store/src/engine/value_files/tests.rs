@@ -13,8 +13,8 @@ use crate::disk::SimulatedDisk;
 type Rows = BTreeMap<Revision, Bytes>;
 type FileRows = BTreeMap<Bytes, Bytes>;
 
-/// Value files on a simulated disk, with what they have to have.
-struct Subject {
+/// Value files on a simulated disk, and the rows that they must contain.
+struct Fixture {
     disk: SimulatedDisk,
     files: Arc<ValueFiles>,
     /// The rows that were added and not removed.
@@ -56,7 +56,7 @@ fn contents(files: &ValueFiles) -> Rows {
     rows
 }
 
-impl Subject {
+impl Fixture {
     fn new() -> Self {
         let disk = SimulatedDisk::new();
         let files = open(&disk, &FileRows::new()).unwrap();
@@ -91,7 +91,7 @@ impl Subject {
         }
     }
 
-    /// Goes on with what is on the disk after a power cut.
+    /// Reopens the files after a power cut.
     fn restart(&mut self, seed: u64) {
         self.disk = self.disk.power_cut(seed);
         self.files = open(&self.disk, &self.file_rows).unwrap();
@@ -132,14 +132,14 @@ fn next_rows(random: &mut StdRng, from: i64, count: i64) -> Vec<(Revision, Bytes
 fn random_calls_and_power_cuts_match_a_map() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut subject = Subject::new();
+        let mut fixture = Fixture::new();
         let mut merged = 0;
         for _ in 0..120 {
-            let last = subject.rows.last_key_value().map_or(0, |(at, _)| at.main);
+            let last = fixture.rows.last_key_value().map_or(0, |(at, _)| at.main);
             match random.random_range(0..20) {
                 0..8 => {
                     let count = random.random_range(1..60);
-                    subject.append(
+                    fixture.append(
                         Revision::new(last + 1, 0),
                         next_rows(&mut random, last + 1, count),
                     );
@@ -147,44 +147,44 @@ fn random_calls_and_power_cuts_match_a_map() {
                 // A checkpoint that was interrupted is written again.
                 8 => {
                     let from = (last - random.random_range(0..40)).max(1);
-                    subject.append(Revision::new(from, 0), next_rows(&mut random, from, 5));
+                    fixture.append(Revision::new(from, 0), next_rows(&mut random, from, 5));
                 }
                 9..14 => {
                     let share = random.random_range(0.0..0.6);
-                    let removed: Vec<Revision> = subject
+                    let removed: Vec<Revision> = fixture
                         .rows
                         .keys()
                         .copied()
                         .filter(|_| random.random_bool(share))
                         .collect();
-                    removed.into_iter().for_each(|at| subject.remove(at));
+                    removed.into_iter().for_each(|at| fixture.remove(at));
                 }
-                14..17 => subject.flush(),
+                14..17 => fixture.flush(),
                 17..19 => {
-                    merged += usize::from(subject.files.can_merge());
-                    subject.files.merge_some(dir()).unwrap();
+                    merged += usize::from(fixture.files.can_merge());
+                    fixture.files.merge_some(dir()).unwrap();
                 }
-                _ => subject.restart(random.random()),
+                _ => fixture.restart(random.random()),
             }
-            subject.check();
+            fixture.check();
         }
         assert!(merged > 0, "seed {seed}");
         // Files that a crash has left are removed with the next change.
-        subject.append(Revision::new(1 << 20, 0), next_rows(&mut random, 1 << 20, 1));
-        subject.flush();
-        let on_disk = subject.disk.list(&dir().join(DIR)).unwrap().len();
-        assert_eq!(on_disk, subject.file_rows.len(), "only files that are needed are left");
+        fixture.append(Revision::new(1 << 20, 0), next_rows(&mut random, 1 << 20, 1));
+        fixture.flush();
+        let on_disk = fixture.disk.list(&dir().join(DIR)).unwrap().len();
+        assert_eq!(on_disk, fixture.file_rows.len(), "only files that are needed are left");
     }
 }
 
 #[test]
 fn scans_respect_their_bounds() {
     use Bound::{Excluded, Included, Unbounded};
-    let mut subject = Subject::new();
+    let mut fixture = Fixture::new();
     for from in [10, 20, 40] {
         let rows = (from..from + 5).flat_map(|main| [0, 1].map(|sub| Revision::new(main, sub)));
-        subject.append(Revision::new(from, 0), rows.map(|at| (at, key_of(at))).collect());
-        subject.flush();
+        fixture.append(Revision::new(from, 0), rows.map(|at| (at, key_of(at))).collect());
+        fixture.flush();
     }
     let bounds: Vec<Bytes> = (8..46)
         .flat_map(|main| [key_of(Revision::new(main, 0)), key_of(Revision::new(main, 1))])
@@ -204,7 +204,7 @@ fn scans_respect_their_bounds() {
                     let mut next = Some(low.map(Bytes::copy_from_slice));
                     while let Some(start) = next {
                         let step =
-                            subject.files.scan_step(start.as_ref().map(|key| &key[..]), high);
+                            fixture.files.scan_step(start.as_ref().map(|key| &key[..]), high);
                         let step = step.unwrap();
                         found.extend(step.rows.into_iter().map(|(key, _)| key));
                         next = step.next;
@@ -220,7 +220,7 @@ fn scans_respect_their_bounds() {
                             Unbounded => true,
                         }
                     };
-                    let keys = subject.rows.keys().map(|at| key_of(*at));
+                    let keys = fixture.rows.keys().map(|at| key_of(*at));
                     assert_eq!(found, keys.filter(has).collect::<Vec<_>>(), "{low:?} to {high:?}");
                 }
             }
@@ -230,57 +230,57 @@ fn scans_respect_their_bounds() {
 
 #[test]
 fn many_small_files_become_one_and_removed_rows_free_their_space() {
-    let mut subject = Subject::new();
+    let mut fixture = Fixture::new();
     let mut random = StdRng::seed_from_u64(5);
     for main in 1..=64 {
-        subject.append(Revision::new(main, 0), next_rows(&mut random, main, 1));
-        subject.flush();
-        subject.merge_all();
+        fixture.append(Revision::new(main, 0), next_rows(&mut random, main, 1));
+        fixture.flush();
+        fixture.merge_all();
     }
-    subject.flush();
-    assert!(subject.file_rows.len() < 2 * merge::SHORT_FILES, "{}", subject.file_rows.len());
-    let rows: Vec<Revision> = subject.rows.keys().copied().collect();
-    rows[..60].iter().for_each(|at| subject.remove(*at));
-    subject.merge_all();
-    subject.flush();
-    let size = |name: &String| subject.disk.file(&dir().join(DIR).join(name)).unwrap().len();
-    let on_disk: usize = subject.disk.list(&dir().join(DIR)).unwrap().iter().map(size).sum();
-    let live: usize = subject.rows.values().map(Bytes::len).sum();
+    fixture.flush();
+    assert!(fixture.file_rows.len() < 2 * merge::SHORT_FILES, "{}", fixture.file_rows.len());
+    let rows: Vec<Revision> = fixture.rows.keys().copied().collect();
+    rows[..60].iter().for_each(|at| fixture.remove(*at));
+    fixture.merge_all();
+    fixture.flush();
+    let size = |name: &String| fixture.disk.file(&dir().join(DIR).join(name)).unwrap().len();
+    let on_disk: usize = fixture.disk.list(&dir().join(DIR)).unwrap().iter().map(size).sum();
+    let live: usize = fixture.rows.values().map(Bytes::len).sum();
     assert!(on_disk < 2 * live + 1000, "{on_disk} bytes for {live}");
-    subject.restart(1);
-    subject.check();
+    fixture.restart(1);
+    fixture.check();
 }
 
 #[test]
 fn a_row_takes_16_bytes_of_memory_and_8_if_revisions_are_consecutive() {
     for (step, bytes) in [(2, 16), (1, 8)] {
-        let mut subject = Subject::new();
+        let mut fixture = Fixture::new();
         let row = |n: i64| (Revision::new(n * step, 0), Bytes::from("v"));
         for from in [1, 5001, 10_001] {
-            subject.append(row(from).0, (from..from + 5000).map(row).collect());
-            subject.flush();
+            fixture.append(row(from).0, (from..from + 5000).map(row).collect());
+            fixture.flush();
         }
-        assert_eq!(subject.files.memory_bytes(), 15_000 * bytes);
-        subject.restart(1);
-        assert_eq!(subject.files.memory_bytes(), 15_000 * bytes);
+        assert_eq!(fixture.files.memory_bytes(), 15_000 * bytes);
+        fixture.restart(1);
+        assert_eq!(fixture.files.memory_bytes(), 15_000 * bytes);
     }
 }
 
 #[test]
 fn damage_is_detected_when_the_files_are_opened() {
-    let mut subject = Subject::new();
+    let mut fixture = Fixture::new();
     let mut random = StdRng::seed_from_u64(7);
-    subject.append(Revision::new(1, 0), next_rows(&mut random, 1, 50));
-    subject.flush();
+    fixture.append(Revision::new(1, 0), next_rows(&mut random, 1, 50));
+    fixture.flush();
     let path = path_of(dir(), 0);
-    let content = subject.disk.file(&path).unwrap();
-    let row_bytes: usize = subject.rows.values().map(|body| body.len() + CRC_BYTES).sum();
+    let content = fixture.disk.file(&path).unwrap();
+    let row_bytes: usize = fixture.rows.values().map(|body| body.len() + CRC_BYTES).sum();
     let damaged = |change: &dyn Fn(&mut Vec<u8>)| {
-        let disk = subject.disk.copy();
+        let disk = fixture.disk.copy();
         let mut content = content.clone();
         change(&mut content);
         disk.set_file(&path, content);
-        matches!(open(&disk, &subject.file_rows), Err(OpenError::Damaged(_)))
+        matches!(open(&disk, &fixture.file_rows), Err(OpenError::Damaged(_)))
     };
     assert!(!damaged(&|_| {}));
     for at in row_bytes..content.len() {
@@ -289,55 +289,55 @@ fn damage_is_detected_when_the_files_are_opened() {
     for length in [0, 1, row_bytes, content.len() - 1] {
         assert!(damaged(&|content| content.truncate(length)), "cut to {length}");
     }
-    for (at, body) in &subject.rows {
+    for (at, body) in &fixture.rows {
         assert!(checked_body(*at, body).is_err(), "a row without its CRC");
     }
-    let disk = subject.disk.copy();
+    let disk = fixture.disk.copy();
     disk.delete_file(&path);
-    assert!(matches!(open(&disk, &subject.file_rows), Err(OpenError::Damaged(_))));
+    assert!(matches!(open(&disk, &fixture.file_rows), Err(OpenError::Damaged(_))));
     // A row that the store has and the files lack.
-    let files = open(&subject.disk, &subject.file_rows).unwrap();
-    let mut rows = subject.rows.clone();
+    let files = open(&fixture.disk, &fixture.file_rows).unwrap();
+    let mut rows = fixture.rows.clone();
     rows.insert(Revision::new(99, 0), Bytes::new());
     assert!(!compare(&files, &rows));
 }
 
 #[test]
 fn large_files_are_merged_if_there_are_too_many() {
-    let mut subject = Subject::new();
+    let mut fixture = Fixture::new();
     // Too long for a short file.
     let body = Bytes::from(vec![7; 4 << 20]);
     let mut merged = false;
     for main in 1..=merge::FILES_MAX as i64 + 8 {
-        subject.append(Revision::new(main, 0), vec![(Revision::new(main, 0), body.clone())]);
-        subject.flush();
-        let is_crowded = subject.file_rows.len() > merge::FILES_MAX;
-        assert_eq!(subject.files.can_merge(), is_crowded, "{main}");
-        merged |= is_crowded;
-        subject.merge_all();
-        assert!(subject.file_rows.len() <= merge::FILES_MAX);
+        fixture.append(Revision::new(main, 0), vec![(Revision::new(main, 0), body.clone())]);
+        fixture.flush();
+        let has_too_many_files = fixture.file_rows.len() > merge::FILES_MAX;
+        assert_eq!(fixture.files.can_merge(), has_too_many_files, "{main}");
+        merged |= has_too_many_files;
+        fixture.merge_all();
+        assert!(fixture.file_rows.len() <= merge::FILES_MAX);
     }
     assert!(merged);
-    subject.check();
+    fixture.check();
 }
 
 #[test]
 fn rows_of_neighbouring_keys_are_neighbours_also_after_a_merge() {
     let key = |main: i64| (main * 37 % 251) as u8;
-    let mut subject = Subject::new();
+    let mut fixture = Fixture::new();
     let rows = (1..=250).map(|main| (Revision::new(main, 0), vec![0x0a, 1, key(main)].into()));
-    subject.append(Revision::new(1, 0), rows.collect());
-    subject.flush();
-    let check = |subject: &Subject| {
-        let place = |at: &Revision| place_of(&subject.files.files(), *at).unwrap();
-        let mut places: Vec<RowPlace> = subject.rows.keys().map(place).collect();
+    fixture.append(Revision::new(1, 0), rows.collect());
+    fixture.flush();
+    let check = |fixture: &Fixture| {
+        let place = |at: &Revision| place_of(&fixture.files.files(), *at).unwrap();
+        let mut places: Vec<RowPlace> = fixture.rows.keys().map(place).collect();
         places.sort_by_key(|place| key(place.at.main));
         assert!(places.windows(2).all(|pair| pair[0].end == pair[1].start));
     };
-    check(&subject);
-    (1..200).for_each(|main| subject.remove(Revision::new(main, 0)));
-    subject.merge_all();
-    check(&subject);
+    check(&fixture);
+    (1..200).for_each(|main| fixture.remove(Revision::new(main, 0)));
+    fixture.merge_all();
+    check(&fixture);
 }
 
 #[test]

@@ -18,7 +18,7 @@ impl AuthCell {
             return Some(self.load().check_token_user(request));
         }
         let mut next = Auth::clone(&self.load());
-        let done = match op {
+        let result = match op {
             Op::AuthEnable(_) => next.enable(),
             Op::AuthDisable(_) => next.disable(),
             Op::UserAdd(request) => next.add_user(request),
@@ -32,17 +32,17 @@ impl AuthCell {
             Op::RoleRevokePermission(request) => next.revoke_permission(request),
             _ => return None,
         };
-        if done.is_ok() {
+        if result.is_ok() {
             self.replace(next);
         }
-        Some(done)
+        Some(result)
     }
 }
 
 impl Auth {
     /// Raises the auth revision, so that commands are refused whose user was identified before the
     /// change.
-    fn changed(&mut self) -> AuthResult {
+    fn raise_revision(&mut self) -> AuthResult {
         self.revision += 1;
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Auth {
             return Ok(());
         }
         self.enabled = false;
-        self.changed()
+        self.raise_revision()
     }
 
     fn check_token_user(&self, request: &IssueToken) -> AuthResult {
@@ -87,12 +87,12 @@ impl Auth {
 
     fn put_user(&mut self, name: &str, user: User) -> AuthResult {
         self.users.insert(name.to_owned(), Arc::new(user));
-        self.changed()
+        self.raise_revision()
     }
 
     fn put_role(&mut self, name: &str, role: Role) -> AuthResult {
         self.roles.insert(name.to_owned(), Arc::new(role));
-        self.changed()
+        self.raise_revision()
     }
 
     fn add_user(&mut self, request: &NewUser) -> AuthResult {
@@ -116,7 +116,7 @@ impl Auth {
             return Err(Refusal::InvalidAuthManagement);
         }
         self.users.remove(&request.name).ok_or(Refusal::UserNotFound)?;
-        self.changed()
+        self.raise_revision()
     }
 
     fn change_password(&mut self, request: &NewPassword) -> AuthResult {
@@ -173,7 +173,7 @@ impl Auth {
         for user in self.users.values_mut().filter(|user| user.roles.contains(&request.role)) {
             Arc::make_mut(user).roles.retain(|role| *role != request.role);
         }
-        self.changed()
+        self.raise_revision()
     }
 
     /// Replaces a permission for the same keys, so that permissions can also be reduced.
@@ -184,12 +184,13 @@ impl Auth {
         }
         let mut role = self.known_role(&request.name)?;
         let permissions = &mut role.key_permission;
-        let same_keys =
-            |of: &&mut Permission| of.key == granted.key && of.range_end == granted.range_end;
+        let same_keys = |permission: &&mut Permission| {
+            permission.key == granted.key && permission.range_end == granted.range_end
+        };
         match permissions.iter_mut().find(same_keys) {
             Some(permission) => permission.perm_type = granted.perm_type,
             None => {
-                let at = permissions.partition_point(|of| of.key <= granted.key);
+                let at = permissions.partition_point(|permission| permission.key <= granted.key);
                 permissions.insert(at, granted.clone());
             }
         }
@@ -199,7 +200,9 @@ impl Auth {
     fn revoke_permission(&mut self, request: &pb::AuthRoleRevokePermissionRequest) -> AuthResult {
         let mut role = self.known_role(&request.role)?;
         let before = role.key_permission.len();
-        role.key_permission.retain(|of| of.key != request.key || of.range_end != request.range_end);
+        role.key_permission.retain(|permission| {
+            permission.key != request.key || permission.range_end != request.range_end
+        });
         if role.key_permission.len() == before {
             return Err(Refusal::PermissionNotGranted);
         }

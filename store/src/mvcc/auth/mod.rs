@@ -47,13 +47,13 @@ pub struct Auth {
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<Role>>,
     /// The keys that each user may access, computed when they are first needed.
-    permits: Mutex<BTreeMap<String, Arc<KeyPermissions>>>,
+    key_permissions: Mutex<BTreeMap<String, Arc<KeyPermissions>>>,
 }
 
 impl Default for Auth {
     fn default() -> Self {
-        let (users, roles, permits) = Default::default();
-        Self { enabled: false, revision: 1, users, roles, permits }
+        let (users, roles, key_permissions) = Default::default();
+        Self { enabled: false, revision: 1, users, roles, key_permissions }
     }
 }
 
@@ -63,7 +63,7 @@ impl Clone for Auth {
         let Self { enabled, revision, users, roles, .. } = self;
         let (enabled, revision) = (*enabled, *revision);
         let (users, roles) = (users.clone(), roles.clone());
-        Self { enabled, revision, users, roles, permits: Mutex::default() }
+        Self { enabled, revision, users, roles, key_permissions: Mutex::default() }
     }
 }
 
@@ -102,7 +102,7 @@ impl Auth {
     }
 
     pub fn has_role(&self, user: &str, role: &str) -> bool {
-        self.user(user).is_some_and(|user| user.roles.iter().any(|has| has == role))
+        self.user(user).is_some_and(|user| user.roles.iter().any(|name| name == role))
     }
 
     /// Checks that the caller may do everything.
@@ -156,13 +156,13 @@ impl Auth {
         caller: &Caller,
         keys_of: &dyn Fn(i64) -> Vec<Vec<u8>>,
         lease: i64,
-        may: fn(&KeyPermissions, &[u8], &[u8]) -> bool,
+        is_permitted: fn(&KeyPermissions, &[u8], &[u8]) -> bool,
     ) -> Result<(), Refusal> {
         // As in etcd, the auth revision of root is not checked here.
         if self.check_root(caller).is_ok() {
             return Ok(());
         }
-        keys_of(lease).iter().try_for_each(|key| self.check_keys(caller, key, b"", may))
+        keys_of(lease).iter().try_for_each(|key| self.check_keys(caller, key, b"", is_permitted))
     }
 
     fn check_keys(
@@ -170,7 +170,7 @@ impl Auth {
         caller: &Caller,
         key: &[u8],
         end: &[u8],
-        may: fn(&KeyPermissions, &[u8], &[u8]) -> bool,
+        is_permitted: fn(&KeyPermissions, &[u8], &[u8]) -> bool,
     ) -> Result<(), Refusal> {
         if caller.auth_revision == 0 {
             return Err(Refusal::UserEmpty);
@@ -181,22 +181,22 @@ impl Auth {
         if self.user(&caller.user).is_none() {
             return Err(Refusal::PermissionDenied);
         }
-        let allowed =
-            self.has_role(&caller.user, ROOT) || may(&self.permits_of(&caller.user), key, end);
+        let allowed = self.has_role(&caller.user, ROOT)
+            || is_permitted(&self.key_permissions_of(&caller.user), key, end);
         allowed.then_some(()).ok_or(Refusal::PermissionDenied)
     }
 
-    fn permits_of(&self, name: &str) -> Arc<KeyPermissions> {
-        let mut known = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(permits) = known.get(name) {
-            return permits.clone();
+    fn key_permissions_of(&self, name: &str) -> Arc<KeyPermissions> {
+        let mut cache = self.key_permissions.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(key_permissions) = cache.get(name) {
+            return key_permissions.clone();
         }
         let roles = self.user(name).into_iter().flat_map(|user| &user.roles);
         let granted =
             roles.filter_map(|role| self.role(role)).flat_map(|role| &role.key_permission);
-        let permits = Arc::new(KeyPermissions::of(granted));
-        known.insert(name.to_owned(), permits.clone());
-        permits
+        let key_permissions = Arc::new(KeyPermissions::of(granted));
+        cache.insert(name.to_owned(), key_permissions.clone());
+        key_permissions
     }
 }
 

@@ -114,7 +114,7 @@ fn add_delete<'r>(request: &'r DeleteRangeRequest, needs: &mut Vec<Need<'r>>) {
 /// something about the keys in the conditions, so these need read permission.
 fn add_txn<'r>(request: &'r TxnRequest, needs: &mut Vec<Need<'r>>) {
     let compares = request.compare.iter();
-    needs.extend(compares.map(|of| Need::Read { key: &of.key, end: &of.range_end }));
+    needs.extend(compares.map(|it| Need::Read { key: &it.key, end: &it.range_end }));
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(request)) => needs.push(Need::of_range(request)),

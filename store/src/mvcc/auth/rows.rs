@@ -110,7 +110,7 @@ impl Auth {
             revision: revision.max(1),
             users: users.into_iter().map(|user| (name(&user.name), Arc::new(user))).collect(),
             roles: roles.into_iter().map(|role| (name(&role.name), Arc::new(role))).collect(),
-            permits: Default::default(),
+            key_permissions: Default::default(),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::engine::MemoryEngine;
 use crate::mvcc::tests::apply_next;
 use crate::mvcc::{Response, StoreOptions};
 
-fn op_of(key: &str, end: &[u8]) -> Permission {
+fn read_permission(key: &str, end: &[u8]) -> Permission {
     Permission { perm_type: 0, key: key.into(), range_end: end.to_vec() }
 }
 
@@ -29,7 +29,7 @@ fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     (key, end)
 }
 
-fn holds((key, end): &(Vec<u8>, Vec<u8>), one: &[u8]) -> bool {
+fn contains((key, end): &(Vec<u8>, Vec<u8>), one: &[u8]) -> bool {
     match end.as_slice() {
         [] => one == key,
         [0] => one >= key.as_slice(),
@@ -42,20 +42,20 @@ proptest! {
     #[test]
     fn a_range_is_permitted_by_the_union_of_permissions(
         granted in prop::collection::vec(range(), 0..6),
-        asked in range(),
+        requested in range(),
     ) {
         let permissions: Vec<Permission> = granted.iter().map(|(key, end)| Permission {
             perm_type: 0, key: key.clone(), range_end: end.clone(),
         }).collect();
         let permits = KeyPermissions::of(permissions.iter());
-        prop_assert!(!permits.may_write(&asked.0, &asked.1));
-        if permits.may_read(&asked.0, &asked.1) {
-            for key in keys().iter().filter(|key| holds(&asked, key)) {
-                prop_assert!(granted.iter().any(|of| holds(of, key)), "{key:?} was not granted");
+        prop_assert!(!permits.may_write(&requested.0, &requested.1));
+        if permits.may_read(&requested.0, &requested.1) {
+            for key in keys().iter().filter(|key| contains(&requested, key)) {
+                prop_assert!(granted.iter().any(|range| contains(range, key)), "{key:?} was not granted");
             }
         }
         for key in keys() {
-            let is_granted = granted.iter().any(|of| holds(of, &key));
+            let is_granted = granted.iter().any(|range| contains(range, &key));
             prop_assert_eq!(permits.may_read(&key, b""), is_granted);
         }
     }
@@ -63,7 +63,12 @@ proptest! {
 
 #[test]
 fn adjacent_permissions_are_merged() {
-    let granted = [op_of("a", b"c"), op_of("c", b"e"), op_of("f", b""), op_of("x", b"\0")];
+    let granted = [
+        read_permission("a", b"c"),
+        read_permission("c", b"e"),
+        read_permission("f", b""),
+        read_permission("x", b"\0"),
+    ];
     let permits = KeyPermissions::of(granted.iter());
     assert!(permits.may_read(b"a", b"e"));
     assert!(permits.may_read(b"f", b"f\0"));
@@ -95,12 +100,12 @@ fn change(store: &Store, op: Op) -> Result<Response, Refusal> {
 }
 
 /// A store with auth enabled and more users than fit into one row.
-fn busy_store(engine: &Arc<MemoryEngine>) -> Arc<Store> {
+fn store_with_many_users(engine: &Arc<MemoryEngine>) -> Arc<Store> {
     let store = Store::open(engine.clone(), StoreOptions::default()).unwrap();
     for name in (0..100).map(|n| format!("user-{n:03}")).chain([ROOT.to_owned()]) {
         change(&store, user(&name)).unwrap();
     }
-    for op in role("reader", op_of("a", b"c")) {
+    for op in role("reader", read_permission("a", b"c")) {
         change(&store, op).unwrap();
     }
     change(&store, grant("user-001", "reader")).unwrap();
@@ -112,24 +117,24 @@ fn busy_store(engine: &Arc<MemoryEngine>) -> Arc<Store> {
 #[test]
 fn users_and_roles_survive_checkpoints_and_deletions() {
     let engine = Arc::new(MemoryEngine::default());
-    let store = busy_store(&engine);
+    let store = store_with_many_users(&engine);
     store.checkpoint().unwrap();
-    let again = Store::open(engine.clone(), StoreOptions::default()).unwrap();
-    assert_eq!(*again.auth(), *store.auth());
-    assert!(again.auth_enabled());
+    let reopened = Store::open(engine.clone(), StoreOptions::default()).unwrap();
+    assert_eq!(*reopened.auth(), *store.auth());
+    assert!(reopened.auth_enabled());
     for n in 2..100 {
         let name = format!("user-{n:03}");
-        change(&again, Op::UserDelete(pb::AuthUserDeleteRequest { name })).unwrap();
+        change(&reopened, Op::UserDelete(pb::AuthUserDeleteRequest { name })).unwrap();
     }
-    again.checkpoint().unwrap();
+    reopened.checkpoint().unwrap();
     let smaller = Store::open(engine, StoreOptions::default()).unwrap();
-    assert_eq!(*smaller.auth(), *again.auth());
+    assert_eq!(*smaller.auth(), *reopened.auth());
     assert_eq!(smaller.auth().user_names().collect::<Vec<_>>(), [ROOT, "user-000", "user-001"]);
 }
 
 #[test]
 fn users_and_roles_are_read_back_from_the_buckets_of_etcd() {
-    let store = busy_store(&Arc::new(MemoryEngine::default()));
+    let store = store_with_many_users(&Arc::new(MemoryEngine::default()));
     let mut tables = crate::mvcc::Tables::new();
     store.auth().put_tables(&mut tables);
     assert_eq!(tables.keys().collect::<Vec<_>>(), ["auth", "authRoles", "authUsers"]);
@@ -139,7 +144,7 @@ fn users_and_roles_are_read_back_from_the_buckets_of_etcd() {
 
 #[test]
 fn a_command_with_an_old_auth_revision_is_refused() {
-    let store = busy_store(&Arc::new(MemoryEngine::default()));
+    let store = store_with_many_users(&Arc::new(MemoryEngine::default()));
     let put = |user: &str, auth_revision| {
         let put = pb::PutRequest { key: b"a".to_vec(), ..Default::default() };
         let caller = Some(Caller { user: user.into(), auth_revision });
@@ -152,6 +157,6 @@ fn a_command_with_an_old_auth_revision_is_refused() {
     assert_eq!(put(ROOT, 0), Err(Refusal::UserEmpty));
     assert_eq!(put("user-001", now), Err(Refusal::PermissionDenied), "it may only read");
     assert_eq!(put("nobody", now), Err(Refusal::PermissionDenied));
-    let unsigned = Command::from(Op::Put(pb::PutRequest::default()));
-    assert_eq!(apply_next(&store, &unsigned).outcome, Err(Refusal::UserEmpty));
+    let anonymous = Command::from(Op::Put(pb::PutRequest::default()));
+    assert_eq!(apply_next(&store, &anonymous).outcome, Err(Refusal::UserEmpty));
 }

@@ -115,7 +115,7 @@ fn alarms_are_unique_and_survive_a_restart() {
     assert_eq!(alarm(&mut harness, AlarmAction::Deactivate, 3, corrupt), [one(3, corrupt)]);
 
     harness.store.checkpoint().unwrap();
-    let again = open(&harness.engine);
-    assert_eq!(again.alarms(0), [one(2, space)]);
-    assert_eq!(again.active_alarms(), Alarms { no_space: true, corrupt: false });
+    let reopened = open(&harness.engine);
+    assert_eq!(reopened.alarms(0), [one(2, space)]);
+    assert_eq!(reopened.active_alarms(), Alarms { no_space: true, corrupt: false });
 }

@@ -69,7 +69,7 @@ fn a_compaction_has_the_same_hash_before_it_is_stored() {
         let mut read = harness.store.hash_kv(3).unwrap();
         run(|| read.step()).unwrap()
     };
-    let unaware = hash(&harness);
+    let uncompacted = hash(&harness);
     harness.compact(3).unwrap();
     assert_eq!(harness.store.compaction_hashes().len(), 1);
     let before = hash(&harness);
@@ -78,20 +78,20 @@ fn a_compaction_has_the_same_hash_before_it_is_stored() {
     assert_eq!((before, hash(&harness)), (kept, kept));
     // A member that has not applied the compaction covers another row, and marks its hash
     // accordingly.
-    assert_ne!(unaware.hash, kept.hash);
-    assert!(!unaware.is_of_compaction && kept.is_of_compaction);
+    assert_ne!(uncompacted.hash, kept.hash);
+    assert!(!uncompacted.is_of_compaction && kept.is_of_compaction);
 }
 
 /// Two compactions in quick succession, the second at the deletion of the last key. The hashes
 /// depend neither on the progress of the removal nor on a restart.
 #[test]
 fn compaction_hashes_do_not_depend_on_the_removal_progress() {
-    let write = |harness: &mut Harness, settles: [bool; 2], restarts_after: Option<usize>| {
+    let write = |harness: &mut Harness, completes: [bool; 2], restarts_after: Option<usize>| {
         let restart = |harness: &mut Harness, at: usize| {
             if restarts_after == Some(at) {
                 harness.store.checkpoint().unwrap();
-                let left = harness.engine.after_crash(0);
-                harness.reopen(left);
+                let crashed = harness.engine.after_crash(0);
+                harness.reopen(crashed);
             }
         };
         for value in 0..10_u8 {
@@ -99,7 +99,7 @@ fn compaction_hashes_do_not_depend_on_the_removal_progress() {
         }
         harness.compact(11).unwrap();
         restart(harness, 0);
-        if settles[0] {
+        if completes[0] {
             harness.complete_compactions();
         }
         restart(harness, 1);
@@ -109,7 +109,7 @@ fn compaction_hashes_do_not_depend_on_the_removal_progress() {
         harness.delete(b"a", b"");
         harness.compact(21).unwrap();
         restart(harness, 2);
-        if settles[1] {
+        if completes[1] {
             harness.complete_compactions();
         }
         restart(harness, 3);
@@ -119,10 +119,10 @@ fn compaction_hashes_do_not_depend_on_the_removal_progress() {
         })
     };
     let expected = write(&mut Harness::new(), [true, true], None);
-    for settles in [[false, false], [false, true], [true, false], [true, true]] {
+    for completes in [[false, false], [false, true], [true, false], [true, true]] {
         for restarts_after in [None, Some(0), Some(1), Some(2), Some(3)] {
-            let hashes = write(&mut Harness::new(), settles, restarts_after);
-            assert_eq!(hashes, expected, "{settles:?} {restarts_after:?}");
+            let hashes = write(&mut Harness::new(), completes, restarts_after);
+            assert_eq!(hashes, expected, "{completes:?} {restarts_after:?}");
         }
     }
 }

@@ -81,7 +81,7 @@ fn history(engine: MemoryEngine) -> Harness {
     // the engine.
     harness.put_leased(b"l2", 2);
     harness.revoke(1);
-    harness.note_remaining(2, 7);
+    harness.checkpoint_lease(2, 7);
     harness.revoke(3);
     harness.grant(3, 99);
     harness.put_leased(b"l4", 3);
@@ -154,15 +154,15 @@ fn check_checkpoint(
     while store.compact_step().unwrap() {}
     let complete = store.checkpoint().is_ok();
     for kept in (0..=harness.engine.unflushed()).step_by(kept_step) {
-        let left = harness.engine.after_crash(kept);
-        harness.reopen(left);
+        let crashed = harness.engine.after_crash(kept);
+        harness.reopen(crashed);
         harness.check_all();
         harness.complete_compactions();
         harness.check_all();
         // What the interrupted checkpoint left behind does no harm later.
         harness.store.checkpoint().unwrap();
-        let again = harness.engine.after_crash(0);
-        harness.reopen(again);
+        let crashed = harness.engine.after_crash(0);
+        harness.reopen(crashed);
         harness.check_all();
         assert_eq!(versions_in(&harness.engine).len(), harness.model.rows_after_compaction().len());
         assert_eq!(rows_in(&harness.engine, 0xE1), 0);
@@ -209,8 +209,8 @@ fn a_compaction_waits_for_a_delayed_checkpoint() {
     harness.complete_compactions();
     assert!(harness.store.compaction_finished() < compacted);
     harness.store.checkpoint().unwrap();
-    let left = harness.engine.after_crash(0);
-    harness.reopen(left);
+    let crashed = harness.engine.after_crash(0);
+    harness.reopen(crashed);
     harness.check_all();
     harness.complete_compactions();
     harness.check_all();

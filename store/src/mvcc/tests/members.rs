@@ -69,17 +69,17 @@ fn remaining_members_keep_their_attributes() {
 fn attributes_with_another_log_id_are_ignored() {
     let store = open(&MemoryEngine::new());
     change(&store, &[1], &[1]);
-    let say = |name: &str, log| {
+    let publish = |name: &str, log| {
         let name = name.to_owned();
         let attributes = MemberAttributes { id: 1, name, log, ..MemberAttributes::default() };
         apply_command(&store, Op::MemberAttributes(attributes)).unwrap();
         (member(&store, 1).name, store.log_id_of(1))
     };
-    assert_eq!(say("a", 0), ("a".into(), 0));
-    assert_eq!(say("b", 5), ("b".into(), 5));
-    assert_eq!(say("c", 5), ("c".into(), 5));
-    assert_eq!(say("d", 6), ("c".into(), 5));
-    assert_eq!(say("d", 0), ("c".into(), 5));
+    assert_eq!(publish("a", 0), ("a".into(), 0));
+    assert_eq!(publish("b", 5), ("b".into(), 5));
+    assert_eq!(publish("c", 5), ("c".into(), 5));
+    assert_eq!(publish("d", 6), ("c".into(), 5));
+    assert_eq!(publish("d", 0), ("c".into(), 5));
     assert_eq!(store.log_id_of(2), 0);
 }
 

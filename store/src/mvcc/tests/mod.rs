@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
 };
 use proto::internal::{Command, command::Op};
 
-use self::model::{Answer, Model};
+use self::model::{Model, ModelResponse};
 use super::{
     ApplyInput, ApplyResult, ChangeEvent, DeferredDeletion, HistoryLimits, KeySpan, Lease,
     Response, RevisionEvents, Step, Store, StoreOptions, StoredRow,
@@ -81,12 +81,12 @@ impl Harness {
             other => panic!("no model of {other:?}"),
         };
         let answer = self.apply(op).map(|response| match response {
-            Response::Put(put) => Answer::from(put),
-            Response::DeleteRange(delete) => Answer::from(delete),
-            Response::Txn(txn) => Answer::from(txn),
-            Response::LeaseGrant(grant) => Answer::from(grant),
+            Response::Put(put) => ModelResponse::from(put),
+            Response::DeleteRange(delete) => ModelResponse::from(delete),
+            Response::Txn(txn) => ModelResponse::from(txn),
+            Response::LeaseGrant(grant) => ModelResponse::from(grant),
             Response::LeaseRevoke(revoke) => {
-                Answer::Revoke { revision: revoke.header.unwrap().revision }
+                ModelResponse::Revoke { revision: revoke.header.unwrap().revision }
             }
             other => panic!("no model of {other:?}"),
         });
@@ -119,8 +119,8 @@ impl Harness {
     }
 
     /// Applies a lease checkpoint with the remaining TTL of a lease.
-    pub(super) fn note_remaining(&mut self, id: i64, remaining_ttl: i64) {
-        self.model.note_remaining(id, remaining_ttl);
+    pub(super) fn checkpoint_lease(&mut self, id: i64, remaining_ttl: i64) {
+        self.model.checkpoint_lease(id, remaining_ttl);
         let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
         let request = LeaseCheckpointRequest { checkpoints };
         assert_eq!(self.apply(Op::LeaseCheckpoint(request)), Ok(Response::None));
@@ -138,7 +138,7 @@ impl Harness {
     }
 
     pub(super) fn check_range(&self, request: &RangeRequest) {
-        let answer = range(&self.store, request).map(Answer::from);
+        let answer = range(&self.store, request).map(ModelResponse::from);
         assert_eq!(answer, self.model.range(request), "{request:?}");
     }
 
@@ -221,7 +221,7 @@ impl Harness {
 /// removed.
 fn describe(events: &RevisionEvents, span: KeySpan<'_>) -> Vec<String> {
     let wanted = events.events.iter().filter(|event| span.contains(event.key()));
-    let word = |event: &ChangeEvent| {
+    let describe_event = |event: &ChangeEvent| {
         format!(
             "{} {:?} {:?} {:?} {}",
             events.main,
@@ -231,7 +231,7 @@ fn describe(events: &RevisionEvents, span: KeySpan<'_>) -> Vec<String> {
             event.create
         )
     };
-    wanted.map(word).collect()
+    wanted.map(describe_event).collect()
 }
 
 pub(super) fn open(engine: &MemoryEngine) -> Arc<Store> {

@@ -19,11 +19,11 @@ use crate::{Refusal, Revision};
 
 /// Response to an operation, in a form that store and model share.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Answer {
+pub(super) enum ModelResponse {
     Put { revision: i64, previous: Option<KeyValue> },
     Delete { revision: i64, deleted: i64, previous: Vec<KeyValue> },
     Range { revision: i64, kvs: Vec<KeyValue>, more: bool, count: i64 },
-    Txn { revision: i64, succeeded: bool, answers: Vec<Answer> },
+    Txn { revision: i64, succeeded: bool, answers: Vec<ModelResponse> },
     Grant { revision: i64, id: i64, ttl: i64 },
     Revoke { revision: i64 },
 }
@@ -54,38 +54,38 @@ impl Model {
         live
     }
 
-    pub(super) fn put(&mut self, put: &PutRequest) -> Result<Answer, Refusal> {
+    pub(super) fn put(&mut self, put: &PutRequest) -> Result<ModelResponse, Refusal> {
         let mut txn = Txn::of(self);
         let answer = txn.put(put)?;
         txn.commit();
         Ok(answer)
     }
 
-    pub(super) fn delete(&mut self, delete: &DeleteRangeRequest) -> Answer {
+    pub(super) fn delete(&mut self, delete: &DeleteRangeRequest) -> ModelResponse {
         let mut txn = Txn::of(self);
         let answer = txn.delete(delete);
         txn.commit();
         answer
     }
 
-    pub(super) fn grant(&mut self, id: i64, ttl: i64) -> Result<Answer, Refusal> {
+    pub(super) fn grant(&mut self, id: i64, ttl: i64) -> Result<ModelResponse, Refusal> {
         if self.leases.contains_key(&id) {
             return Err(Refusal::LeaseExists);
         }
         self.leases.insert(id, Lease { id, ttl, remaining: 0 });
-        Ok(Answer::Grant { revision: self.revision, id, ttl })
+        Ok(ModelResponse::Grant { revision: self.revision, id, ttl })
     }
 
-    pub(super) fn revoke(&mut self, id: i64) -> Result<Answer, Refusal> {
+    pub(super) fn revoke(&mut self, id: i64) -> Result<ModelResponse, Refusal> {
         self.leases.remove(&id).ok_or(Refusal::LeaseNotFound)?;
         let attached = self.attached(id);
         let mut txn = Txn::of(self);
         attached.iter().for_each(|key| txn.record(key, None));
         txn.commit();
-        Ok(Answer::Revoke { revision: self.revision })
+        Ok(ModelResponse::Revoke { revision: self.revision })
     }
 
-    pub(super) fn note_remaining(&mut self, id: i64, remaining: i64) {
+    pub(super) fn checkpoint_lease(&mut self, id: i64, remaining: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining = remaining;
         }
@@ -96,11 +96,11 @@ impl Model {
         live.filter(|(_, kv)| kv.lease == id).map(|(key, _)| key).collect()
     }
 
-    pub(super) fn range(&self, range: &RangeRequest) -> Result<Answer, Refusal> {
+    pub(super) fn range(&self, range: &RangeRequest) -> Result<ModelResponse, Refusal> {
         self.range_at(range, self.revision)
     }
 
-    fn range_at(&self, range: &RangeRequest, current: i64) -> Result<Answer, Refusal> {
+    fn range_at(&self, range: &RangeRequest, current: i64) -> Result<ModelResponse, Refusal> {
         if range.revision > current {
             return Err(Refusal::FutureRevision);
         }
@@ -113,7 +113,12 @@ impl Model {
             live.into_values().filter(|kv| within(&kv.key, &range.key, &range.range_end)).collect();
         let count = kvs.len() as i64;
         if range.count_only {
-            return Ok(Answer::Range { revision: current, kvs: Vec::new(), more: false, count });
+            return Ok(ModelResponse::Range {
+                revision: current,
+                kvs: Vec::new(),
+                more: false,
+                count,
+            });
         }
         let order = SortOrder::try_from(range.sort_order).unwrap();
         let target = SortTarget::try_from(range.sort_target).unwrap();
@@ -150,10 +155,10 @@ impl Model {
                 kvs.iter_mut().for_each(|kv| kv.lease = 0);
             }
         }
-        Ok(Answer::Range { revision: current, kvs, more, count })
+        Ok(ModelResponse::Range { revision: current, kvs, more, count })
     }
 
-    pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<Answer, Refusal> {
+    pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<ModelResponse, Refusal> {
         let mut before = self.live(self.revision);
         let path = decide(&before, request);
         self.check(request, &path, &mut before)?;
@@ -161,8 +166,8 @@ impl Model {
         let answer = txn.run(request, &path);
         txn.commit();
         match answer {
-            Answer::Txn { succeeded, answers, .. } => {
-                Ok(Answer::Txn { revision: self.revision, succeeded, answers })
+            ModelResponse::Txn { succeeded, answers, .. } => {
+                Ok(ModelResponse::Txn { revision: self.revision, succeeded, answers })
             }
             other => Ok(other),
         }
@@ -317,14 +322,14 @@ fn kv(row: &EncodedKeyValue) -> KeyValue {
     row.parse().unwrap()
 }
 
-impl From<PutResponse> for Answer {
+impl From<PutResponse> for ModelResponse {
     fn from(response: PutResponse) -> Self {
         let revision = response.header.unwrap().revision;
         Self::Put { revision, previous: response.prev_kv.as_ref().map(kv) }
     }
 }
 
-impl From<DeleteRangeResponse> for Answer {
+impl From<DeleteRangeResponse> for ModelResponse {
     fn from(response: DeleteRangeResponse) -> Self {
         let previous = response.prev_kvs.iter().map(kv).collect();
         let revision = response.header.unwrap().revision;
@@ -332,14 +337,14 @@ impl From<DeleteRangeResponse> for Answer {
     }
 }
 
-impl From<LeaseGrantResponse> for Answer {
+impl From<LeaseGrantResponse> for ModelResponse {
     fn from(response: LeaseGrantResponse) -> Self {
         let LeaseGrantResponse { header, id, ttl, .. } = response;
         Self::Grant { revision: header.unwrap().revision, id, ttl }
     }
 }
 
-impl From<RangeResponse> for Answer {
+impl From<RangeResponse> for ModelResponse {
     fn from(response: RangeResponse) -> Self {
         let kvs = response.kvs.iter().map(kv).collect();
         let revision = response.header.unwrap().revision;
@@ -347,7 +352,7 @@ impl From<RangeResponse> for Answer {
     }
 }
 
-impl From<TxnResponse> for Answer {
+impl From<TxnResponse> for ModelResponse {
     fn from(response: TxnResponse) -> Self {
         let answer = |op: ResponseOp| match op.response.unwrap() {
             Response::ResponseRange(range) => range.into(),
@@ -434,7 +439,7 @@ impl<'m> Txn<'m> {
         self.work.rows.insert(at, (key.to_vec(), version));
     }
 
-    fn put(&mut self, put: &PutRequest) -> Result<Answer, Refusal> {
+    fn put(&mut self, put: &PutRequest) -> Result<ModelResponse, Refusal> {
         if put.lease != 0 && !self.model.leases.contains_key(&put.lease) {
             return Err(Refusal::LeaseNotFound);
         }
@@ -454,20 +459,20 @@ impl<'m> Txn<'m> {
         };
         self.record(&put.key, Some(kv));
         let previous = previous.filter(|_| put.prev_kv);
-        Ok(Answer::Put { revision: self.revision(), previous })
+        Ok(ModelResponse::Put { revision: self.revision(), previous })
     }
 
-    fn delete(&mut self, delete: &DeleteRangeRequest) -> Answer {
+    fn delete(&mut self, delete: &DeleteRangeRequest) -> ModelResponse {
         let live = self.work.live(self.model.revision + 1).into_values();
-        let gone: Vec<KeyValue> =
+        let deleted_kvs: Vec<KeyValue> =
             live.filter(|kv| within(&kv.key, &delete.key, &delete.range_end)).collect();
-        gone.iter().for_each(|kv| self.record(&kv.key, None));
-        let deleted = gone.len() as i64;
-        let previous = if delete.prev_kv { gone } else { Vec::new() };
-        Answer::Delete { revision: self.revision(), deleted, previous }
+        deleted_kvs.iter().for_each(|kv| self.record(&kv.key, None));
+        let deleted = deleted_kvs.len() as i64;
+        let previous = if delete.prev_kv { deleted_kvs } else { Vec::new() };
+        ModelResponse::Delete { revision: self.revision(), deleted, previous }
     }
 
-    fn run(&mut self, request: &TxnRequest, path: &Path) -> Answer {
+    fn run(&mut self, request: &TxnRequest, path: &Path) -> ModelResponse {
         let mut nested = path.nested.iter();
         let ops: &[RequestOp] = if path.succeeded { &request.success } else { &request.failure };
         let mut answers = Vec::new();
@@ -479,7 +484,7 @@ impl<'m> Txn<'m> {
                 Request::RequestTxn(txn) => self.run(txn, nested.next().unwrap()),
             });
         }
-        Answer::Txn { revision: 0, succeeded: path.succeeded, answers }
+        ModelResponse::Txn { revision: 0, succeeded: path.succeeded, answers }
     }
 }
 

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
 };
 use proto::internal::command::Op;
 
-use super::model::Answer;
+use super::model::ModelResponse;
 use super::{Harness, refused, run};
 use crate::mvcc::check;
 use crate::{ReadError, Refusal};
@@ -22,7 +22,7 @@ enum Action {
     Txn(TxnRequest),
     Grant(i64),
     Revoke(i64),
-    NoteRemaining(i64, i64),
+    LeaseCheckpoint(i64, i64),
     Range(RangeRequest),
     Stream(RangeRequest, usize),
     Compact(i64),
@@ -180,7 +180,7 @@ fn action() -> impl Strategy<Value = Action> {
         6 => txn().prop_map(Action::Txn),
         3 => lease().prop_map(Action::Grant),
         1 => lease().prop_map(Action::Revoke),
-        1 => (lease(), 0..100_i64).prop_map(|(id, left)| Action::NoteRemaining(id, left)),
+        1 => (lease(), 0..100_i64).prop_map(|(id, left)| Action::LeaseCheckpoint(id, left)),
         8 => range().prop_map(Action::Range),
         1 => (range(), 1..4000_usize).prop_map(|(range, bytes)| Action::Stream(range, bytes)),
         2 => (-2..6_i64).prop_map(Action::Compact),
@@ -206,8 +206,8 @@ impl Harness {
         self.complete_compactions();
         self.store.checkpoint().unwrap();
         self.check_all();
-        let left = self.engine.after_crash(0);
-        self.reopen(left);
+        let crashed = self.engine.after_crash(0);
+        self.reopen(crashed);
         self.check_all();
     }
 
@@ -230,7 +230,7 @@ impl Harness {
             }
             Action::Grant(id) => self.grant(*id, id * 100),
             Action::Revoke(id) => self.revoke(*id),
-            Action::NoteRemaining(id, left) => self.note_remaining(*id, *left),
+            Action::LeaseCheckpoint(id, left) => self.checkpoint_lease(*id, *left),
             Action::Range(range) => self.check_range(range),
             Action::Stream(range, bytes) => self.check_stream(range, *bytes),
             Action::Compact(back) => {
@@ -252,15 +252,15 @@ impl Harness {
             Action::Hash(back) => self.check_hash(self.model.revision - back),
             Action::Checkpoint => self.store.checkpoint().unwrap(),
             Action::Crash(kept) => {
-                let left = self.engine.after_crash(*kept);
-                self.reopen(left);
+                let crashed = self.engine.after_crash(*kept);
+                self.reopen(crashed);
             }
         }
     }
 
     fn check_read_txn(&self, txn: &TxnRequest) {
         let mut read = self.store.read_txn(txn).unwrap();
-        let answer = refused(run(|| read.step())).map(Answer::from);
+        let answer = refused(run(|| read.step())).map(ModelResponse::from);
         assert_eq!(answer, self.model.clone().txn(txn), "{txn:?}");
     }
 
@@ -279,7 +279,7 @@ impl Harness {
                 whole.kvs.extend(chunk.kvs);
                 (whole.header, whole.more, whole.count) = (chunk.header, chunk.more, chunk.count);
             }
-            Answer::from(whole)
+            ModelResponse::from(whole)
         });
         assert_eq!(stream, expected);
     }

@@ -29,15 +29,15 @@ fn names(rest: &[u8], depth: u32) -> Vec<&[u8]> {
 /// The total and the prefixes by definition. `versions` must be in order of revision.
 fn expected(versions: &[Version], request: &PrefixesRequest) -> Vec<PrefixUsage> {
     let newest: BTreeMap<&[u8], usize> =
-        versions.iter().enumerate().map(|(place, (_, key, _))| (&key[..], place)).collect();
+        versions.iter().enumerate().map(|(position, (_, key, _))| (&key[..], position)).collect();
     let mut sums = BTreeMap::from([(Vec::new(), PrefixUsage::default())]);
-    for (place, (at, key, value)) in versions.iter().enumerate() {
+    for (position, (at, key, value)) in versions.iter().enumerate() {
         let Some(rest) = key.strip_prefix(&request.prefix[..]) else { continue };
         let bytes = (key.len() + value.unwrap_or(0) + 24) as u64;
         for (depth, name) in names(rest, request.depth).into_iter().enumerate() {
             let sum = sums.entry(name.to_vec()).or_default();
             (sum.name, sum.depth) = (name.to_vec(), depth as u32);
-            match value.is_some() && newest[&key[..]] == place {
+            match value.is_some() && newest[&key[..]] == position {
                 true => (sum.keys, sum.live_bytes) = (sum.keys + 1, sum.live_bytes + bytes),
                 false => sum.history_bytes += bytes,
             }
@@ -76,16 +76,16 @@ impl Harness {
                 let prefix = prefix.to_vec();
                 let request =
                     PrefixesRequest { prefix, depth, written_after, ..Default::default() };
-                let (mut found, mut wanted) =
+                let (mut found, mut expected_sums) =
                     (all(usage(&self.store, &request)), expected(&versions, &request));
                 if !complete {
                     // Rows that a compaction has not removed yet may be all that is left of a name.
-                    for sums in [&mut found, &mut wanted] {
+                    for sums in [&mut found, &mut expected_sums] {
                         sums.iter_mut().for_each(|usage| usage.history_bytes = 0);
                         sums.retain(|usage| usage.keys + usage.writes > 0);
                     }
                 }
-                assert_eq!(found, wanted, "{request:?}");
+                assert_eq!(found, expected_sums, "{request:?}");
             }
         }
     }
@@ -159,11 +159,11 @@ impl KubernetesKeys {
                 let response = usage(store, &request);
                 assert!(response.written_after >= written_after.max(store.compacted()));
                 let written_after = back.map_or(0, |_| response.written_after);
-                let wanted =
+                let expected_sums =
                     expected(&self.versions, &PrefixesRequest { written_after, ..request });
                 match response.omitted {
-                    0 => assert_eq!(all(response), wanted),
-                    _ => check_largest(&response, &wanted),
+                    0 => assert_eq!(all(response), expected_sums),
+                    _ => check_largest(&response, &expected_sums),
                 }
             }
         }
@@ -177,16 +177,16 @@ impl KubernetesKeys {
 }
 
 /// Levels and keys that are left out of the list count in the levels above them.
-fn check_largest(response: &PrefixesResponse, wanted: &[PrefixUsage]) {
-    let (total, wanted) = wanted.split_first().unwrap();
+fn check_largest(response: &PrefixesResponse, expected_sums: &[PrefixUsage]) {
+    let (total, expected_sums) = expected_sums.split_first().unwrap();
     assert_eq!(response.total.as_ref(), Some(total));
-    assert_eq!(response.prefixes.len() + response.omitted as usize, wanted.len());
+    assert_eq!(response.prefixes.len() + response.omitted as usize, expected_sums.len());
     let bytes = |usage: &PrefixUsage| usage.live_bytes + usage.history_bytes;
     let least = response.prefixes.iter().map(bytes).min().unwrap();
-    for usage in wanted {
-        let place = response.prefixes.binary_search_by(|told| told.name.cmp(&usage.name));
-        match place {
-            Ok(place) => assert_eq!(&response.prefixes[place], usage),
+    for usage in expected_sums {
+        let position = response.prefixes.binary_search_by(|prefix| prefix.name.cmp(&usage.name));
+        match position {
+            Ok(position) => assert_eq!(&response.prefixes[position], usage),
             Err(_) => assert!(bytes(usage) <= least, "{usage:?}"),
         }
     }
@@ -217,7 +217,7 @@ fn the_largest_prefixes_are_returned_first() {
         harness.put(key.as_bytes(), &vec![0; bytes]);
     }
     harness.put(b"c", b"");
-    let ask = |harness: &Harness, limit, order: Order, written_after| {
+    let query = |harness: &Harness, limit, order: Order, written_after| {
         let order = order.into();
         let request =
             PrefixesRequest { depth: 2, limit, order, written_after, ..Default::default() };
@@ -227,8 +227,8 @@ fn the_largest_prefixes_are_returned_first() {
         (names.collect::<Vec<_>>(), response.omitted, response.written_after)
     };
     let named = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-    assert_eq!(ask(&harness, 2, Order::Bytes, 0), (named(&["a/", "a/1"]), 4, 6));
-    assert_eq!(ask(&harness, 1, Order::Writes, 4), (named(&["c"]), 5, 4));
+    assert_eq!(query(&harness, 2, Order::Bytes, 0), (named(&["a/", "a/1"]), 4, 6));
+    assert_eq!(query(&harness, 1, Order::Writes, 4), (named(&["c"]), 5, 4));
     harness.compact(5).unwrap();
-    assert_eq!(ask(&harness, 0, Order::Writes, 1).2, 5);
+    assert_eq!(query(&harness, 0, Order::Writes, 1).2, 5);
 }
