@@ -11,7 +11,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::{ResponseHeader, auth_server};
 use proto::internal::{IssueToken, NewPassword, NewUser, command::Op};
 use store::Refusal;
-use store::mvcc::{Auth as State, ROOT, Response as Answer};
+use store::mvcc::{Auth as State, ROOT, Response as StoreResponse};
 use tonic::{Request, Response, Status};
 
 use super::{Identity, status, wrong_response};
@@ -50,7 +50,9 @@ impl Auth {
     async fn change(&self, client: &Client, op: Op) -> Result<Option<ResponseHeader>, Status> {
         let caller = self.authorizer().caller(client).await?;
         let done = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
-        let Answer::Auth(header) = done.outcome.map_err(status::refused)? else { wrong_response() };
+        let StoreResponse::Auth(header) = done.outcome.map_err(status::refused)? else {
+            wrong_response()
+        };
         let mut header = Some(header);
         self.identity.complete(&self.replica, &mut header);
         Ok(header)
@@ -60,12 +62,12 @@ impl Auth {
         self.replica.read_barrier().await.map_err(status::unavailable)
     }
 
-    /// Reads users and roles, linearizably. The client needs the role root, unless `also` returns
+    /// Reads users and roles, linearizably. The client needs the role root, unless `is_exempt` returns
     /// true for the current state and the client's user.
     async fn read<T>(
         &self,
         client: &Client,
-        also: impl Fn(&State, &str) -> bool,
+        is_exempt: impl Fn(&State, &str) -> bool,
         read: impl Fn(&State) -> Result<T, Refusal>,
     ) -> Result<T, Status> {
         self.barrier().await?;
@@ -73,7 +75,7 @@ impl Auth {
         let caller = caller.unwrap_or_default();
         let auth = self.replica.store().auth();
         if let Err(refusal) = auth.check_root(&caller)
-            && !also(&auth, &caller.user)
+            && !is_exempt(&auth, &caller.user)
         {
             return Err(status::refused(refusal));
         }
@@ -83,7 +85,7 @@ impl Auth {
     async fn simple_token(&self, user: String) -> Result<pb::AuthenticateResponse, Status> {
         let op = Op::IssueToken(IssueToken { user, letters: Tokens::letters() });
         let outcome = self.replica.propose(op).await.map_err(status::unavailable)?;
-        let Answer::Token(mut response) = outcome.map_err(status::refused)? else {
+        let StoreResponse::Token(mut response) = outcome.map_err(status::refused)? else {
             wrong_response()
         };
         self.identity.complete(&self.replica, &mut response.header);
@@ -329,8 +331,8 @@ impl auth_server::Auth for Auth {
             Some(_) if name == ROOT => Ok(vec![root_permission()]),
             Some(role) => Ok(role.key_permission.clone()),
         };
-        let own = |auth: &State, caller: &str| auth.has_role(caller, &name);
-        let perm = self.read(&client, own, read).await?;
+        let has_role = |auth: &State, caller: &str| auth.has_role(caller, &name);
+        let perm = self.read(&client, has_role, read).await?;
         Ok(Response::new(pb::AuthRoleGetResponse { header: self.header(), perm }))
     }
 

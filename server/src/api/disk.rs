@@ -41,7 +41,7 @@ where
     R: Send + 'static,
     T: Send + 'static,
 {
-    let _place = SCANS.acquire().await.expect("the semaphore is never closed");
+    let _permit = SCANS.acquire().await.expect("the semaphore is never closed");
     loop {
         let (rest, done) = step(read, work).await?;
         match done {

@@ -29,7 +29,7 @@ impl Health {
     }
 
     fn current(&self) -> HealthCheckResponse {
-        answer(serving_status(self.is_busy.as_ref().is_some_and(|is_busy| *is_busy.borrow())))
+        response(serving_status(self.is_busy.as_ref().is_some_and(|is_busy| *is_busy.borrow())))
     }
 
     /// Returns the status of a service, and then each change of it.
@@ -60,7 +60,7 @@ fn serving_status(is_busy: bool) -> ServingStatus {
 /// Name that stands for all services.
 const ALL: &str = "";
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
@@ -99,6 +99,6 @@ impl health_server::Health for Health {
         let statuses = self.statuses(&request.get_ref().service);
         let responses = futures_util::StreamExt::take_until(statuses, stopped);
         let last = tokio_stream::once(Err(status::unavailable(Unavailable::Stopped)));
-        Ok(Response::new(Box::pin(responses.map(|status| Ok(answer(status))).chain(last))))
+        Ok(Response::new(Box::pin(responses.map(|status| Ok(response(status))).chain(last))))
     }
 }

@@ -85,8 +85,8 @@ impl join_tokens_server::JoinTokens for JoinTokens {
         let request = request.into_inner();
         check(&request)?;
         let token = Token::generate(self.fingerprint().await?);
-        let left = tokens::remove_old(&self.replica, JOIN_TOKENS_MAX - 1).await;
-        if left.map_err(status::unavailable)? >= JOIN_TOKENS_MAX {
+        let valid_count = tokens::remove_old(&self.replica, JOIN_TOKENS_MAX - 1).await;
+        if valid_count.map_err(status::unavailable)? >= JOIN_TOKENS_MAX {
             let why = format!("the cluster has {JOIN_TOKENS_MAX} valid tokens; revoke some first");
             return Err(Status::resource_exhausted(why));
         }
@@ -118,14 +118,17 @@ impl join_tokens_server::JoinTokens for JoinTokens {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let given = request.into_inner().id.to_ascii_lowercase();
-        let hash = Token::parse(&given).map(|token| token.hash());
-        let is_meant =
-            |it: &StoredToken| hash.as_ref() == Ok(&it.hash) || token::id(&it.hash) == given;
+        let id_or_token = request.into_inner().id.to_ascii_lowercase();
+        let hash = Token::parse(&id_or_token).map(|token| token.hash());
+        let is_requested =
+            |it: &StoredToken| hash.as_ref() == Ok(&it.hash) || token::id(&it.hash) == id_or_token;
         loop {
-            let mut token = self.tokens().await?.into_iter().find(is_meant).ok_or_else(|| {
-                Status::not_found("there is no such token; kvctl member token list shows their IDs")
-            })?;
+            let mut token =
+                self.tokens().await?.into_iter().find(is_requested).ok_or_else(|| {
+                    Status::not_found(
+                        "there is no such token; kvctl member token list shows their IDs",
+                    )
+                })?;
             token.record.is_revoked = true;
             if token.save(&self.replica).await.map_err(status::unavailable)? {
                 let info = Some(token.describe());

@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
 };
 use proto::internal::{Command, command::Op};
 use store::ReadError;
-use store::mvcc::{self, Need, RangeRead, Response as Answer, Step, TxnRead, check};
+use store::mvcc::{self, Need, RangeRead, Response as StoreResponse, Step, TxnRead, check};
 use tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status};
 
@@ -63,9 +63,9 @@ impl Kv {
             return Err(status::not_for_learner());
         }
         check::range(range).map_err(status::refused)?;
-        let asked = Instant::now();
+        let began = Instant::now();
         let read = self.read_range(client, range).await;
-        METRICS.requests.ranges[usize::from(read.is_ok())].record(asked.elapsed());
+        METRICS.requests.ranges[usize::from(read.is_ok())].record(began.elapsed());
         let (mut response, claim) = read?;
         self.identity.complete(&self.replica, &mut response.header);
         Ok((response, claim))
@@ -73,8 +73,8 @@ impl Kv {
 
     pub async fn serve_put(&self, writer: &Writer, put: PutRequest) -> KvResult<PutResponse> {
         check::put(&put).map_err(status::refused)?;
-        let (answer, claim) = self.propose(writer, Op::Put(put)).await?;
-        let Answer::Put(mut response) = answer else { wrong_response() };
+        let (result, claim) = self.propose(writer, Op::Put(put)).await?;
+        let StoreResponse::Put(mut response) = result else { wrong_response() };
         self.identity.complete(&self.replica, &mut response.header);
         Ok((response, claim))
     }
@@ -85,8 +85,8 @@ impl Kv {
         delete: DeleteRangeRequest,
     ) -> KvResult<DeleteRangeResponse> {
         check::delete_range(&delete).map_err(status::refused)?;
-        let (answer, claim) = self.propose(writer, Op::DeleteRange(delete)).await?;
-        let Answer::DeleteRange(mut response) = answer else { wrong_response() };
+        let (result, claim) = self.propose(writer, Op::DeleteRange(delete)).await?;
+        let StoreResponse::DeleteRange(mut response) = result else { wrong_response() };
         self.identity.complete(&self.replica, &mut response.header);
         Ok((response, claim))
     }
@@ -95,13 +95,13 @@ impl Kv {
         check::txn(&txn, self.max_txn_ops).map_err(status::refused)?;
         let (mut response, claim) = match check::is_read_only(&txn) {
             true => {
-                let asked = Instant::now();
+                let began = Instant::now();
                 let read = self.read_txn(&writer.client, &txn).await;
-                METRICS.requests.reads[usize::from(read.is_ok())].record(asked.elapsed());
+                METRICS.requests.reads[usize::from(read.is_ok())].record(began.elapsed());
                 read?
             }
             false => match self.propose(writer, Op::Txn(txn)).await? {
-                (Answer::Txn(response), claim) => (response, claim),
+                (StoreResponse::Txn(response), claim) => (response, claim),
                 _ => wrong_response(),
             },
         };
@@ -114,7 +114,7 @@ impl Kv {
         Writer { client: self.replica.authorizer().client(request), writes }
     }
 
-    async fn propose(&self, writer: &Writer, op: Op) -> KvResult<Answer> {
+    async fn propose(&self, writer: &Writer, op: Op) -> KvResult<StoreResponse> {
         let caller = self.replica.authorizer().caller(&writer.client).await?;
         let command = Command { caller, ..Command::from(op) };
         let completion = self.replica.propose_counted(command, &writer.writes).await;
@@ -137,7 +137,8 @@ impl Kv {
     async fn read_range(&self, client: &Client, range: &RangeRequest) -> KvResult<RangeResponse> {
         self.barrier(range.serializable).await?;
         let began = Instant::now();
-        let read = Box::pin(with_memory(|| self.try_read_range(client, range))).await;
+        let read =
+            Box::pin(retry_until_memory_is_free(|| self.try_read_range(client, range))).await;
         let took = began.elapsed();
         METRICS.count_range(read.is_ok(), took);
         slow::log_slow_range(range, read.as_ref().err(), took);
@@ -149,7 +150,8 @@ impl Kv {
         client: &Client,
         range: &RangeRequest,
     ) -> KvResult<RangeResponse> {
-        let pass = self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
+        let authorized_at =
+            self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
         let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().range(range).map_err(status::refused)?;
         loop {
@@ -166,7 +168,7 @@ impl Kv {
             match step {
                 Step::Done(response) => {
                     response_buffer::reserve(&mut claim, response.encoded_len())?;
-                    self.replica.authorizer().recheck(pass)?;
+                    self.replica.authorizer().recheck(authorized_at)?;
                     return Ok((response, claim));
                 }
                 Step::More => response_buffer::reserve(&mut claim, read.held_bytes())?,
@@ -177,11 +179,11 @@ impl Kv {
 
     async fn read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         self.barrier(check::is_serializable(txn)).await?;
-        Box::pin(with_memory(|| self.try_read_txn(client, txn))).await
+        Box::pin(retry_until_memory_is_free(|| self.try_read_txn(client, txn))).await
     }
 
     async fn try_read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
-        let pass = self.replica.authorizer().authorize(client, &Need::of_txn(txn)).await?;
+        let authorized_at = self.replica.authorizer().authorize(client, &Need::of_txn(txn)).await?;
         let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().read_txn(txn).map_err(status::refused)?;
         loop {
@@ -200,7 +202,7 @@ impl Kv {
             response_buffer::reserve(&mut claim, read.held_bytes())?;
             match step {
                 Step::Done(response) => {
-                    self.replica.authorizer().recheck(pass)?;
+                    self.replica.authorizer().recheck(authorized_at)?;
                     return Ok((response, claim));
                 }
                 Step::More => tokio::task::yield_now().await,
@@ -211,7 +213,9 @@ impl Kv {
 
 /// Reads, and begins again if there was no memory for the response, as soon as there may be. Callers
 /// box this, so that the many reads that wait for a read index have small futures.
-async fn with_memory<T, F: Future<Output = KvResult<T>>>(read: impl Fn() -> F) -> KvResult<T> {
+async fn retry_until_memory_is_free<T, F: Future<Output = KvResult<T>>>(
+    read: impl Fn() -> F,
+) -> KvResult<T> {
     let (mut deadline, mut pause) = (None, limits::BUDGET_CHECK_INTERVAL);
     loop {
         let refused = match read().await {
@@ -257,7 +261,7 @@ struct RangeChunks {
     read: Option<mvcc::RangeStream>,
     waiting: Option<WaitingStep>,
     chunk_bytes: usize,
-    pass: AuthorizedAt,
+    authorized_at: AuthorizedAt,
     replica: Replica,
     identity: Identity,
 }
@@ -287,7 +291,7 @@ impl RangeChunks {
     }
 
     fn complete(&self, mut response: RangeResponse) -> Result<RangeStreamResponse, Status> {
-        self.replica.authorizer().recheck(self.pass)?;
+        self.replica.authorizer().recheck(self.authorized_at)?;
         if response.header.is_some() {
             self.identity.complete(&self.replica, &mut response.header);
         }
@@ -341,12 +345,13 @@ impl kv_server::Kv for Kv {
         }
         self.barrier(range.serializable).await?;
         self.wait_for_deletion(&range).await;
-        let pass = self.replica.authorizer().authorize(&client, &[Need::of_range(&range)]).await?;
+        let authorized_at =
+            self.replica.authorizer().authorize(&client, &[Need::of_range(&range)]).await?;
         let read = self.replica.store().range_stream(&range).map_err(status::refused)?;
         let (replica, identity) = (self.replica.clone(), self.identity);
         let chunk_bytes = self.request_bytes_max;
         let (read, waiting) = (Some(read), None);
-        let chunks = RangeChunks { read, waiting, chunk_bytes, pass, replica, identity };
+        let chunks = RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity };
         Ok(Response::new(Box::pin(chunks)))
     }
 
@@ -371,12 +376,12 @@ impl kv_server::Kv for Kv {
     ) -> Result<Response<CompactionResponse>, Status> {
         let writer = self.writer(&request);
         let compaction = request.into_inner();
-        let answer = self.propose(&writer, Op::Compaction(compaction)).await;
+        let result = self.propose(&writer, Op::Compaction(compaction)).await;
         // Also if it was refused because another compaction came first, as in etcd.
         if compaction.physical && compaction.revision <= self.replica.store().compacted() {
             self.replica.wait_compacted(compaction.revision).await.map_err(status::unavailable)?;
         }
-        let (Answer::Compaction(mut response), _) = answer? else { wrong_response() };
+        let (StoreResponse::Compaction(mut response), _) = result? else { wrong_response() };
         self.identity.complete(&self.replica, &mut response.header);
         Ok(Response::new(response))
     }
@@ -384,10 +389,10 @@ impl kv_server::Kv for Kv {
 
 /// Splits a response of Range for RangeStream, if a range must be read completely before its first
 /// key is known. A piece ends after about `bytes`. Only the last one has a header, a count and `more`.
-fn split_range(mut answer: RangeResponse, bytes: usize) -> Vec<RangeStreamResponse> {
+fn split_range(mut response: RangeResponse, bytes: usize) -> Vec<RangeStreamResponse> {
     let mut pieces = Vec::new();
     let (mut piece, mut size) = (RangeResponse::default(), 0);
-    for kv in std::mem::take(&mut answer.kvs) {
+    for kv in std::mem::take(&mut response.kvs) {
         if size >= bytes {
             pieces.push(std::mem::take(&mut piece));
             size = 0;
@@ -395,7 +400,7 @@ fn split_range(mut answer: RangeResponse, bytes: usize) -> Vec<RangeStreamRespon
         size += kv.as_bytes().len();
         piece.kvs.push(kv);
     }
-    pieces.push(RangeResponse { kvs: piece.kvs, ..answer });
+    pieces.push(RangeResponse { kvs: piece.kvs, ..response });
     pieces.into_iter().map(|piece| RangeStreamResponse { range_response: Some(piece) }).collect()
 }
 
@@ -409,10 +414,12 @@ mod tests {
     fn chunks_of_a_range_contain_all_keys_in_order() {
         let kv = |n: u8| KeyValue { key: vec![n; 10].into(), ..KeyValue::default() };
         let kvs: Vec<_> = (1..=10).map(|n| EncodedKeyValue::new(&kv(n))).collect();
-        let answer =
+        let response =
             RangeResponse { kvs: kvs.clone(), count: 30, more: true, ..Default::default() };
-        let pieces: Vec<RangeResponse> =
-            split_range(answer, 36).into_iter().filter_map(|piece| piece.range_response).collect();
+        let pieces: Vec<RangeResponse> = split_range(response, 36)
+            .into_iter()
+            .filter_map(|piece| piece.range_response)
+            .collect();
         let sizes: Vec<usize> = pieces.iter().map(|piece| piece.kvs.len()).collect();
         assert_eq!(sizes, [3, 3, 3, 1]);
         let ends: Vec<_> = pieces.iter().map(|piece| (piece.count, piece.more)).collect();

@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
 };
 use proto::internal::command::Op;
 use store::Refusal;
-use store::mvcc::{Need, Response as Answer};
+use store::mvcc::{Need, Response as StoreResponse};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -46,11 +46,11 @@ impl Lease {
         Self { replica, identity, ttl_min: ttl_min(heartbeat_interval, election_timeout), stop }
     }
 
-    async fn propose(&self, op: Op) -> Result<Result<Answer, Refusal>, Status> {
+    async fn propose(&self, op: Op) -> Result<Result<StoreResponse, Refusal>, Status> {
         self.replica.propose(op).await.map_err(status::unavailable)
     }
 
-    async fn grant(&self, request: LeaseGrantRequest) -> Result<Answer, Status> {
+    async fn grant(&self, request: LeaseGrantRequest) -> Result<StoreResponse, Status> {
         let ttl = request.ttl.max(self.ttl_min);
         if request.id != 0 {
             let granted = self.propose(Op::LeaseGrant(LeaseGrantRequest { ttl, ..request }));
@@ -83,7 +83,9 @@ impl lease_server::Lease for Lease {
         let authorizer = self.replica.authorizer();
         authorizer.check_user(&authorizer.client(&request)).await?;
         let request = request.into_inner();
-        let Answer::LeaseGrant(mut response) = self.grant(request).await? else { wrong_response() };
+        let StoreResponse::LeaseGrant(mut response) = self.grant(request).await? else {
+            wrong_response()
+        };
         self.identity.complete(&self.replica, &mut response.header);
         Ok(Response::new(response))
     }
@@ -98,7 +100,8 @@ impl lease_server::Lease for Lease {
         let caller = authorizer.caller(&client).await?;
         let op = Op::LeaseRevoke(request.into_inner());
         let revoked = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
-        let Answer::LeaseRevoke(mut response) = revoked.outcome.map_err(status::refused)? else {
+        let StoreResponse::LeaseRevoke(mut response) = revoked.outcome.map_err(status::refused)?
+        else {
             wrong_response()
         };
         self.identity.complete(&self.replica, &mut response.header);
@@ -115,20 +118,20 @@ impl lease_server::Lease for Lease {
         let needs_leader = super::needs_leader(request.metadata().as_ref());
         // Authentication may be enabled while the stream is open.
         let client = Client::of(&request);
-        let (answers, to_client) = mpsc::channel(1);
+        let (responses, receiver) = mpsc::channel(1);
         let this = self.clone();
         tokio::spawn(async move {
             let ended = tokio::select! {
-                ended = this.keep_alive(&client, request.into_inner(), &answers) => ended,
+                ended = this.keep_alive(&client, request.into_inner(), &responses) => ended,
                 why = this.stream_end_reason(needs_leader) => Err(status::unavailable(why)),
-                () = answers.closed() => return,
+                () = responses.closed() => return,
             };
             if let Err(status) = ended {
                 // The client may have disconnected.
-                let _ = answers.send(Err(status)).await;
+                let _ = responses.send(Err(status)).await;
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(to_client))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
     async fn lease_time_to_live(
@@ -140,7 +143,7 @@ impl lease_server::Lease for Lease {
         let client = Client::of(&request);
         let request = request.into_inner();
         authorizer.check_user(&client).await?;
-        let pass = authorizer.authorize(&client, &Need::of_time_to_live(&request)).await?;
+        let authorized_at = authorizer.authorize(&client, &Need::of_time_to_live(&request)).await?;
         let LeaseTimeToLiveRequest { id, keys } = request;
         let mut query = self.replica.ask_lease(LeaseRequest::TimeToLive(id));
         let mut lease_ttl =
@@ -153,13 +156,13 @@ impl lease_server::Lease for Lease {
                 Some(keys) => attached = keys,
                 None => lease_ttl = LeaseTtl::default(),
             }
-            authorizer.recheck(pass)?;
+            authorizer.recheck(authorized_at)?;
             // More keys may have been attached after the first check, so the returned ones are checked.
             if authorizer.is_on() {
                 let needs = attached.iter().map(|key| Need::Read { key, end: b"" });
                 let needs: Vec<Need<'_>> = needs.collect();
-                let pass = authorizer.authorize(&client, &needs).await?;
-                authorizer.recheck(pass)?;
+                let authorized_at = authorizer.authorize(&client, &needs).await?;
+                authorizer.recheck(authorized_at)?;
             }
         }
         let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
@@ -182,8 +185,8 @@ impl lease_server::Lease for Lease {
         authorizer.check_user(&client).await?;
         let leases = self.replica.leases();
         let needs: Vec<Need<'_>> = leases.iter().map(|id| Need::ReadKeysOf(*id)).collect();
-        let pass = authorizer.authorize(&client, &needs).await?;
-        authorizer.recheck(pass)?;
+        let authorized_at = authorizer.authorize(&client, &needs).await?;
+        authorizer.recheck(authorized_at)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
         let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
         response_buffer::reserve_encoded(LeaseLeasesResponse { header, leases })
@@ -203,7 +206,7 @@ impl Lease {
         &self,
         client: &Client,
         mut requests: Streaming<LeaseKeepAliveRequest>,
-        answers: &mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
+        responses: &mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
     ) -> Result<(), Status> {
         let mut pending: VecDeque<PendingKeepAlive> = VecDeque::new();
         let mut open = true;
@@ -214,14 +217,14 @@ impl Lease {
                     if let Some(PendingKeepAlive { mut response, .. }) = pending.pop_front() {
                         response.ttl = lease_ttl.ttl.unwrap_or(0);
                         // The caller detects that a client has disconnected.
-                        let _ = answers.send(Ok(response)).await;
+                        let _ = responses.send(Ok(response)).await;
                     }
                 }
                 request = requests.message(),
                     if open && pending.len() < limits::LEASE_KEEPALIVES_AHEAD => {
                     match request? {
                         Some(LeaseKeepAliveRequest { id }) => {
-                            let keep_alive = self.ask(client, id).await;
+                            let keep_alive = self.begin_renewal(client, id).await;
                             open = keep_alive.query.is_ok();
                             pending.push_back(keep_alive);
                         }
@@ -233,7 +236,7 @@ impl Lease {
         Ok(())
     }
 
-    async fn ask(&self, client: &Client, id: i64) -> PendingKeepAlive {
+    async fn begin_renewal(&self, client: &Client, id: i64) -> PendingKeepAlive {
         let header = self.identity.header(&self.replica, self.replica.store().revision());
         let response = LeaseKeepAliveResponse { header: Some(header), id, ttl: 0 };
         let query = self
@@ -250,8 +253,8 @@ impl Lease {
             return Ok(());
         }
         authorizer.check_user(client).await?;
-        let pass = authorizer.authorize(client, &[Need::WriteKeysOf(id)]).await?;
-        Ok(authorizer.recheck(pass)?)
+        let authorized_at = authorizer.authorize(client, &[Need::WriteKeysOf(id)]).await?;
+        Ok(authorizer.recheck(authorized_at)?)
     }
 
     async fn next_ttl(&self, pending: &mut VecDeque<PendingKeepAlive>) -> Result<LeaseTtl, Status> {
@@ -267,7 +270,7 @@ impl Lease {
     /// Returns the reason for ending a stream: this member stops, or it has been without a leader
     /// for too long and the client requires one.
     async fn stream_end_reason(&self, needs_leader: bool) -> Unavailable {
-        let abandoned = async {
+        let leader_lost = async {
             match needs_leader {
                 true => self.replica.wait_leader_lost().await,
                 false => std::future::pending().await,
@@ -275,7 +278,7 @@ impl Lease {
         };
         let mut stop = self.stop.clone();
         tokio::select! {
-            () = abandoned => Unavailable::NoLeader,
+            () = leader_lost => Unavailable::NoLeader,
             // The sender is gone only when the process stops.
             _ = stop.wait_for(|stop| *stop) => Unavailable::Stopped,
         }

@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 use proto::internal::{self, command::Op};
-use store::mvcc::{HashKvRead, HashRead, Response as Answer};
+use store::mvcc::{HashKvRead, HashRead, Response as StoreResponse};
 use store::wal::Wal;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
@@ -53,12 +53,12 @@ impl Maintenance {
 
     pub fn own_status(&self) -> StatusResponse {
         let (store, versions) = (self.replica.store(), self.replica.versions());
-        let standing = self.replica.status();
+        let raft_status = self.replica.status();
         let applied = store.applied().index;
         // Never 0: etcdctl divides by the size, and in etcd the size in use is never 0.
         let in_use = store.used_bytes().max(1);
         let mut errors = Vec::new();
-        if standing.leader == 0 {
+        if raft_status.leader == 0 {
             errors.push("etcdserver: no leader".to_owned());
         }
         errors.extend(store.alarms(AlarmType::None.into()).iter().map(alarm_text));
@@ -73,9 +73,9 @@ impl Maintenance {
             header: Some(self.identity.header(&self.replica, store.revision())),
             version: versions.server.clone(),
             db_size: store.engine_stats().physical_bytes.max(in_use) as i64,
-            leader: standing.leader,
+            leader: raft_status.leader,
             raft_index: self.wal.committed_index().max(applied),
-            raft_term: standing.term,
+            raft_term: raft_status.term,
             raft_applied_index: applied,
             errors,
             db_size_in_use: in_use as i64,
@@ -159,8 +159,8 @@ impl maintenance_server::Maintenance for Maintenance {
         }
         authorizer.check_root(&client).await?;
         let applied = self.replica.propose(Op::Alarm(request)).await;
-        let answer = applied.map_err(status::unavailable)?.map_err(status::refused)?;
-        let Answer::Alarm(mut response) = answer else { wrong_response() };
+        let result = applied.map_err(status::unavailable)?.map_err(status::refused)?;
+        let StoreResponse::Alarm(mut response) = result else { wrong_response() };
         self.identity.complete(&self.replica, &mut response.header);
         Ok(Response::new(response))
     }
@@ -186,8 +186,8 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         _request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let mut place = budget::SNAPSHOTS.claim();
-        place.resize(1)?;
+        let mut claim = budget::SNAPSHOTS.claim();
+        claim.resize(1)?;
         let store = self.replica.store();
         let snapshots = self.snapshots.clone();
         let data = tokio::task::spawn_blocking(move || SnapshotData::open(snapshots, store));
@@ -196,7 +196,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let (sender, stream) =
             SnapshotSender::new(version.map_or_else(String::new, |it| it.to_string()));
         tokio::task::spawn_blocking(move || {
-            let _place = place;
+            let _claim = claim;
             sender.send(data);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
@@ -216,8 +216,8 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
         let request = request.into_inner();
-        let answer = downgrade(&self.replica, self.identity, request).await?;
-        Ok(Response::new(answer))
+        let response = downgrade(&self.replica, self.identity, request).await?;
+        Ok(Response::new(response))
     }
 }
 

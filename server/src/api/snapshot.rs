@@ -139,8 +139,8 @@ impl StoreReader {
         sender.remaining_bytes = stream.image_bytes();
         let mut sent = Ok(());
         let checksum = or_stop(stream.send(&mut |bytes| {
-            let pass_on = |blob| self.pass_on(blob, source.meta.compacted, sender);
-            sent = bytes.chunks(BLOB_BYTES).try_for_each(pass_on);
+            let send_or_spool = |blob| self.send_or_spool(blob, source.meta.compacted, sender);
+            sent = bytes.chunks(BLOB_BYTES).try_for_each(send_or_spool);
             if sent.is_ok() { Continue(()) } else { Break(()) }
         }));
         sent?;
@@ -153,7 +153,7 @@ impl StoreReader {
     }
 
     /// Sends a blob, or adds it to the rest. `compacted` is the watermark of the snapshot.
-    fn pass_on(
+    fn send_or_spool(
         &mut self,
         blob: &[u8],
         compacted: i64,

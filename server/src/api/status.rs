@@ -70,8 +70,8 @@ pub fn no_room_for_snapshot() -> Status {
 
 /// etcd has no text for this.
 pub fn name_too_long() -> Status {
-    let most = crate::limits::NAME_BYTES_MAX;
-    etcd(Code::InvalidArgument, format!("the name is longer than {most} bytes"))
+    let max = crate::limits::NAME_BYTES_MAX;
+    etcd(Code::InvalidArgument, format!("the name is longer than {max} bytes"))
 }
 
 pub fn unavailable(why: Unavailable) -> Status {

@@ -30,10 +30,11 @@ impl usage_server::Usage for Usage {
         let client = authorizer.client(&request);
         let request = request.into_inner();
         let (key, end) = store::mvcc::prefix_range(&request.prefix);
-        let pass = authorizer.authorize(&client, &[Need::Read { key: &key, end: &end }]).await?;
+        let authorized_at =
+            authorizer.authorize(&client, &[Need::Read { key: &key, end: &end }]).await?;
         let mut read = self.replica.store().usage(&request);
         let mut response = kv::run(|| Ok(read.step())).await?;
-        authorizer.recheck(pass)?;
+        authorizer.recheck(authorized_at)?;
         self.identity.complete(&self.replica, &mut response.header);
         response_buffer::reserve_encoded(response)
     }

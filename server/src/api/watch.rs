@@ -31,9 +31,9 @@ pub type LeaderLost = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> +
 
 /// Checks if a client may create a watcher. `None`: it may, without a check.
 pub type PermissionCheck =
-    Arc<dyn Fn(&Client, &WatchCreateRequest) -> Option<Verdict> + Send + Sync>;
+    Arc<dyn Fn(&Client, &WatchCreateRequest) -> Option<PermissionFuture> + Send + Sync>;
 
-type Verdict = Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send>>;
+type PermissionFuture = Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send>>;
 
 /// Requests of one stream that are handled before other tasks of the runtime run.
 const REQUESTS_MAX: usize = 64;
@@ -55,14 +55,14 @@ impl WatchService {
     pub fn new(
         hub: &Arc<Hub>,
         headers: Headers,
-        abandoned: LeaderLost,
-        guard: PermissionCheck,
+        leader_lost: LeaderLost,
+        permission_check: PermissionCheck,
         request_bytes_max: usize,
     ) -> Self {
         let lane = hub.lane();
         tokio::spawn(lane.clone().run());
         let fragment_bytes = request_bytes_max + REQUEST_OVERHEAD_BYTES;
-        Self { lane, headers, leader_lost: abandoned, permission_check: guard, fragment_bytes }
+        Self { lane, headers, leader_lost, permission_check, fragment_bytes }
     }
 
     /// Returns a watch within this process.
@@ -82,10 +82,10 @@ impl Watch for WatchService {
         let needs_leader = super::needs_leader(request.metadata().as_ref());
         Ok(Response::new(WatchStream {
             client: Client::of(&request),
-            guard: self.permission_check.clone(),
+            permission_check: self.permission_check.clone(),
             pending_check: None,
             requests: Some(request.into_inner()),
-            abandoned: needs_leader.then(|| (self.leader_lost)()),
+            leader_lost: needs_leader.then(|| (self.leader_lost)()),
             subscription: self.lane.subscribe(),
             headers: self.headers.clone(),
             fragment_bytes: self.fragment_bytes,
@@ -99,13 +99,13 @@ pub struct WatchStream {
     /// `None` once the client has closed its side of the stream. Its watchers continue.
     requests: Option<Streaming<WatchRequest>>,
     /// Set if the client requires a leader.
-    abandoned: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Credentials of the call. Watchers continue when permissions change, and new ones are checked
     /// with the same credentials.
     client: Client,
-    guard: PermissionCheck,
+    permission_check: PermissionCheck,
     /// A watcher whose permission is being checked. Later requests wait for it.
-    pending_check: Option<(WatchRequest, Verdict, BudgetShare)>,
+    pending_check: Option<(WatchRequest, PermissionFuture, BudgetShare)>,
     subscription: Subscription,
     headers: Headers,
     fragment_bytes: usize,
@@ -120,8 +120,8 @@ impl Stream for WatchStream {
         if let Some(fragment) = self.fragments.pop_front() {
             return Poll::Ready(Some(Ok(fragment)));
         }
-        if let Some(abandoned) = &mut self.abandoned
-            && abandoned.as_mut().poll(context).is_ready()
+        if let Some(leader_lost) = &mut self.leader_lost
+            && leader_lost.as_mut().poll(context).is_ready()
         {
             return Poll::Ready(Some(Err(status::unavailable(Unavailable::NoLeader))));
         }
@@ -151,7 +151,7 @@ impl WatchStream {
                 break;
             }
             match Pin::new(requests).poll_next(context) {
-                Poll::Ready(Some(request)) => self.take(request?),
+                Poll::Ready(Some(request)) => self.handle_request(request?),
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => break,
             }
@@ -160,27 +160,27 @@ impl WatchStream {
         Ok(())
     }
 
-    fn take(&mut self, request: WatchRequest) {
-        let (verdict, bytes) = match &request.request_union {
+    fn handle_request(&mut self, request: WatchRequest) {
+        let (check, bytes) = match &request.request_union {
             // A watcher with a negative start revision is refused without a check.
             Some(RequestUnion::CreateRequest(create)) if create.start_revision >= 0 => {
-                ((self.guard)(&self.client, create), watch::bytes_of(create))
+                ((self.permission_check)(&self.client, create), watch::bytes_of(create))
             }
             _ => (None, 0),
         };
-        let Some(verdict) = verdict else { return self.subscription.handle(request) };
+        let Some(check) = check else { return self.subscription.handle(request) };
         // The pending check has a copy of the keys, so they count twice.
         let mut claim = budget::WATCHERS.claim();
         match claim.resize(2 * bytes) {
-            Ok(()) => self.pending_check = Some((request, verdict, claim)),
+            Ok(()) => self.pending_check = Some((request, check, claim)),
             Err(BudgetExhausted) => self.subscription.refuse(watch::TOO_MANY_REQUESTS),
         }
     }
 
     /// Ready when no permission is being checked.
     fn poll_pending_check(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some((_, verdict, _)) = &mut self.pending_check else { return Poll::Ready(()) };
-        let allowed = ready!(verdict.as_mut().poll(context));
+        let Some((_, check, _)) = &mut self.pending_check else { return Poll::Ready(()) };
+        let allowed = ready!(check.as_mut().poll(context));
         let (request, ..) = self.pending_check.take().expect("it was there a moment ago");
         match allowed {
             Ok(()) => self.subscription.handle(request),

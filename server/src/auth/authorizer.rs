@@ -15,7 +15,7 @@ use crate::storage::store_handle::StoreHandle;
 
 /// Authentication and authorization, shared by all runtimes.
 pub struct Authorizer {
-    current: Arc<StoreHandle>,
+    store: Arc<StoreHandle>,
     /// True if authentication is enabled in the current store. Cached, because every call reads it.
     is_enabled: AtomicBool,
     pub tokens: Tokens,
@@ -44,18 +44,18 @@ impl From<Denied> for Refusal {
 }
 
 impl Authorizer {
-    pub fn new(current: Arc<StoreHandle>, tokens: Tokens, passwords: Passwords) -> Self {
-        let on = AtomicBool::new(current.load().auth_enabled());
-        Self { current, is_enabled: on, tokens, passwords }
+    pub fn new(store: Arc<StoreHandle>, tokens: Tokens, passwords: Passwords) -> Self {
+        let is_enabled = AtomicBool::new(store.load().auth_enabled());
+        Self { store, is_enabled, tokens, passwords }
     }
 
     pub fn is_on(&self) -> bool {
         self.is_enabled.load(Ordering::Acquire)
     }
 
-    /// Updates `on` after the store has changed. To be called before any client learns of the change.
+    /// Updates `is_enabled` after the store has changed. To be called before any client learns of the change.
     pub fn refresh(&self) {
-        self.is_enabled.store(self.current.load().auth_enabled(), Ordering::Release);
+        self.is_enabled.store(self.store.load().auth_enabled(), Ordering::Release);
     }
 
     /// Returns the credentials of a call, or none while authentication is disabled.
@@ -74,9 +74,9 @@ impl Authorizer {
         }
         match (&client.token, &client.common_name) {
             // Boxed, so that the futures of calls without a token are small.
-            (Some(token), _) => Ok(Some(Box::pin(self.tokens.caller(token, &self.current)).await?)),
+            (Some(token), _) => Ok(Some(Box::pin(self.tokens.caller(token, &self.store)).await?)),
             (None, Some(name)) => {
-                let auth_revision = self.current.load().auth().revision();
+                let auth_revision = self.store.load().auth().revision();
                 Ok(Some(Caller { user: name.as_ref().to_owned(), auth_revision }))
             }
             (None, None) => Ok(None),
@@ -103,7 +103,7 @@ impl Authorizer {
 
     pub async fn check_root(&self, client: &Client) -> Result<(), Denied> {
         let caller = self.caller(client).await?.unwrap_or_default();
-        Ok(self.current.load().auth().check_root(&caller)?)
+        Ok(self.store.load().auth().check_root(&caller)?)
     }
 
     /// Checks the permissions that a request needs. After the read, the result must be [checked
@@ -117,17 +117,17 @@ impl Authorizer {
             return Ok(AuthorizedAt::default());
         }
         let caller = self.caller(client).await?.unwrap_or_default();
-        let store = self.current.load();
+        let store = self.store.load();
         let auth = store.auth();
         store.check_needs(&auth, &caller, needs)?;
         Ok(AuthorizedAt(if caller.auth_revision == 0 { 0 } else { auth.revision() }))
     }
 
     /// Checks that users and roles have not changed since the permissions were checked.
-    pub fn recheck(&self, pass: AuthorizedAt) -> Result<(), Denied> {
-        match pass.0 {
+    pub fn recheck(&self, authorized_at: AuthorizedAt) -> Result<(), Denied> {
+        match authorized_at.0 {
             0 => Ok(()),
-            revision if revision == self.current.load().auth().revision() => Ok(()),
+            revision if revision == self.store.load().auth().revision() => Ok(()),
             _ => Err(Denied(Refusal::OldAuthRevision)),
         }
     }
@@ -208,7 +208,7 @@ mod tests {
 
     /// Applies a command as root.
     fn apply(authorizer: &Authorizer, op: Op) {
-        let store = authorizer.current.load();
+        let store = authorizer.store.load();
         let caller = Caller { user: ROOT.into(), auth_revision: store.auth().revision() };
         let command = Command { caller: Some(caller), ..Command::from(op) };
         let id = LogId { term: 1, index: store.applied().index + 1 };
@@ -264,10 +264,10 @@ mod tests {
     #[tokio::test]
     async fn an_authorization_is_invalid_after_auth_changes() {
         let authorizer = authorizer();
-        let pass = authorizer.authorize(&named(ROOT), KEY).await.unwrap();
-        assert_eq!(authorizer.recheck(pass), Ok(()));
+        let authorized_at = authorizer.authorize(&named(ROOT), KEY).await.unwrap();
+        assert_eq!(authorizer.recheck(authorized_at), Ok(()));
         apply(&authorizer, Op::RoleAdd(pb::AuthRoleAddRequest { name: "role".into() }));
-        assert_eq!(authorizer.recheck(pass), Err(Denied(Refusal::OldAuthRevision)));
+        assert_eq!(authorizer.recheck(authorized_at), Err(Denied(Refusal::OldAuthRevision)));
     }
 
     #[tokio::test]
@@ -276,10 +276,10 @@ mod tests {
         apply(&authorizer, Op::AuthDisable(pb::AuthDisableRequest {}));
         assert!(!authorizer.is_on());
         assert_eq!(authorizer.check_root(&Client::default()).await, Ok(()));
-        let pass = authorizer.authorize(&Client::default(), KEY).await.unwrap();
+        let authorized_at = authorizer.authorize(&Client::default(), KEY).await.unwrap();
         apply(&authorizer, enable());
         assert_eq!(
-            authorizer.recheck(pass),
+            authorizer.recheck(authorized_at),
             Ok(()),
             "no check was needed when the read was authorized"
         );

@@ -13,7 +13,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 
 pub struct Passwords {
     cost: u32,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
 
@@ -35,8 +35,8 @@ impl Drop for QueuedPassword<'_> {
 
 impl Passwords {
     pub fn new(cost: u32) -> Self {
-        let turns = Arc::new(Semaphore::new(limits::PASSWORD_HASHES_MAX));
-        Self { cost, turns, waiting: AtomicUsize::new(0) }
+        let permits = Arc::new(Semaphore::new(limits::PASSWORD_HASHES_MAX));
+        Self { cost, permits, waiting: AtomicUsize::new(0) }
     }
 
     /// Returns the hash in the text form that etcd stores.
@@ -68,10 +68,11 @@ impl Passwords {
         if before >= limits::PASSWORDS_WAITING_MAX {
             return Err(PasswordError::Busy);
         }
-        let turn = self.turns.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let permit =
+            self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let done = tokio::task::spawn_blocking(move || {
             // Held until the work is done, even if the client has given up.
-            let _turn = turn;
+            let _permit = permit;
             work()
         });
         Ok(done.await.expect("a panic ends the process"))

@@ -183,10 +183,10 @@ impl ClientRuntime {
             permission_check(&replica),
             config.max_request_bytes,
         );
-        let caller = LocalClient::new(kv.clone(), lease.clone(), watch.clone(), header);
+        let local_client = LocalClient::new(kv.clone(), lease.clone(), watch.clone(), header);
         let tokens = JoinTokens::new(replica.clone(), identity, config.join.pki_dir.clone());
         Services {
-            calls: kv.clone(),
+            kv_service: kv.clone(),
             kv: KvServer::from_arc(kv)
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(usize::MAX),
@@ -200,9 +200,9 @@ impl ClientRuntime {
                 .max_decoding_message_size(message_bytes_max),
             auth: AuthServer::new(Auth::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),
-            lock: LockServer::new(Lock::new(caller.clone()))
+            lock: LockServer::new(Lock::new(local_client.clone()))
                 .max_decoding_message_size(message_bytes_max),
-            election: ElectionServer::new(Election::new(caller, self.stop.clone()))
+            election: ElectionServer::new(Election::new(local_client, self.stop.clone()))
                 .max_decoding_message_size(message_bytes_max),
             health: HealthServer::new(Health::new(is_busy, self.stop.clone())),
             usage: UsageServer::new(Usage::new(replica.clone(), identity)),
@@ -211,7 +211,7 @@ impl ClientRuntime {
             replica,
             pages: Arc::new(pages),
             message_bytes_max,
-            certificates_name_users: config.client_tls.client_cert_auth,
+            client_cert_auth: config.client_tls.client_cert_auth,
             extensive_metrics: config.http.extensive_metrics,
         }
     }
@@ -241,8 +241,8 @@ fn permission_check(replica: &Replica) -> PermissionCheck {
         let (replica, client, create) = (replica.clone(), client.clone(), create.clone());
         Some(Box::pin(async move {
             let authorizer = replica.authorizer();
-            let pass = authorizer.authorize(&client, &[Need::of_watch(&create)]).await?;
-            Ok(authorizer.recheck(pass)?)
+            let authorized_at = authorizer.authorize(&client, &[Need::of_watch(&create)]).await?;
+            Ok(authorizer.recheck(authorized_at)?)
         }))
     })
 }

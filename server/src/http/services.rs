@@ -50,7 +50,7 @@ use crate::telemetry::spans::CallSpan;
 pub struct Services {
     pub kv: KvServer<Kv>,
     /// The service of `kv`, for the calls in `unary.rs`.
-    pub calls: Arc<Kv>,
+    pub kv_service: Arc<Kv>,
     pub watch: WatchServer<WatchService>,
     pub lease: LeaseServer<Lease>,
     pub cluster: ClusterServer<Cluster>,
@@ -67,28 +67,28 @@ pub struct Services {
     /// Largest message of a request in bytes.
     pub message_bytes_max: usize,
     /// A client without a token is the user that its certificate names.
-    pub certificates_name_users: bool,
+    pub client_cert_auth: bool,
     /// True if the duration of every call is measured.
     pub extensive_metrics: bool,
 }
 
 impl ConnectionHandler for Services {
-    fn serve(&self, request: Request<Incoming>, way: &ConnectionInfo) -> Answer {
-        let takes_grpc =
-            matches!(way.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc);
-        if !takes_grpc || !is_grpc(request.headers()) {
-            return self.pages.answer(self, request, way);
+    fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
+        let serves_grpc =
+            matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc);
+        if !serves_grpc || !is_grpc(request.headers()) {
+            return self.pages.respond(self, request, info);
         }
-        way.meter.set_counter(|| &METRICS.clients);
+        info.meter.set_counter(|| &METRICS.clients);
         let mut request = request.map(|body| RequestBody::Incoming(ReceivedBody::new(body)));
         if let Err(exhausted) = count_headers(&mut request) {
-            return answer(exhausted.into());
+            return error_response(exhausted.into());
         }
-        if let Some(name) = self.common_name(way) {
+        if let Some(name) = self.common_name(info) {
             request.extensions_mut().insert(name);
         }
-        request.extensions_mut().insert(way.writes.clone());
-        if let Some(address) = way.local_address {
+        request.extensions_mut().insert(info.writes.clone());
+        if let Some(address) = info.local_address {
             request.extensions_mut().insert(address);
         }
         self.call(request)
@@ -98,9 +98,9 @@ impl ConnectionHandler for Services {
         &self,
         head: &RequestHead,
         body: &[u8],
-        way: &ConnectionInfo,
+        info: &ConnectionInfo,
     ) -> Option<UnaryCall> {
-        self.begin_unary(head, body, way)
+        self.begin_unary(head, body, info)
     }
 
     /// A connection counts as a client's from its first gRPC call on, not if it only requests pages.
@@ -112,22 +112,22 @@ impl ConnectionHandler for Services {
 impl Services {
     /// True if authentication is on, and a certificate is enough.
     pub fn authenticates_by_certificate(&self) -> bool {
-        self.certificates_name_users && self.replica.authorizer().is_on()
+        self.client_cert_auth && self.replica.authorizer().is_on()
     }
 
     /// The name in the certificate of a connection, if certificates authenticate users.
-    pub(super) fn common_name(&self, way: &ConnectionInfo) -> Option<CommonName> {
-        let certificate = way.certificate.as_ref().filter(|_| self.certificates_name_users)?;
+    pub(super) fn common_name(&self, info: &ConnectionInfo) -> Option<CommonName> {
+        let certificate = info.certificate.as_ref().filter(|_| self.client_cert_auth)?;
         Some(CommonName(certificate.common_name.clone()))
     }
 
     /// Answers a gRPC call, from a connection or from the gateway.
     pub fn call(&self, request: Request<RequestBody>) -> Answer {
         let Some(method) = Method::of(request.uri().path()) else {
-            return answer(status::unknown_method(request.uri().path()));
+            return error_response(status::unknown_method(request.uri().path()));
         };
         if budget::STREAMS.is_exceeded() {
-            return answer(BudgetExhausted.into());
+            return error_response(BudgetExhausted.into());
         }
         method.started(api::client_version(request.headers()));
         let span = CallSpan::start(&request);
@@ -137,9 +137,9 @@ impl Services {
             MethodKind::BidiStream => request.map(|body| body.counted(method)),
             _ => request,
         };
-        let called = self.dispatch(gzip::decompressed(request, self.message_bytes_max));
+        let response_future = self.dispatch(gzip::decompressed(request, self.message_bytes_max));
         Box::pin(async move {
-            let response = called.await?;
+            let response = response_future.await?;
             if unary {
                 slow::log_slow_call(method.path(), now.elapsed());
             }
@@ -157,7 +157,7 @@ impl Services {
 
     fn dispatch(&self, request: Request<RequestBody>) -> Answer {
         if let Err(status) = self.check(request.headers(), request.uri().path()) {
-            return answer(status);
+            return error_response(status);
         }
         if !self.replica.authorizer().is_on() {
             return self.call_service(request);
@@ -174,9 +174,9 @@ impl Services {
 
     fn call_service(&self, request: Request<RequestBody>) -> Answer {
         let Some(service) = request.uri().path().split('/').nth(1) else {
-            return answer(status::unknown_method(request.uri().path()));
+            return error_response(status::unknown_method(request.uri().path()));
         };
-        let called: Answer = match service {
+        let response_future: Answer = match service {
             "etcdserverpb.KV" => self.kv.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
             "etcdserverpb.Lease" => self.lease.clone().call(request),
@@ -189,10 +189,10 @@ impl Services {
             "kvdpb.Backups" => self.backups.clone().call(request),
             "kvdpb.JoinTokens" => self.join_tokens.clone().call(request),
             "kvdpb.Usage" => self.usage.clone().call(request),
-            _ => return answer(status::unknown_method(request.uri().path())),
+            _ => return error_response(status::unknown_method(request.uri().path())),
         };
         Box::pin(async {
-            let mut response = called.await?;
+            let mut response = response_future.await?;
             use_grpc_go_error(response.headers_mut());
             Ok(response)
         })
@@ -201,14 +201,14 @@ impl Services {
     /// Refuses calls that this member may not answer.
     pub(super) fn check(&self, headers: &HeaderMap, path: &str) -> Result<(), Status> {
         api::check_client_version(headers)?;
-        let standing = self.replica.status();
-        if standing.is_learner && !LEARNER_PATHS.contains(&path) {
+        let raft_status = self.replica.status();
+        if raft_status.is_learner && !LEARNER_PATHS.contains(&path) {
             return Err(status::not_for_learner());
         }
         if self.replica.is_diverging() && DATA_PATHS.iter().any(|data| path.starts_with(data)) {
             return Err(status::refused(Refusal::Corrupt));
         }
-        if standing.leader == 0 && api::needs_leader(headers) {
+        if raft_status.leader == 0 && api::needs_leader(headers) {
             return Err(status::unavailable(Unavailable::NoLeader));
         }
         Ok(())
@@ -252,7 +252,7 @@ fn count_headers(request: &mut Request<RequestBody>) -> Result<(), BudgetExhaust
     Ok(())
 }
 
-fn answer(status: Status) -> Answer {
+fn error_response(status: Status) -> Answer {
     Box::pin(std::future::ready(Ok(status.into_http())))
 }
 

@@ -1,5 +1,4 @@
-//! The calls that clients make most, without what only other calls need: streams, compression and
-//! spans.
+//! Fast path for Range, Put, Txn and DeleteRange. It supports no streams, compression or spans.
 
 use std::time::Instant;
 
@@ -22,9 +21,9 @@ use crate::telemetry::{slow, spans};
 /// Length of the header of a gRPC message: one byte for the compression flag, four for the length.
 const MESSAGE_HEADER_BYTES: usize = 5;
 
-/// A call that has begun.
+/// Method and start time of a call, for its metrics.
 #[derive(Clone, Copy)]
-struct Begun {
+struct CallStart {
     method: Method,
     at: Instant,
     is_timed: bool,
@@ -36,47 +35,47 @@ impl Services {
         &self,
         head: &RequestHead,
         body: &[u8],
-        way: &ConnectionInfo,
+        info: &ConnectionInfo,
     ) -> Option<UnaryCall> {
         let path = head.path.path();
         let name = path.strip_prefix("/etcdserverpb.KV/")?;
         let message = self.message_of(body)?;
         let is_served =
-            matches!(way.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc)
+            matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc)
                 && is_grpc(&head.headers)
                 && head.bytes <= limits::HEADER_BYTES_UNCOUNTED
                 && !budget::STREAMS.is_exceeded()
                 && !spans::are_recorded()
                 && self.check(&head.headers, path).is_ok();
         let method = Method::of(path).filter(|_| is_served)?;
-        let begun = Begun { method, at: Instant::now(), is_timed: self.extensive_metrics };
-        let kv = self.calls.clone();
+        let start = CallStart { method, at: Instant::now(), is_timed: self.extensive_metrics };
+        let kv = self.kv_service.clone();
         // Credentials have no effect while authentication is disabled.
         let client = match self.replica.authorizer().is_on() {
-            true => Client::with_name(&head.headers, self.common_name(way).as_ref()),
+            true => Client::with_name(&head.headers, self.common_name(info).as_ref()),
             false => Client::default(),
         };
-        let writer = |client| Writer { client, writes: way.writes.clone() };
+        let writer = |client| Writer { client, writes: info.writes.clone() };
         let call: UnaryCall = match name {
             "Range" => {
                 let range = Message::decode(message).ok()?;
-                Box::pin(async move { response(begun, kv.serve_range(&client, &range).await) })
+                Box::pin(async move { response(start, kv.serve_range(&client, &range).await) })
             }
             "Put" => {
                 let (put, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(begun, kv.serve_put(&writer, put).await) })
+                Box::pin(async move { response(start, kv.serve_put(&writer, put).await) })
             }
             "Txn" => {
                 let (txn, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(begun, kv.serve_txn(&writer, txn).await) })
+                Box::pin(async move { response(start, kv.serve_txn(&writer, txn).await) })
             }
             "DeleteRange" => {
                 let (delete, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(begun, kv.serve_delete(&writer, delete).await) })
+                Box::pin(async move { response(start, kv.serve_delete(&writer, delete).await) })
             }
             _ => return None,
         };
-        way.meter.set_counter(|| &METRICS.clients);
+        info.meter.set_counter(|| &METRICS.clients);
         method.started(api::client_version(&head.headers));
         Some(call)
     }
@@ -91,11 +90,11 @@ impl Services {
     }
 }
 
-fn response<A: Message>(begun: Begun, result: KvResult<A>) -> UnaryResponse {
-    let took = begun.at.elapsed();
-    slow::log_slow_call(begun.method.path(), took);
+fn response<A: Message>(start: CallStart, result: KvResult<A>) -> UnaryResponse {
+    let took = start.at.elapsed();
+    slow::log_slow_call(start.method.path(), took);
     let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
-    begun.method.ended(code, begun.is_timed.then_some(took));
+    start.method.ended(code, start.is_timed.then_some(took));
     let (message, reserved) = match result {
         Ok(response) => response,
         Err(status) => return UnaryResponse::Other(status.into_http()),

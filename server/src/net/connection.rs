@@ -28,7 +28,7 @@ use crate::telemetry::spans::LocalAddress;
 
 /// Serves the requests of connections.
 pub trait ConnectionHandler: Clone + Send + Unpin + 'static {
-    fn serve(&self, request: Request<Incoming>, way: &ConnectionInfo) -> Answer;
+    fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer;
 
     /// Begins a unary gRPC call whose body has arrived completely, at less cost than [`Self::serve`].
     /// Returns None if that has to serve it.
@@ -36,7 +36,7 @@ pub trait ConnectionHandler: Clone + Send + Unpin + 'static {
         &self,
         _head: &RequestHead,
         _body: &[u8],
-        _way: &ConnectionInfo,
+        _info: &ConnectionInfo,
     ) -> Option<UnaryCall> {
         None
     }
@@ -273,7 +273,7 @@ fn log_end(peer: Option<SocketAddr>, error: &(dyn std::error::Error + 'static)) 
 /// Returns the window of a new connection in bytes, and its part of the budget.
 fn claim_window(windows: Option<&'static Budget>) -> (u32, Option<BudgetShare>) {
     let mut claim = windows.map(Budget::claim);
-    let all = limits::H2_CONNECTION_WINDOW;
-    let has_room = claim.as_mut().is_none_or(|claim| claim.resize(all as usize).is_ok());
-    (if has_room { all } else { limits::H2_CONNECTION_WINDOW_MIN }, claim)
+    let window = limits::H2_CONNECTION_WINDOW;
+    let has_room = claim.as_mut().is_none_or(|claim| claim.resize(window as usize).is_ok());
+    (if has_room { window } else { limits::H2_CONNECTION_WINDOW_MIN }, claim)
 }

@@ -82,7 +82,7 @@ impl CompressedBody {
         let Some((header, _)) = self.bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
-        let [is_packed, length @ ..] = *header;
+        let [is_compressed, length @ ..] = *header;
         let length = u32::from_be_bytes(length) as usize;
         if length > self.max {
             let max = self.max;
@@ -93,7 +93,7 @@ impl CompressedBody {
             return Ok(None);
         }
         let mut message = self.bytes.split_to(HEADER_BYTES + length);
-        if is_packed == 0 {
+        if is_compressed == 0 {
             return Ok(Some(message.freeze()));
         }
         message.advance(HEADER_BYTES);
@@ -104,11 +104,11 @@ impl CompressedBody {
         Ok(Some(decompressed))
     }
 
-    fn decompress_message(&self, packed: &[u8]) -> Result<Bytes, Status> {
-        let mut decompressed = Vec::with_capacity(HEADER_BYTES + 2 * packed.len());
+    fn decompress_message(&self, compressed: &[u8]) -> Result<Bytes, Status> {
+        let mut decompressed = Vec::with_capacity(HEADER_BYTES + 2 * compressed.len());
         decompressed.put_bytes(0, HEADER_BYTES);
         // One byte more than `max` is enough to detect a message that is too large.
-        let mut decoder = GzDecoder::new(packed).take(self.max as u64 + 1);
+        let mut decoder = GzDecoder::new(compressed).take(self.max as u64 + 1);
         let failed = |error: io::Error| {
             Status::internal(format!("grpc: failed to decompress the received message: {error}"))
         };
@@ -136,12 +136,12 @@ mod tests {
 
     use super::*;
 
-    fn framed(is_packed: u8, message: &[u8]) -> Vec<u8> {
+    fn framed(is_compressed: u8, message: &[u8]) -> Vec<u8> {
         let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-        [&[is_packed], &length[..], message].concat()
+        [&[is_compressed], &length[..], message].concat()
     }
 
-    fn packed(message: &[u8]) -> Vec<u8> {
+    fn compressed(message: &[u8]) -> Vec<u8> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(message).unwrap();
         framed(1, &encoder.finish().unwrap())
@@ -164,7 +164,8 @@ mod tests {
 
     #[test]
     fn messages_are_decompressed_one_by_one() {
-        let sent = [packed(b"one"), framed(0, b"two"), packed(b""), packed(&[7; 50])].concat();
+        let sent =
+            [compressed(b"one"), framed(0, b"two"), compressed(b""), compressed(&[7; 50])].concat();
         let want = [framed(0, b"one"), framed(0, b"two"), framed(0, b""), framed(0, &[7; 50])];
         assert_eq!(read(sent.clone(), 50), Ok(want.concat()));
         // The client ends the stream in the middle of a message.
@@ -173,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_size_of_decompressed_messages_is_limited() {
-        let bomb = packed(&vec![0; 10 << 20]);
+        let bomb = compressed(&vec![0; 10 << 20]);
         assert!(bomb.len() < 20_000);
         let error = "grpc: received message after decompression larger than max 20000";
         assert_eq!(read(bomb, 20_000), Err(error.to_owned()));

@@ -236,9 +236,9 @@ mod tests {
     #[test]
     fn binding_is_retried_while_the_port_is_in_use() {
         let tries = Cell::new(0);
-        let bind = |wrong: io::ErrorKind| {
+        let bind = |kind: io::ErrorKind| {
             tries.set(tries.get() + 1);
-            if tries.get() < 4 { Err(io::Error::from(wrong)) } else { Ok(()) }
+            if tries.get() < 4 { Err(io::Error::from(kind)) } else { Ok(()) }
         };
         assert!(retry_while_in_use(|| bind(io::ErrorKind::AddrInUse)).is_ok());
         tries.set(0);

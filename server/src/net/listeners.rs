@@ -44,20 +44,18 @@ impl BoundListeners {
     }
 
     pub fn configure(self, config: &Config, tls: &tls::TlsContexts) -> Listeners {
-        let open = |bound: Vec<BoundSocket>,
-                    urls: &[Url],
-                    offers,
-                    tls: &Option<Arc<tls::Acceptor>>| {
-            let config_of = |place: &Url| {
-                let mut here = urls.iter().filter(|url| needs_one_socket(url, place));
-                let is_tls = here.clone().any(Url::is_tls);
-                let may_be_plain = here.any(|url| !url.is_tls());
-                let tls = tls.clone().filter(|_| is_tls);
-                Arc::new(ListenerConfig { protocols: offers, tls, allows_plaintext: may_be_plain })
+        let open =
+            |bound: Vec<BoundSocket>, urls: &[Url], protocols, tls: &Option<Arc<tls::Acceptor>>| {
+                let config_of = |address: &Url| {
+                    let mut same_socket = urls.iter().filter(|url| needs_one_socket(url, address));
+                    let is_tls = same_socket.clone().any(Url::is_tls);
+                    let allows_plaintext = same_socket.any(|url| !url.is_tls());
+                    let tls = tls.clone().filter(|_| is_tls);
+                    Arc::new(ListenerConfig { protocols, tls, allows_plaintext })
+                };
+                let addresses = distinct_addresses(urls);
+                bound.into_iter().zip(addresses.iter().map(config_of)).collect::<Vec<_>>()
             };
-            let places = distinct_addresses(urls);
-            bound.into_iter().zip(places.iter().map(config_of)).collect::<Vec<_>>()
-        };
         let for_clients = match config.http.listen_client_http_urls.is_empty() {
             true => ServedProtocols::All,
             false => ServedProtocols::Grpc,
@@ -77,13 +75,13 @@ impl BoundListeners {
 
 /// Returns each address once: a port may be configured with and without TLS.
 fn distinct_addresses(urls: &[Url]) -> Vec<Url> {
-    let mut places: Vec<Url> = Vec::new();
+    let mut addresses: Vec<Url> = Vec::new();
     for url in urls {
-        if !places.iter().any(|place| needs_one_socket(place, url)) {
-            places.push(url.clone());
+        if !addresses.iter().any(|address| needs_one_socket(address, url)) {
+            addresses.push(url.clone());
         }
     }
-    places
+    addresses
 }
 
 /// True if one socket serves both URLs. Different URLs with port 0 get different ports.
@@ -116,7 +114,7 @@ impl ConnectionDispatcher {
     async fn accept(self, listener: Listener, config: Arc<ListenerConfig>) {
         let Self { runtimes, permits, mut stop } = self;
         let mut next = 0;
-        let next_one = async || {
+        let accept_next = async || {
             // The semaphore is never closed.
             let permit = permits.clone().acquire_owned().await;
             let permit = permit.map_err(std::io::Error::other)?;
@@ -124,7 +122,7 @@ impl ConnectionDispatcher {
         };
         loop {
             let accepted = tokio::select! {
-                accepted = next_one() => accepted,
+                accepted = accept_next() => accepted,
                 () = wait_stopped(&mut stop) => return,
             };
             let (stream, permit) = match accepted {

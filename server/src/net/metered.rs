@@ -21,7 +21,7 @@ pub struct TrafficMeter(Arc<Count>);
 
 struct Count {
     counter: OnceLock<&'static Traffic>,
-    /// Bytes that were counted before `of` was set.
+    /// Bytes that were counted before `counter` was set.
     uncounted: Traffic,
 }
 

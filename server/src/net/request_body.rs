@@ -100,7 +100,7 @@ impl Body for RequestBody {
                 }
                 Poll::Ready(Some(Ok(Frame::data(piece))))
             }
-            RequestBody::Compressed(packed) => packed.poll_frame(cx),
+            RequestBody::Compressed(compressed) => compressed.poll_frame(cx),
             RequestBody::Counted(counted) => {
                 let (body, method, messages) = &mut **counted;
                 let polled = Pin::new(body).poll_frame(cx);
@@ -120,7 +120,7 @@ impl Body for RequestBody {
             RequestBody::Whole(bytes) => bytes.is_none(),
             RequestBody::Messages(..) => false,
             RequestBody::Counted(counted) => counted.0.is_end_stream(),
-            RequestBody::Compressed(packed) => packed.is_end_stream(),
+            RequestBody::Compressed(compressed) => compressed.is_end_stream(),
         }
     }
 }
@@ -195,13 +195,13 @@ where
                 Poll::Ready(Some(Err(Status::from_error(error.into()))))
             }
             Poll::Ready(Some(Ok(frame))) => {
-                let taken = frame.data_ref().map_or(Ok(()), |data| self.take(data));
-                Poll::Ready(Some(taken.map(|()| frame)))
+                let counted = frame.data_ref().map_or(Ok(()), |data| self.count_data(data));
+                Poll::Ready(Some(counted.map(|()| frame)))
             }
         }
     }
 
-    fn take(&mut self, data: &Bytes) -> Result<(), Status> {
+    fn count_data(&mut self, data: &Bytes) -> Result<(), Status> {
         self.is_between_messages = false;
         self.unfinished = match &mut self.messages {
             None => self.unfinished + data.len(),

@@ -151,39 +151,39 @@ fn drop_stalled(timeout: Duration) -> usize {
     let now = now_ms();
     let all: Vec<Arc<BufferedResponse>> =
         lock(&RESPONSES).iter().filter_map(Weak::upgrade).collect();
-    let stalled = |kept: &Arc<BufferedResponse>| {
-        now.saturating_sub(kept.last_read.load(Relaxed)) >= timeout.as_millis() as u64
+    let stalled = |buffered: &Arc<BufferedResponse>| {
+        now.saturating_sub(buffered.last_read.load(Relaxed)) >= timeout.as_millis() as u64
     };
-    let forget = |kept: Arc<BufferedResponse>| {
+    let drop_body = |buffered: Arc<BufferedResponse>| {
         // A locked body is being read.
-        let Ok(mut left) = kept.remaining.try_lock() else { return 0 };
-        let bytes = left.claim.size();
+        let Ok(mut remaining) = buffered.remaining.try_lock() else { return 0 };
+        let bytes = remaining.claim.size();
         if bytes == 0 {
             return 0;
         }
-        let lost = (left.body.take(), std::mem::take(&mut left.data));
+        let lost = (remaining.body.take(), std::mem::take(&mut remaining.data));
         // A reservation can always shrink.
-        let _ = left.claim.resize(0);
-        drop(left);
+        let _ = remaining.claim.resize(0);
+        drop(remaining);
         drop(lost);
         bytes
     };
-    all.into_iter().filter(stalled).map(forget).sum()
+    all.into_iter().filter(stalled).map(drop_body).sum()
 }
 
 impl BufferedBody {
     fn new(body: Body, claim: BudgetShare, kind: MethodKind) -> BufferedBody {
-        let left = Mutex::new(RemainingBody { body: Some(body), data: Bytes::new(), claim });
-        let kept =
-            Arc::new(BufferedResponse { remaining: left, last_read: AtomicU64::new(now_ms()) });
+        let remaining = Mutex::new(RemainingBody { body: Some(body), data: Bytes::new(), claim });
+        let buffered =
+            Arc::new(BufferedResponse { remaining, last_read: AtomicU64::new(now_ms()) });
         let mut all = lock(&RESPONSES);
         if all.len() == all.capacity() && all.len() >= SWEEP_MIN {
-            all.retain(|kept| kept.strong_count() > 0);
+            all.retain(|buffered| buffered.strong_count() > 0);
             let count = all.len();
             all.reserve(count);
         }
-        all.push(Arc::downgrade(&kept));
-        BufferedBody { buffered: kept, kind }
+        all.push(Arc::downgrade(&buffered));
+        BufferedBody { buffered, kind }
     }
 }
 
@@ -203,11 +203,11 @@ impl hyper::body::Body for BufferedBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let BufferedBody { buffered: kept, kind } = &*self;
-        kept.last_read.store(now_ms(), Relaxed);
-        let left = &mut *lock(&kept.remaining);
-        if left.data.is_empty() {
-            let Some(body) = &mut left.body else {
+        let BufferedBody { buffered, kind } = &*self;
+        buffered.last_read.store(now_ms(), Relaxed);
+        let remaining = &mut *lock(&buffered.remaining);
+        if remaining.data.is_empty() {
+            let Some(body) = &mut remaining.body else {
                 let slow =
                     Status::new(dropped_code(*kind), "etcdserver: the response was not read");
                 return Poll::Ready(Some(Err(slow)));
@@ -216,33 +216,33 @@ impl hyper::body::Body for BufferedBody {
                 Some(Ok(frame)) => frame,
                 other => return Poll::Ready(other),
             };
-            left.data = match frame.into_data() {
+            remaining.data = match frame.into_data() {
                 Ok(data) if data.len() <= limits::RESPONSE_CHUNK_BYTES => {
                     // A response with a reservation has a single frame, and the library takes all of it.
-                    let _ = left.claim.resize(0);
+                    let _ = remaining.claim.resize(0);
                     return Poll::Ready(Some(Ok(counted(data))));
                 }
                 Ok(data) => data,
                 Err(frame) => return Poll::Ready(Some(Ok(frame))),
             };
-            let size = left.data.len().max(left.claim.size());
+            let size = remaining.data.len().max(remaining.claim.size());
             if *kind == MethodKind::Unary {
                 // The service has reserved memory for the rows. Their encoding must not make the call fail.
-                force_grow(&mut left.claim, size);
-            } else if let Err(exhausted) = grow(&mut left.claim, size) {
-                left.data = Bytes::new();
-                left.body = None;
+                force_grow(&mut remaining.claim, size);
+            } else if let Err(exhausted) = grow(&mut remaining.claim, size) {
+                remaining.data = Bytes::new();
+                remaining.body = None;
                 let why = Status::from(exhausted);
                 return Poll::Ready(Some(Err(Status::new(dropped_code(*kind), why.message()))));
             }
         }
-        let count = left.data.len().min(limits::RESPONSE_CHUNK_BYTES);
+        let count = remaining.data.len().min(limits::RESPONSE_CHUNK_BYTES);
         // Copied, because a slice would keep the whole response in memory until the client has read it.
-        let piece = Bytes::copy_from_slice(&left.data[..count]);
-        left.data.advance(count);
-        if left.data.is_empty() {
-            left.data = Bytes::new();
-            let _ = left.claim.resize(0);
+        let piece = Bytes::copy_from_slice(&remaining.data[..count]);
+        remaining.data.advance(count);
+        if remaining.data.is_empty() {
+            remaining.data = Bytes::new();
+            let _ = remaining.claim.resize(0);
         }
         Poll::Ready(Some(Ok(counted(piece))))
     }
@@ -250,8 +250,9 @@ impl hyper::body::Body for BufferedBody {
     /// True if nothing is left to send. A call that failed at once then gets a response of headers only,
     /// where clients expect the status.
     fn is_end_stream(&self) -> bool {
-        let left = lock(&self.buffered.remaining);
-        left.data.is_empty() && left.body.as_ref().is_some_and(hyper::body::Body::is_end_stream)
+        let remaining = lock(&self.buffered.remaining);
+        remaining.data.is_empty()
+            && remaining.body.as_ref().is_some_and(hyper::body::Body::is_end_stream)
     }
 }
 
@@ -298,11 +299,11 @@ mod tests {
 
     #[test]
     fn a_chunk_does_not_keep_the_response_in_memory() {
-        let mut answer = unsent(2 * limits::RESPONSE_CHUNK_BYTES);
-        let kept = Arc::downgrade(&answer.buffered);
-        let piece = poll(&mut answer);
-        drop(answer);
-        assert_eq!(kept.strong_count(), 0);
+        let mut body = unsent(2 * limits::RESPONSE_CHUNK_BYTES);
+        let buffered = Arc::downgrade(&body.buffered);
+        let piece = poll(&mut body);
+        drop(body);
+        assert_eq!(buffered.strong_count(), 0);
         drop(piece);
     }
 }

@@ -9,11 +9,11 @@ use crate::limits;
 
 /// The recent writes of one connection. Clones share them.
 #[derive(Clone, Default)]
-pub struct WriteRate(Arc<Mutex<Option<Counted>>>);
+pub struct WriteRate(Arc<Mutex<Option<Excess>>>);
 
 /// Bytes beyond [`limits::BULK_BYTES_PER_SECOND`], as of a time.
 #[derive(Clone, Copy)]
-struct Counted {
+struct Excess {
     bytes: usize,
     at: Instant,
 }
@@ -23,14 +23,14 @@ impl WriteRate {
     /// [`limits::BULK_BYTES_PER_SECOND`].
     pub fn add(&self, bytes: usize, now: Instant) -> bool {
         let rate = limits::BULK_BYTES_PER_SECOND;
-        let mut counted = lock(&self.0);
-        let left = counted.map_or(0, |before| {
-            let paid = now.duration_since(before.at).as_secs_f64() * rate as f64;
-            before.bytes.saturating_sub(paid as usize)
+        let mut excess = lock(&self.0);
+        let remaining = excess.map_or(0, |before| {
+            let allowed = now.duration_since(before.at).as_secs_f64() * rate as f64;
+            before.bytes.saturating_sub(allowed as usize)
         });
         // Bounded, so that a burst does not count for long.
-        *counted = Some(Counted { bytes: (left + bytes).min(4 * rate), at: now });
-        left + bytes > rate
+        *excess = Some(Excess { bytes: (remaining + bytes).min(4 * rate), at: now });
+        remaining + bytes > rate
     }
 }
 

@@ -42,8 +42,8 @@ pub(super) struct DiskStep {
     stream: usize,
     key: usize,
     /// Identifies the watcher: after a cancellation, another one may have its key.
-    spec: Arc<WatchOptions>,
-    read: BoxFuture<'static, Result<Result<Reached, Failure>, JoinError>>,
+    options: Arc<WatchOptions>,
+    read: BoxFuture<'static, Result<Result<StepResult, Failure>, JoinError>>,
 }
 
 impl Lane {
@@ -52,23 +52,23 @@ impl Lane {
         let (key, read, batch_bytes) = {
             let mut state = self.state();
             let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
-            let Watcher { spec, batch, follows_ring, .. } = &state.watchers[key];
-            let (spec, follows_ring, room) = (spec.clone(), *follows_ring, state.room(batch));
+            let Watcher { options, batch, follows_ring, .. } = &state.watchers[key];
+            let (options, follows_ring, room) = (options.clone(), *follows_ring, state.room(batch));
             (
                 key,
-                StepRead { next, spec, follows_ring, room, blocking: Blocking::Forbidden },
+                StepRead { next, options, follows_ring, room, blocking: Blocking::Forbidden },
                 batch.bytes,
             )
         };
         match read.run(&self.hub) {
             Err(Failure::WouldBlock) => {
-                self.state().set_reading(stream, batch_bytes + read.room.bytes);
-                let (hub, spec) = (self.hub.clone(), read.spec.clone());
+                self.state().set_reading_bytes(stream, batch_bytes + read.room.bytes);
+                let (hub, options) = (self.hub.clone(), read.options.clone());
                 let threads =
                     if read.follows_ring { &hub.ring_threads } else { &hub.history_threads };
                 let read = StepRead { blocking: Blocking::Allowed, ..read };
                 let read = Box::pin(threads.clone().run(move || read.run(&hub)));
-                Step::NeedsDisk(DiskStep { stream, key, spec, read })
+                Step::NeedsDisk(DiskStep { stream, key, options, read })
             }
             read => self.state().caught_up_to(key, read),
         }
@@ -77,9 +77,10 @@ impl Lane {
     /// Returns the result of a step on another thread. The step ends at once if its watcher is canceled.
     pub(super) fn poll_disk_step(&self, step: &mut DiskStep, cx: &mut Context<'_>) -> Poll<Step> {
         let mut state = self.state();
-        let watcher = state.watchers.get(step.key).filter(|it| Arc::ptr_eq(&it.spec, &step.spec));
+        let watcher =
+            state.watchers.get(step.key).filter(|it| Arc::ptr_eq(&it.options, &step.options));
         let read = if watcher.is_some() { Some(ready!(step.read.as_mut().poll(cx))) } else { None };
-        state.set_reading(step.stream, 0);
+        state.set_reading_bytes(step.stream, 0);
         Poll::Ready(match read {
             Some(Ok(read)) => state.caught_up_to(step.key, read),
             // The runtime stops.
@@ -119,7 +120,7 @@ impl From<Fatal> for Failure {
 
 /// End of a step: `batch` has the wanted events before `next`. `published` is the newest published
 /// revision.
-struct Reached {
+struct StepResult {
     batch: Batch,
     next: i64,
     published: i64,
@@ -128,14 +129,14 @@ struct Reached {
 /// The read of one step: the wanted events from revision `next` on.
 struct StepRead {
     next: i64,
-    spec: Arc<WatchOptions>,
+    options: Arc<WatchOptions>,
     follows_ring: bool,
     room: HistoryLimits,
     blocking: Blocking,
 }
 
 impl StepRead {
-    fn run(&self, hub: &Hub) -> Result<Reached, Failure> {
+    fn run(&self, hub: &Hub) -> Result<StepResult, Failure> {
         let source = &*hub.source;
         let runs_since = |revision| {
             let ring = hub.ring();
@@ -152,10 +153,10 @@ impl StepRead {
         // Revisions that changed other keys are skipped. The store has all that was published before
         // it is asked.
         let published = hub.ring().last();
-        let changed = source.next_change(self.next, self.spec.span.keys())?;
+        let changed = source.next_change(self.next, self.options.span.keys())?;
         if changed > published {
             let next = self.next.max(published + 1);
-            return Ok(Reached { batch: Batch::default(), next, published });
+            return Ok(StepResult { batch: Batch::default(), next, published });
         }
         match runs_since(changed) {
             (Some(runs), published) => self.read_runs(source, &runs, changed, published),
@@ -169,11 +170,11 @@ impl StepRead {
         runs: &[(usize, Run)],
         from: i64,
         published: i64,
-    ) -> Result<Reached, Failure> {
+    ) -> Result<StepResult, Failure> {
         let revisions = runs.iter().flat_map(|(_, run)| run.iter());
         let end = revisions.clone().next_back().map_or(from, |last| last.main + 1);
         let (batch, rest) = self.collect(source, revisions.filter(|it| it.main >= from))?;
-        Ok(Reached { batch, next: rest.unwrap_or(end), published })
+        Ok(StepResult { batch, next: rest.unwrap_or(end), published })
     }
 
     fn read_history(
@@ -181,14 +182,14 @@ impl StepRead {
         source: &dyn HistorySource,
         from: i64,
         published: i64,
-    ) -> Result<Reached, Failure> {
-        let history = source.history(from, self.room, self.spec.span.keys(), self.blocking)?;
+    ) -> Result<StepResult, Failure> {
+        let history = source.history(from, self.room, self.options.span.keys(), self.blocking)?;
         let history = history.ok_or(Failure::WouldBlock)?;
         let skipped = usize::from(injected(Bug::SkipsRevisionCatchingUp));
         // What is not published yet will come through the ring.
         let revisions = history.events.iter().skip(skipped).filter(|it| it.main <= published);
         let (batch, rest) = self.collect(source, revisions)?;
-        Ok(Reached { batch, next: rest.unwrap_or(history.next.min(published + 1)), published })
+        Ok(StepResult { batch, next: rest.unwrap_or(history.next.min(published + 1)), published })
     }
 
     /// Returns the wanted events of these revisions, and the first revision for which there is no room.
@@ -213,9 +214,9 @@ impl StepRead {
         revision: &RevisionEvents,
         batch: &mut Batch,
     ) -> Result<(), Failure> {
-        let WatchOptions { span, prev_kv, .. } = &*self.spec;
+        let WatchOptions { span, prev_kv, .. } = &*self.options;
         for change in &revision.events {
-            if !self.spec.wants(change.kind) || !span.contains(change.key()) {
+            if !self.options.wants(change.kind) || !span.contains(change.key()) {
                 continue;
             }
             let read = || read_previous(source, revision.main, change, self.blocking);
@@ -232,9 +233,9 @@ impl StepRead {
 
 impl LaneState {
     /// Sets the bytes of a stream's step on another thread, which count towards those that the lane holds.
-    fn set_reading(&mut self, stream: usize, bytes: usize) {
-        let before = std::mem::replace(&mut self.streams[stream].reading, bytes);
-        self.held = self.held + bytes - before;
+    fn set_reading_bytes(&mut self, stream: usize, bytes: usize) {
+        let before = std::mem::replace(&mut self.streams[stream].reading_bytes, bytes);
+        self.held_bytes = self.held_bytes + bytes - before;
     }
 
     /// Limits for what one step may add to a batch.
@@ -251,7 +252,7 @@ impl LaneState {
     }
 
     fn batch_bytes(&self) -> usize {
-        self.hub.limits.within_lane(self.hub.limits.batch_bytes, self.held)
+        self.hub.limits.within_lane(self.hub.limits.batch_bytes, self.held_bytes)
     }
 
     /// Removes the first lagging watcher without responses in the queue from the list, and returns
@@ -259,7 +260,7 @@ impl LaneState {
     fn next_lagging(&mut self, stream: usize) -> Option<(usize, i64)> {
         let stream = &mut self.streams[stream];
         for (at, key) in stream.lagging.iter().copied().enumerate() {
-            match self.watchers[key].place {
+            match self.watchers[key].position {
                 Position::Lagging { next, after } if stream.passed(after) => {
                     stream.lagging.remove(at);
                     return Some((key, next));
@@ -272,9 +273,9 @@ impl LaneState {
 
     /// Stores the result of a step. Sends the batch if it is complete, or if the watcher has caught
     /// up.
-    fn caught_up_to(&mut self, key: usize, read: Result<Reached, Failure>) -> Step {
-        let reached = match read {
-            Ok(reached) => reached,
+    fn caught_up_to(&mut self, key: usize, read: Result<StepResult, Failure>) -> Step {
+        let result = match read {
+            Ok(result) => result,
             Err(Failure::Compacted) => return Step::Response(self.cancel_compacted(key)),
             Err(Failure::WouldBlock) => unreachable!("such a step is repeated on another thread"),
             Err(Failure::Fatal(fatal)) => {
@@ -283,25 +284,22 @@ impl LaneState {
                 return Step::Idle;
             }
         };
-        let caught_up = reached.next > reached.published;
+        let caught_up = result.next > result.published;
         let mut batch = std::mem::take(&mut self.watchers[key].batch);
-        batch.append(reached.batch);
+        batch.append(result.batch);
         let complete = self.is_complete(&batch);
         let watcher = &mut self.watchers[key];
-        let Position::Lagging { next, after } = &mut watcher.place else {
+        let Position::Lagging { next, after } = &mut watcher.position else {
             unreachable!("only the stream that catches up moves a lagging watcher");
         };
-        assert!(reached.next > *next || caught_up, "a step through history goes forward");
-        *next = reached.next;
+        assert!(result.next > *next || caught_up, "a step through history goes forward");
+        *next = result.next;
         *after = 0;
-        let (id, stream, fragment) = (watcher.id, watcher.stream, watcher.spec.fragment);
+        let (id, stream, fragment) = (watcher.id, watcher.stream, watcher.options.fragment);
         let lagging = &mut self.streams[stream].lagging;
         if caught_up {
             self.signal.lagging.fetch_sub(1, Ordering::Relaxed);
-            self.set_position(
-                key,
-                reached.next - i64::from(injected(Bug::RepeatsRevisionCaughtUp)),
-            );
+            self.set_position(key, result.next - i64::from(injected(Bug::RepeatsRevisionCaughtUp)));
         } else if complete {
             lagging.push_back(key);
         } else {
@@ -315,8 +313,8 @@ impl LaneState {
         }
         self.watchers[key].had_events = true;
         self.signal.events.fetch_add(batch.events.len(), Ordering::Relaxed);
-        let outgoing = Outgoing::events(reached.published, id, batch, fragment);
-        self.held += self.streams[stream].send(&outgoing);
+        let outgoing = Outgoing::events(result.published, id, batch, fragment);
+        self.held_bytes += self.streams[stream].send(&outgoing);
         Step::Response(outgoing)
     }
 

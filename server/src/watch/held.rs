@@ -25,9 +25,9 @@ impl HeldRuns {
 
     /// Sets the run of a revision, if that is reserved.
     pub(super) fn fill(&mut self, revision: i64, run: (usize, Run)) {
-        let is_its_place = |held: &&mut Held| matches!(held, Held::Reserved(it) if *it == revision);
-        if let Some(place) = self.0.iter_mut().find(is_its_place) {
-            *place = Held::Ready(run);
+        let is_reserved = |held: &&mut Held| matches!(held, Held::Reserved(it) if *it == revision);
+        if let Some(entry) = self.0.iter_mut().find(is_reserved) {
+            *entry = Held::Ready(run);
         }
     }
 

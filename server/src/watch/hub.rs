@@ -63,10 +63,10 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the limit for one stream while its lane holds `held` bytes. `bytes_max` is the limit
+    /// Returns the limit for one stream while its lane holds `held_bytes`. `bytes_max` is the limit
     /// in a lane that is not crowded.
-    pub(super) fn within_lane(&self, bytes_max: usize, held: usize) -> usize {
-        if held < self.lane_bytes { bytes_max } else { bytes_max.min(self.crowded_bytes) }
+    pub(super) fn within_lane(&self, bytes_max: usize, held_bytes: usize) -> usize {
+        if held_bytes < self.lane_bytes { bytes_max } else { bytes_max.min(self.crowded_bytes) }
     }
 }
 

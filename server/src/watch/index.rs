@@ -76,7 +76,7 @@ impl Index {
     }
 
     /// Calls `visit` once with each watcher that wants `key`.
-    pub(super) fn wanting(&self, key: &[u8], mut visit: impl FnMut(usize)) {
+    pub(super) fn for_each_watcher(&self, key: &[u8], mut visit: impl FnMut(usize)) {
         if let Some(watchers) = self.keys.get(key) {
             watchers.iter().copied().for_each(&mut visit);
         }
@@ -136,9 +136,9 @@ impl Default for Root {
 struct Node {
     start: Bytes,
     end: End,
-    members: BTreeSet<usize>,
+    watchers: BTreeSet<usize>,
     /// The greatest end in the subtree.
-    latest: End,
+    max_end: End,
     /// Random, which keeps the tree flat. A parent's priority is at least its children's.
     priority: u32,
     left: usize,
@@ -152,16 +152,16 @@ impl Node {
 }
 
 impl IntervalTree {
-    fn insert(&mut self, start: Bytes, end: End, member: usize) {
+    fn insert(&mut self, start: Bytes, end: End, watcher: usize) {
         if let Some(found) = self.find(&start, &end) {
-            self.nodes[found].members.insert(member);
+            self.nodes[found].watchers.insert(watcher);
             return;
         }
         let node = self.nodes.insert(Node {
             start,
-            latest: end.clone(),
+            max_end: end.clone(),
             end,
-            members: BTreeSet::from([member]),
+            watchers: BTreeSet::from([watcher]),
             priority: rand::random(),
             left: NIL,
             right: NIL,
@@ -169,16 +169,16 @@ impl IntervalTree {
         self.root = Root(self.insert_below(self.root.0, node));
     }
 
-    fn remove(&mut self, start: &[u8], end: &End, member: usize) {
+    fn remove(&mut self, start: &[u8], end: &End, watcher: usize) {
         let Some(found) = self.find(start, end) else { return };
-        let members = &mut self.nodes[found].members;
-        members.remove(&member);
-        if members.is_empty() {
+        let watchers = &mut self.nodes[found].watchers;
+        watchers.remove(&watcher);
+        if watchers.is_empty() {
             self.root = Root(self.remove_below(self.root.0, start, end));
         }
     }
 
-    /// Calls `visit` with every member of every range that contains `key`.
+    /// Calls `visit` with every watcher of every range that contains `key`.
     fn containing(&self, key: &[u8], visit: &mut impl FnMut(usize)) {
         self.containing_below(self.root.0, key, visit);
     }
@@ -189,7 +189,7 @@ impl IntervalTree {
 
     fn containing_below(&self, at: usize, key: &[u8], visit: &mut impl FnMut(usize)) {
         let Some(node) = self.nodes.get(at) else { return };
-        if !node.latest.is_after(key) {
+        if !node.max_end.is_after(key) {
             return;
         }
         self.containing_below(node.left, key, visit);
@@ -197,7 +197,7 @@ impl IntervalTree {
             return;
         }
         if node.end.is_after(key) {
-            node.members.iter().copied().for_each(&mut *visit);
+            node.watchers.iter().copied().for_each(&mut *visit);
         }
         self.containing_below(node.right, key, visit);
     }
@@ -300,12 +300,12 @@ impl IntervalTree {
         self.nodes[b].order(&self.nodes[a].start, &self.nodes[a].end)
     }
 
-    /// Recomputes `latest` from the node and its children.
+    /// Recomputes `max_end` from the node and its children.
     fn refresh(&mut self, at: usize) {
         let node = &self.nodes[at];
         let below = [node.left, node.right].into_iter().filter_map(|child| self.nodes.get(child));
-        let latest = below.map(|child| &child.latest).fold(&node.end, std::cmp::max).clone();
-        self.nodes[at].latest = latest;
+        let max_end = below.map(|child| &child.max_end).fold(&node.end, std::cmp::max).clone();
+        self.nodes[at].max_end = max_end;
     }
 }
 
@@ -374,13 +374,13 @@ mod tests {
             }
             for key in keys {
                 let mut found = Vec::new();
-                index.wanting(key.as_bytes(), |watcher| found.push(watcher));
+                index.for_each_watcher(key.as_bytes(), |watcher| found.push(watcher));
                 found.sort_unstable();
                 let wanted = model.iter().filter(|(_, span)| span.contains(key.as_bytes()));
                 prop_assert_eq!(found, wanted.map(|(watcher, _)| *watcher).collect::<Vec<_>>());
             }
             index.clear();
-            index.wanting(b"a", |_| panic!("nothing is left"));
+            index.for_each_watcher(b"a", |_| panic!("nothing is left"));
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct LaneState {
     pub(super) streams: Slab<Stream>,
     /// Bytes in the queues of all streams, of responses that were taken from them and are not yet sent,
     /// and of the steps on other threads.
-    pub(super) held: usize,
+    pub(super) held_bytes: usize,
     /// Synced watchers whose batch is not empty. Only while a run is matched.
     watchers_with_batch: Vec<usize>,
     pub(super) closed: bool,
@@ -53,7 +53,7 @@ impl Lane {
             cursor: 0,
             watchers: Slab::new(),
             streams: Slab::new(),
-            held: 0,
+            held_bytes: 0,
             watchers_with_batch: Vec::new(),
             closed: false,
         });
@@ -118,32 +118,32 @@ impl LaneState {
             }
             // Sent after each run: a client that waits for one write before it makes the next gets
             // two responses.
-            self.send_touched();
+            self.queue_batches();
         }
         self.cursor < last
     }
 
     /// Adds a run's events to the batches of the synced watchers that want them.
     fn match_run(&mut self, run: &Run, source: &dyn HistorySource) -> Result<(), Fatal> {
-        let Self { index, watchers, watchers_with_batch: touched, cursor, .. } = self;
+        let Self { index, watchers, watchers_with_batch, cursor, .. } = self;
         for revision in run.iter().filter(|revision| revision.main > *cursor) {
             for change in &revision.events {
                 // Read for the first watcher that wants it.
                 let mut previous = None;
-                index.wanting(change.key(), |key| {
+                index.for_each_watcher(change.key(), |key| {
                     let watcher = &mut watchers[key];
-                    let Position::Synced { from } = watcher.place else {
+                    let Position::Synced { from } = watcher.position else {
                         unreachable!("the index holds synced watchers only");
                     };
-                    let Watcher { spec, batch, .. } = watcher;
-                    if revision.main < from || !spec.wants(change.kind) || batch.needs_disk {
+                    let Watcher { options, batch, .. } = watcher;
+                    if revision.main < from || !options.wants(change.kind) || batch.needs_disk {
                         return;
                     }
                     if batch.events.is_empty() {
-                        touched.push(key);
+                        watchers_with_batch.push(key);
                     }
                     let read = || read_previous(source, revision.main, change, Blocking::Forbidden);
-                    let previous = spec.prev_kv.then(|| &*previous.get_or_insert_with(read));
+                    let previous = options.prev_kv.then(|| &*previous.get_or_insert_with(read));
                     batch.needs_disk = matches!(previous, Some(Ok(RowRead::WouldBlock)));
                     let prev_kv = match previous {
                         Some(Ok(RowRead::Found(row))) => Some(row.clone()),
@@ -160,42 +160,42 @@ impl LaneState {
 
     /// Queues the batches of synced watchers. A watcher becomes lagging if its stream has a full queue,
     /// or if a previous value is on the disk.
-    fn send_touched(&mut self) {
+    fn queue_batches(&mut self) {
         for key in std::mem::take(&mut self.watchers_with_batch) {
             let watcher = &mut self.watchers[key];
             let batch = std::mem::take(&mut watcher.batch);
             let stream = &mut self.streams[watcher.stream];
-            if batch.needs_disk || stream.is_full(&self.hub.limits, self.held) {
+            if batch.needs_disk || stream.is_full(&self.hub.limits, self.held_bytes) {
                 let after = stream.mark();
                 stream.lagging.push_back(key);
                 stream.wake();
-                watcher.place = Position::Lagging { next: batch.first, after };
+                watcher.position = Position::Lagging { next: batch.first, after };
                 watcher.follows_ring = batch.needs_disk;
-                self.index.remove(&watcher.spec.span, key);
+                self.index.remove(&watcher.options.span, key);
                 self.signal.lagging.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             watcher.had_events = true;
             self.signal.events.fetch_add(batch.events.len(), Ordering::Relaxed);
-            let (id, fragment) = (watcher.id, watcher.spec.fragment);
-            self.held += stream.push(Outgoing::events(batch.last, id, batch, fragment));
+            let (id, fragment) = (watcher.id, watcher.options.fragment);
+            self.held_bytes += stream.push(Outgoing::events(batch.last, id, batch, fragment));
         }
-        self.listen();
+        self.update_listening();
     }
 
     /// Makes all synced watchers lagging.
     fn fall_behind(&mut self) {
         for (key, watcher) in &mut self.watchers {
-            let Position::Synced { from } = watcher.place else { continue };
+            let Position::Synced { from } = watcher.position else { continue };
             let stream = &mut self.streams[watcher.stream];
             let (next, after) = (from.max(self.cursor + 1), stream.mark());
-            watcher.place = Position::Lagging { next, after };
+            watcher.position = Position::Lagging { next, after };
             stream.lagging.push_back(key);
             stream.wake();
             self.signal.lagging.fetch_add(1, Ordering::Relaxed);
         }
         self.index.clear();
-        self.listen();
+        self.update_listening();
     }
 
     /// Makes a watcher that has everything before `next` synced or lagging.
@@ -208,31 +208,31 @@ impl LaneState {
         let watcher = &mut self.watchers[key];
         let stream = &mut self.streams[watcher.stream];
         if next > self.cursor {
-            watcher.place = Position::Synced { from: next };
+            watcher.position = Position::Synced { from: next };
             watcher.follows_ring = false;
-            self.index.insert(&watcher.spec.span, key);
+            self.index.insert(&watcher.options.span, key);
         } else {
-            watcher.place = Position::Lagging { next, after: stream.mark() };
+            watcher.position = Position::Lagging { next, after: stream.mark() };
             stream.lagging.push_back(key);
             stream.wake();
             self.signal.lagging.fetch_add(1, Ordering::Relaxed);
         }
-        self.listen();
+        self.update_listening();
     }
 
     /// Removes a watcher. What is queued for it stays queued.
     pub(super) fn remove_watcher(&mut self, key: usize) -> Watcher {
         let watcher = self.watchers.remove(key);
         self.signal.watchers.fetch_sub(1, Ordering::Relaxed);
-        match watcher.place {
-            Position::Synced { .. } => self.index.remove(&watcher.spec.span, key),
+        match watcher.position {
+            Position::Synced { .. } => self.index.remove(&watcher.options.span, key),
             Position::Lagging { .. } => {
                 self.streams[watcher.stream].lagging.retain(|other| *other != key);
                 self.signal.lagging.fetch_sub(1, Ordering::Relaxed);
             }
         }
         self.streams[watcher.stream].watchers.remove(&watcher.id);
-        self.listen();
+        self.update_listening();
         watcher
     }
 
@@ -243,17 +243,17 @@ impl LaneState {
         for key in self.streams[stream].watchers.values().copied().collect::<Vec<_>>() {
             self.remove_watcher(key);
         }
-        self.held -= self.streams.remove(stream).held();
+        self.held_bytes -= self.streams.remove(stream).held_bytes();
         self.signal.streams.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Releases the bytes of the last response of a stream. The connection has sent it, or it would
     /// not ask for another one.
     pub(super) fn sent(&mut self, stream: usize) {
-        self.held -= self.streams[stream].sent();
+        self.held_bytes -= self.streams[stream].sent();
     }
 
-    fn listen(&self) {
+    fn update_listening(&self) {
         self.signal.listening.store(!self.index.is_empty(), Ordering::SeqCst);
     }
 

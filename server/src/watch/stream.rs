@@ -196,7 +196,7 @@ pub(super) struct Stream {
     /// True if a request for the progress waits for lagging watchers or for room in the queue.
     pub(super) progress_requested: bool,
     /// Bytes that the watcher's batch may have after the step on another thread.
-    pub(super) reading: usize,
+    pub(super) reading_bytes: usize,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,
     /// Bytes of the response that was taken last. Until the next one is polled, it waits for the
@@ -211,11 +211,11 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// True if there is no room for another response. `held` is the number of bytes that the lane
+    /// True if there is no room for another response. `held_bytes` is the number of bytes that the lane
     /// holds.
-    pub(super) fn is_full(&self, limits: &Limits, held: usize) -> bool {
+    pub(super) fn is_full(&self, limits: &Limits, held_bytes: usize) -> bool {
         self.queue.len() >= limits.queue_responses
-            || self.queue_bytes >= limits.within_lane(limits.queue_bytes, held)
+            || self.queue_bytes >= limits.within_lane(limits.queue_bytes, held_bytes)
     }
 
     /// Queues a response. Returns the bytes that it adds to what the lane holds.
@@ -228,8 +228,8 @@ impl Stream {
     }
 
     /// Bytes that this stream adds to what the lane holds.
-    pub(super) fn held(&self) -> usize {
-        self.queue_bytes + self.sending + self.reading
+    pub(super) fn held_bytes(&self) -> usize {
+        self.queue_bytes + self.sending + self.reading_bytes
     }
 
     /// Records a response that is sent without having been in the queue. Returns its bytes.

@@ -56,20 +56,20 @@ impl LaneState {
             _ if start < 0 => Err(NEGATIVE_START),
             None => Err(EMPTY_RANGE),
             Some(_) if room.is_err() => Err(TOO_MANY_REQUESTS),
-            Some(spec) => match self.choose_id(stream, wanted_id) {
+            Some(options) => match self.choose_id(stream, wanted_id) {
                 None => Err(DUPLICATE_ID),
-                Some(id) => Ok((id, spec)),
+                Some(id) => Ok((id, options)),
             },
         };
         let outcome = created.as_ref().map(|(id, _)| *id).map_err(|reason| *reason);
-        self.answer_create(stream, current, outcome);
+        self.respond_to_create(stream, current, outcome);
 
-        let Ok((id, spec)) = created else { return };
+        let Ok((id, options)) = created else { return };
         let key = self.watchers.insert(Watcher {
             stream,
             id,
-            spec: Arc::new(spec),
-            place: Position::Synced { from: 0 },
+            options: Arc::new(options),
+            position: Position::Synced { from: 0 },
             batch: Batch::default(),
             follows_ring: false,
             had_events: false,
@@ -83,11 +83,11 @@ impl LaneState {
     pub(super) fn refuse(&mut self, stream: usize, reason: &str) {
         self.drain();
         let current = self.hub.source.revision();
-        self.answer_create(stream, current, Err(reason));
+        self.respond_to_create(stream, current, Err(reason));
     }
 
     /// Responds with the ID of the new watcher, or with the reason why there is none.
-    fn answer_create(&mut self, stream: usize, revision: i64, created: Result<i64, &str>) {
+    fn respond_to_create(&mut self, stream: usize, revision: i64, created: Result<i64, &str>) {
         let response = WatchResponse {
             watch_id: created.unwrap_or(NO_WATCHER),
             created: true,
@@ -129,7 +129,7 @@ impl LaneState {
         self.drain();
         let mut watchers = self.streams[stream].watchers.values().peekable();
         let is_lagging =
-            |key: &usize| matches!(self.watchers[*key].place, Position::Lagging { .. });
+            |key: &usize| matches!(self.watchers[*key].position, Position::Lagging { .. });
         let must_wait = watchers.clone().any(is_lagging) || self.is_full(stream);
         if watchers.peek().is_some() && watchers.all(|key| self.is_current(*key)) {
             self.push_progress(stream, NO_WATCHER);
@@ -146,7 +146,7 @@ impl LaneState {
     }
 
     pub(super) fn is_full(&self, stream: usize) -> bool {
-        self.streams[stream].is_full(&self.hub.limits, self.held)
+        self.streams[stream].is_full(&self.hub.limits, self.held_bytes)
     }
 
     /// Sends the revision to the watchers of a stream that asked for progress and had no events
@@ -155,7 +155,7 @@ impl LaneState {
         self.drain();
         for key in self.streams[stream].watchers.values().copied().collect::<Vec<_>>() {
             let busy = std::mem::replace(&mut self.watchers[key].had_events, false);
-            if self.watchers[key].spec.progress && !busy && self.is_current(key) {
+            if self.watchers[key].options.progress && !busy && self.is_current(key) {
                 self.push_progress(stream, self.watchers[key].id);
             }
         }
@@ -165,8 +165,8 @@ impl LaneState {
     /// requested start revision or, without one, the revision in the answer to its creation.
     fn is_current(&self, key: usize) -> bool {
         let watcher = &self.watchers[key];
-        let Position::Synced { from } = watcher.place else { return false };
-        from <= self.cursor + 1 && watcher.spec.start <= self.cursor
+        let Position::Synced { from } = watcher.position else { return false };
+        from <= self.cursor + 1 && watcher.options.start <= self.cursor
     }
 
     /// Queues the cursor's revision behind all events up to it: they are in the queue already, or
@@ -180,7 +180,7 @@ impl LaneState {
     }
 
     fn push(&mut self, stream: usize, outgoing: Outgoing) {
-        self.held += self.streams[stream].push(outgoing);
+        self.held_bytes += self.streams[stream].push(outgoing);
     }
 }
 
@@ -229,8 +229,8 @@ pub fn bytes_of(request: &WatchCreateRequest) -> usize {
 pub(super) struct Watcher {
     pub(super) stream: usize,
     pub(super) id: i64,
-    pub(super) spec: Arc<WatchOptions>,
-    pub(super) place: Position,
+    pub(super) options: Arc<WatchOptions>,
+    pub(super) position: Position,
     pub(super) batch: Batch,
     /// True if it lags because of a previous value on the disk. It is treated as a synced watcher as far
     /// as possible: it reads the ring even below a compaction, and does not wait behind reads of history.

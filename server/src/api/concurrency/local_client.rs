@@ -1,7 +1,6 @@
 //! Calls other services of the same runtime on behalf of a client.
 
 use std::sync::Arc;
-use std::task::ready;
 
 use proto::etcdserverpb::kv_server::Kv as _;
 use proto::etcdserverpb::lease_server::Lease as _;
@@ -50,19 +49,19 @@ impl LocalClient {
     }
 
     pub(super) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        let answer = self.kv.txn(self.request(txn)).await;
-        answer.map(tonic::Response::into_inner).map_err(without_code)
+        let result = self.kv.txn(self.request(txn)).await;
+        result.map(tonic::Response::into_inner).map_err(without_code)
     }
 
     pub(super) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        let answer = self.kv.range(self.request(range)).await;
-        answer.map(tonic::Response::into_inner).map_err(without_code)
+        let result = self.kv.range(self.request(range)).await;
+        result.map(tonic::Response::into_inner).map_err(without_code)
     }
 
     pub(super) async fn delete(&self, key: Vec<u8>) -> Result<DeleteRangeResponse, Status> {
         let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let answer = self.kv.delete_range(self.request(request)).await;
-        answer.map(tonic::Response::into_inner).map_err(without_code)
+        let result = self.kv.delete_range(self.request(request)).await;
+        result.map(tonic::Response::into_inner).map_err(without_code)
     }
 
     /// Returns the client's lease, or grants a new one if it has none.
@@ -98,9 +97,7 @@ impl LocalWatch {
     pub(super) async fn next(&mut self) -> Result<(ResponseHeader, WatchResponse), Status> {
         loop {
             let subscription = &mut self.subscription;
-            let outgoing = std::future::poll_fn(|context| {
-                std::task::Poll::Ready(ready!(subscription.poll_response(context)))
-            });
+            let outgoing = std::future::poll_fn(|context| subscription.poll_response(context));
             let Some(outgoing) = outgoing.await else {
                 return Err(without_code(status::unavailable(Unavailable::Stopped)));
             };

@@ -40,8 +40,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    pub fn new(caller: LocalClient) -> Self {
-        Self { client: caller }
+    pub fn new(client: LocalClient) -> Self {
+        Self { client }
     }
 }
 
@@ -49,8 +49,8 @@ impl Lock {
 impl lock_server::Lock for Lock {
     /// Responds when the client holds the lock. Another call with the same lease holds the same lock.
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let (caller, LockRequest { name, lease }) = self.client.for_request(request);
-        let lease = caller.lease_or_new(lease).await?;
+        let (client, LockRequest { name, lease }) = self.client.for_request(request);
+        let lease = client.lease_or_new(lease).await?;
         let prefix = queue::prefix(&name);
         let key = queue::key_of(&prefix, lease);
         let (own, holder) =
@@ -60,7 +60,7 @@ impl lock_server::Lock for Lock {
             [queue::put(&key, b"", lease), holder.clone()],
             [own, holder],
         );
-        let joined = caller.txn(join).await?;
+        let joined = client.txn(join).await?;
         let created = match joined.succeeded {
             true => queue::revision(&joined),
             false => queue::read_at(&joined, 0).map_or(0, |own| own.create_revision),
@@ -70,22 +70,22 @@ impl lock_server::Lock for Lock {
             return Ok(Response::new(LockResponse { header: joined.header, key }));
         }
 
-        let place = WaiterKeyGuard::new(&caller, &key, None);
-        let held = async {
-            queue::wait_turn(&caller, &prefix, created).await?;
-            caller.range(queue::get(&key)).await
+        let guard = WaiterKeyGuard::new(&client, &key, None);
+        let acquired = async {
+            queue::wait_turn(&client, &prefix, created).await?;
+            client.range(queue::get(&key)).await
         };
-        match held.await {
+        match acquired.await {
             Ok(range) if range.kvs.is_empty() => {
-                place.keep();
+                guard.keep();
                 Err(Status::unknown("mutex: session is expired"))
             }
             Ok(range) => {
-                place.keep();
+                guard.keep();
                 Ok(Response::new(LockResponse { header: range.header, key }))
             }
             Err(status) => {
-                place.leave().await;
+                guard.leave().await;
                 Err(status)
             }
         }
@@ -95,8 +95,8 @@ impl lock_server::Lock for Lock {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let (caller, UnlockRequest { key }) = self.client.for_request(request);
-        let header = caller.delete(key).await?.header;
+        let (client, UnlockRequest { key }) = self.client.for_request(request);
+        let header = client.delete(key).await?.header;
         Ok(Response::new(UnlockResponse { header }))
     }
 }
@@ -108,12 +108,12 @@ pub struct Election {
 }
 
 impl Election {
-    pub fn new(caller: LocalClient, stop: watch::Receiver<bool>) -> Self {
-        Self { client: caller, stop }
+    pub fn new(client: LocalClient, stop: watch::Receiver<bool>) -> Self {
+        Self { client, stop }
     }
 }
 
-type Observed = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
+type LeaderStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl election_server::Election for Election {
@@ -122,8 +122,8 @@ impl election_server::Election for Election {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let (caller, CampaignRequest { name, lease, value }) = self.client.for_request(request);
-        let lease = caller.lease_or_new(lease).await?;
+        let (client, CampaignRequest { name, lease, value }) = self.client.for_request(request);
+        let lease = client.lease_or_new(lease).await?;
         let prefix = queue::prefix(&name);
         let key = queue::key_of(&prefix, lease);
         let join = queue::txn(
@@ -131,27 +131,27 @@ impl election_server::Election for Election {
             [queue::put(&key, &value, lease)],
             [Op::RequestRange(queue::get(&key))],
         );
-        let joined = caller.txn(join).await?;
+        let joined = client.txn(join).await?;
         let header = joined.header;
         let mut leader = LeaderKey { name, key, rev: queue::revision(&joined), lease };
         if let Some(own) = queue::read_at(&joined, 0) {
             leader.rev = own.create_revision;
             if own.value != value {
-                let place = WaiterKeyGuard::new(&caller, &leader.key, Some(leader.rev));
-                match proclaim(&caller, &leader, &value).await {
-                    Ok(_) => place.keep(),
+                let guard = WaiterKeyGuard::new(&client, &leader.key, Some(leader.rev));
+                match proclaim(&client, &leader, &value).await {
+                    Ok(_) => guard.keep(),
                     Err(status) => {
-                        place.leave().await;
+                        guard.leave().await;
                         return Err(status);
                     }
                 }
             }
         }
-        let place = WaiterKeyGuard::new(&caller, &leader.key, Some(leader.rev));
-        let turn = queue::wait_turn(&caller, &prefix, leader.rev).await;
+        let guard = WaiterKeyGuard::new(&client, &leader.key, Some(leader.rev));
+        let turn = queue::wait_turn(&client, &prefix, leader.rev).await;
         // The key of a client that still waits for the response stays in the queue after an error,
         // as in etcd.
-        place.keep();
+        guard.keep();
         turn?;
         Ok(Response::new(CampaignResponse { header, leader: Some(leader) }))
     }
@@ -160,10 +160,10 @@ impl election_server::Election for Election {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let (caller, ProclaimRequest { leader, value }) = self.client.for_request(request);
+        let (client, ProclaimRequest { leader, value }) = self.client.for_request(request);
         let mut leader = leader.ok_or_else(no_leader_key)?;
-        leader.lease = caller.lease_or_new(leader.lease).await?;
-        let header = proclaim(&caller, &leader, &value).await?;
+        leader.lease = client.lease_or_new(leader.lease).await?;
+        let header = proclaim(&client, &leader, &value).await?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
@@ -171,26 +171,29 @@ impl election_server::Election for Election {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        let (caller, LeaderRequest { name }) = self.client.for_request(request);
-        let mut range = caller.range(queue::oldest(&queue::prefix(&name))).await?;
+        let (client, LeaderRequest { name }) = self.client.for_request(request);
+        let mut range = client.range(queue::oldest(&queue::prefix(&name))).await?;
         match range.kvs.pop() {
             None => Err(Status::unknown("election: no leader")),
             kv => Ok(Response::new(LeaderResponse { header: range.header, kv })),
         }
     }
 
-    type ObserveStream = Observed;
+    type ObserveStream = LeaderStream;
 
     /// Streams the leader and its values, and then those of each next leader.
-    async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Observed>, Status> {
-        let (caller, LeaderRequest { name }) = self.client.for_request(request);
+    async fn observe(
+        &self,
+        request: Request<LeaderRequest>,
+    ) -> Result<Response<LeaderStream>, Status> {
+        let (client, LeaderRequest { name }) = self.client.for_request(request);
         let (sender, responses) = mpsc::channel(1);
         let mut stop = self.stop.clone();
         tokio::spawn(async move {
             let prefix = queue::prefix(&name);
             // etcd ends the stream without an error as well, whatever the reason.
             tokio::select! {
-                _ = observe(&caller, &prefix, &sender) => {}
+                _ = observe(&client, &prefix, &sender) => {}
                 () = sender.closed() => {}
                 // The sender is gone only when the process stops.
                 _ = stop.wait_for(|stop| *stop) => {}
@@ -203,10 +206,10 @@ impl election_server::Election for Election {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        let (caller, ResignRequest { leader }) = self.client.for_request(request);
+        let (client, ResignRequest { leader }) = self.client.for_request(request);
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
-        caller.lease_or_new(lease).await?;
-        let header = caller.txn(queue::delete_if_created_at(&key, rev)).await?.header;
+        client.lease_or_new(lease).await?;
+        let header = client.txn(queue::delete_if_created_at(&key, rev)).await?.header;
         Ok(Response::new(ResignResponse { header }))
     }
 }
@@ -217,13 +220,13 @@ fn no_leader_key() -> Status {
 
 /// Sets another value for the leader's key if it was created at the revision in `leader`.
 async fn proclaim(
-    caller: &LocalClient,
+    client: &LocalClient,
     leader: &LeaderKey,
     value: &[u8],
 ) -> Result<Option<ResponseHeader>, Status> {
     let LeaderKey { key, rev, lease, .. } = leader;
     let put = queue::put(key, value, *lease);
-    let proclaimed = caller.txn(queue::txn(queue::created_at(key, *rev), [put], [])).await?;
+    let proclaimed = client.txn(queue::txn(queue::created_at(key, *rev), [put], [])).await?;
     match proclaimed.succeeded {
         true => Ok(proclaimed.header),
         false => Err(Status::unknown("election: not leader")),
@@ -233,15 +236,15 @@ async fn proclaim(
 type LeaderSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 
 /// Streams the leaders of a name until a call fails or the client disconnects.
-async fn observe(caller: &LocalClient, prefix: &[u8], sender: &LeaderSender) -> Result<(), Status> {
+async fn observe(client: &LocalClient, prefix: &[u8], sender: &LeaderSender) -> Result<(), Status> {
     loop {
-        let mut range = caller.range(queue::oldest(prefix)).await?;
+        let mut range = client.range(queue::oldest(prefix)).await?;
         let mut header = range.header.unwrap_or_default();
         let kv = match range.kvs.pop() {
             Some(kv) => kv,
             None => {
                 let end = queue::prefix_end(prefix);
-                let mut changes = caller.watch_keys(prefix.to_vec(), end, header.revision);
+                let mut changes = client.watch_keys(prefix.to_vec(), end, header.revision);
                 let (at, kv) = first_put(&mut changes).await?;
                 header = at;
                 kv
@@ -251,7 +254,7 @@ async fn observe(caller: &LocalClient, prefix: &[u8], sender: &LeaderSender) -> 
         let next = header.revision + 1;
         let response = LeaderResponse { header: Some(header), kv: Some(kv) };
         sender.send(Ok(response)).await.map_err(|_| Status::cancelled(""))?;
-        let mut changes = caller.watch_keys(key.to_vec(), Vec::new(), next);
+        let mut changes = client.watch_keys(key.to_vec(), Vec::new(), next);
         follow(&mut changes, sender).await?;
     }
 }

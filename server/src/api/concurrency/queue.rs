@@ -3,7 +3,7 @@
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::etcdserverpb::response_op::Response as Answer;
+use proto::etcdserverpb::response_op::Response as OpResponse;
 use proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
@@ -77,10 +77,10 @@ pub(super) fn txn(
     }
 }
 
-/// Returns the first pair that the operation at index `place` of a transaction has read.
-pub(super) fn read_at(response: &TxnResponse, place: usize) -> Option<KeyValue> {
-    match &response.responses.get(place)?.response {
-        Some(Answer::ResponseRange(range)) => first(range),
+/// Returns the first pair that the operation at `index` of a transaction has read.
+pub(super) fn read_at(response: &TxnResponse, index: usize) -> Option<KeyValue> {
+    match &response.responses.get(index)?.response {
+        Some(OpResponse::ResponseRange(range)) => first(range),
         _ => None,
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn revision(response: &TxnResponse) -> i64 {
 /// Waits until no key of the prefix is left that was created before `revision`. It watches only the
 /// newest of them, so that each deletion wakes one client.
 pub(super) async fn wait_turn(
-    caller: &LocalClient,
+    client: &LocalClient,
     prefix: &[u8],
     revision: i64,
 ) -> Result<(), Status> {
@@ -107,12 +107,12 @@ pub(super) async fn wait_turn(
             max_create_revision: revision - 1,
             ..oldest(prefix)
         };
-        let range = caller.range(before).await?;
+        let range = client.range(before).await?;
         let Some(newest) = first(&range).filter(|_| !injected(Bug::LocksWithoutWaiting)) else {
             return Ok(());
         };
         let read_at = range.header.map_or(0, |header| header.revision);
-        let mut changes = caller.watch_keys(newest.key.to_vec(), Vec::new(), read_at);
+        let mut changes = client.watch_keys(newest.key.to_vec(), Vec::new(), read_at);
         loop {
             let (_, response) = changes.next().await?;
             if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
@@ -124,46 +124,46 @@ pub(super) async fn wait_turn(
 
 /// Key of a client that waits in the queue. It is deleted if the client gives up.
 pub(super) struct WaiterKeyGuard {
-    caller: LocalClient,
+    client: LocalClient,
     key: Vec<u8>,
     /// The key is deleted only if it was created at this revision. `None`: in any case.
     created: Option<i64>,
-    waits: bool,
+    is_waiting: bool,
 }
 
 impl WaiterKeyGuard {
-    pub(super) fn new(caller: &LocalClient, key: &[u8], created: Option<i64>) -> Self {
-        Self { caller: caller.clone(), key: key.to_vec(), created, waits: true }
+    pub(super) fn new(client: &LocalClient, key: &[u8], created: Option<i64>) -> Self {
+        Self { client: client.clone(), key: key.to_vec(), created, is_waiting: true }
     }
 
     /// Ends the wait and keeps the key.
     pub(super) fn keep(mut self) {
-        self.waits = false;
+        self.is_waiting = false;
     }
 
     /// Ends the wait and deletes the key.
     pub(super) async fn leave(mut self) {
-        self.waits = false;
-        leave(&self.caller, &self.key, self.created).await;
+        self.is_waiting = false;
+        leave(&self.client, &self.key, self.created).await;
     }
 }
 
 impl Drop for WaiterKeyGuard {
     fn drop(&mut self) {
-        if self.waits {
-            let (caller, key, created) =
-                (self.caller.clone(), std::mem::take(&mut self.key), self.created);
-            tokio::spawn(async move { leave(&caller, &key, created).await });
+        if self.is_waiting {
+            let (client, key, created) =
+                (self.client.clone(), std::mem::take(&mut self.key), self.created);
+            tokio::spawn(async move { leave(&client, &key, created).await });
         }
     }
 }
 
-async fn leave(caller: &LocalClient, key: &[u8], created: Option<i64>) {
-    let left = match created {
-        None => caller.delete(key.to_vec()).await.map(drop),
-        Some(revision) => caller.txn(delete_if_created_at(key, revision)).await.map(drop),
+async fn leave(client: &LocalClient, key: &[u8], created: Option<i64>) {
+    let deleted = match created {
+        None => client.delete(key.to_vec()).await.map(drop),
+        Some(revision) => client.txn(delete_if_created_at(key, revision)).await.map(drop),
     };
-    if let Err(status) = left {
+    if let Err(status) = deleted {
         // The key is deleted when its lease expires.
         tracing::debug!(
             error = status.message(),

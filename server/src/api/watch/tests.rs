@@ -69,27 +69,27 @@ impl Member {
         revision.main
     }
 
-    async fn open(&self) -> Conversation {
+    async fn open(&self) -> ClientStream {
         let (requests, outgoing) = mpsc::unbounded_channel();
         let mut client = self.client.clone();
         let responses = client.watch(UnboundedReceiverStream::new(outgoing)).await.unwrap();
-        Conversation { requests: Some(requests), responses: responses.into_inner() }
+        ClientStream { requests: Some(requests), responses: responses.into_inner() }
     }
 
-    async fn wait(&self, holds: impl Fn(Stats) -> bool) {
+    async fn wait(&self, condition: impl Fn(Stats) -> bool) {
         // The hub does not notify about changed counts, so they are polled.
-        while !holds(self.hub.stats()) {
+        while !condition(self.hub.stats()) {
             tokio::task::yield_now().await;
         }
     }
 }
 
-struct Conversation {
+struct ClientStream {
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
     responses: Streaming<WatchResponse>,
 }
 
-impl Conversation {
+impl ClientStream {
     fn send(&self, request_union: Option<RequestUnion>) {
         let requests = self.requests.as_ref().expect("not half closed");
         requests.send(WatchRequest { request_union }).unwrap();

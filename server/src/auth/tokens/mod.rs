@@ -45,9 +45,9 @@ impl Tokens {
     }
 
     /// Returns the user of a token.
-    pub async fn caller(&self, token: &str, current: &StoreHandle) -> Result<Caller, Refusal> {
+    pub async fn caller(&self, token: &str, store: &StoreHandle) -> Result<Caller, Refusal> {
         let caller = match self {
-            Self::Simple(tokens) => tokens.caller(token, current).await,
+            Self::Simple(tokens) => tokens.caller(token, store).await,
             Self::Jwt(jwt) => jwt.caller(token),
             Self::None => None,
         };
@@ -65,7 +65,7 @@ impl Tokens {
     /// tokens are removed.
     pub fn on_snapshot_installed(&self) {
         if let Self::Simple(tokens) = self {
-            tokens.forget_all();
+            tokens.remove_all();
         }
     }
 }
@@ -81,7 +81,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub struct SimpleTokens {
     ttl: Duration,
     restarted_at: u64,
-    known: Mutex<TokenTable>,
+    table: Mutex<TokenTable>,
 }
 
 struct TokenTable {
@@ -91,17 +91,17 @@ struct TokenTable {
 
 struct IssuedToken {
     user: String,
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl SimpleTokens {
     fn new(ttl: Duration, restarted_at: u64) -> Self {
-        let known = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
-        Self { ttl, restarted_at, known: Mutex::new(known) }
+        let table = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
+        Self { ttl, restarted_at, table: Mutex::new(table) }
     }
 
     fn lock(&self) -> MutexGuard<'_, TokenTable> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the random letters of a new token.
@@ -111,24 +111,24 @@ impl SimpleTokens {
     }
 
     /// Returns the user of a token. If this member lags, waits until it has applied the token's log entry.
-    async fn caller(&self, token: &str, current: &StoreHandle) -> Option<Caller> {
+    async fn caller(&self, token: &str, store: &StoreHandle) -> Option<Caller> {
         let (_, index) = token.split_once('.')?;
         let index = index.parse().ok()?;
-        let applied = current.wait_applied(index);
+        let applied = store.wait_applied(index);
         tokio::time::timeout(limits::TOKEN_WAIT_MAX, applied)
             .await
             .ok()
             .filter(|applied| *applied)?;
-        let auth_revision = current.load().auth().revision();
+        let auth_revision = store.load().auth().revision();
         let user = self.use_token(token, Instant::now())?;
         Some(Caller { user, auth_revision })
     }
 
     /// Returns the user of a token that has not expired, and extends its TTL.
     fn use_token(&self, token: &str, now: Instant) -> Option<String> {
-        let mut known = self.lock();
-        let issued = known.tokens.get_mut(token).filter(|issued| now < issued.until)?;
-        issued.until = now + self.ttl;
+        let mut table = self.lock();
+        let issued = table.tokens.get_mut(token).filter(|issued| now < issued.expires_at)?;
+        issued.expires_at = now + self.ttl;
         Some(issued.user.clone())
     }
 
@@ -138,27 +138,27 @@ impl SimpleTokens {
                 let token = format!("{}.{}", issued.letters, id.index);
                 self.issue(token, issued.user.clone(), Instant::now());
             }
-            Op::UserDelete(of) => self.forget(&of.name),
-            Op::UserChangePassword(of) => self.forget(&of.name),
-            Op::AuthDisable(_) => self.forget_all(),
+            Op::UserDelete(request) => self.remove_tokens_of(&request.name),
+            Op::UserChangePassword(request) => self.remove_tokens_of(&request.name),
+            Op::AuthDisable(_) => self.remove_all(),
             _ => {}
         }
     }
 
     fn issue(&self, token: String, user: String, now: Instant) {
-        let mut known = self.lock();
-        if now.duration_since(known.swept_at) >= SWEEP_INTERVAL {
-            known.swept_at = now;
-            known.tokens.retain(|_, issued| now < issued.until);
+        let mut table = self.lock();
+        if now.duration_since(table.swept_at) >= SWEEP_INTERVAL {
+            table.swept_at = now;
+            table.tokens.retain(|_, issued| now < issued.expires_at);
         }
-        known.tokens.insert(token, IssuedToken { user, until: now + self.ttl });
+        table.tokens.insert(token, IssuedToken { user, expires_at: now + self.ttl });
     }
 
-    fn forget_all(&self) {
+    fn remove_all(&self) {
         self.lock().tokens.clear();
     }
 
-    fn forget(&self, user: &str) {
+    fn remove_tokens_of(&self, user: &str) {
         self.lock().tokens.retain(|_, issued| issued.user != user);
     }
 }

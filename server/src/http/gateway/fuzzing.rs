@@ -15,11 +15,11 @@ pub fn paths() -> impl Iterator<Item = String> {
 /// again. Decoding that JSON must give the same messages.
 pub fn request(path: &str, body: &[u8], piece: usize) {
     let Some((_, call)) = find_route(path) else { return };
-    let mut boundary = JsonValueScanner::default();
+    let mut scanner = JsonValueScanner::default();
     let mut bytes = Vec::new();
     for piece in body.chunks(piece.max(1)) {
         bytes.extend_from_slice(piece);
-        while boundary.is_complete(&bytes) {
+        while scanner.is_complete(&bytes) {
             let Ok(Some(length)) = message(&bytes, &call.request) else { return };
             bytes.drain(..length);
         }
@@ -32,8 +32,8 @@ fn message(bytes: &[u8], kind: &MessageDescriptor) -> Result<Option<usize>, toni
     let mut frames = BytesMut::from(&framed(&message)[..]);
     assert_eq!(take_frame(&mut frames), Some(message.clone()), "a frame holds its message");
     let json = to_json(kind, &message)?;
-    let (again, whole) = first(&json, kind)?.unwrap_or_default();
-    assert_eq!((again, whole), (message, json.len()), "what was written is read");
+    let (decoded, decoded_length) = first(&json, kind)?.unwrap_or_default();
+    assert_eq!((decoded, decoded_length), (message, json.len()), "what was written is read");
     Ok(Some(length))
 }
 

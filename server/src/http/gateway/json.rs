@@ -6,7 +6,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Se
 
 use crate::limits;
 
-const OUT: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
+const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
 /// Appends a message to `json`.
 pub fn write(
@@ -16,7 +16,8 @@ pub fn write(
 ) -> Result<(), Box<dyn std::error::Error>> {
     if message.len() <= limits::JSON_WHOLE_BYTES_MAX {
         let message = DynamicMessage::decode(kind.clone(), message)?;
-        message.serialize_with_options(&mut serde_json::Serializer::new(json), &OUT)?;
+        message
+            .serialize_with_options(&mut serde_json::Serializer::new(json), &SERIALIZE_OPTIONS)?;
         return Ok(());
     }
     json.push(b'{');
@@ -31,7 +32,10 @@ pub fn write(
             _ => {
                 // An object with this field only, without its braces.
                 let whole = DynamicMessage::decode(kind.clone(), bytes)?;
-                whole.serialize_with_options(&mut serde_json::Serializer::new(&mut *json), &OUT)?;
+                whole.serialize_with_options(
+                    &mut serde_json::Serializer::new(&mut *json),
+                    &SERIALIZE_OPTIONS,
+                )?;
                 json.pop();
                 json.remove(after_comma);
             }
@@ -126,7 +130,7 @@ mod tests {
             let message = DynamicMessage::decode(kind.clone(), message).unwrap();
             let mut json = Vec::new();
             let mut serializer = serde_json::Serializer::new(&mut json);
-            message.serialize_with_options(&mut serializer, &OUT).unwrap();
+            message.serialize_with_options(&mut serializer, &SERIALIZE_OPTIONS).unwrap();
             String::from_utf8(json).unwrap()
         };
         let op = |range| ResponseOp { response: Some(Response::ResponseRange(range)) };

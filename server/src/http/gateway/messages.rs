@@ -15,15 +15,16 @@ use crate::net::request_body::{Incoming, ReceivedBody};
 pub struct GatewayCall {
     pub request: MessageDescriptor,
     pub response: MessageDescriptor,
-    pub takes_stream: bool,
-    pub gives_stream: bool,
+    pub is_client_streaming: bool,
+    pub is_server_streaming: bool,
 }
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(proto::DESCRIPTORS).expect("what the build compiled can be read")
 });
 
-const IN: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
+const DESERIALIZE_OPTIONS: DeserializeOptions =
+    DeserializeOptions::new().deny_unknown_fields(false);
 
 /// Returns the call of a path like `/etcdserverpb.KV/Range`.
 pub fn call(path: &str) -> Option<Arc<GatewayCall>> {
@@ -33,8 +34,8 @@ pub fn call(path: &str) -> Option<Arc<GatewayCall>> {
     Some(Arc::new(GatewayCall {
         request: method.input(),
         response: method.output(),
-        takes_stream: method.is_client_streaming(),
-        gives_stream: method.is_server_streaming(),
+        is_client_streaming: method.is_client_streaming(),
+        is_server_streaming: method.is_server_streaming(),
     }))
 }
 
@@ -70,7 +71,7 @@ pub fn to_json(kind: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, Stat
 pub struct JsonValues<B = Incoming> {
     body: ReceivedBody<B>,
     bytes: BytesMut,
-    boundary: JsonValueScanner,
+    scanner: JsonValueScanner,
     bytes_max: usize,
     /// True if there may be several values, without a time limit between them.
     is_stream: bool,
@@ -82,14 +83,14 @@ where
 {
     /// The JSON of a message may have twice its size, because of base64 and escapes.
     pub fn new(body: ReceivedBody<B>, message_bytes_max: usize, is_stream: bool) -> JsonValues<B> {
-        let (bytes, boundary) = Default::default();
-        JsonValues { body, bytes, boundary, bytes_max: message_bytes_max * 2, is_stream }
+        let (bytes, scanner) = Default::default();
+        JsonValues { body, bytes, scanner, bytes_max: message_bytes_max * 2, is_stream }
     }
 
     /// Returns the next value as protobuf, or `None` at the end of the body.
     pub async fn next(&mut self, kind: &MessageDescriptor) -> Result<Option<Bytes>, Status> {
         loop {
-            if self.boundary.is_complete(&self.bytes)
+            if self.scanner.is_complete(&self.bytes)
                 && let Some((message, length)) = first(&self.bytes, kind)?
             {
                 // Copied, because a slice would keep all received bytes in memory, and a call may never end.
@@ -97,9 +98,9 @@ where
                 self.body.message_ended(self.bytes.len());
                 return Ok(Some(message));
             }
-            if self.is_stream && self.boundary.is_before_value() {
+            if self.is_stream && self.scanner.is_before_value() {
                 self.bytes = BytesMut::new();
-                self.boundary = JsonValueScanner::default();
+                self.scanner = JsonValueScanner::default();
                 self.body.message_ended(0);
             }
             if !read_piece(&mut self.body, &mut self.bytes, self.bytes_max).await? {
@@ -120,14 +121,15 @@ pub(super) fn first(
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
-    let wrong = |error: serde_json::Error| Status::invalid_argument(error.to_string());
+    let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
     // The value is first parsed as plain JSON to find its end. Then the message is decoded from it alone.
     let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<Skipped>();
-    values.next().transpose().map_err(wrong)?;
+    values.next().transpose().map_err(invalid)?;
     let length = values.byte_offset();
     let mut json = serde_json::Deserializer::from_slice(&bytes[..length]);
     let message =
-        DynamicMessage::deserialize_with_options(kind.clone(), &mut json, &IN).map_err(wrong)?;
+        DynamicMessage::deserialize_with_options(kind.clone(), &mut json, &DESERIALIZE_OPTIONS)
+            .map_err(invalid)?;
     Ok(Some((message.encode_to_vec().into(), length)))
 }
 
@@ -214,21 +216,21 @@ mod tests {
     async fn a_stream_times_out_only_within_a_value() {
         let kind = &call("/etcdserverpb.Lease/LeaseKeepAlive").unwrap().request;
         let (mut late, _begun) = stream(r#"{"ID":"1"} {"ID""#).await;
-        let (mut resting, more) = stream("{\"ID\":\"1\"}\r\n").await;
-        for values in [&mut late, &mut resting] {
+        let (mut idle, more) = stream("{\"ID\":\"1\"}\r\n").await;
+        for values in [&mut late, &mut idle] {
             assert!(values.next(kind).await.unwrap().is_some());
         }
         tokio::select! {
             biased;
-            ended = resting.next(kind) => panic!("it may rest: {ended:?}"),
+            ended = idle.next(kind) => panic!("an idle stream has no deadline: {ended:?}"),
             ended = late.next(kind) => {
                 assert_eq!(ended.unwrap_err().code(), tonic::Code::DeadlineExceeded);
             }
         }
         more.send("\n{\"ID\":\"2\"}".into()).await.unwrap();
-        assert!(resting.next(kind).await.unwrap().is_some());
+        assert!(idle.next(kind).await.unwrap().is_some());
         more.send("{".into()).await.unwrap();
-        let ended = resting.next(kind).await.unwrap_err();
+        let ended = idle.next(kind).await.unwrap_err();
         assert_eq!(ended.code(), tonic::Code::DeadlineExceeded);
     }
 
@@ -262,10 +264,10 @@ mod tests {
         let (second, _) = first(&json[length..], kind).unwrap().unwrap();
         let json = String::from_utf8(to_json(kind, &second).unwrap()).unwrap();
         assert_eq!(json, r#"{"cancel_request":{"watch_id":"3"}}"#);
-        for wrong in
+        for invalid in
             ["{", "[]", r#"{"progress_request":3}"#, "x", r#"{"cancel_request":{"watch_id":"y"}}"#]
         {
-            assert!(first(wrong.as_bytes(), kind).is_err(), "{wrong}");
+            assert!(first(invalid.as_bytes(), kind).is_err(), "{invalid}");
         }
         assert!(first(b" \n", kind).unwrap().is_none());
     }
@@ -275,8 +277,8 @@ mod tests {
         let json = br#" {"a":"}\"{\\","b":[{},{"c":1}]} "#;
         let end = json.len() - 2;
         for step in 1..json.len() {
-            let mut boundary = JsonValueScanner::default();
-            let whole = (0..json.len()).step_by(step).find(|&at| boundary.is_complete(&json[..at]));
+            let mut scanner = JsonValueScanner::default();
+            let whole = (0..json.len()).step_by(step).find(|&at| scanner.is_complete(&json[..at]));
             assert!(whole.is_none_or(|at| at > end && at - step <= end), "{step}: {whole:?}");
         }
         assert!(JsonValueScanner::default().is_complete(json));
@@ -287,16 +289,16 @@ mod tests {
         for (bytes, before) in
             [("", true), (" \n", true), ("{", false), (" [", false), ("{}", true)]
         {
-            let mut boundary = JsonValueScanner::default();
-            boundary.is_complete(bytes.as_bytes());
-            assert_eq!(boundary.is_before_value(), before, "{bytes:?}");
+            let mut scanner = JsonValueScanner::default();
+            scanner.is_complete(bytes.as_bytes());
+            assert_eq!(scanner.is_before_value(), before, "{bytes:?}");
         }
     }
 
     #[test]
     fn input_that_is_no_object_counts_as_complete() {
-        for wrong in ["}", "x", "\"", " 1", "]"] {
-            assert!(JsonValueScanner::default().is_complete(wrong.as_bytes()), "{wrong}");
+        for invalid in ["}", "x", "\"", " 1", "]"] {
+            assert!(JsonValueScanner::default().is_complete(invalid.as_bytes()), "{invalid}");
         }
         for open in ["", " ", "{", "[{}", "{\"", "{\"}", "{\"\\\""] {
             assert!(!JsonValueScanner::default().is_complete(open.as_bytes()), "{open}");

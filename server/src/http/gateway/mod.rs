@@ -56,7 +56,7 @@ pub fn rename_old_path<B>(request: &mut Request<B>) {
 }
 
 /// Responds to a request below `/v3/`.
-pub fn answer(services: Services, request: Request<Incoming>) -> Answer {
+pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
     let found = find_route(request.uri().path());
     let Some((path, call)) = found else {
         return refused(Status::not_found("Not Found"));
@@ -97,8 +97,8 @@ async fn call_service(
 ) -> Result<http::Response<tonic::body::Body>, Status> {
     let (parts, body) = request.into_parts();
     let body = ReceivedBody::new(body);
-    let mut values = JsonValues::new(body, services.message_bytes_max, call.takes_stream);
-    let body = if call.takes_stream {
+    let mut values = JsonValues::new(body, services.message_bytes_max, call.is_client_streaming);
+    let body = if call.is_client_streaming {
         let (sender, pieces) = mpsc::channel(limits::GATEWAY_MESSAGES_AHEAD);
         tokio::spawn(forward_messages(values, call, sender));
         RequestBody::pieces(pieces)

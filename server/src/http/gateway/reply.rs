@@ -31,23 +31,23 @@ pub async fn translate(
     if let Some(status) = Status::from_header_map(response.headers())
         && status.code() != Code::Ok
     {
-        return if call.gives_stream { stream_error(&status) } else { error(&status) };
+        return if call.is_server_streaming { stream_error(&status) } else { error(&status) };
     }
-    let (bytes, large, ended) = Default::default();
+    let (bytes, conversion, ended) = Default::default();
     let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
     let mut lines =
-        ResponseMessages { body: response.into_body(), call, bytes, large, ended, deadline };
+        ResponseMessages { body: response.into_body(), call, bytes, conversion, ended, deadline };
     let first = std::future::poll_fn(|cx| lines.poll_message(cx)).await;
-    let gives_stream = lines.call.gives_stream;
+    let is_server_streaming = lines.call.is_server_streaming;
     match first {
-        Some(Ok(json)) if gives_stream => {
+        Some(Ok(json)) if is_server_streaming => {
             let body = Body::new(JsonStream { first: Some(line("result", &json)), rest: lines });
-            response_buffer::in_pieces(answer(StatusCode::OK, body), MethodKind::BidiStream)
+            response_buffer::in_pieces(json_response(StatusCode::OK, body), MethodKind::BidiStream)
         }
         Some(Ok(json)) => budgeted_response(json),
-        Some(Err(status)) if gives_stream => stream_error(&status),
+        Some(Err(status)) if is_server_streaming => stream_error(&status),
         Some(Err(status)) => error(&status),
-        None if gives_stream => answer(StatusCode::OK, Body::empty()),
+        None if is_server_streaming => json_response(StatusCode::OK, Body::empty()),
         None => error(&Status::internal("the service did not respond")),
     }
 }
@@ -58,23 +58,23 @@ fn budgeted_response(json: Vec<u8>) -> Response<Body> {
     if json.len() > limits::RESPONSE_CHUNK_BYTES {
         response_buffer::force_grow(&mut claim, json.len());
     }
-    let mut response = answer(StatusCode::OK, Body::new(complete_body(json)));
+    let mut response = json_response(StatusCode::OK, Body::new(complete_body(json)));
     response.extensions_mut().insert(ReservedMemory::new(claim));
     response_buffer::in_pieces(response, MethodKind::Unary)
 }
 
 /// Returns the response of a failed call.
 pub fn error(status: &Status) -> Response<Body> {
-    answer(http_status(status.code()), Body::new(complete_body(error_json(status))))
+    json_response(http_status(status.code()), Body::new(complete_body(error_json(status))))
 }
 
 /// Returns the response of a stream that failed before its first message.
 fn stream_error(status: &Status) -> Response<Body> {
     let line = line("error", &error_json(status));
-    answer(http_status(status.code()), Body::new(complete_body(line.to_vec())))
+    json_response(http_status(status.code()), Body::new(complete_body(line.to_vec())))
 }
 
-fn answer(status: StatusCode, body: Body) -> Response<Body> {
+fn json_response(status: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, JSON);
@@ -121,7 +121,7 @@ struct ResponseMessages {
     call: Arc<GatewayCall>,
     bytes: BytesMut,
     /// A large response that is converted to JSON on another thread.
-    large: Option<JoinHandle<Result<Vec<u8>, Status>>>,
+    conversion: Option<JoinHandle<Result<Vec<u8>, Status>>>,
     ended: bool,
     /// Deadline of the client.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -132,15 +132,15 @@ impl ResponseMessages {
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
         if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
             self.deadline = None;
-            self.large = None;
+            self.conversion = None;
             self.bytes.clear();
             self.ended = true;
             return Poll::Ready(Some(Err(deadline_exceeded())));
         }
         loop {
-            if let Some(large) = &mut self.large {
-                let json = ready!(Pin::new(large).poll(cx));
-                self.large = None;
+            if let Some(conversion) = &mut self.conversion {
+                let json = ready!(Pin::new(conversion).poll(cx));
+                self.conversion = None;
                 let json = json.unwrap_or_else(|error| Err(Status::internal(error.to_string())));
                 return Poll::Ready(Some(json));
             }
@@ -151,10 +151,10 @@ impl ResponseMessages {
                 }
                 // Messages of streams have a limited size, and JSON that is written in advance
                 // would not be counted.
-                if !self.call.gives_stream && message.len() > limits::JSON_WHOLE_BYTES_MAX {
+                if !self.call.is_server_streaming && message.len() > limits::JSON_WHOLE_BYTES_MAX {
                     let call = self.call.clone();
                     let write = move || to_json(&call.response, &message);
-                    self.large = Some(tokio::task::spawn_blocking(write));
+                    self.conversion = Some(tokio::task::spawn_blocking(write));
                     continue;
                 }
                 return Poll::Ready(Some(to_json(&self.call.response, &message)));

@@ -40,18 +40,18 @@ pub fn vars(sources: &MemberMetrics) -> String {
 /// Returns the status in the format of etcd's Raft library. `progress` is empty unless this member
 /// leads.
 fn raft_status(sources: &MemberMetrics) -> serde_json::Value {
-    let (standing, own) = (sources.replica.status(), sources.identity.member_id);
+    let (raft_status, own) = (sources.replica.status(), sources.identity.member_id);
     let applied = sources.replica.store().applied().index;
-    let leads = standing.leader == own;
+    let is_leader = raft_status.leader == own;
     serde_json::json!({
         "id": format!("{own:x}"),
-        "term": standing.term,
-        "vote": format!("{:x}", standing.vote),
+        "term": raft_status.term,
+        "vote": format!("{:x}", raft_status.vote),
         "commit": sources.wal.committed_index().max(applied),
-        "lead": format!("{:x}", standing.leader),
-        "raftState": if leads { "StateLeader" } else { "StateFollower" },
+        "lead": format!("{:x}", raft_status.leader),
+        "raftState": if is_leader { "StateLeader" } else { "StateFollower" },
         "applied": applied,
-        "progress": if leads { progress(sources) } else { serde_json::Map::new() },
+        "progress": if is_leader { progress(sources) } else { serde_json::Map::new() },
         "leadtransferee": format!("{:x}", METRICS.raft.transferee.load(Ordering::Relaxed)),
     })
 }
@@ -107,8 +107,8 @@ pub fn pprof(name: &str, query: &str) -> Answer {
             ready(page(StatusCode::OK, TEXT, words.join("\0")))
         }
         "profile" => {
-            let asked = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
-            let seconds = asked.map_or(Some(SECONDS_DEFAULT), |text| text.parse().ok());
+            let parameter = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
+            let seconds = parameter.map_or(Some(SECONDS_DEFAULT), |text| text.parse().ok());
             match seconds.filter(|seconds| (1..=SECONDS_MAX).contains(seconds)) {
                 Some(seconds) => Box::pin(async move { Ok(profile(seconds).await) }),
                 None => {
@@ -132,8 +132,8 @@ fn threads() -> String {
         // The name may contain spaces and parentheses; the state comes after the last one.
         let fields: Vec<&str> =
             stat.rsplit_once(") ").map_or(Vec::new(), |(_, rest)| rest.split(' ').collect());
-        let field = |place: usize| fields.get(place).copied().unwrap_or_default();
-        let ticks = |place: usize| field(place).parse::<u64>().unwrap_or_default();
+        let field = |index: usize| fields.get(index).copied().unwrap_or_default();
+        let ticks = |index: usize| field(index).parse::<u64>().unwrap_or_default();
         let seconds =
             (ticks(11) + ticks(12)) as f64 / rustix::param::clock_ticks_per_second() as f64;
         let (id, name) = (task.file_name().to_string_lossy().into_owned(), read("comm"));
@@ -236,27 +236,29 @@ struct Function {
 /// String table of a profile. Each string is in it once, and the first one is empty, as the format requires.
 #[derive(Default)]
 struct Strings {
-    places: HashMap<String, i64>,
+    indexes: HashMap<String, i64>,
     all: Vec<String>,
 }
 
 impl Strings {
-    fn place(&mut self, text: &str) -> i64 {
-        if let Some(place) = self.places.get(text) {
-            return *place;
+    fn intern(&mut self, text: &str) -> i64 {
+        if let Some(index) = self.indexes.get(text) {
+            return *index;
         }
-        let place = self.all.len() as i64;
+        let index = self.all.len() as i64;
         self.all.push(text.to_owned());
-        self.places.insert(text.to_owned(), place);
-        place
+        self.indexes.insert(text.to_owned(), index);
+        index
     }
 }
 
 fn encode(report: &Report, duration: Duration) -> Vec<u8> {
     let mut strings = Strings::default();
-    strings.place("");
-    let mut value =
-        |kind: &str, unit: &str| ValueType { kind: strings.place(kind), unit: strings.place(unit) };
+    strings.intern("");
+    let mut value = |kind: &str, unit: &str| ValueType {
+        kind: strings.intern(kind),
+        unit: strings.intern(unit),
+    };
     let (samples, cpu) = (value("samples", "count"), value("cpu", "nanoseconds"));
     let period = 1_000_000_000 / i64::from(FREQUENCY);
     let mut profile = Profile {
@@ -273,7 +275,7 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
         let thread = format!("[{}]", frames.thread_name_or_id());
         let mut location_id = Vec::new();
         for name in names.chain([thread]) {
-            let name = strings.place(&name);
+            let name = strings.intern(&name);
             let id = name as u64;
             if known.insert(id, ()).is_none() {
                 profile.function.push(Function { id, name });

@@ -55,7 +55,7 @@ impl Check {
 }
 
 /// True if the path is a health page.
-pub fn is_checked(path: &str) -> bool {
+pub fn is_health_path(path: &str) -> bool {
     path == "/health" || checks(path).is_some()
 }
 
@@ -73,7 +73,7 @@ fn checks(path: &str) -> Option<(&'static str, &'static [Check])> {
     Some((kind, &all[at..=at]))
 }
 
-pub fn answer(services: &Services, uri: &Uri) -> Answer {
+pub fn respond(services: &Services, uri: &Uri) -> Answer {
     let query: Vec<(String, String)> = parameters(uri.query().unwrap_or_default()).collect();
     let services = services.clone();
     if uri.path() == "/health" {

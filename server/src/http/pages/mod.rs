@@ -59,26 +59,27 @@ const JSON: &str = "application/json";
 
 impl Pages {
     /// Responds to requests that are no gRPC calls, and to all requests at listeners without gRPC.
-    pub fn answer(
+    pub fn respond(
         self: &Arc<Self>,
         services: &Services,
         mut request: Request<Incoming>,
-        way: &ConnectionInfo,
+        info: &ConnectionInfo,
     ) -> Answer {
-        if let Some(refused) = self.access.check_host(&request, way) {
+        if let Some(refused) = self.access.check_host(&request, info) {
             return ready(refused);
         }
-        let (allowed, is_head) = (self.access.cors(&request), request.method() == Method::HEAD);
-        let answer = match request.method() == Method::OPTIONS {
+        let (cors_headers, is_head) =
+            (self.access.cors(&request), request.method() == Method::HEAD);
+        let response = match request.method() == Method::OPTIONS {
             true => ready(page(StatusCode::OK, TEXT, String::new())),
             false => {
                 gateway::rename_old_path(&mut request);
-                self.route(services, request, way)
+                self.route(services, request, info)
             }
         };
         Box::pin(async move {
-            let mut response = answer.await?;
-            response.headers_mut().extend(allowed);
+            let mut response = response.await?;
+            response.headers_mut().extend(cors_headers);
             Ok(if is_head { without_body(response) } else { response })
         })
     }
@@ -87,34 +88,34 @@ impl Pages {
         &self,
         services: &Services,
         request: Request<Incoming>,
-        way: &ConnectionInfo,
+        info: &ConnectionInfo,
     ) -> Answer {
         let path = request.uri().path();
-        let offers = way.listener_config.protocols;
-        let not_here = match offers {
+        let protocols = info.listener_config.protocols;
+        let is_not_served = match protocols {
             ServedProtocols::Grpc => true,
             ServedProtocols::Metrics => !is_metrics_or_health(path),
             ServedProtocols::All | ServedProtocols::Http => false,
         };
-        if not_here {
+        if is_not_served {
             return ready(not_found());
         }
         if self.gateway && path.starts_with("/v3/") {
-            let certificate = way.certificate.as_ref().filter(|it| !it.common_name.is_empty());
+            let certificate = info.certificate.as_ref().filter(|it| !it.common_name.is_empty());
             if certificate.is_some() && services.authenticates_by_certificate() {
                 return ready(error(StatusCode::BAD_REQUEST, NO_COMMON_NAME.to_owned()));
             }
-            way.meter.set_counter(|| &METRICS.clients);
+            info.meter.set_counter(|| &METRICS.clients);
             let mut request = request;
-            request.extensions_mut().insert(way.writes.clone());
-            return gateway::answer(services.clone(), request);
+            request.extensions_mut().insert(info.writes.clone());
+            return gateway::respond(services.clone(), request);
         }
         if self.profiles
             && let Some(name) = path.strip_prefix("/debug/pprof/")
         {
             return debug::pprof(name, request.uri().query().unwrap_or_default());
         }
-        let answer = match path {
+        let response = match path {
             "/version" => page(StatusCode::OK, JSON, self.sources.replica.versions().to_json()),
             // Allowed with any method, as in etcd.
             "/metrics" => {
@@ -129,19 +130,19 @@ impl Pages {
                 page(StatusCode::OK, "application/json; charset=utf-8", vars)
             }
             "/status" if is_read(request.method()) => {
-                let (headers, name) = (request.headers().clone(), services.common_name(way));
-                let page = status::answer(self.monitor.clone(), headers, name);
+                let (headers, name) = (request.headers().clone(), services.common_name(info));
+                let page = status::respond(self.monitor.clone(), headers, name);
                 return Box::pin(async { Ok(page.await) });
             }
-            _ if health::is_checked(path) => {
+            _ if health::is_health_path(path) => {
                 return match is_read(request.method()) {
-                    true => health::answer(services, request.uri()),
+                    true => health::respond(services, request.uri()),
                     false => ready(method_not_allowed()),
                 };
             }
             _ => return ready(not_found()),
         };
-        ready(if is_read(request.method()) { answer } else { method_not_allowed() })
+        ready(if is_read(request.method()) { response } else { method_not_allowed() })
     }
 }
 
@@ -159,7 +160,7 @@ fn without_body(response: Response<Body>) -> Response<Body> {
 }
 
 fn is_metrics_or_health(path: &str) -> bool {
-    path == "/metrics" || health::is_checked(path)
+    path == "/metrics" || health::is_health_path(path)
 }
 
 fn ready(response: Response<Body>) -> Answer {
@@ -197,9 +198,10 @@ impl RequestFilter {
     pub fn check_host<B>(
         &self,
         request: &Request<B>,
-        way: &ConnectionInfo,
+        info: &ConnectionInfo,
     ) -> Option<Response<Body>> {
-        if way.listener_config.tls.is_some() || self.hosts.is_empty() || any(&self.hosts) {
+        if info.listener_config.tls.is_some() || self.hosts.is_empty() || has_wildcard(&self.hosts)
+        {
             return None;
         }
         let host = host_of(request);
@@ -217,7 +219,7 @@ impl RequestFilter {
     /// Returns the headers that allow a script to read the response.
     pub fn cors<B>(&self, request: &Request<B>) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        let origin = match any(&self.origins) {
+        let origin = match has_wildcard(&self.origins) {
             true => Some(HeaderValue::from_static("*")),
             false => request.headers().get(ORIGIN).cloned().filter(|origin| {
                 self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes())
@@ -235,7 +237,7 @@ impl RequestFilter {
     }
 }
 
-fn any(list: &[String]) -> bool {
+fn has_wildcard(list: &[String]) -> bool {
     list.iter().any(|word| word == "*")
 }
 
@@ -263,8 +265,8 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
 /// Returns a page that is compressed with gzip: `/metrics` becomes ten times smaller, and Prometheus
 /// requests it every few seconds. Compresses on another thread, because this one serves calls.
 async fn compressed_page(kind: &'static str, text: String) -> Result<Response<Body>, Infallible> {
-    let packed = tokio::task::spawn_blocking(move || pack(text)).await;
-    Ok(match packed {
+    let compressed = tokio::task::spawn_blocking(move || compress(text)).await;
+    Ok(match compressed {
         Ok(Ok(bytes)) => {
             let mut response = Response::new(Body::new(RequestBody::Whole(Some(bytes.into()))));
             let headers = response.headers_mut();
@@ -279,10 +281,10 @@ async fn compressed_page(kind: &'static str, text: String) -> Result<Response<Bo
 }
 
 /// Returns the text as the error if it cannot be compressed.
-fn pack(text: String) -> Result<Vec<u8>, String> {
+fn compress(text: String) -> Result<Vec<u8>, String> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    let packed = encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish());
-    packed.map_err(|_| text)
+    let compressed = encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish());
+    compressed.map_err(|_| text)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ances
 const RELOAD_SECONDS: u32 = 30;
 
 /// `common_name` is that of the client's certificate, if certificates authenticate users.
-pub(super) async fn answer(
+pub(super) async fn respond(
     monitor: Monitor,
     headers: HeaderMap,
     common_name: Option<CommonName>,

@@ -17,8 +17,8 @@ pub struct RequestData(Arc<BodyQueue>);
 /// Data that the service has not read yet. Flow control limits it.
 pub(super) struct BodyQueue {
     state: Mutex<QueueState>,
-    /// Position of the stream in the connection, which lets the client send more.
-    place: usize,
+    /// Slot of the stream. The connection extends its window when the service has read data.
+    slot: usize,
     connection: Arc<Woken>,
 }
 
@@ -48,8 +48,8 @@ enum End {
 pub struct Canceled;
 
 impl BodyQueue {
-    pub(super) fn new(place: usize, connection: Arc<Woken>) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), place, connection })
+    pub(super) fn new(slot: usize, connection: Arc<Woken>) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), slot, connection })
     }
 
     pub(super) fn reader(self: &Arc<Self>) -> RequestData {
@@ -114,7 +114,7 @@ impl Body for RequestData {
             state.read += piece.len();
             drop(state);
             if is_first {
-                self.0.connection.body_was_read(self.0.place);
+                self.0.connection.body_was_read(self.0.slot);
             }
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
@@ -135,7 +135,7 @@ impl Body for RequestData {
 }
 
 impl Drop for RequestData {
-    /// What no service reads does not keep the client from sending on other streams.
+    /// Returns the unread bytes to the connection's window, so that other streams can continue.
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.pieces.clear();
@@ -144,7 +144,7 @@ impl Drop for RequestData {
         state.read += unread;
         drop(state);
         if unread > 0 {
-            self.0.connection.body_was_read(self.0.place);
+            self.0.connection.body_was_read(self.0.slot);
         }
     }
 }

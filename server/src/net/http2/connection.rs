@@ -251,17 +251,17 @@ where
     /// Reads once, and processes all complete frames.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Received>> {
         with_read_buffer(|buffer| {
-            let held = self.partial_frame.len();
-            let mut read = ReadBuf::new(&mut buffer[held..held + READ_BYTES]);
+            let partial_bytes = self.partial_frame.len();
+            let mut read = ReadBuf::new(&mut buffer[partial_bytes..partial_bytes + READ_BYTES]);
             ready!(Pin::new(&mut self.stream).poll_read(cx, &mut read))?;
-            let filled = held + read.filled().len();
-            if filled == held {
+            let filled = partial_bytes + read.filled().len();
+            if filled == partial_bytes {
                 return Poll::Ready(Ok(Received::End));
             }
             if let Some(keepalive) = &mut self.keepalive {
                 keepalive.received();
             }
-            buffer[..held].copy_from_slice(&self.partial_frame);
+            buffer[..partial_bytes].copy_from_slice(&self.partial_frame);
             self.partial_frame.clear();
             match self.process(&buffer[..filled]) {
                 Ok(processed) => self.partial_frame.extend_from_slice(&buffer[processed..filled]),
@@ -278,19 +278,19 @@ where
     /// Polls the calls that were woken. Returns true if some are left for the next turn.
     fn poll_woken(&mut self, cx: &mut Context<'_>) -> bool {
         let mut woken = self.streams.take_woken(cx.waker());
-        for place in woken.bodies.drain(..) {
-            self.return_window(place);
+        for slot in woken.bodies.drain(..) {
+            self.return_window(slot);
         }
         let end = Instant::now() + limits::CONNECTION_TURN;
         let mut polled = 0;
-        for place in woken.calls.iter().copied() {
+        for slot in woken.calls.iter().copied() {
             // Most calls are short, so the clock is not read after each.
             let is_late = polled % 4 == 1 && Instant::now() >= end;
             if is_late || !has_budget_remaining() {
                 break;
             }
-            self.streams.clear_woken(place);
-            self.poll_call(place);
+            self.streams.clear_woken(slot);
+            self.poll_call(slot);
             polled += 1;
         }
         let has_more = polled < woken.calls.len();

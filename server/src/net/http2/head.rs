@@ -32,10 +32,10 @@ pub enum DecodedHead {
     Malformed,
 }
 
-/// Heads that are kept to recognise their blocks, and the longest block and head of them.
-const KEPT_HEADS_MAX: usize = 4;
-const KEPT_BLOCK_BYTES_MAX: usize = 128;
-const KEPT_HEAD_BYTES_MAX: usize = 2 << 10;
+/// Limits of the cache of decoded heads: its entries, and the bytes of a block and of a head.
+const CACHED_HEADS_MAX: usize = 4;
+const CACHED_BLOCK_BYTES_MAX: usize = 128;
+const CACHED_HEAD_BYTES_MAX: usize = 2 << 10;
 
 /// Decodes the heads of a connection's requests. Most clients send the same few blocks again and
 /// again, because HPACK replaces all fields by their positions in the table. As long as the table does
@@ -43,28 +43,28 @@ const KEPT_HEAD_BYTES_MAX: usize = 2 << 10;
 #[derive(Default)]
 pub struct HeadDecoder {
     decoder: Decoder,
-    kept: Vec<(Vec<u8>, Arc<RequestHead>)>,
+    cache: Vec<(Vec<u8>, Arc<RequestHead>)>,
 }
 
 impl HeadDecoder {
     pub fn decode(&mut self, block: &[u8]) -> Result<DecodedHead, CompressionError> {
-        if let Some((_, head)) = self.kept.iter().find(|(kept, _)| kept == block) {
+        if let Some((_, head)) = self.cache.iter().find(|(cached, _)| cached == block) {
             return Ok(DecodedHead::Request(head.clone()));
         }
         let mut fields = Fields::default();
         if self.decoder.decode(block, |field| fields.add(field))? {
-            self.kept.clear();
+            self.cache.clear();
             return Ok(fields.into_head());
         }
         let decoded = fields.into_head();
         if let DecodedHead::Request(head) = &decoded
-            && block.len() <= KEPT_BLOCK_BYTES_MAX
-            && head.bytes <= KEPT_HEAD_BYTES_MAX
+            && block.len() <= CACHED_BLOCK_BYTES_MAX
+            && head.bytes <= CACHED_HEAD_BYTES_MAX
         {
-            if self.kept.len() == KEPT_HEADS_MAX {
-                self.kept.remove(0);
+            if self.cache.len() == CACHED_HEADS_MAX {
+                self.cache.remove(0);
             }
-            self.kept.push((block.to_vec(), head.clone()));
+            self.cache.push((block.to_vec(), head.clone()));
         }
         Ok(decoded)
     }
@@ -72,7 +72,7 @@ impl HeadDecoder {
     /// Decodes the trailers of a request, which no service reads, for their effect on the table.
     pub fn decode_trailers(&mut self, block: &[u8]) -> Result<(), CompressionError> {
         if self.decoder.decode(block, |_| {})? {
-            self.kept.clear();
+            self.cache.clear();
         }
         Ok(())
     }

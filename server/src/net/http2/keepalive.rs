@@ -30,12 +30,17 @@ impl PingCounter {
         Self { interval_min, last: None, strikes: 0 }
     }
 
-    /// Counts a ping. `has_answered` is true if headers or data were sent since the last one. Returns
+    /// Counts a ping. `has_sent_response` is true if headers or data were sent since the last one. Returns
     /// false if the client must be disconnected.
-    pub(super) fn take(&mut self, now: Instant, has_streams: bool, has_answered: bool) -> bool {
+    pub(super) fn record(
+        &mut self,
+        now: Instant,
+        has_streams: bool,
+        has_sent_response: bool,
+    ) -> bool {
         let Some(interval_min) = self.interval_min else { return true };
         let last = self.last.replace(now);
-        if has_answered {
+        if has_sent_response {
             self.strikes = 0;
             return true;
         }
@@ -115,7 +120,7 @@ mod tests {
         let mut now = pings.last.unwrap_or_else(Instant::now);
         let mut next = || {
             now += interval;
-            pings.take(now, has_streams, false)
+            pings.record(now, has_streams, false)
         };
         (0..count).map(|_| next()).collect()
     }
@@ -148,7 +153,7 @@ mod tests {
     fn a_response_resets_ping_strikes() {
         let mut pings = PingCounter::new(Some(5 * SECOND));
         for _ in 0..3 {
-            assert!(pings.take(Instant::now(), true, true));
+            assert!(pings.record(Instant::now(), true, true));
             assert_eq!(stays(&mut pings, 2, SECOND, true), [true; 2]);
         }
         assert_eq!(stays(&mut pings, 1, SECOND, true), [false]);

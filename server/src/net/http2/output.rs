@@ -40,7 +40,7 @@ pub(super) struct Output {
     /// Counts the buffer while the client does not read it.
     budget_share: BudgetShare,
     /// Set by headers and data, for the count of pings.
-    pub(super) has_answered: bool,
+    pub(super) has_sent_response: bool,
 }
 
 impl Output {
@@ -51,7 +51,7 @@ impl Output {
             needs_flush: false,
             headers: Encoder::default(),
             budget_share: budget::IN_FLIGHT_RESPONSES.claim(),
-            has_answered: false,
+            has_sent_response: false,
         }
     }
 
@@ -77,7 +77,7 @@ impl Output {
     }
 
     pub(super) fn data(&mut self, stream: u32, data: &[u8], is_last: bool) {
-        self.has_answered = true;
+        self.has_sent_response = true;
         let needed = self.bytes.len() + FRAME_HEADER_BYTES + data.len();
         if needed > IDLE_CAPACITY_MAX && self.bytes.capacity() <= IDLE_CAPACITY_MAX {
             let mut larger = SPARE_BUFFER.take();
@@ -130,7 +130,7 @@ impl Output {
         is_last: bool,
         write: impl FnOnce(&mut Encoder, &mut Vec<u8>),
     ) {
-        self.has_answered = true;
+        self.has_sent_response = true;
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
         write(&mut self.headers, &mut self.bytes);

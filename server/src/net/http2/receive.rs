@@ -114,7 +114,7 @@ where
         };
         self.receive_window = window;
         let data = without_padding(header, payload)?;
-        let Some(place) = self.streams.find(header.stream) else {
+        let Some(slot) = self.streams.find(header.stream) else {
             if header.stream == 0 || self.is_idle(header.stream) {
                 return Err(ConnectionError::protocol("data of a stream that is not open"));
             }
@@ -123,12 +123,12 @@ where
             return Ok(());
         };
         let is_last = header.has(flag::END_STREAM);
-        let stream = &mut self.streams.open[place];
+        let stream = &mut self.streams.open[slot];
         if !stream.is_receiving || length > stream.receive_window {
             let is_closed = !stream.is_receiving;
             let code = if is_closed { ErrorCode::StreamClosed } else { ErrorCode::FlowControl };
             self.return_connection_window(length);
-            self.reset(place, code);
+            self.reset(slot, code);
             return Ok(());
         }
         stream.receive_window -= length;
@@ -138,13 +138,13 @@ where
             if let Some(call) = call {
                 stream.state = StreamState::Unary(call);
                 self.return_connection_window(length);
-                self.poll_call(place);
+                self.poll_call(slot);
                 return Ok(());
             }
-            self.begin_call(place, false);
+            self.begin_call(slot, false);
         }
         // The call may have ended with its beginning.
-        let Some(stream) = self.streams.open.get(place) else {
+        let Some(stream) = self.streams.open.get(slot) else {
             self.return_connection_window(length);
             return Ok(());
         };
@@ -155,8 +155,8 @@ where
         let unread = if is_read { data.len() } else { 0 };
         if unread < length {
             // No service reads padding, or the data of a body that was dropped.
-            self.streams.open[place].read += length - unread;
-            self.return_window(place);
+            self.streams.open[slot].read += length - unread;
+            self.return_window(slot);
         }
         self.return_connection_window(length - unread);
         Ok(())
@@ -236,7 +236,7 @@ where
     }
 
     fn open(&mut self, id: u32, is_last: bool, head: Arc<RequestHead>) {
-        let place = self.streams.insert(Stream {
+        let slot = self.streams.insert(Stream {
             id,
             send_window: self.stream_send_window,
             receive_window: limits::H2_STREAM_WINDOW as usize,
@@ -246,23 +246,23 @@ where
             body: None,
             state: StreamState::Opened(head),
         });
-        self.opened.push(place);
+        self.opened.push(slot);
     }
 
     /// Begins the calls whose data has not arrived with their heads.
     pub(super) fn begin_opened(&mut self) {
         let mut opened = std::mem::take(&mut self.opened);
-        for place in opened.drain(..) {
-            self.begin_call(place, true);
+        for slot in opened.drain(..) {
+            self.begin_call(slot, true);
         }
         self.opened = opened;
     }
 
     /// Begins a call whose request may not be complete. `polls` is false if data follows at once.
-    fn begin_call(&mut self, place: usize, polls: bool) {
-        let Some(stream) = self.streams.open.get_mut(place) else { return };
+    fn begin_call(&mut self, slot: usize, polls: bool) {
+        let Some(stream) = self.streams.open.get_mut(slot) else { return };
         let StreamState::Opened(head) = &stream.state else { return };
-        let body = BodyQueue::new(place, self.streams.woken.clone());
+        let body = BodyQueue::new(slot, self.streams.woken.clone());
         let request = request(head, Incoming::Http2(body.reader()));
         if !stream.is_receiving && polls {
             body.complete();
@@ -270,17 +270,17 @@ where
         stream.body = Some(body);
         stream.state = StreamState::Call(self.handler.serve(request, &self.info));
         if polls {
-            self.poll_call(place);
+            self.poll_call(slot);
         } else {
-            self.streams.wake(place);
+            self.streams.wake(slot);
         }
     }
 
     /// Processes the end of a request that came with trailers.
     fn end_request(&mut self, id: u32) {
-        let Some(place) = self.streams.find(id) else { return };
-        self.begin_call(place, true);
-        if let Some(stream) = self.streams.open.get_mut(place) {
+        let Some(slot) = self.streams.find(id) else { return };
+        self.begin_call(slot, true);
+        if let Some(stream) = self.streams.open.get_mut(slot) {
             stream.is_receiving = false;
             if let Some(body) = &stream.body {
                 body.complete();
@@ -296,8 +296,8 @@ where
         if payload.len() != 4 || header.stream == 0 || self.is_idle(header.stream) {
             return Err(ConnectionError::protocol("an invalid RST_STREAM"));
         }
-        if let Some(place) = self.streams.find(header.stream) {
-            self.remove(place);
+        if let Some(slot) = self.streams.find(header.stream) {
+            self.remove(slot);
         }
         Ok(())
     }
@@ -330,22 +330,22 @@ where
         }
         let change = window - self.stream_send_window;
         self.stream_send_window = window;
-        let places: Vec<usize> = self.streams.open.iter().map(|(place, _)| place).collect();
-        for place in places {
-            self.add_stream_window(place, change)?;
+        let slots: Vec<usize> = self.streams.open.iter().map(|(slot, _)| slot).collect();
+        for slot in slots {
+            self.add_stream_window(slot, change)?;
         }
         Ok(())
     }
 
-    fn add_stream_window(&mut self, place: usize, change: i64) -> Result<(), ConnectionError> {
-        let stream = &mut self.streams.open[place];
+    fn add_stream_window(&mut self, slot: usize, change: i64) -> Result<(), ConnectionError> {
+        let stream = &mut self.streams.open[slot];
         let had_room = stream.send_window > 0;
         stream.send_window += change;
         if stream.send_window > WINDOW_MAX {
             return Err(flow_control("a window is too large"));
         }
         if !had_room && stream.send_window > 0 {
-            self.block(place);
+            self.block(slot);
         }
         Ok(())
     }
@@ -365,9 +365,9 @@ where
             if change == 0 || self.send_window > WINDOW_MAX {
                 return Err(flow_control("a window is too large, or an update is empty"));
             }
-        } else if let Some(place) = self.streams.find(header.stream) {
-            if change == 0 || self.add_stream_window(place, change).is_err() {
-                self.reset(place, ErrorCode::FlowControl);
+        } else if let Some(slot) = self.streams.find(header.stream) {
+            if change == 0 || self.add_stream_window(slot, change).is_err() {
+                self.reset(slot, ErrorCode::FlowControl);
             }
         } else if self.is_idle(header.stream) {
             return Err(ConnectionError::protocol("a window of a stream that is not open"));
@@ -384,10 +384,10 @@ where
             self.ping_was_answered(payload);
             return Ok(());
         }
-        let has_answered = std::mem::take(&mut self.output.has_answered);
+        let has_sent_response = std::mem::take(&mut self.output.has_sent_response);
         self.output.frame(kind::PING, flag::ACK, 0, payload);
         let has_streams = !self.streams.open.is_empty();
-        if !self.pings.take(Instant::now(), has_streams, has_answered) {
+        if !self.pings.record(Instant::now(), has_streams, has_sent_response) {
             let (code, reason) = (ErrorCode::EnhanceYourCalm, "too_many_pings");
             return Err(ConnectionError::Closed { code, reason });
         }
@@ -395,8 +395,8 @@ where
     }
 
     /// Lets the client send more on a stream of which the service has read something.
-    pub(super) fn return_window(&mut self, place: usize) {
-        let Some(stream) = self.streams.open.get_mut(place) else { return };
+    pub(super) fn return_window(&mut self, slot: usize) {
+        let Some(stream) = self.streams.open.get_mut(slot) else { return };
         let Some(body) = &stream.body else { return };
         let read = body.take_read();
         stream.read += read;

@@ -18,7 +18,7 @@ use super::frame::{ErrorCode, PAYLOAD_BYTES_MAX};
 use super::streams::{ResponseBody, StreamState};
 use crate::net::connection::ConnectionHandler;
 
-/// What a call has got to.
+/// Result of polling a call.
 enum Progress {
     Pending,
     Unary(UnaryResponse),
@@ -32,9 +32,9 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
     H: ConnectionHandler,
 {
-    /// Polls the call at this place, and sends what it has for the client.
-    pub(super) fn poll_call(&mut self, place: usize) {
-        let Some((stream, waker)) = self.streams.at(place) else { return };
+    /// Polls the call in this slot, and sends what it has for the client.
+    pub(super) fn poll_call(&mut self, slot: usize) {
+        let Some((stream, waker)) = self.streams.at(slot) else { return };
         let mut cx = Context::from_waker(waker);
         let progress = match &mut stream.state {
             StreamState::Opened(_) => Progress::Pending,
@@ -50,17 +50,17 @@ where
         };
         match progress {
             Progress::Pending => {}
-            Progress::Unary(UnaryResponse::Message(message)) => self.send_message(place, message),
+            Progress::Unary(UnaryResponse::Message(message)) => self.send_message(slot, message),
             Progress::Unary(UnaryResponse::Other(response)) | Progress::Response(response) => {
-                self.send_response(place, response);
+                self.send_response(slot, response);
             }
-            Progress::Body => self.send_body(place),
+            Progress::Body => self.send_body(slot),
         }
     }
 
     /// Sends the response to a unary call.
-    fn send_message(&mut self, place: usize, message: Vec<u8>) {
-        let stream = &mut self.streams.open[place];
+    fn send_message(&mut self, slot: usize, message: Vec<u8>) {
+        let stream = &mut self.streams.open[slot];
         let id = stream.id;
         self.output.grpc_head(id);
         let window = stream.send_window.min(self.send_window);
@@ -69,43 +69,43 @@ where
             self.send_window -= message.len() as i64;
             self.output.data(id, &message, false);
             self.output.grpc_end(id);
-            self.finish(place);
+            self.finish(slot);
             return;
         }
         let body = Body::new(UnaryBody(None));
         stream.state = StreamState::Response(ResponseBody { body, data: message.into() });
-        self.send_body(place);
+        self.send_body(slot);
     }
 
-    fn send_response(&mut self, place: usize, mut response: Response<Body>) {
-        let stream = &mut self.streams.open[place];
+    fn send_response(&mut self, slot: usize, mut response: Response<Body>) {
+        let stream = &mut self.streams.open[slot];
         if !is_grpc(&response) {
             add_http_headers(&mut response);
         }
         let is_last = response.body().is_end_stream();
         self.output.response_head(stream.id, &response, is_last);
         if is_last {
-            return self.finish(place);
+            return self.finish(slot);
         }
         let (body, data) = (response.into_body(), Bytes::new());
         stream.state = StreamState::Response(ResponseBody { body, data });
-        self.send_body(place);
+        self.send_body(slot);
     }
 
     /// Sends as much of a response's body as there is and the client accepts.
-    fn send_body(&mut self, place: usize) {
+    fn send_body(&mut self, slot: usize) {
         // The end of a response needs no window, so the body is polled again after the last byte that fits.
         let mut may_end = false;
         loop {
             let needs_room = !std::mem::take(&mut may_end);
-            let Some((stream, waker)) = self.streams.at(place) else { return };
+            let Some((stream, waker)) = self.streams.at(slot) else { return };
             let StreamState::Response(response) = &mut stream.state else { return };
             if needs_room && stream.send_window <= 0 {
                 // The stream continues when its window grows.
                 return;
             }
             if needs_room && (self.send_window <= 0 || self.output.room() == 0) {
-                return self.block(place);
+                return self.block(slot);
             }
             if response.data.is_empty() {
                 let frame =
@@ -118,14 +118,14 @@ where
                             Ok(Some(Err(frame))) => {
                                 if let Ok(trailers) = frame.into_trailers() {
                                     self.output.trailers(stream.id, &trailers);
-                                    return self.finish(place);
+                                    return self.finish(slot);
                                 }
                             }
                             Ok(None) => {
                                 self.output.data(stream.id, &[], true);
-                                return self.finish(place);
+                                return self.finish(slot);
                             }
-                            Err(_) => return self.reset(place, ErrorCode::Internal),
+                            Err(_) => return self.reset(slot, ErrorCode::Internal),
                         }
                     }
                 }
@@ -144,16 +144,16 @@ where
             stream.send_window -= count as i64;
             self.send_window -= count as i64;
             if is_last {
-                return self.finish(place);
+                return self.finish(slot);
             }
         }
     }
 
     /// Lets a stream continue when there is room.
-    pub(super) fn block(&mut self, place: usize) {
-        let stream = &mut self.streams.open[place];
+    pub(super) fn block(&mut self, slot: usize) {
+        let stream = &mut self.streams.open[slot];
         if !std::mem::replace(&mut stream.is_blocked, true) {
-            self.blocked.push_back(place);
+            self.blocked.push_back(slot);
         }
     }
 
@@ -168,37 +168,37 @@ where
             if self.send_window <= 0 || self.output.room() == 0 {
                 return;
             }
-            let Some(place) = self.blocked.pop_front() else { return };
-            let Some(stream) = self.streams.open.get_mut(place) else { continue };
+            let Some(slot) = self.blocked.pop_front() else { return };
+            let Some(stream) = self.streams.open.get_mut(slot) else { continue };
             if std::mem::take(&mut stream.is_blocked) {
-                self.send_body(place);
+                self.send_body(slot);
             }
         }
     }
 
     /// Ends a stream whose response is complete.
-    fn finish(&mut self, place: usize) {
-        let stream = &self.streams.open[place];
+    fn finish(&mut self, slot: usize) {
+        let stream = &self.streams.open[slot];
         if stream.is_receiving {
             // The rest of the request has no effect.
             self.output.reset(stream.id, ErrorCode::None);
         }
-        self.remove(place);
+        self.remove(slot);
     }
 
     /// Ends a stream with an error.
-    pub(super) fn reset(&mut self, place: usize, code: ErrorCode) {
-        self.output.reset(self.streams.open[place].id, code);
-        self.remove(place);
+    pub(super) fn reset(&mut self, slot: usize, code: ErrorCode) {
+        self.output.reset(self.streams.open[slot].id, code);
+        self.remove(slot);
     }
 
     /// Drops a stream with its call.
-    pub(super) fn remove(&mut self, place: usize) {
-        let stream = self.streams.remove(place);
-        // The places of ended streams are removed together, because each removal is a search.
+    pub(super) fn remove(&mut self, slot: usize) {
+        let stream = self.streams.remove(slot);
+        // The slots of ended streams are removed together, because each removal is a search.
         if stream.is_blocked && self.blocked.len() > 2 * self.streams.open.len() {
             let blocked = self.streams.open.iter().filter(|(_, stream)| stream.is_blocked);
-            self.blocked = blocked.map(|(place, _)| place).collect();
+            self.blocked = blocked.map(|(slot, _)| slot).collect();
         }
         if let Some(body) = &stream.body {
             let unread = body.abort();

@@ -20,8 +20,8 @@ use super::head::RequestHead;
 use crate::net::budget::{Budget, BudgetShare};
 use crate::net::page::Answer;
 
-/// Number of unused places for streams from which their memory is freed when no stream is open.
-const PLACES_KEPT: usize = 32;
+/// Number of unused slots for streams from which their memory is freed when no stream is open.
+const SLOTS_KEPT: usize = 32;
 
 pub(super) struct Stream {
     pub(super) id: u32,
@@ -57,12 +57,12 @@ pub(super) struct ResponseBody {
 /// What has changed since the connection's last turn, from any thread.
 #[derive(Default)]
 pub(super) struct Woken {
-    places: Mutex<WokenPlaces>,
+    slots: Mutex<WokenSlots>,
     task: AtomicWaker,
 }
 
 #[derive(Default)]
-pub(super) struct WokenPlaces {
+pub(super) struct WokenSlots {
     /// Streams whose call or response body was woken.
     pub(super) calls: Vec<usize>,
     /// Streams of whose request the service has read something.
@@ -70,15 +70,15 @@ pub(super) struct WokenPlaces {
 }
 
 impl Woken {
-    pub(super) fn body_was_read(&self, place: usize) {
-        self.add(|places| places.bodies.push(place));
+    pub(super) fn body_was_read(&self, slot: usize) {
+        self.add(|slots| slots.bodies.push(slot));
     }
 
-    fn add(&self, push: impl FnOnce(&mut WokenPlaces)) {
+    fn add(&self, push: impl FnOnce(&mut WokenSlots)) {
         let is_first = {
-            let mut places = lock(&self.places);
-            let is_first = places.calls.is_empty() && places.bodies.is_empty();
-            push(&mut places);
+            let mut slots = lock(&self.slots);
+            let is_first = slots.calls.is_empty() && slots.bodies.is_empty();
+            push(&mut slots);
             is_first
         };
         if is_first {
@@ -87,33 +87,33 @@ impl Woken {
     }
 }
 
-/// Waker of the call at one place.
-struct PlaceWaker {
-    place: usize,
+/// Waker of the call in one slot.
+struct SlotWaker {
+    slot: usize,
     is_woken: AtomicBool,
     woken: Arc<Woken>,
 }
 
-impl Wake for PlaceWaker {
+impl Wake for SlotWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.is_woken.swap(true, Ordering::AcqRel) {
-            self.woken.add(|places| places.calls.push(self.place));
+            self.woken.add(|slots| slots.calls.push(self.slot));
         }
     }
 }
 
 pub(super) struct Streams {
     pub(super) open: Slab<Stream>,
-    places: HashMap<u32, usize>,
-    /// One for each place that was ever used. A late wake of an earlier call only costs a poll.
-    wakers: Vec<(Arc<PlaceWaker>, Waker)>,
+    slots: HashMap<u32, usize>,
+    /// One for each slot that was ever used. A late wake of an earlier call only costs a poll.
+    wakers: Vec<(Arc<SlotWaker>, Waker)>,
     pub(super) woken: Arc<Woken>,
     /// The vectors of the last turn, which are used again.
-    spare: WokenPlaces,
+    spare: WokenSlots,
     /// `None` if the streams count towards no budget.
     budget: Option<(&'static Budget, BudgetShare)>,
 }
@@ -122,44 +122,44 @@ impl Streams {
     pub(super) fn new(budget: Option<&'static Budget>) -> Self {
         Self {
             open: Slab::new(),
-            places: HashMap::new(),
+            slots: HashMap::new(),
             wakers: Vec::new(),
             woken: Arc::default(),
-            spare: WokenPlaces::default(),
+            spare: WokenSlots::default(),
             budget: budget.map(|budget| (budget, budget.claim())),
         }
     }
 
     pub(super) fn insert(&mut self, stream: Stream) -> usize {
         let id = stream.id;
-        let place = self.open.insert(stream);
-        self.places.insert(id, place);
-        if place == self.wakers.len() {
+        let slot = self.open.insert(stream);
+        self.slots.insert(id, slot);
+        if slot == self.wakers.len() {
             let woken = self.woken.clone();
-            let waker = Arc::new(PlaceWaker { place, is_woken: AtomicBool::new(false), woken });
+            let waker = Arc::new(SlotWaker { slot, is_woken: AtomicBool::new(false), woken });
             self.wakers.push((waker.clone(), Waker::from(waker)));
         }
-        place
+        slot
     }
 
     pub(super) fn find(&self, id: u32) -> Option<usize> {
-        self.places.get(&id).copied()
+        self.slots.get(&id).copied()
     }
 
-    pub(super) fn remove(&mut self, place: usize) -> Stream {
-        let stream = self.open.remove(place);
-        self.places.remove(&stream.id);
-        if self.open.is_empty() && self.wakers.len() > PLACES_KEPT {
+    pub(super) fn remove(&mut self, slot: usize) -> Stream {
+        let stream = self.open.remove(slot);
+        self.slots.remove(&stream.id);
+        if self.open.is_empty() && self.wakers.len() > SLOTS_KEPT {
             self.open = Slab::new();
-            self.places = HashMap::new();
+            self.slots = HashMap::new();
             self.wakers = Vec::new();
         }
         stream
     }
 
-    /// The stream at this place, and the waker for its call.
-    pub(super) fn at(&mut self, place: usize) -> Option<(&mut Stream, &Waker)> {
-        Some((self.open.get_mut(place)?, &self.wakers.get(place)?.1))
+    /// The stream in this slot, and the waker for its call.
+    pub(super) fn at(&mut self, slot: usize) -> Option<(&mut Stream, &Waker)> {
+        Some((self.open.get_mut(slot)?, &self.wakers.get(slot)?.1))
     }
 
     /// Counts the open streams of all connections. Returns false if this connection has opened more
@@ -174,33 +174,33 @@ impl Streams {
     }
 
     /// Returns what was woken since the last call. The task with this waker is woken for the next.
-    pub(super) fn take_woken(&mut self, task: &Waker) -> WokenPlaces {
+    pub(super) fn take_woken(&mut self, task: &Waker) -> WokenSlots {
         self.woken.task.register(task);
-        std::mem::replace(&mut *lock(&self.woken.places), std::mem::take(&mut self.spare))
+        std::mem::replace(&mut *lock(&self.woken.slots), std::mem::take(&mut self.spare))
     }
 
-    /// Must be called before the call at this place is polled.
-    pub(super) fn clear_woken(&self, place: usize) {
-        if let Some((waker, _)) = self.wakers.get(place) {
+    /// Must be called before the call in this slot is polled.
+    pub(super) fn clear_woken(&self, slot: usize) {
+        if let Some((waker, _)) = self.wakers.get(slot) {
             // With a plain store, the poll could miss the change of a waker that found the flag set.
             waker.is_woken.swap(false, Ordering::AcqRel);
         }
     }
 
-    /// Wakes the call at this place in the next turn.
-    pub(super) fn wake(&self, place: usize) {
-        if let Some((_, waker)) = self.wakers.get(place) {
+    /// Wakes the call in this slot in the next turn.
+    pub(super) fn wake(&self, slot: usize) {
+        if let Some((_, waker)) = self.wakers.get(slot) {
             waker.wake_by_ref();
         }
     }
 
     /// Makes woken calls that were not polled the first of the next turn, which the caller must cause.
     pub(super) fn put_back(&self, calls: &[usize]) {
-        lock(&self.woken.places).calls.splice(..0, calls.iter().copied());
+        lock(&self.woken.slots).calls.splice(..0, calls.iter().copied());
     }
 
     /// Takes the vectors back.
-    pub(super) fn reuse(&mut self, mut woken: WokenPlaces) {
+    pub(super) fn reuse(&mut self, mut woken: WokenSlots) {
         woken.calls.clear();
         woken.bodies.clear();
         self.spare = woken;

@@ -24,7 +24,7 @@ use crate::net::request_body::{Incoming, RequestBody};
 pub struct EchoService;
 
 impl ConnectionHandler for EchoService {
-    fn serve(&self, request: Request<Incoming>, _way: &ConnectionInfo) -> Answer {
+    fn serve(&self, request: Request<Incoming>, _info: &ConnectionInfo) -> Answer {
         Box::pin(async move {
             if request.uri().path() == "/wait" {
                 std::future::pending::<()>().await;
@@ -47,7 +47,7 @@ impl ConnectionHandler for EchoService {
         &self,
         head: &RequestHead,
         body: &[u8],
-        _way: &ConnectionInfo,
+        _info: &ConnectionInfo,
     ) -> Option<UnaryCall> {
         let message = body.to_vec();
         (head.path.path() == "/unary")

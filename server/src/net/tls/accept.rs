@@ -27,7 +27,7 @@ const HANDSHAKE: u8 = 0x16;
 /// First bytes of an HTTP/2 connection without TLS.
 const HTTP2_PREFACE: &[u8] = b"PRI";
 /// Response of Go's servers to a plain HTTP request at a TLS port.
-const PLAIN_TEXT_ANSWER: &[u8] =
+const PLAIN_TEXT_RESPONSE: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 const PLAIN_TEXT_ERROR: &str = "it uses plain text, but TLS is required; check whether its URL \
      starts with http:// instead of https://";
@@ -60,19 +60,22 @@ impl Acceptor {
     /// # Errors
     /// If a file that the settings name cannot be used.
     pub fn new(role: Role, settings: &Settings) -> anyhow::Result<Acceptor> {
-        let (peer_role, what, read_buffer_bytes) = match role {
+        let (peer_role, description, read_buffer_bytes) = match role {
             Role::Client => ("client", "TLS for clients", UNBUFFERED),
             Role::Member => ("member", "TLS for members", limits::PEER_READ_BYTES),
         };
-        let own =
-            settings.server_key_pair.clone().with_context(|| format!("{what}: no certificate"))?;
+        let own = settings
+            .server_key_pair
+            .clone()
+            .with_context(|| format!("{description}: no certificate"))?;
         let used =
             [Some(own.cert), Some(own.key), settings.trusted_ca.clone(), settings.crl.clone()];
         let loaded = settings.clone();
-        let config = Reloadable::new(what, used.into_iter().flatten().collect(), move || {
-            server_config(&loaded)
-        })
-        .context(what)?;
+        let config =
+            Reloadable::new(description, used.into_iter().flatten().collect(), move || {
+                server_config(&loaded)
+            })
+            .context(description)?;
         let check_address = settings.check_address;
         Ok(Acceptor {
             peer_role,
@@ -89,16 +92,16 @@ impl Acceptor {
         Acceptor { joins, ..self }
     }
 
-    /// Performs the TLS handshake. A connection without TLS is accepted only if `may_be_plain`.
+    /// Performs the TLS handshake. A connection without TLS is accepted only if `allows_plaintext`.
     /// Returns None if the connection was refused, which is logged, if it was closed before its
     /// first byte, or if it is one of `kvd join`.
     pub async fn accept(
         &self,
         stream: TcpStream,
         from: Option<SocketAddr>,
-        may_be_plain: bool,
+        allows_plaintext: bool,
     ) -> Option<(Stream, Option<ClientCertificate>)> {
-        let secured = self.handshake(stream, from, may_be_plain);
+        let secured = self.handshake(stream, from, allows_plaintext);
         let handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, secured);
         let refused = match handshake.await {
             Ok(Ok(secured)) => return secured,
@@ -113,7 +116,7 @@ impl Acceptor {
         &self,
         mut stream: TcpStream,
         from: Option<SocketAddr>,
-        may_be_plain: bool,
+        allows_plaintext: bool,
     ) -> Result<Option<(Stream, Option<ClientCertificate>)>, String> {
         let failed = |error: io::Error| reason::describe(&error);
         let mut first = [0; HTTP2_PREFACE.len()];
@@ -127,14 +130,14 @@ impl Acceptor {
             );
             return Ok(None);
         }
-        if first[0] != HANDSHAKE && may_be_plain {
+        if first[0] != HANDSHAKE && allows_plaintext {
             return Ok(Some((Stream::Plain(stream), None)));
         }
         if first[0] != HANDSHAKE {
             // HTTP/2 clients get no text: a gRPC client would report a malformed response instead
             // of an unavailable server. For the others it does not matter whether the text arrives.
             if !HTTP2_PREFACE.starts_with(&first[..seen]) {
-                let _ = stream.write_all(PLAIN_TEXT_ANSWER).await;
+                let _ = stream.write_all(PLAIN_TEXT_RESPONSE).await;
             }
             linger_close(stream).await;
             return Err(PLAIN_TEXT_ERROR.to_owned());
@@ -159,11 +162,11 @@ impl Acceptor {
             }
         };
         if let Some(joins) = joins {
-            joins.pass_on(Stream::Tls(Box::new(stream.into())));
+            joins.hand_over(Stream::Tls(Box::new(stream.into())));
             return Ok(None);
         }
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let names = shown.map(names).transpose()?;
+        let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let names = presented.map(names).transpose()?;
         if let (true, Some(names), Some(from)) = (self.check_address, &names, from) {
             check_address(names, from.ip()).await?;
         }
@@ -195,8 +198,8 @@ impl Acceptor {
 async fn linger_close(mut stream: TcpStream) {
     let end = async {
         stream.shutdown().await?;
-        let mut passed = [0; 1024];
-        while stream.read(&mut passed).await? > 0 {}
+        let mut discarded = [0; 1024];
+        while stream.read(&mut discarded).await? > 0 {}
         io::Result::Ok(())
     };
     // An error or a timeout does not matter here, because the connection is dropped in any case.

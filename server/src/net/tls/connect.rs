@@ -38,8 +38,8 @@ impl Connector {
     pub fn new(settings: &Settings) -> anyhow::Result<Connector> {
         let config = OnceLock::new();
         if settings.trusted_ca.is_some() || settings.self_signed_years.is_some() {
-            let made = load(settings)?;
-            config.get_or_init(|| made);
+            let loaded_config = load(settings)?;
+            config.get_or_init(|| loaded_config);
         } else if let Some(own) = &settings.client_key_pair {
             x509::key_pair(&own.cert, &own.key).context(ERROR_CONTEXT)?;
         }
@@ -106,10 +106,10 @@ const ERROR_CONTEXT: &str = "TLS to members";
 
 fn load(settings: &Settings) -> anyhow::Result<Reloadable<ClientConfig>> {
     let own = settings.client_key_pair.as_ref().or(settings.server_key_pair.as_ref());
-    let used = [own.map(|own| &own.cert), own.map(|own| &own.key), settings.trusted_ca.as_ref()];
-    let used = used.into_iter().flatten().cloned().collect();
+    let files = [own.map(|own| &own.cert), own.map(|own| &own.key), settings.trusted_ca.as_ref()];
+    let files = files.into_iter().flatten().cloned().collect();
     let loaded = settings.clone();
-    Reloadable::new(ERROR_CONTEXT, used, move || client_config(&loaded)).context(ERROR_CONTEXT)
+    Reloadable::new(ERROR_CONTEXT, files, move || client_config(&loaded)).context(ERROR_CONTEXT)
 }
 
 /// Connects from a given address, to the addresses of the host that are of the same family.

@@ -42,7 +42,7 @@ impl<T> Reloadable<T> {
     /// # Errors
     /// If the files cannot be used.
     pub fn new(
-        what: &'static str,
+        description: &'static str,
         files: Vec<PathBuf>,
         load: impl Fn() -> anyhow::Result<T> + Send + Sync + 'static,
     ) -> anyhow::Result<Self> {
@@ -51,7 +51,7 @@ impl<T> Reloadable<T> {
         let stamps = stamps(&files);
         let value = Arc::new(load()?);
         let state = Mutex::new(State { stamps, value });
-        Ok(Self { description: what, files, load: Box::new(load), state })
+        Ok(Self { description, files, load: Box::new(load), state })
     }
 
     /// Returns the value of the current files. If they have become unusable, the previous value
@@ -118,20 +118,20 @@ pub fn make_certificate(dir: &Path, hosts: &[String], years: u32) -> anyhow::Res
     if pair.key.exists() && is_current(&pair.cert) {
         return Ok(pair);
     }
-    let made = "cannot generate a certificate for --auto-tls";
-    let mut params = CertificateParams::new(hosts.to_vec()).context(made)?;
+    let generate_context = "cannot generate a certificate for --auto-tls";
+    let mut params = CertificateParams::new(hosts.to_vec()).context(generate_context)?;
     let (begin, end) = validity(SystemTime::now(), program_time(), years);
     params.not_before = begin.into();
     params.not_after = end.into();
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let key = RcgenKeyPair::generate().context(made)?;
-    let certificate = params.self_signed(&key).context(made)?;
+    let key = RcgenKeyPair::generate().context(generate_context)?;
+    let certificate = params.self_signed(&key).context(generate_context)?;
 
-    let written = || format!("cannot write the certificate to {}", dir.display());
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(written)?;
-    write(&pair.key, &key.serialize_pem(), 0o600).with_context(written)?;
-    write(&pair.cert, &certificate.pem(), 0o644).with_context(written)?;
+    let write_context = || format!("cannot write the certificate to {}", dir.display());
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(write_context)?;
+    write(&pair.key, &key.serialize_pem(), 0o600).with_context(write_context)?;
+    write(&pair.cert, &certificate.pem(), 0o644).with_context(write_context)?;
     tracing::info!(
         "generated a self-signed certificate for {}: {}",
         hosts.join(", "),

@@ -50,7 +50,7 @@ impl JoinAcceptor {
         hello.alpn()?.any(|protocol| protocol == PROTOCOL).then(|| self.config.current())
     }
 
-    pub(super) fn pass_on(&self, stream: Stream) {
+    pub(super) fn hand_over(&self, stream: Stream) {
         // If too many wait, the connection is closed, and `kvd join` tries again.
         let _ = self.connections.try_send(stream);
     }

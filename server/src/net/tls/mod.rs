@@ -73,7 +73,7 @@ impl TlsContexts {
             // The certificates may still be valid, and the member tries again.
             tracing::warn!("{error:#}");
         }
-        let made = |kind: &str, settings: &Settings, urls: &[Url]| {
+        let with_self_signed = |kind: &str, settings: &Settings, urls: &[Url]| {
             let mut settings = settings.clone();
             if let Some(years) = settings.self_signed_years {
                 let hosts = urls.iter().map(|url| url.certified_host().to_owned());
@@ -88,8 +88,8 @@ impl TlsContexts {
         };
         let joins = config.join.pki_dir.as_deref().map(joining::JoinAcceptor::new).transpose()?;
         let (joins, joining) = joins.unzip();
-        let clients = made("client", &config.client_tls, &config.listen_client_urls)?;
-        let members = made("peer", &config.peer_tls, &config.listen_peer_urls)?;
+        let clients = with_self_signed("client", &config.client_tls, &config.listen_client_urls)?;
+        let members = with_self_signed("peer", &config.peer_tls, &config.listen_peer_urls)?;
         Ok(TlsContexts {
             clients: accept(Role::Client, &clients)?.map(|it| Arc::new(it.with_joins(joins))),
             members: accept(Role::Member, &members)?.map(Arc::new),

@@ -89,8 +89,8 @@ impl Authority {
 
     /// Writes the CA into a directory. What an earlier member has left there is removed.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.with_context(|| format!("cannot create {}", dir.display()))?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.with_context(|| format!("cannot create {}", dir.display()))?;
         for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE, STARTED_MARK] {
             // Usually there is none.
             let _ = fs::remove_file(dir.join(name));
@@ -113,8 +113,8 @@ impl Authority {
 
     /// Writes a new certificate. The key stays, so that the two files always belong together.
     fn sign(&self, leaf: &Leaf) -> anyhow::Result<()> {
-        let known = text::read(&leaf.key).ok().and_then(|pem| KeyPair::from_pem(&pem).ok());
-        let key = match known {
+        let existing = text::read(&leaf.key).ok().and_then(|pem| KeyPair::from_pem(&pem).ok());
+        let key = match existing {
             Some(key) => key,
             None => {
                 let key = KeyPair::generate()?;

@@ -290,13 +290,13 @@ pub fn check_issued(
     chain: &[CertificateDer<'static>],
     authorities: &Authorities,
 ) -> Result<(), String> {
-    let Some((own, between)) = chain.split_first() else { return Ok(()) };
+    let Some((own, intermediates)) = chain.split_first() else { return Ok(()) };
     let provider = Arc::new(x509::provider());
     let now = UnixTime::now();
     let as_server = MemberVerifier::new(Some(authorities.clone()), None, provider.clone())
         .map_err(|error| error.to_string())?;
     let name = ServerName::try_from("localhost").map_err(|error| error.to_string())?;
-    match as_server.verify_server_cert(own, between, &name, &[], now) {
+    match as_server.verify_server_cert(own, intermediates, &name, &[], now) {
         Ok(_) => {}
         // The library checks the name last, so the chain is valid. Host names are not checked here.
         Err(Error::InvalidCertificate(
@@ -306,7 +306,7 @@ pub fn check_issued(
     }
     let as_client = ClientVerifier::new(authorities.clone(), Vec::new(), None, provider)
         .map_err(|error| error.to_string())?;
-    match as_client.verify_client_cert(own, between, now) {
+    match as_client.verify_client_cert(own, intermediates, now) {
         Ok(_) => Ok(()),
         Err(error) => Err(describe_error(&error, "client")),
     }

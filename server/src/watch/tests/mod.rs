@@ -282,7 +282,7 @@ impl World {
             client.progress();
             client.read(&self.model, usize::MAX);
             let all_started =
-                client.watchers.values().all(|watcher| watcher.spec.start <= revision);
+                client.watchers.values().all(|watcher| watcher.options.start <= revision);
             let expected = (!client.watchers.is_empty() && all_started).then_some(revision);
             assert_eq!(
                 client.progress_revision, expected,
@@ -297,7 +297,7 @@ impl World {
         );
         self.clients.clear();
         assert_eq!(self.hub.stats(), Stats { events: stats.events, ..Default::default() });
-        assert_eq!(self.lane.state().held, 0);
+        assert_eq!(self.lane.state().held_bytes, 0);
     }
 
     fn settle(&mut self) {
@@ -334,7 +334,7 @@ struct Client {
 /// A created watcher that has received everything before `next`.
 #[derive(Debug)]
 struct Expected {
-    spec: WatchOptions,
+    options: WatchOptions,
     next: i64,
 }
 
@@ -345,7 +345,7 @@ impl Expected {
         for revision in model.all() {
             if (self.next..=last).contains(&revision.main) {
                 let changes = revision.events.iter().filter(|change| {
-                    self.spec.wants(change.kind) && self.spec.span.contains(change.key())
+                    self.options.wants(change.kind) && self.options.span.contains(change.key())
                 });
                 wanted.extend(changes.map(|change| (revision.main, change.clone())));
             }
@@ -375,10 +375,10 @@ impl Client {
 
     fn create(&mut self, model: &Model, request: WatchCreateRequest) {
         let revision = model.revision();
-        let spec = WatchOptions::new(request.clone());
+        let options = WatchOptions::new(request.clone());
         let refused = if request.start_revision < 0 {
             Some("etcdserver: mvcc: required revision has been compacted")
-        } else if spec.is_none() {
+        } else if options.is_none() {
             Some("mvcc: watcher range is empty")
         } else if request.watch_id != 0 && self.ids.contains(&request.watch_id) {
             Some("mvcc: duplicate watch ID provided on the WatchStream")
@@ -396,7 +396,7 @@ impl Client {
             self.ids.push(answer.watch_id);
             let next =
                 if request.start_revision == 0 { revision + 1 } else { request.start_revision };
-            expected = spec.map(|spec| Expected { spec, next });
+            expected = options.map(|options| Expected { options, next });
         }
         self.answers.push_back((answer, expected));
         self.request(RequestUnion::CreateRequest(request));
@@ -485,8 +485,8 @@ impl Client {
         let mut any = false;
         for (_, watcher) in self.watchers.iter_mut().filter(|(id, _)| concerned(id)) {
             any = true;
-            assert!(watch_id == -1 || watcher.spec.progress);
-            assert!(watcher.spec.start <= revision, "{watcher:?} has not started at {revision}");
+            assert!(watch_id == -1 || watcher.options.progress);
+            assert!(watcher.options.start <= revision, "{watcher:?} has not started at {revision}");
             let missed = watcher.wanted(model, revision);
             assert!(
                 missed.is_empty(),
@@ -513,7 +513,7 @@ impl Expected {
         for (event, (main, change)) in events.iter().zip(wanted) {
             assert_eq!(event.r#type, change.kind as i32);
             assert_eq!(event.kv.as_ref(), Some(&change.kv));
-            let previous = change.previous.filter(|_| self.spec.prev_kv);
+            let previous = change.previous.filter(|_| self.options.prev_kv);
             let previous = previous.map(|at| model.stored_row(at));
             // The value may have been read before it was compacted.
             if event.prev_kv.is_some() || main > model.compacted() {
@@ -638,6 +638,6 @@ fn a_request_for_the_progress_waits_for_room_in_the_queue() {
 #[test]
 fn unknown_watch_filters_are_ignored() {
     let filters = vec![FilterType::Noput as i32, 77];
-    let spec = WatchOptions::new(WatchCreateRequest { filters, ..Default::default() }).unwrap();
-    assert!(!spec.puts && spec.deletes);
+    let options = WatchOptions::new(WatchCreateRequest { filters, ..Default::default() }).unwrap();
+    assert!(!options.puts && options.deletes);
 }

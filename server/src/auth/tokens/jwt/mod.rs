@@ -49,14 +49,14 @@ struct Claims<'a> {
 }
 
 #[derive(Deserialize)]
-struct ClaimedHeader {
+struct ReceivedHeader {
     alg: String,
 }
 
 /// Claims of a received token. As in etcd, numbers may have a fraction, and times are optional: 0
 /// is the same as no time, and any other time is checked.
 #[derive(Debug, PartialEq, Deserialize)]
-struct Claimed {
+struct ReceivedClaims {
     username: String,
     revision: f64,
     #[serde(default)]
@@ -94,7 +94,7 @@ impl JwtTokens {
 
     pub(super) fn caller(&self, token: &str) -> Option<Caller> {
         match self.check(token, since_epoch().as_secs()) {
-            Ok(Claimed { username, revision, .. }) => {
+            Ok(ReceivedClaims { username, revision, .. }) => {
                 Some(Caller { user: username, auth_revision: revision as u64 })
             }
             Err(why) => {
@@ -105,12 +105,12 @@ impl JwtTokens {
     }
 
     /// Returns the claims of a token if it is valid at `now`, in seconds since the Unix epoch.
-    fn check(&self, token: &str, now: u64) -> Result<Claimed, &'static str> {
+    fn check(&self, token: &str, now: u64) -> Result<ReceivedClaims, &'static str> {
         let parts = token.rsplit_once('.').and_then(|(message, signature)| {
             message.split_once('.').map(|(header, claims)| (message, header, claims, signature))
         });
         let (message, header, claims, signature) = parts.ok_or("it does not have three parts")?;
-        let header: ClaimedHeader = decoded(header).ok_or("its header cannot be decoded")?;
+        let header: ReceivedHeader = decoded(header).ok_or("its header cannot be decoded")?;
         // The token must not choose the method, or a public key could be used as a shared secret.
         if header.alg != self.alg {
             return Err("it is signed with another method");
@@ -118,7 +118,7 @@ impl JwtTokens {
         if !self.public.verify(message, signature) {
             return Err("its signature is invalid");
         }
-        let claims: Claimed = decoded(claims).ok_or("its claims cannot be decoded")?;
+        let claims: ReceivedClaims = decoded(claims).ok_or("its claims cannot be decoded")?;
         let now = now as f64;
         if claims.exp != 0.0 && now >= claims.exp.floor() {
             return Err("it has expired");

@@ -58,7 +58,7 @@ fn jwt(
     JwtTokens::new(method, files, Duration::from_secs(60))
 }
 
-fn why(jwt: anyhow::Result<JwtTokens>) -> String {
+fn error_text(jwt: anyhow::Result<JwtTokens>) -> String {
     format!("{:#}", jwt.err().expect("the keys are refused"))
 }
 
@@ -70,17 +70,17 @@ fn token(jwt: &JwtTokens, header: &Value, claims: &Value) -> String {
 fn keys_in_every_format_sign_and_verify() {
     for method in CURVES {
         let files = files(method, 1);
-        let signs = [
+        let signers = [
             jwt(method, Some(&files.public), Some(&files.private)).unwrap(),
             jwt(method, Some(&files.public), Some(&files.sec1)).unwrap(),
             jwt(method, None, Some(&files.private)).unwrap(),
         ];
-        let verifies = jwt(method, Some(&files.public), None).unwrap();
-        assert_eq!(verifies.sign("u", 7), Err(VerifyOnly));
-        for signer in &signs {
+        let verifier = jwt(method, Some(&files.public), None).unwrap();
+        assert_eq!(verifier.sign("u", 7), Err(VerifyOnly));
+        for signer in &signers {
             let token = signer.sign("u", 7).unwrap();
             let caller = Caller { user: "u".into(), auth_revision: 7 };
-            for other in signs.iter().chain([&verifies]) {
+            for other in signers.iter().chain([&verifier]) {
                 assert_eq!(other.caller(&token), Some(caller.clone()), "{method}");
             }
         }
@@ -133,7 +133,7 @@ fn invalid_claims_are_refused_with_every_signing_method() {
         let jwt = jwt(method, None, Some(&files.private)).unwrap();
         let check = |claims: &Value| {
             let token = token(&jwt, &json!({"alg": method}), claims);
-            jwt.check(&token, NOW).map(|claimed| (claimed.username, claimed.revision))
+            jwt.check(&token, NOW).map(|claims| (claims.username, claims.revision))
         };
         for more in &good {
             assert_eq!(check(&with(more)), Ok(("u".to_owned(), 7.0)), "{method} {more}");
@@ -183,19 +183,19 @@ fn a_signature_of_another_key_or_text_is_refused() {
         let shorter = URL_SAFE_NO_PAD.encode(&bytes[..bytes.len() - 1]);
         *bytes.last_mut().unwrap() ^= 1;
         let changed = URL_SAFE_NO_PAD.encode(&bytes);
-        for wrong in [&longer, &zero, &shorter, &changed, "", "=", &format!("{signature}=")] {
-            let token = format!("{header}.{claims}.{wrong}");
+        for invalid in [&longer, &zero, &shorter, &changed, "", "=", &format!("{signature}=")] {
+            let token = format!("{header}.{claims}.{invalid}");
             assert_eq!(
                 ours.check(&token, NOW),
                 Err("its signature is invalid"),
-                "{method} {wrong}"
+                "{method} {invalid}"
             );
         }
         let root = URL_SAFE_NO_PAD.encode(r#"{"username":"root","revision":7}"#);
         let token = format!("{header}.{root}.{signature}");
         assert_eq!(ours.check(&token, NOW), Err("its signature is invalid"), "{method}");
-        for wrong in ["", ".", "a.b", header, &format!("{header}.{claims}")] {
-            assert!(ours.check(wrong, NOW).is_err(), "{method} {wrong:?}");
+        for invalid in ["", ".", "a.b", header, &format!("{header}.{claims}")] {
+            assert!(ours.check(invalid, NOW).is_err(), "{method} {invalid:?}");
         }
         let four = format!("{header}.{claims}.{claims}.{signature}");
         assert!(ours.check(&four, NOW).is_err(), "{method}");
@@ -206,18 +206,18 @@ fn a_signature_of_another_key_or_text_is_refused() {
 fn unsuitable_keys_are_refused_at_the_start() {
     for method in CURVES {
         let (ours, other) = (files(method, 1), files(method, 2));
-        let apart = why(jwt(method, Some(&other.public), Some(&ours.private)));
-        assert_eq!(apart, "pub-key= is not the public key of priv-key=");
+        let mismatch = error_text(jwt(method, Some(&other.public), Some(&ours.private)));
+        assert_eq!(mismatch, "pub-key= is not the public key of priv-key=");
         for foreign in CURVES.into_iter().filter(|foreign| *foreign != method) {
             let files = files(foreign, 1);
-            let private = why(jwt(method, None, Some(&files.private)));
+            let private = error_text(jwt(method, None, Some(&files.private)));
             let unusable = format!("the private key cannot be used with {method} (");
             assert!(private.starts_with(&unusable), "{private}");
-            let sec1 = why(jwt(method, None, Some(&files.sec1)));
+            let sec1 = error_text(jwt(method, None, Some(&files.sec1)));
             assert!(sec1.contains(&format!("is not a private key for {method} (")), "{sec1}");
             assert!(sec1.contains("openssl pkcs8 -topk8 -nocrypt"), "{sec1}");
             for private in [None, Some(&ours.private)] {
-                let public = why(jwt(method, Some(&files.public), private));
+                let public = error_text(jwt(method, Some(&files.public), private));
                 assert!(
                     public.contains(&format!("is not a public key for {method} (")),
                     "{public}"
@@ -225,9 +225,13 @@ fn unsuitable_keys_are_refused_at_the_start() {
             }
         }
         // Private and public key are swapped.
-        assert!(why(jwt(method, None, Some(&ours.public))).contains("is not a private key for"));
-        assert!(why(jwt(method, Some(&ours.private), None)).contains("is not a public key for"));
-        assert!(why(jwt(method, None, None)).contains("needs a key: priv-key="));
+        assert!(
+            error_text(jwt(method, None, Some(&ours.public))).contains("is not a private key for")
+        );
+        assert!(
+            error_text(jwt(method, Some(&ours.private), None)).contains("is not a public key for")
+        );
+        assert!(error_text(jwt(method, None, None)).contains("needs a key: priv-key="));
     }
-    assert_eq!(why(jwt("ES521", None, None)), "unknown sign-method \"ES521\"");
+    assert_eq!(error_text(jwt("ES521", None, None)), "unknown sign-method \"ES521\"");
 }

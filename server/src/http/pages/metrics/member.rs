@@ -39,15 +39,15 @@ pub struct MemberMetrics {
 impl MemberMetrics {
     /// Writes the Raft status, the versions and the features.
     pub fn server(&self, text: &mut MetricsPage) {
-        let standing = self.replica.status();
-        let leads = standing.leader == self.identity.member_id;
+        let raft_status = self.replica.status();
+        let is_leader = raft_status.leader == self.identity.member_id;
         text.gauge(
             "etcd_server_has_leader",
             "1 if this member has a leader.",
-            standing.leader != 0,
+            raft_status.leader != 0,
         );
-        text.gauge("etcd_server_is_leader", "1 if this member is the leader.", leads);
-        let learner = standing.is_learner;
+        text.gauge("etcd_server_is_leader", "1 if this member is the leader.", is_leader);
+        let learner = raft_status.is_learner;
         text.gauge("etcd_server_is_learner", "1 if this member is a learner.", learner);
         let id = format!("{:x}", self.identity.member_id);
         let versions = self.replica.versions();
@@ -215,8 +215,8 @@ impl MemberMetrics {
         let put_bytes = METRICS.kv.put_bytes.get();
         let name = "etcd_debugging_mvcc_total_put_size_in_bytes";
         text.gauge(name, "Bytes of keys and values that were put.", put_bytes);
-        let changes = store.auth().revision();
-        text.gauge("etcd_debugging_auth_revision", "Revision of the auth store.", changes);
+        let auth_revision = store.auth().revision();
+        text.gauge("etcd_debugging_auth_revision", "Revision of the auth store.", auth_revision);
         let name = "etcd_network_known_peers";
         text.family(name, "gauge", "Known members of the cluster.");
         let own = format!("{:x}", self.identity.member_id);

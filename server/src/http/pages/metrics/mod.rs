@@ -108,19 +108,19 @@ fn operations(text: &mut MetricsPage) {
     ] {
         text.counter(name, help, counter);
     }
-    let success = |place: usize| if place == 0 { "false" } else { "true" };
+    let success = |index: usize| if index == 0 { "false" } else { "true" };
     let name = "etcd_server_apply_duration_seconds";
     text.family(name, "histogram", "Time to apply a command, by operation.");
     for (op, durations) in APPLIED.iter().zip(&kv.applied) {
-        for (place, durations) in durations.iter().enumerate().filter(|(_, h)| h.is_used()) {
-            let labels = [("op", *op), ("success", success(place)), ("version", "v3")];
+        for (index, durations) in durations.iter().enumerate().filter(|(_, h)| h.is_used()) {
+            let labels = [("op", *op), ("success", success(index)), ("version", "v3")];
             text.distribution(name, &labels, durations);
         }
     }
     let name = "etcd_server_range_duration_seconds";
     text.family(name, "histogram", "Time to serve a range request.");
-    for (place, durations) in kv.range_durations.iter().enumerate().filter(|(_, h)| h.is_used()) {
-        text.distribution(name, &[("success", success(place))], durations);
+    for (index, durations) in kv.range_durations.iter().enumerate().filter(|(_, h)| h.is_used()) {
+        text.distribution(name, &[("success", success(index))], durations);
     }
     let name = "etcd_mvcc_hash_duration_seconds";
     text.histogram(name, "Time to hash the whole database.", &kv.hash_durations);

@@ -61,10 +61,10 @@ impl Decoder {
     }
 
     fn entry(&self, index: usize) -> Result<&Field, CompressionError> {
-        let place = index.checked_sub(1).ok_or(CompressionError)?;
-        let entry = match place.checked_sub(STATIC_TABLE.len()) {
-            None => STATIC_TABLE.get(place),
-            Some(place) => self.entries.get(place),
+        let position = index.checked_sub(1).ok_or(CompressionError)?;
+        let entry = match position.checked_sub(STATIC_TABLE.len()) {
+            None => STATIC_TABLE.get(position),
+            Some(position) => self.entries.get(position),
         };
         entry.ok_or(CompressionError)
     }
