@@ -112,10 +112,7 @@ pub enum DataDirError {
         target.display(), link.display()
     )]
     MissingLogDir { link: PathBuf, target: PathBuf },
-    #[error(
-        "{} is a mount point and cannot be renamed: mount that disk at {}",
-        from.display(), to.display()
-    )]
+    #[error("{} is a mount point and cannot be renamed: {}", from.display(), describe_mount(to))]
     MountPoint { from: PathBuf, to: PathBuf },
     #[error(
         "the directory {} is not empty (it holds `{found}`): give a new or empty one with --data-dir; \
@@ -168,6 +165,16 @@ impl DataDirError {
 
 fn describe_lock_owner(pid: Option<u32>) -> String {
     pid.map_or_else(|| "another process".into(), |pid| format!("another process (pid {pid})"))
+}
+
+/// The engine cannot be on a mount point at all, because a rebuild renames its folder.
+fn describe_mount(to: &Path) -> String {
+    match to.ends_with("db") {
+        true => {
+            "unmount that disk; the next start rebuilds these files in the data directory".into()
+        }
+        false => format!("mount that disk at {}", to.display()),
+    }
 }
 
 fn describe_log_option(log: &Path, is_linked: bool) -> String {
@@ -231,6 +238,8 @@ impl DataDir {
         let path = path.as_ref().to_owned();
         let layout = layout::find(&path)?;
         let folder = layout.folder(&path);
+        // Read first: if `VERSION` is another program's, so is `LOCK`.
+        layout.read_version(&path)?;
         let lock = match lock(&folder) {
             Err(DataDirError::NotAccessible { .. } | DataDirError::Io { .. }) => {
                 lock_without_pid(&folder)?
@@ -274,6 +283,16 @@ impl DataDir {
 
     pub fn wal(&self) -> PathBuf {
         self.layout.part(&self.path, "wal")
+    }
+
+    /// Returns an unused folder on the disk of the log, if [`Self::wal`] is a link.
+    pub fn unused_log_folder(&self) -> Result<Option<PathBuf>, DataDirError> {
+        log_dir::unused_folder_of_link(&self.wal())
+    }
+
+    /// Makes the link [`Self::wal`] lead to the log in `folder`, in one step.
+    pub fn link_log_to(&self, folder: &Path) -> Result<(), DataDirError> {
+        log_dir::relink(&self.wal(), folder)
     }
 
     pub fn snap(&self) -> PathBuf {

@@ -95,6 +95,18 @@ impl Fatal {
     pub fn io(operation: &'static str, path: impl Into<PathBuf>, source: std::io::Error) -> Self {
         Self::Io { operation, path: path.into(), source }
     }
+
+    /// True if the disk cannot return the bytes of a file.
+    pub fn is_media_error(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_media_error(source))
+    }
+}
+
+/// True if the error of a disk or a file system means that data is lost.
+pub(crate) fn is_media_error(error: &std::io::Error) -> bool {
+    use rustix::io::Errno;
+    const LOST: [Errno; 5] = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
+    Errno::from_io_error(error).is_some_and(|errno| LOST.contains(&errno))
 }
 
 /// Error of a read: the request was refused, or the engine or the disk failed.

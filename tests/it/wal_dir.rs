@@ -5,6 +5,8 @@ use std::fs;
 use harness::{Client, EXIT_PERMANENT, Node, NodeOptions, Target, WAIT_TIMEOUT, workspace_binary};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
+use crate::utl::kvutl;
+
 async fn put(node: &Node, key: &str) {
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     client.kv.put(PutRequest { key: key.into(), ..PutRequest::default() }).await.unwrap();
@@ -47,4 +49,31 @@ async fn the_log_in_wal_dir_is_found_without_the_option() {
     node.start_again().unwrap();
     assert_eq!(count(&node).await, 2);
     assert!(fs::read_dir(log.path()).unwrap().next().is_none(), "all was moved");
+}
+
+#[tokio::test]
+async fn a_repaired_log_stays_in_wal_dir() {
+    let parent = tempfile::tempdir().unwrap();
+    let log = parent.path().join("kvd-7");
+    let option = format!("--wal-dir={}", log.display());
+    let mut node = Node::start(NodeOptions::new(Target::Kvd).arg(&option)).unwrap();
+    for (round, folder) in [(1, ""), (2, "kvd-1")] {
+        // Damage in the first sector would make the whole file unreadable.
+        put(&node, &"padding".repeat(200)).await;
+        let key = format!("{round}").repeat(200);
+        put(&node, &key).await;
+        assert!(node.stop().unwrap().success());
+        let segment = log.join(folder).join("00000001.wal");
+        let mut bytes = fs::read(&segment).unwrap();
+        let at = bytes.windows(60).position(|it| *it == key.as_bytes()[..60]).unwrap();
+        bytes[at] ^= 0x10;
+        fs::write(&segment, &bytes).unwrap();
+
+        let repair = kvutl(&["repair", node.data_dir().to_str().unwrap()], &log);
+        assert!(repair.status.success(), "{repair:?}");
+        assert!(fs::read(&segment).unwrap() == bytes, "the damaged log is kept");
+        node.start_again().unwrap();
+        assert_eq!(count(&node).await, round + 1);
+    }
+    assert!(node.member_dir().join("wal").read_link().unwrap().ends_with("kvd-7/kvd-2"));
 }

@@ -165,9 +165,11 @@ pub(crate) fn columns(titles: &[&str], rows: &[Vec<String>]) -> String {
     let mut text = String::new();
     for row in std::iter::once(&titles).chain(rows) {
         for (number, (cell, width)) in row.iter().zip(&widths).enumerate() {
+            // `format!` panics for a width above 65535, and keys can be longer.
+            let padding = " ".repeat(width - cell.chars().count());
             match number {
-                0 => text += &format!("{cell:<width$}"),
-                _ => text += &format!("  {cell:>width$}"),
+                0 => text += &format!("{cell}{padding}"),
+                _ => text += &format!("  {padding}{cell}"),
             }
         }
         text.truncate(text.trim_end().len());

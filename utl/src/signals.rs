@@ -16,7 +16,7 @@ pub(crate) struct StopSignal(Arc<AtomicBool>);
 impl StopSignal {
     pub(crate) fn register_handlers() -> Result<Self, Failure> {
         let received = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM, SIGHUP] {
+        for signal in [SIGINT, SIGTERM].into_iter().chain((!is_ignored(SIGHUP)).then_some(SIGHUP)) {
             let exit_on_second = flag::register_conditional_default(signal, received.clone());
             exit_on_second.and_then(|_| flag::register(signal, received.clone())).map_err(
                 |error| Failure::new(Exit::Error, format!("cannot handle signals: {error}")),
@@ -40,4 +40,12 @@ impl StopSignal {
             }
         }
     }
+}
+
+/// True if the process was started with this signal ignored, as `nohup` does with SIGHUP.
+fn is_ignored(signal: i32) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }

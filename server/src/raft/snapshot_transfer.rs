@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::alias::{SnapshotOf, VoteOf};
 use proto::peer::{SnapshotHead, SnapshotPiece, snapshot_piece::Piece};
-use store::disk::SyncingWriter;
+use store::disk::{SyncingWriter, drop_cached_pages};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -255,8 +255,10 @@ pub async fn receive(
     if incoming.received != bytes {
         return Err(Status::data_loss("the snapshot file has another length than announced"));
     }
-    let synced =
-        tokio::task::spawn_blocking(move || incoming.file.file().sync_all().map(|()| incoming));
+    let synced = tokio::task::spawn_blocking(move || {
+        incoming.file.file().sync_all()?;
+        drop_cached_pages(incoming.file.file()).map(|()| incoming)
+    });
     // If the sender gives up during the sync, this future is dropped, and the file is removed
     // because nothing would use it.
     let mut incoming =

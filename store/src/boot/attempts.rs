@@ -44,10 +44,10 @@ impl OpenAttempts {
     }
 
     fn count(&self) -> Result<u32, Fatal> {
-        match std::fs::read_to_string(&self.file) {
-            // An empty file comes from a write that a power failure interrupted. It counts as one
+        match std::fs::read(&self.file) {
+            // Other content comes from a write that a power failure interrupted. It counts as one
             // attempt.
-            Ok(count) => Ok(count.trim().parse().unwrap_or(1)),
+            Ok(count) => Ok(String::from_utf8_lossy(&count).trim().parse().unwrap_or(1)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
             Err(error) => Err(Fatal::io("read", &self.file, error)),
         }

@@ -24,6 +24,8 @@ pub(super) fn choose_snapshot(
     paths: &StatePaths,
     purged: Option<LogId>,
 ) -> Result<Option<(Snapshot, PathBuf)>, Fatal> {
+    // These keep their names if nothing replaces them, because the disk may be able to read them again.
+    let (mut unreadable, mut chosen) = (Vec::new(), None);
     for (applied, path) in snapshot::list(&paths.snap)? {
         if !is_continued_by_log(applied, purged) {
             break;
@@ -35,20 +37,22 @@ pub(super) fn choose_snapshot(
             }
         });
         match checked {
-            Ok(snapshot) => return Ok(Some((snapshot, path))),
-            Err(error @ Fatal::Damaged { .. }) => {
-                // Renamed, because it would otherwise count as one of the two files to keep.
-                let aside = with_suffix(&path, ".damaged");
-                tracing::warn!(%error, aside = %aside.display(), "a snapshot file is damaged");
-                std::fs::rename(&path, &aside)
-                    .map_err(|source| Fatal::io("rename", &path, source))?;
+            Ok(snapshot) => {
+                chosen = Some((snapshot, path));
+                break;
             }
+            Err(error @ Fatal::Damaged { .. }) => set_aside(&path, &error)?,
+            Err(error) if error.is_media_error() => unreadable.push((path, error)),
             Err(other) => return Err(other),
         }
     }
-    match purged {
-        None => Ok(None),
-        Some(purged) => Err(Fatal::Damaged {
+    let Some(purged) = purged.filter(|_| chosen.is_none()) else {
+        unreadable.iter().try_for_each(|(path, error)| set_aside(path, error))?;
+        return Ok(chosen);
+    };
+    match unreadable.pop() {
+        Some((_, error)) => Err(error),
+        None => Err(Fatal::Damaged {
             path: paths.snap.clone(),
             offset: 0,
             what: format!("no intact snapshot reaches entry {purged}, where the log begins"),
@@ -57,6 +61,13 @@ pub(super) fn choose_snapshot(
                 .into(),
         }),
     }
+}
+
+/// Renames a file, because it would otherwise count as one of the two to keep.
+fn set_aside(path: &Path, error: &Fatal) -> Result<(), Fatal> {
+    let aside = with_suffix(path, ".damaged");
+    tracing::warn!(%error, aside = %aside.display(), "a snapshot file is damaged");
+    std::fs::rename(path, &aside).map_err(|source| Fatal::io("rename", path, source))
 }
 
 /// True if a state at `applied` needs no entry that was purged from the log.

@@ -361,9 +361,11 @@ fn an_engine_that_repeatedly_fails_to_open_is_rebuilt() {
     let (member, before) = Member::with_history();
     let mark = member.dir.path().join("db.opening");
     // A single unfinished attempt may have been a power failure.
-    std::fs::write(&mark, "1\n").unwrap();
-    assert_eq!(member.open().unwrap().1, OpenReport::Opened);
-    assert!(!mark.exists());
+    for content in [&b"1\n"[..], b"", b"\xff\xfe"] {
+        std::fs::write(&mark, content).unwrap();
+        assert_eq!(member.open().unwrap().1, OpenReport::Opened);
+        assert!(!mark.exists());
+    }
     std::fs::write(&mark, "2\n").unwrap();
     let (store, report) = member.open().unwrap();
     assert!(matches!(report, OpenReport::Rebuilt { .. }), "{report:?}");

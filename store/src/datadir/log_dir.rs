@@ -1,8 +1,8 @@
 //! The log on a disk of its own: `member/wal` is a link to its directory, so that other programs
 //! find the log without an option.
 //!
-//! The log of an etcd that was taken over stays where it is. The log of kvd is in a folder `kvd-<number>`
-//! of that directory.
+//! The log of an etcd that was taken over stays where it is, and so does a log that was repaired. The
+//! new log is in a folder `kvd-<number>` of that directory.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,21 +15,48 @@ use super::{DataDirError, io_error, layout, make_dir};
 const EXTENSION: &str = "wal";
 const FOLDER_PREFIX: &str = "kvd-";
 
-/// Returns a folder without a log in the directory that has the log of etcd.
-pub(super) fn folder_beside_etcd(dir: &Path) -> Result<PathBuf, DataDirError> {
+/// Returns a new or empty folder in a directory that has an earlier log.
+pub(super) fn unused_folder(dir: &Path) -> Result<PathBuf, DataDirError> {
     let mut number = 1;
     loop {
         let folder = dir.join(format!("{FOLDER_PREFIX}{number}"));
-        if files(&folder)?.is_empty() {
+        if !folder.exists() || layout::names(&folder)?.is_empty() {
             return Ok(folder);
         }
         number += 1;
     }
 }
 
+/// As [`unused_folder`], in the directory of `--wal-dir`. `None` if `wal` is no link.
+pub(super) fn unused_folder_of_link(wal: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    if !wal.is_symlink() {
+        return Ok(None);
+    }
+    let target = wal.canonicalize().map_err(|error| io_error("find", wal, error))?;
+    // `--wal-dir` itself may have the name of such a folder. Its parent has no earlier log then.
+    let has_log = |dir: &&Path| files(dir).is_ok_and(|files| !files.is_empty());
+    unused_folder(directory_of(&target).filter(has_log).unwrap_or(&target)).map(Some)
+}
+
+/// Returns the parent of a folder `kvd-<number>`.
+fn directory_of(folder: &Path) -> Option<&Path> {
+    let number = folder.file_name()?.to_str()?.strip_prefix(FOLDER_PREFIX)?;
+    number.parse::<u64>().ok().and(folder.parent())
+}
+
 fn is_folder_in(folder: &Path, dir: &Path) -> bool {
-    let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with(FOLDER_PREFIX) && folder.parent().is_some_and(|parent| is_same(parent, dir))
+    directory_of(folder).is_some_and(|parent| is_same(parent, dir) || is_folder_in(parent, dir))
+}
+
+/// Replaces the link `wal` by one to `folder`.
+pub(super) fn relink(wal: &Path, folder: &Path) -> Result<(), DataDirError> {
+    layout::sync(folder.parent().unwrap_or(folder))?;
+    let new = wal.with_extension("building");
+    // It is left if an earlier call was interrupted.
+    let _ = fs::remove_file(&new);
+    symlink(folder, &new).map_err(|error| io_error("create", &new, error))?;
+    layout::rename(&new, wal)?;
+    layout::sync(wal.parent().unwrap_or(Path::new(".")))
 }
 
 /// Makes `wal` a link to the directory `wanted`. `has_run` is true if the member has an identity,

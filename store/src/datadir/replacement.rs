@@ -31,7 +31,7 @@ impl Replacement {
         builder::remove(&building)?;
         let builder = DataDirBuilder::begin(building)?;
         if let Some(log) = log {
-            builder.place_log(&log_dir::folder_beside_etcd(log)?)?;
+            builder.place_log(&log_dir::unused_folder(log)?)?;
         }
         Ok(Self { path: path.to_owned(), builder })
     }

@@ -220,6 +220,11 @@ pub fn allocated_bytes(dir: &Path) -> u64 {
         .sum()
 }
 
+/// Removes a synced file from the page cache, so that a check of it reads what the disk has stored.
+pub fn drop_cached_pages(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
+}
+
 /// Removes a file, or a directory with its contents. It is no error if there is none.
 pub fn remove_all(path: &Path) -> io::Result<()> {
     let removed = match path.is_dir() {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::bolt::{self, BoltImage, SHA_BYTES};
 use super::buckets::{self, meta};
 use super::{Source, State};
+use crate::disk::drop_cached_pages;
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Revision};
 
@@ -74,7 +75,7 @@ fn write(
     let mut file = file.finish(&image).map_err(io)?;
     file.sync_data().map_err(io)?;
 
-    // Compares the file with the bytes that were written. The read may come from the page cache.
+    drop_cached_pages(&file).map_err(io)?;
     let written = BoltImage::open(path)?;
     let (sha, crc) = written.digest()?;
     if crc != image.crc || written.image_bytes() != image.bytes {

@@ -6,13 +6,13 @@
 //! that entry, because later records may depend on lost ones.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
 use crate::disk::{Disk, read_full_at};
+use crate::error::is_media_error;
 use crate::{Fatal, LogId};
 
 use super::record::{Record, State};
@@ -182,13 +182,6 @@ fn is_damage(fatal: &Fatal) -> bool {
         Fatal::Io { source, .. } => is_media_error(source),
         _ => true,
     }
-}
-
-/// True if the error of a disk or a file system means that data is lost.
-fn is_media_error(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    const LOST: [Errno; 5] = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
-    Errno::from_io_error(error).is_some_and(|errno| LOST.contains(&errno))
 }
 
 /// Returns the state with which a segment begins; `None` if it has no records or they cannot be

@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use harness::{Client, EXIT_PERMANENT, Node, Target};
+use harness::machine_faults::FaultyDisk;
+use harness::{Client, EXIT_PERMANENT, Node, Target, workspace_binary};
 use proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest};
 
 use super::{Member, contents, flip, stdout_of, succeeds};
@@ -72,6 +74,44 @@ async fn snapshot_files_are_set_aside_and_replaced() {
     let name = files[1].file_name().unwrap().to_str().unwrap().to_owned();
     check_repair(&mut member, &[&name, "the checksum does not match"]).await;
     assert!(files[1].with_added_extension("damaged").exists());
+}
+
+/// Returns a kvutl for which every read of `file` fails. `None` if `strace` cannot be used.
+fn with_unreadable_file(file: &Path) -> Option<Command> {
+    let mut command = Command::new("strace");
+    command.args(["-fq", "-o/dev/null", "-einject=read,pread64:error=EIO", "-P"]).arg(file);
+    command.arg(workspace_binary("kvutl").unwrap());
+    FaultyDisk::is_possible().then_some(command)
+}
+
+#[tokio::test]
+async fn an_unreadable_snapshot_file_is_set_aside() {
+    let mut member = Member::start().await;
+    assert!(member.node.stop().unwrap().success());
+    fs::remove_dir_all(member.node.member_dir().join("db")).unwrap();
+    let newest = member.files("snap").pop().unwrap();
+    let Some(mut defective) = with_unreadable_file(&newest) else { return };
+    let repair = defective.args(["repair", &member.data_dir()]).output().unwrap();
+    assert!(repair.status.success(), "{repair:?}");
+    assert!(newest.with_added_extension("damaged").exists());
+    member.check_unchanged().await;
+}
+
+#[tokio::test]
+async fn files_that_root_creates_belong_to_the_owner_of_the_directory() {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let mut member = Member::start().await;
+    assert!(member.node.stop().unwrap().success());
+    flip_log(&member.node, &[b'a'; 60]);
+    let dir = member.data_dir();
+    assert!(Command::new("chown").args(["-R", "65534:65534", &dir]).status().unwrap().success());
+    for args in [&["repair", &dir][..], &["defrag", "--data-dir", &dir]] {
+        succeeds(args);
+        let of_root = Command::new("find").args([&dir, "-uid", "0"]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&of_root.stdout), "", "{args:?}");
+    }
 }
 
 /// Damages the first copy of `what` in the log. This is a part of a long value, because a short

@@ -47,6 +47,9 @@ async fn defrag_frees_the_space_of_deleted_keys() {
     assert!(bytes() < full / 2, "{} of {full} bytes are left", bytes());
     let verdict = succeeds(&["check", dir.to_str().unwrap()]);
     assert!(verdict.contains(" is sound: ") && verdict.contains("db/ with 5 keys"), "{verdict}");
+    let migrate = ["migrate", "--target-version=3.6", "--data-dir", dir.to_str().unwrap()];
+    let output = crate::utl::kvutl(&migrate, Path::new("/"));
+    assert!(output.status.success(), "every version of etcd has this format: {output:?}");
     node.start_again().unwrap();
     assert_eq!(hash(&node).await, before);
 }
@@ -63,6 +66,28 @@ fn the_disk_test_leaves_no_files() {
             .unwrap();
     assert!(json["p50Us"].as_u64() <= json["p99Us"].as_u64(), "{json}");
     assert_eq!(fs::read_dir(path).unwrap().count(), 0);
+}
+
+#[test]
+fn the_disk_test_ignores_files_of_other_programs_and_sighup_under_nohup() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["VERSION", "LOCK"] {
+        fs::write(dir.path().join(name), "other").unwrap();
+    }
+    let mut child = Command::new("nohup")
+        .arg(workspace_binary("kvutl").unwrap())
+        .args(["disk-test", "--seconds", "2"])
+        .arg(dir.path())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    while fs::read_dir(dir.path()).unwrap().count() == 2 {
+        assert_eq!(child.try_wait().unwrap(), None);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
+    assert!(child.wait().unwrap().success());
+    assert_eq!(fs::read_to_string(dir.path().join("LOCK")).unwrap(), "other");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use store::mvcc::StoreOptions;
 use super::repair::rebuild;
 use crate::failure::{Exit, Failure};
 use crate::format::humanize_bytes;
+use crate::member::owner::OwnerGuard;
 use crate::member::{self, Log};
 use crate::print::{self, Progress, etcdutl_log};
 use crate::program::ProgramName;
@@ -39,6 +40,7 @@ impl Defrag {
             failure.with_etcdutl_message(message)
         };
         let dir = member::open_to_write(&self.data_dir).map_err(failed)?;
+        let _owner = OwnerGuard::new(&dir);
         let paths = StatePaths::of(&dir);
         let before = allocated_bytes(&paths.db);
         let options = boot::Options {

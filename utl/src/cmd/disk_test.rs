@@ -20,8 +20,8 @@ use store::wal::{Wal, WalOptions};
 
 use crate::failure::{Exit, Failure, io_error_message};
 use crate::format::Format;
+use crate::print;
 use crate::signals::StopSignal;
-use crate::{member, print};
 
 /// Size of an entry: a small put, as most are.
 const ENTRY_BYTES: usize = 300;
@@ -51,11 +51,9 @@ pub(crate) struct DiskTest {
 impl DiskTest {
     pub(super) fn run(self, write_out: &str) -> Result<(), Failure> {
         let format = Format::parse(write_out)?.require_one_of(&[Format::Simple, Format::Json])?;
-        // Fails if a running member uses the directory.
-        let _lock = match DataDir::version_file(&self.dir).exists() {
-            true => Some(member::open(&self.dir)?),
-            false => None,
-        };
+        if DataDir::read_identity(&self.dir).is_ok_and(|identity| identity.is_some()) {
+            DataDir::check_unused(&self.dir).map_err(|error| Failure::of_dir(&error))?;
+        }
         let stop = StopSignal::register_handlers()?;
         let scratch = ScratchDir::new(&self.dir)?;
         let measured = measure(&scratch.0, Duration::from_secs(self.seconds), &stop);

@@ -110,7 +110,7 @@ fn to_version(version: &str, data_dir: Option<&Path>) -> Result<(), Failure> {
             .with_etcdutl_message("required flag(s) \"data-dir\" not set"));
     };
     let shown = dir.display();
-    if dir.join("member").is_dir() {
+    if dir.join("member").is_dir() && !DataDir::version_file(dir).exists() {
         let message = format!(
             "{shown} is a data directory of etcd; change its format with etcdutl, or convert it \
              for kvd with 'kvutl migrate --from {shown} --data-dir <new directory>'"

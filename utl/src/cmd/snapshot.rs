@@ -35,7 +35,7 @@ enum SnapshotCommand {
         override_usage = "kvutl snapshot status [OPTIONS] FILE",
         after_help = "Examples:
   kvutl snapshot status backup.db
-  kvutl snapshot status default.kvd/member/snap/*.db -w table"
+  kvutl snapshot status backup.db -w table"
     )]
     Status {
         /// Snapshot of kvd or etcd, or the database file of a stopped etcd

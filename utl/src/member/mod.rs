@@ -1,6 +1,7 @@
 //! Opens the files of a stopped member without changing them: all writes stay in memory.
 
 pub(crate) mod overlay;
+pub(crate) mod owner;
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -187,6 +188,7 @@ pub(crate) fn from_snapshot(dir: &DataDir, log: &Log, upto: u64) -> Result<Arc<S
         let checksum = store::snapshot::Checksum::Verify;
         match boot::open_snapshot_read_only(&path, checksum, options()) {
             Err(Fatal::Damaged { .. }) => {}
+            Err(error) if error.is_media_error() => {}
             store => return store,
         }
     }

@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use rustix::fs::{Advice, fadvise, statvfs};
-use store::disk::SyncingWriter;
+use rustix::fs::statvfs;
+use store::disk::{SyncingWriter, drop_cached_pages};
 use text::humanize_bytes;
 
 use super::{Target, mounts};
@@ -109,8 +109,7 @@ fn write(content: &mut Content, path: &Path) -> io::Result<u64> {
     content.write_to(&mut writer)?;
     let file = writer.0.into_file();
     file.sync_data()?;
-    // The check then reads the disk, and not the kernel's cache.
-    fadvise(&file, 0, None, Advice::DontNeed)?;
+    drop_cached_pages(&file)?;
     Ok(file.metadata()?.len())
 }
 

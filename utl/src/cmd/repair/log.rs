@@ -55,9 +55,10 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
     let recorded_log_id = base.store.log_id_of(identity.member);
     let log =
         if recorded_log_id > 0 { recorded_log_id } else { report.id.unwrap_or(identity.member) };
+    let linked_folder = dir.unused_log_folder().map_err(|error| Failure::of_dir(&error))?;
     let new = RewrittenLog {
         old: dir.wal(),
-        path: dir.wal().with_extension("building"),
+        path: linked_folder.unwrap_or_else(|| dir.wal().with_extension("building")),
         new: NewLog { id: log, vote: vote_of(&report, identity) },
     };
     new.write(applied).map_err(failed)?;
@@ -69,7 +70,13 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
         // one is written.
         save(dir, &base.store.snapshot_source(), applied).map_err(failed)?;
     }
-    let aside = install(dir, &new.path).map_err(failed)?;
+    let aside = match std::fs::read_link(dir.wal()) {
+        Ok(old) => {
+            dir.link_log_to(&new.path).map_err(|error| Failure::of_dir(&error))?;
+            dir.member().join(old).join("*.wal")
+        }
+        Err(_) => install(dir, &new.path).map_err(failed)?,
+    };
     report_step(&format!("the log was rewritten; the old one is kept as {}", aside.display()));
     Ok(base.is_engine && is_lossless)
 }

@@ -22,6 +22,7 @@ use store::{Fatal, LogId};
 use super::check::check;
 use crate::failure::{Exit, Failure};
 use crate::format::humanize_bytes;
+use crate::member::owner::OwnerGuard;
 use crate::member::{self, Log};
 use crate::print::{self, Progress};
 
@@ -54,6 +55,7 @@ impl Repair {
     pub(super) fn run(self) -> Result<(), Failure> {
         let failed = |fatal| Failure::of_files(&fatal);
         let dir = member::open_to_write(&self.data_dir)?;
+        let _owner = OwnerGuard::new(&dir);
         log::resume(&dir).map_err(failed)?;
         let name = self.data_dir.display().to_string();
         let before = check(&dir);
@@ -104,6 +106,7 @@ fn set_aside_damaged(dir: &DataDir) -> Result<(), Fatal> {
         match Snapshot::open(&path, Checksum::Verify) {
             Ok(file) if file.state().applied == applied => continue,
             Ok(_) | Err(Fatal::Damaged { .. }) => {}
+            Err(error) if error.is_media_error() => {}
             Err(other) => return Err(other),
         }
         let aside = path.with_added_extension("damaged");

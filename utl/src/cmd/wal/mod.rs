@@ -44,7 +44,7 @@ impl Wal {
     }
 }
 
-/// Reads the whole log and checks every entry, without changing it
+/// Reads the whole log and verifies its checksums, without changing it
 ///
 /// The member must be stopped. The next start truncates an unfinished write at the end of the log,
 /// which was not acknowledged.
