@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use harness::machine_faults::{DiskFault, FaultyDisk};
-use harness::{Client, Node, Target};
+use harness::{Client, Node, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, PutRequest,
     RangeRequest, StatusRequest,
@@ -93,9 +93,10 @@ async fn a_full_disk_at_the_first_opening_of_the_engine_is_reported() {
     let before = hash(&mut client, revision).await;
     let disk = FaultyDisk::of(&node, DiskFault::FailsToWrite(Errno::NOSPC)).unwrap();
     client.maintenance.defragment(DefragmentRequest {}).await.unwrap_err();
+    assert_eq!(node.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(1));
     assert!(node.log().contains("No space left on device"), "{}", node.log_tail());
     drop(disk);
-    node.kill().unwrap();
+    assert!(!node.member_dir().join("db.opening").exists(), "the engine is marked for a rebuild");
     node.start_again().unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     assert_eq!(hash(&mut client, revision).await, before);

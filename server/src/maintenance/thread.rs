@@ -18,11 +18,8 @@ use crate::limits;
 use crate::replica::ReplicaContext;
 use crate::storage::maintenance_waker::MaintenanceSignals;
 use crate::storage::snapshots::Snapshots;
-use crate::storage::space::DiskLevel;
+use crate::storage::space::{DiskLevel, checkpoint_bytes};
 use crate::telemetry::metrics::METRICS;
-
-/// Maximum bytes of rows that the engine copies between two flushes.
-const COPIED_BYTES_MAX: u64 = 96 << 20;
 
 pub struct MaintenanceThread {
     pub wal: Wal,
@@ -111,7 +108,10 @@ impl MaintenanceThread {
     fn check_disk_space(&mut self) {
         let Some(disk) = self.snapshots.space().disk() else { return };
         let reserve = (self.disk_reserve)(disk.size);
-        let is_refused = self.wal.remaining_space().spare_failure.is_some();
+        let (store, space) = (self.store(), self.snapshots.space());
+        space.limit_merges(&store);
+        let is_refused = self.wal.remaining_space().spare_failure.is_some()
+            || store.checkpoint_due() && !space.has_room(checkpoint_bytes(&store));
         let (before, after) = self.shared.admission.disk.update(disk, reserve, is_refused);
         let (free_mib, reserve_mib) = (disk.free >> 20, reserve >> 20);
         match after {
@@ -171,8 +171,7 @@ impl MaintenanceThread {
     /// the log could still lose. On a full disk the rows stay in memory and in the log: a failed
     /// write of the engine would end the process. Returns false if there was no room.
     fn checkpoint(&self) -> Result<bool, Fatal> {
-        let sizes = self.store().sizes();
-        if !self.snapshots.space().has_room(2 * sizes.recent_bytes + self.copied_bytes()) {
+        if !self.snapshots.space().has_room(checkpoint_bytes(&self.store())) {
             return Ok(false);
         }
         let began = Instant::now();
@@ -183,17 +182,10 @@ impl MaintenanceThread {
 
     /// Frees some of the disk space that removed rows take. The next round continues.
     fn free_unused_space(&self) -> Result<(), Fatal> {
-        if self.snapshots.space().has_room(self.copied_bytes()) {
+        if self.snapshots.space().has_room(0) {
             self.store().free_unused_space()?;
         }
         Ok(())
-    }
-
-    /// Upper bound for the rows that the engine copies when it removes others: neighbours in sled, and
-    /// the rest of a value file.
-    fn copied_bytes(&self) -> u64 {
-        let sizes = self.store().sizes();
-        (sizes.live_bytes + sizes.history_bytes).min(COPIED_BYTES_MAX)
     }
 
     /// Starts writing a snapshot file if one is due, and requests a snapshot from the raft thread
@@ -202,8 +194,14 @@ impl MaintenanceThread {
         if let Some(writer) = schedule.writer.take_if(|writer| writer.is_finished()) {
             // A panic ends the process, so there is always a result.
             if writer.join().unwrap_or(true) {
+                schedule.not_before = None;
                 self.request_snapshot.send_modify(|requests| *requests += 1);
             } else {
+                if schedule.not_before.is_none() {
+                    tracing::warn!(
+                        "not enough disk space for a snapshot file: the log cannot be purged"
+                    );
+                }
                 schedule.log_bytes = schedule.log_bytes_before;
                 schedule.compacted = None;
                 schedule.not_before = Some(Instant::now() + limits::SNAPSHOT_RETRY_INTERVAL);
@@ -226,13 +224,7 @@ impl MaintenanceThread {
         }
         let (store, snapshots) = (self.store(), self.snapshots.clone());
         let write = move || match snapshots.prepare(&store) {
-            Ok(true) => true,
-            Ok(false) => {
-                tracing::warn!(
-                    "not enough disk space for a snapshot file: the log cannot be purged"
-                );
-                false
-            }
+            Ok(had_room) => had_room,
             Err(fatal) => crate::stop::fatal(&fatal),
         };
         match std::thread::Builder::new().name("kvd-snapshot".into()).spawn(write) {
@@ -288,5 +280,6 @@ struct SnapshotSchedule {
     compacted: Option<i64>,
     /// The thread that writes a file. It returns false if there was not enough disk space.
     writer: Option<JoinHandle<bool>>,
+    /// Time of the next attempt, if the last one had not enough disk space.
     not_before: Option<Instant>,
 }

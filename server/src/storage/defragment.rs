@@ -9,8 +9,9 @@ use store::wal::Wal;
 use tokio::sync::watch;
 
 use super::snapshots::Snapshots;
-use super::space::NoRoom;
+use super::space::{NoRoom, checkpoint_bytes};
 use super::store_handle::StoreHandle;
+use crate::stop;
 use crate::telemetry::metrics::METRICS;
 
 #[derive(Debug, thiserror::Error)]
@@ -86,8 +87,12 @@ impl Defragmenter {
     }
 
     fn rewrite(&self, store: &Store) -> Result<(), DefragmentError> {
-        while store.compact(usize::MAX)? {}
-        store.checkpoint_if(|applied| self.wal.wait_flushed(applied.index))?;
+        // As in the maintenance thread, a failure of these two steps ends the process.
+        while store.compact(usize::MAX).unwrap_or_else(|fatal| stop::fatal(&fatal)) {}
+        self.snapshots.space().check(checkpoint_bytes(store))?;
+        if let Err(fatal) = store.checkpoint_if(|applied| self.wal.wait_flushed(applied.index)) {
+            stop::fatal(&fatal);
+        }
         let sizes = store.sizes();
         self.snapshots.space().check(sizes.live_bytes + sizes.history_bytes)?;
         Ok(store.defragment()?)

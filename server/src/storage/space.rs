@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 
+use store::mvcc::Store;
 use store::wal::Wal;
 
 use crate::limits;
@@ -25,6 +26,14 @@ pub struct NoRoom {
     /// Includes what the log needs next.
     needed: u64,
     free: u64,
+}
+
+/// Most that a checkpoint rewrites of the engine's keys when it removes rows.
+const REWRITTEN_KEY_BYTES_MAX: u64 = 32 << 20;
+
+/// Upper bound for the disk space that a checkpoint needs, without merges of value files.
+pub fn checkpoint_bytes(store: &Store) -> u64 {
+    2 * store.sizes().recent_bytes + store.engine_stats().key_bytes.min(REWRITTEN_KEY_BYTES_MAX)
 }
 
 /// Free bytes and size of a disk.
@@ -78,8 +87,8 @@ pub struct DiskGauge {
 }
 
 impl DiskGauge {
-    /// Stores a measurement, and returns the levels before and after it. `is_refused`: the disk had
-    /// no room for the log's next segment, whatever it reports.
+    /// Stores a measurement, and returns the levels before and after it. `is_refused`: the disk has
+    /// no room for the log's next segment or for a checkpoint that is due, whatever the reserve is.
     pub fn update(&self, disk: Disk, reserve: u64, is_refused: bool) -> (DiskLevel, DiskLevel) {
         let before = self.level();
         let after = match is_refused {
@@ -157,15 +166,25 @@ impl Space {
     /// be measured, the write is attempted.
     pub fn check(&self, bytes: u64) -> Result<(), NoRoom> {
         let Some((dir, Disk { free, .. })) = self.fuller_disk() else { return Ok(()) };
-        let log = match self.wal.remaining_space().spare_ready {
-            true => 0,
-            false => self.wal.segment_bytes(),
-        };
-        let needed = bytes.saturating_add(log).saturating_add(self.margin);
+        let needed = bytes.saturating_add(self.log_bytes());
         match free >= needed {
             true => Ok(()),
             false => Err(NoRoom { dir: dir.to_owned(), needed, free }),
         }
+    }
+
+    /// Limits the merges of value files to half of the space that the next checkpoint leaves.
+    pub fn limit_merges(&self, store: &Store) {
+        let free = self.disk().map_or(u64::MAX, |disk| disk.free);
+        store.limit_merges(
+            free.saturating_sub(self.log_bytes()).saturating_sub(checkpoint_bytes(store)) / 2,
+        );
+    }
+
+    /// Bytes that stay free for the log.
+    fn log_bytes(&self) -> u64 {
+        let is_ready = self.wal.remaining_space().spare_ready;
+        self.margin.saturating_add(if is_ready { 0 } else { self.wal.segment_bytes() })
     }
 
     pub fn has_room(&self, bytes: u64) -> bool {

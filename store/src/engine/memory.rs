@@ -107,7 +107,7 @@ impl Engine for MemoryEngine {
     }
 
     fn stats(&self) -> EngineStats {
-        EngineStats { physical_bytes: 0, dirty_bytes: self.read().dirty_bytes }
+        EngineStats { physical_bytes: 0, key_bytes: 0, dirty_bytes: self.read().dirty_bytes }
     }
 }
 

@@ -22,6 +22,7 @@ use crate::{Fatal, Revision};
 use value_files::is_value_row;
 
 pub mod memory;
+mod poison;
 mod rewrite;
 pub mod sled;
 
@@ -116,6 +117,8 @@ impl FromIterator<(Bytes, Bytes)> for WriteBatch {
 pub struct EngineStats {
     /// Allocated on disk; 0 for an engine in memory.
     pub physical_bytes: u64,
+    /// The part of that which is not in value files.
+    pub key_bytes: u64,
     /// Written since the last flush.
     pub dirty_bytes: u64,
 }
@@ -162,6 +165,8 @@ pub trait Engine: Send + Sync + 'static {
     fn has_unused_space(&self) -> bool {
         false
     }
+    /// Limits the bytes that one `maintain` copies in order to free disk space. There is no limit at first.
+    fn limit_merges(&self, _bytes_max: u64) {}
     /// Rewrites all rows, so that they take as little space as possible. Readers can continue
     /// meanwhile. After an error the engine is unchanged, unless its other calls fail as well.
     fn rewrite(&self) -> Result<(), Fatal> {

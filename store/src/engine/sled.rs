@@ -19,7 +19,7 @@ use std::io;
 use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +27,10 @@ use bytes::Bytes;
 use super::closed_engine::{ClosedEngine, before_values, continue_with_values, open_values};
 use super::closed_rows::ClosedEngineRows;
 use super::flush_mark::FlushMark;
-use super::value_files::{FileRowChanges, KEY_BYTES, ValueCheck, ValueFiles, is_value_row};
+use super::poison::{Poison, is_damage};
+use super::value_files::{
+    FileRowChanges, KEY_BYTES, VALUES_DIR, ValueCheck, ValueFiles, is_value_row,
+};
 use super::{
     Blocking, Engine, EngineStats, OpenError, ROW_BYTES_MAX, ROW_KEY_BYTES_MAX, Reader, ScanStep,
     StepLimit, ValueRead, ValueStep, Visit, WriteBatch, integrity, rewrite, scan_in_steps,
@@ -103,11 +106,14 @@ struct Shared {
     source: RwLock<Source>,
     values: RwLock<Arc<ValueFiles>>,
     /// The first error. sled is not called after it.
-    poison: OnceLock<String>,
+    poison: Poison,
+    /// See [`Engine::limit_merges`].
+    merge_bytes_max: AtomicU64,
     dirty_bytes: AtomicU64,
     /// Updated by the thread that writes, because listing a directory may block for as long as the
     /// disk does.
     physical_bytes: AtomicU64,
+    key_bytes: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -148,10 +154,13 @@ impl SledEngine {
             options,
             source: RwLock::new(Source::Files(Arc::new(rows))),
             values: RwLock::new(Arc::new(values)),
-            poison: OnceLock::new(),
+            poison: Poison::default(),
             dirty_bytes: AtomicU64::new(0),
-            physical_bytes: AtomicU64::new(allocated_bytes(dir)),
+            merge_bytes_max: AtomicU64::new(u64::MAX),
+            physical_bytes: AtomicU64::default(),
+            key_bytes: AtomicU64::default(),
         };
+        shared.measure_files();
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -229,14 +238,19 @@ impl Engine for SledEngine {
     fn maintain(&self) -> Result<(), Fatal> {
         if self.has_unused_space() {
             self.shared.open_if_closed()?;
-            self.shared.change_values("merge", |files, dir| files.merge_some(dir))?;
+            let bytes_max = self.shared.merge_bytes_max.load(Ordering::Relaxed);
+            self.shared.change_values("merge", |files, dir| files.merge_some(dir, bytes_max))?;
         }
         self.flush()?;
         self.shared.close_sled()
     }
 
     fn has_unused_space(&self) -> bool {
-        self.shared.values().can_merge()
+        self.shared.values().can_merge(self.shared.merge_bytes_max.load(Ordering::Relaxed))
+    }
+
+    fn limit_merges(&self, bytes_max: u64) {
+        self.shared.merge_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     fn rewrite(&self) -> Result<(), Fatal> {
@@ -258,7 +272,7 @@ impl Engine for SledEngine {
         rewrite::swap_directories(&dir, &copy_dir)
             .map_err(|error| Fatal::io("rename", &dir, error))?;
         let opened = shared.read_files().and_then(|rows| Ok((open_values(&dir, &rows)?, rows)));
-        let (values, rows) = opened.map_err(|error| shared.fail("open", error))?;
+        let (values, rows) = opened.map_err(|error| shared.open_failed("open", error))?;
         *shared.values.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(values);
         shared.replace_source(Source::Files(Arc::new(rows)));
         shared.record_flush();
@@ -268,13 +282,13 @@ impl Engine for SledEngine {
     fn stats(&self) -> EngineStats {
         EngineStats {
             physical_bytes: self.shared.physical_bytes.load(Ordering::Relaxed),
+            key_bytes: self.shared.key_bytes.load(Ordering::Relaxed),
             dirty_bytes: self.shared.dirty_bytes.load(Ordering::Relaxed),
         }
     }
 
     fn abandon(&self) {
-        // An earlier error is kept.
-        let _ = self.shared.poison.set("the engine was abandoned".into());
+        self.shared.poison.set(Fatal::Engine("the engine was abandoned".into()));
     }
 }
 
@@ -363,29 +377,22 @@ impl Shared {
         self.dir.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn check_poison(&self) -> Result<(), Fatal> {
-        match self.poison.get() {
-            Some(first) => Err(Fatal::Engine(format!("failed before: {first}"))),
-            None => Ok(()),
-        }
-    }
-
     fn values(&self) -> Arc<ValueFiles> {
         self.values.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn read_values<T>(&self, read: impl FnOnce(&ValueFiles) -> io::Result<T>) -> Result<T, Fatal> {
-        self.check_poison()?;
+        self.poison.check()?;
         let failed = |source| self.read_failed(Fatal::io("read", self.dir(), source));
         read(&self.values()).map_err(failed)
     }
 
     fn change_values<T>(
         &self,
-        operation: &str,
+        operation: &'static str,
         change: impl FnOnce(&ValueFiles, &Path) -> io::Result<T>,
     ) -> Result<T, Fatal> {
-        self.check_poison()?;
+        self.poison.check()?;
         change(&self.values(), &self.dir()).map_err(|error| self.fail(operation, error))
     }
 
@@ -411,7 +418,7 @@ impl Shared {
 
     /// Returns the current source. The caller must release it after each step.
     fn source(&self) -> Result<Source, Fatal> {
-        self.check_poison()?;
+        self.poison.check()?;
         Ok(self.source.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
@@ -439,7 +446,7 @@ impl Shared {
     /// Changes rows, and opens sled first if it is closed.
     fn write<T>(
         &self,
-        operation: &str,
+        operation: &'static str,
         work: impl FnOnce(&Tree) -> io::Result<T>,
     ) -> Result<T, Fatal> {
         self.open_if_closed()?;
@@ -456,7 +463,7 @@ impl Shared {
             return Ok(());
         }
         let opened = Handles::open_durably(&self.dir(), &self.options);
-        let handles = opened.map_err(|error| self.fail("open", error))?;
+        let handles = opened.map_err(|error| self.open_failed("open", error))?;
         self.replace_source(Source::Sled(Arc::new(handles)));
         self.record_flush();
         Ok(())
@@ -468,7 +475,7 @@ impl Shared {
         if !self.is_open()? {
             return Ok(());
         }
-        let rows = self.read_files().map_err(|error| self.fail("close", error))?;
+        let rows = self.read_files().map_err(|error| self.open_failed("close", error))?;
         let closed = self.replace_source(Source::Files(Arc::new(rows)));
         if let Err(failed) = self.source() {
             // A reader has met an error, after which closing sled could block forever.
@@ -498,10 +505,17 @@ impl Shared {
         }
     }
 
+    fn measure_files(&self) {
+        let (all, values) =
+            (allocated_bytes(&self.dir()), allocated_bytes(&self.dir().join(VALUES_DIR)));
+        self.physical_bytes.store(all, Ordering::Relaxed);
+        self.key_bytes.store(all.saturating_sub(values), Ordering::Relaxed);
+    }
+
     /// Records that everything in the files is durable.
     fn record_flush(&self) {
+        self.measure_files();
         let dir = self.dir();
-        self.physical_bytes.store(allocated_bytes(&dir), Ordering::Relaxed);
         if let Err(error) = FlushMark::at_end_of_logs(&dir).and_then(|flushed| flushed.save(&dir)) {
             // The old record stays valid: it has a smaller length.
             tracing::warn!(%error, "cannot save the flush position of the engine");
@@ -512,45 +526,46 @@ impl Shared {
     fn with_tree<T>(
         &self,
         handles: &Handles,
-        operation: &str,
+        operation: &'static str,
         work: impl FnOnce(&Tree) -> io::Result<T>,
     ) -> Result<T, Fatal> {
         let tree = handles.take();
-        let result = work(&tree);
-        if let Err(error) = &result {
-            let fatal = self.fail(operation, error);
-            if is_damage(error) {
-                self.mark_damaged(&error.to_string());
+        match work(&tree) {
+            Ok(result) => {
+                handles.put_back(tree);
+                Ok(result)
             }
-            // Dropping the handle could block forever.
-            std::mem::forget(tree);
-            return Err(fatal);
+            Err(error) => {
+                let damage = is_damage(&error).then(|| error.to_string());
+                let fatal = self.fail(operation, error);
+                if let Some(reason) = damage {
+                    self.mark_damaged(&reason);
+                }
+                // Dropping the handle could block forever.
+                std::mem::forget(tree);
+                Err(fatal)
+            }
         }
-        handles.put_back(tree);
-        result.map_err(|error| Fatal::Engine(error.to_string()))
     }
 
     /// Handles the error of a read without sled like [`Self::with_tree`]. The error has a path already.
     fn read_failed(&self, error: Fatal) -> Fatal {
-        let is_damaged = !matches!(&error, Fatal::Io { source, .. } if !is_damage(source));
-        let text = match error {
-            Fatal::Engine(text) => text,
-            other => other.to_string(),
-        };
-        if is_damaged {
-            self.mark_damaged(&text);
+        let fatal = self.poison.set(error);
+        if let Fatal::Engine(reason) = &fatal {
+            self.mark_damaged(reason);
         }
-        self.poison_with(text)
+        fatal
     }
 
-    fn fail(&self, operation: &str, error: impl std::fmt::Display) -> Fatal {
-        self.poison_with(format!("{operation} {}: {error}", self.dir().display()))
+    fn fail(&self, operation: &'static str, error: io::Error) -> Fatal {
+        self.poison.set(Fatal::io(operation, self.dir(), error))
     }
 
-    fn poison_with(&self, text: String) -> Fatal {
-        // Keeps the first error; later ones are its consequences.
-        let _ = self.poison.set(text.clone());
-        Fatal::Engine(text)
+    fn open_failed(&self, operation: &str, error: OpenError) -> Fatal {
+        self.poison.set(match error {
+            OpenError::Io { .. } => error.into(),
+            _ => Fatal::Engine(format!("{operation} {}: {error}", self.dir().display())),
+        })
     }
 
     /// Makes the next start rebuild the engine, which would otherwise fail at the same row again.
@@ -568,7 +583,7 @@ impl Drop for Shared {
         if self.is_open().is_ok_and(|is_open| is_open) {
             let _ = self.flush();
         }
-        if self.poison.get().is_some() {
+        if self.poison.check().is_err() {
             let source = self.source.get_mut().unwrap_or_else(PoisonError::into_inner);
             std::mem::forget(source.clone());
         }
@@ -662,21 +677,4 @@ fn open_error(dir: &Path, source: io::Error) -> OpenError {
         return OpenError::Damaged(format!("{}: {source}", dir.display()));
     }
     OpenError::Io { operation: "open", path: dir.to_owned(), source }
-}
-
-/// True if rebuilding the files can remove the cause of an error. False if the cause lies outside
-/// of them.
-fn is_damage(error: &io::Error) -> bool {
-    use io::ErrorKind::{
-        OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull, WouldBlock,
-    };
-    !matches!(
-        error.kind(),
-        OutOfMemory
-            | PermissionDenied
-            | QuotaExceeded
-            | ReadOnlyFilesystem
-            | StorageFull
-            | WouldBlock
-    )
 }

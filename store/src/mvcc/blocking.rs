@@ -2,7 +2,7 @@
 //! those to other threads.
 
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::internal::Command;
 use proto::internal::command::Op;
 
@@ -31,17 +31,20 @@ impl Store {
         let keys = match &command.op {
             Some(op) if self.deletion_conflicts_with(op) => return true,
             Some(Op::Put(request)) => keys_of_put(request),
-            Some(Op::DeleteRange(request)) => match keys_of_delete(&self.state(), request) {
-                Some(keys) => keys,
-                None => return true,
-            },
+            Some(Op::DeleteRange(request)) => {
+                match keys_of_delete(&self.state(), request, DELETED_KEYS_MAX) {
+                    Some(keys) => keys,
+                    None => return true,
+                }
+            }
             Some(Op::LeaseRevoke(request)) => {
                 return self.state().leases.key_count(request.id) > DELETED_KEYS_MAX;
             }
-            Some(Op::Txn(request)) => match keys_of_txn(&self.state(), request) {
-                Some(keys) => keys,
-                None => return true,
-            },
+            Some(Op::Txn(request)) => {
+                let keys_max = DELETED_KEYS_MAX / ranges_in(request).max(1);
+                let Some(keys) = keys_of_txn(&self.state(), request, keys_max) else { return true };
+                keys
+            }
             _ => return false,
         };
         keys.into_iter().any(|(key, end)| !end.is_empty() || self.current_would_block(key))
@@ -72,22 +75,49 @@ fn keys_of_put(request: &PutRequest) -> Keys<'_> {
     reads.then_some((&request.key[..], &[][..])).into_iter().collect()
 }
 
-/// `None` if the deletion has many keys.
-fn keys_of_delete<'r>(state: &State, request: &'r DeleteRangeRequest) -> Option<Keys<'r>> {
-    let (start, end) = (&request.key[..], &request.range_end[..]);
+fn has_more_keys(state: &State, start: &[u8], end: &[u8], keys_max: usize) -> bool {
     let span = KeySpan::Range { start, end: span_end(end) };
-    let is_large = !end.is_empty() && span.has_more_keys_than(&state.index, DELETED_KEYS_MAX);
-    (!is_large).then(|| request.prev_kv.then_some((start, end)).into_iter().collect())
+    !end.is_empty() && span.has_more_keys_than(&state.index, keys_max)
 }
 
-fn keys_of_range(request: &RangeRequest) -> Keys<'_> {
-    let range = (&request.key[..], &request.range_end[..]);
-    (!request.count_only).then_some(range).into_iter().collect()
+/// `None` if the deletion has more than `keys_max` keys.
+fn keys_of_delete<'r>(
+    state: &State,
+    request: &'r DeleteRangeRequest,
+    keys_max: usize,
+) -> Option<Keys<'r>> {
+    let (start, end) = (&request.key[..], &request.range_end[..]);
+    let keys = request.prev_kv.then_some((start, end)).into_iter().collect();
+    (!has_more_keys(state, start, end, keys_max)).then_some(keys)
+}
+
+/// `None` if the range counts more than `keys_max` keys.
+fn keys_of_range<'r>(
+    state: &State,
+    request: &'r RangeRequest,
+    keys_max: usize,
+) -> Option<Keys<'r>> {
+    let (start, end) = (&request.key[..], &request.range_end[..]);
+    match request.count_only {
+        true => (!has_more_keys(state, start, end, keys_max)).then(Keys::new),
+        false => Some(vec![(start, end)]),
+    }
+}
+
+/// Number of reads and deletions of a range of keys, in all branches.
+fn ranges_in(request: &TxnRequest) -> usize {
+    let ranges = |op: &RequestOp| match &op.request {
+        Some(Request::RequestRange(range)) => usize::from(!range.range_end.is_empty()),
+        Some(Request::RequestDeleteRange(delete)) => usize::from(!delete.range_end.is_empty()),
+        Some(Request::RequestTxn(nested)) => ranges_in(nested),
+        Some(Request::RequestPut(_)) | None => 0,
+    };
+    request.success.iter().chain(&request.failure).map(ranges).sum()
 }
 
 /// Returns the keys of the branch that will be taken. `None` if the rows in RAM and the index are
-/// not enough to decide the conditions, or if it deletes many keys.
-fn keys_of_txn<'r>(state: &State, request: &'r TxnRequest) -> Option<Keys<'r>> {
+/// not enough to decide the conditions, or if one of its ranges has more than `keys_max` keys.
+fn keys_of_txn<'r>(state: &State, request: &'r TxnRequest, keys_max: usize) -> Option<Keys<'r>> {
     let mut succeeded = true;
     for compare in &request.compare {
         succeeded = compare::decide_in_memory(state, compare, state.revision)?;
@@ -98,12 +128,16 @@ fn keys_of_txn<'r>(state: &State, request: &'r TxnRequest) -> Option<Keys<'r>> {
     let mut keys = Keys::new();
     for op in if succeeded { &request.success } else { &request.failure } {
         match &op.request {
-            Some(Request::RequestRange(request)) => keys.extend(keys_of_range(request)),
+            Some(Request::RequestRange(request)) => {
+                keys.extend(keys_of_range(state, request, keys_max)?)
+            }
             Some(Request::RequestPut(request)) => keys.extend(keys_of_put(request)),
             Some(Request::RequestDeleteRange(request)) => {
-                keys.extend(keys_of_delete(state, request)?)
+                keys.extend(keys_of_delete(state, request, keys_max)?)
             }
-            Some(Request::RequestTxn(request)) => keys.extend(keys_of_txn(state, request)?),
+            Some(Request::RequestTxn(request)) => {
+                keys.extend(keys_of_txn(state, request, keys_max)?)
+            }
             None => {}
         }
     }

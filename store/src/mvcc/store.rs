@@ -164,6 +164,11 @@ impl Store {
         self.engine.stats()
     }
 
+    /// See [`Engine::limit_merges`].
+    pub fn limit_merges(&self, bytes_max: u64) {
+        self.engine.limit_merges(bytes_max);
+    }
+
     /// Must be called before dropping a store whose engine must not be used again; see
     /// [`Engine::abandon`].
     pub fn abandon(&self) {

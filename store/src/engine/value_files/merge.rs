@@ -23,16 +23,16 @@ const MERGE_BYTES_MAX: u64 = 32 << 20;
 
 impl ValueFiles {
     /// True if [`Self::merge_some`] would free something.
-    pub(in crate::engine) fn can_merge(&self) -> bool {
+    pub(in crate::engine) fn can_merge(&self, bytes_max: u64) -> bool {
         let files = self.files();
-        files.iter().any(|file| file.live_bytes == 0) || files_to_merge(&files).is_some()
+        files.iter().any(|file| file.live_bytes == 0) || files_to_merge(&files, bytes_max).is_some()
     }
 
-    /// Copies the remaining rows of some files to a new one. The old ones are removed after the next
-    /// flush. Gives up, without an error, if the disk becomes full while rows are copied.
-    pub(in crate::engine) fn merge_some(&self, dir: &Path) -> io::Result<()> {
+    /// Copies the remaining rows of some files, `bytes_max` at most, to a new one. The old ones are
+    /// removed after the next flush. Gives up, without an error, if the disk becomes full while rows are copied.
+    pub(in crate::engine) fn merge_some(&self, dir: &Path, bytes_max: u64) -> io::Result<()> {
         self.drop_empty();
-        let Some(range) = files_to_merge(&self.files()) else { return Ok(()) };
+        let Some(range) = files_to_merge(&self.files(), bytes_max) else { return Ok(()) };
         let (number, file) = self.create(dir)?;
         let mut merged = ValueFile::new(number, file, self.files()[range.start].first());
         match self.copy_rows(range.clone(), &mut merged) {
@@ -71,19 +71,20 @@ impl ValueFiles {
 
 /// Returns the range of the files to merge next: one that has lost half of its rows, with its
 /// short neighbours, or many short ones, or any neighbours if there are too many files.
-fn files_to_merge(files: &[ValueFile]) -> Option<Range<usize>> {
+fn files_to_merge(files: &[ValueFile], bytes_max: u64) -> Option<Range<usize>> {
     let has_too_many_files = files.len() > FILES_MAX;
-    small_neighbours(files)
-        .or_else(|| has_too_many_files.then(|| cheapest_neighbours(files)).flatten())
+    small_neighbours(files, bytes_max)
+        .or_else(|| has_too_many_files.then(|| cheapest_neighbours(files, bytes_max)).flatten())
 }
 
-fn small_neighbours(files: &[ValueFile]) -> Option<Range<usize>> {
+fn small_neighbours(files: &[ValueFile], bytes_max: u64) -> Option<Range<usize>> {
     let is_sparse = |file: &ValueFile| file.live_bytes * 2 < u64::from(file.row_bytes());
     let is_small = |file: &ValueFile| file.live_bytes < SHORT_BYTES || is_sparse(file);
     let mut start = 0;
     while start < files.len() {
         let (mut end, mut bytes) = (start, 0);
         while let Some(file) = files.get(end).filter(|file| file.seal.is_some() && is_small(file))
+            && bytes + file.live_bytes <= bytes_max
             && (end == start
                 || bytes + file.live_bytes <= MERGE_BYTES_MAX && file.can_merge_with(&files[start]))
         {
@@ -101,13 +102,13 @@ fn small_neighbours(files: &[ValueFile]) -> Option<Range<usize>> {
 
 /// Returns the neighbours that fit into one file and of which the fewest bytes are copied for each
 /// file less.
-fn cheapest_neighbours(files: &[ValueFile]) -> Option<Range<usize>> {
+fn cheapest_neighbours(files: &[ValueFile], bytes_max: u64) -> Option<Range<usize>> {
     let mut cheapest: Option<(u64, Range<usize>)> = None;
     for (start, first) in files.iter().enumerate() {
         let mut bytes = 0;
         for (last, file) in files.iter().enumerate().skip(start) {
             bytes += file.live_bytes;
-            let fits = bytes <= FILE_BYTES_MAX.into() && file.can_merge_with(first);
+            let fits = bytes <= bytes_max.min(FILE_BYTES_MAX.into()) && file.can_merge_with(first);
             if file.seal.is_none() || !fits {
                 break;
             }

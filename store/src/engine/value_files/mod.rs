@@ -47,7 +47,7 @@ pub(crate) const VALUE_ROWS: u8 = 0xF0;
 pub(super) const KEY_BYTES: usize = 17;
 /// First byte of the keys of sled's rows about value files.
 pub(super) const FILE_ROWS: u8 = 0xFF;
-const DIR: &str = "values";
+pub(super) const VALUES_DIR: &str = "values";
 /// A file of this size gets no more rows.
 const FILE_BYTES_MAX: u32 = 64 << 20;
 /// Format of the files. An engine with another one is rebuilt.
@@ -129,7 +129,7 @@ fn file_row(number: u32) -> Bytes {
 }
 
 fn path_of(dir: &Path, number: u32) -> PathBuf {
-    dir.join(DIR).join(format!("{number:08x}"))
+    dir.join(VALUES_DIR).join(format!("{number:08x}"))
 }
 
 impl ValueFiles {
@@ -255,7 +255,7 @@ impl ValueFiles {
     /// Creates the directory, and removes the files that a crash has left. sled names the obsolete
     /// ones until the next flush.
     fn clean_dir(&self, dir: &Path, obsolete: &[u32]) -> io::Result<()> {
-        let values = dir.join(DIR);
+        let values = dir.join(VALUES_DIR);
         self.disk.create_dir(&values)?;
         self.disk.sync_dir(dir)?;
         let mut in_use: Vec<PathBuf> =
@@ -289,7 +289,7 @@ impl ValueFiles {
             sealed.push((index, file.number, file.seal()?));
         }
         if !sealed.is_empty() {
-            self.disk.sync_dir(&dir.join(DIR))?;
+            self.disk.sync_dir(&dir.join(VALUES_DIR))?;
         }
         let (mut files, mut unflushed) = (self.files_mut(), self.unflushed());
         for (index, number, seal) in sealed {

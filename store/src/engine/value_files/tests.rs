@@ -85,8 +85,8 @@ impl Fixture {
     }
 
     fn merge_all(&mut self) {
-        while self.files.can_merge() {
-            self.files.merge_some(dir()).unwrap();
+        while self.files.can_merge(u64::MAX) {
+            self.files.merge_some(dir(), u64::MAX).unwrap();
             self.flush();
         }
     }
@@ -161,8 +161,8 @@ fn random_calls_and_power_cuts_match_a_map() {
                 }
                 14..17 => fixture.flush(),
                 17..19 => {
-                    merged += usize::from(fixture.files.can_merge());
-                    fixture.files.merge_some(dir()).unwrap();
+                    merged += usize::from(fixture.files.can_merge(u64::MAX));
+                    fixture.files.merge_some(dir(), u64::MAX).unwrap();
                 }
                 _ => fixture.restart(random.random()),
             }
@@ -172,7 +172,7 @@ fn random_calls_and_power_cuts_match_a_map() {
         // Files that a crash has left are removed with the next change.
         fixture.append(Revision::new(1 << 20, 0), next_rows(&mut random, 1 << 20, 1));
         fixture.flush();
-        let on_disk = fixture.disk.list(&dir().join(DIR)).unwrap().len();
+        let on_disk = fixture.disk.list(&dir().join(VALUES_DIR)).unwrap().len();
         assert_eq!(on_disk, fixture.file_rows.len(), "only files that are needed are left");
     }
 }
@@ -243,8 +243,8 @@ fn many_small_files_become_one_and_removed_rows_free_their_space() {
     rows[..60].iter().for_each(|at| fixture.remove(*at));
     fixture.merge_all();
     fixture.flush();
-    let size = |name: &String| fixture.disk.file(&dir().join(DIR).join(name)).unwrap().len();
-    let on_disk: usize = fixture.disk.list(&dir().join(DIR)).unwrap().iter().map(size).sum();
+    let size = |name: &String| fixture.disk.file(&dir().join(VALUES_DIR).join(name)).unwrap().len();
+    let on_disk: usize = fixture.disk.list(&dir().join(VALUES_DIR)).unwrap().iter().map(size).sum();
     let live: usize = fixture.rows.values().map(Bytes::len).sum();
     assert!(on_disk < 2 * live + 1000, "{on_disk} bytes for {live}");
     fixture.restart(1);
@@ -312,7 +312,7 @@ fn large_files_are_merged_if_there_are_too_many() {
         fixture.append(Revision::new(main, 0), vec![(Revision::new(main, 0), body.clone())]);
         fixture.flush();
         let has_too_many_files = fixture.file_rows.len() > merge::FILES_MAX;
-        assert_eq!(fixture.files.can_merge(), has_too_many_files, "{main}");
+        assert_eq!(fixture.files.can_merge(u64::MAX), has_too_many_files, "{main}");
         merged |= has_too_many_files;
         fixture.merge_all();
         assert!(fixture.file_rows.len() <= merge::FILES_MAX);
@@ -344,4 +344,24 @@ fn rows_of_neighbouring_keys_are_neighbours_also_after_a_merge() {
 fn files_of_another_format_are_not_called_damaged() {
     let file_rows = FileRows::from([(file_row(0), Bytes::from(vec![0; 12]))]);
     assert!(matches!(open(&SimulatedDisk::new(), &file_rows), Err(OpenError::OtherFormat)));
+}
+
+/// On a nearly full disk, files without rows are still removed.
+#[test]
+fn a_merge_copies_no_more_than_its_limit() {
+    let mut fixture = Fixture::new();
+    let at = |main| Revision::new(main, 0);
+    for first in [1, 11] {
+        let rows = (first..first + 10).map(|main| (at(main), Bytes::from(vec![7; 1000])));
+        fixture.append(at(first), rows.collect());
+        fixture.flush();
+    }
+    (1..19).for_each(|main| fixture.remove(at(main)));
+    assert!(fixture.files.can_merge(0));
+    fixture.files.merge_some(dir(), 0).unwrap();
+    fixture.flush();
+    let row_bytes: Vec<u32> = fixture.files.files().iter().map(ValueFile::row_bytes).collect();
+    assert_eq!(row_bytes, [10 * (1000 + CRC_BYTES as u32)]);
+    assert!(!fixture.files.can_merge(2000) && fixture.files.can_merge(3000));
+    fixture.check();
 }

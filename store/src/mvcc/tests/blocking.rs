@@ -252,6 +252,10 @@ fn commands_that_delete_many_keys_are_recognized() {
     .map(Command::from);
     (0..DELETED_KEYS_MAX).for_each(add);
     assert!(commands.iter().all(|command| !store.apply_would_block(command)));
+    let count = RangeRequest { count_only: true, ..range_of("m", "n") };
+    let success = vec![RequestOp { request: Some(Request::RequestRange(count)) }; 2];
+    let two_ranges = Command::from(Op::Txn(TxnRequest { success, ..Default::default() }));
+    assert!(store.apply_would_block(&two_ranges), "the ranges of a transaction share the limit");
     add(DELETED_KEYS_MAX);
     assert!(commands.iter().all(|command| store.apply_would_block(command)));
 }
