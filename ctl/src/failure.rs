@@ -264,6 +264,11 @@ fn code_name(code: Code) -> String {
     }
 }
 
+/// True if a call has failed because of its connection, or because the member cannot serve it at the moment.
+pub(crate) fn is_unavailable(status: &Status) -> bool {
+    status.code() == Code::Unavailable || connection_error(status).is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

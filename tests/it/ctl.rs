@@ -17,6 +17,7 @@ mod copies;
 mod etcdctl;
 mod health;
 mod logins;
+mod lost_calls;
 mod own;
 mod own_config;
 mod own_confirmation;

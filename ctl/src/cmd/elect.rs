@@ -8,6 +8,7 @@ use proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ResignReque
 
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Style};
+use crate::keys::Keys;
 use crate::operations::lease::{LeaseSession, Signals, call_with_reconnect, interrupted};
 use crate::options::{GlobalArgs, Options};
 use crate::print;
@@ -71,27 +72,22 @@ async fn campaign(options: Options, name: Vec<u8>, value: Vec<u8>) -> Result<(),
     let style = options.style;
     let mut signals = Signals::new()?;
     let (mut lease_session, mut session) = LeaseSession::begin(options, TTL).await?;
-    let lease = lease_session.lease;
-    let elected = call_with_reconnect(&mut session, |to| {
+    let campaign = lease_session.wait_in_queue(&mut session, |to, lease| {
         let (name, value) = (name.clone(), value.clone());
         async move { to.election().campaign(CampaignRequest { name, lease, value }).await }
     });
-    let wait_or_signal = async {
-        tokio::select! {
-            elected = elected => Some(elected),
-            () = signals.next() => None,
-        }
+    let elected = tokio::select! {
+        elected = campaign => Some(elected?),
+        () = signals.next() => None,
+    };
+    let Some(elected) = elected else {
+        // If this fails, the key is deleted with the lease.
+        let leaving = leave(&mut session, &name, lease_session.lease);
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, leaving).await;
+        return Err(interrupted());
     };
     let expired = || Failure::server_error(Exit::Error, "elect: session expired");
-    let leader = match lease_session.run_while_alive(wait_or_signal).await?.ok_or_else(expired)? {
-        Some(elected) => elected?.leader.unwrap_or_default(),
-        None => {
-            // If this fails, the key is deleted with the lease.
-            let leaving = leave(&mut session, &name, lease);
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, leaving).await;
-            return Err(interrupted());
-        }
-    };
+    let leader = elected.ok_or_else(expired)?.leader.unwrap_or_default();
     let own_range = read(&mut session, &leader.key).await?;
     print::answer(style, &Answer::Get(&own_range))?;
     lease_session.run_while_alive(signals.next()).await?.ok_or_else(expired)?;
@@ -145,16 +141,28 @@ async fn print_leaders(style: Style, session: &mut Session, name: Vec<u8>) -> Re
             async move { to.election().observe(request).await }
         })
         .await?;
-        // A member that shuts down ends the stream, with or without an error.
+        // The server ends the stream without an error, whatever the reason.
         while let Ok(Some(leader)) = leaders.message().await {
             let kvs = leader.kv.into_iter().collect();
             let range = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
             print::answer(style, &Answer::Get(&range))?;
         }
+        check_permission(session, &name).await?;
         let endpoint = session.endpoint();
         print::kvctl_note(&format!("{endpoint} ended the stream of leaders; reconnecting"));
         tokio::time::sleep(LEAVE_TIMEOUT).await;
         // The endpoints may all be unreachable; the next call tries again.
         let _ = session.reopen().await;
     }
+}
+
+/// Fails if the server refuses to read the keys of the election.
+async fn check_permission(session: &mut Session, name: &[u8]) -> Result<(), Failure> {
+    let Keys { key, range_end } = Keys::below(&[name, b"/"].concat());
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let count = call_with_reconnect(session, |to| {
+        let request = request.clone();
+        async move { to.kv().range(request).await }
+    });
+    count.await.map(drop)
 }

@@ -12,7 +12,7 @@ use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use super::int;
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind};
-use crate::operations::lease::{LeaseSession, Signals, call_with_reconnect, interrupted};
+use crate::operations::lease::{LeaseSession, Signals, interrupted};
 use crate::options::GlobalArgs;
 use crate::session::{CallKind, Session};
 use crate::{go, print};
@@ -89,27 +89,21 @@ async fn acquire(
     signals: &mut Signals,
     name: Vec<u8>,
 ) -> Result<LockResponse, Failure> {
-    let lease = lease_session.lease;
-    let key = [&name[..], format!("/{lease:x}").as_bytes()].concat();
-    let lock = call_with_reconnect(session, |to| {
+    let lock = lease_session.wait_in_queue(session, |to, lease| {
         let request = LockRequest { name: name.clone(), lease };
         async move { to.lock().lock(request).await }
     });
-    let wait_or_signal = async {
-        tokio::select! {
-            result = lock => Some(result),
-            () = signals.next() => None,
-        }
+    let locked = tokio::select! {
+        locked = lock => Some(locked?),
+        () = signals.next() => None,
     };
-    match lease_session.run_while_alive(wait_or_signal).await? {
-        Some(Some(result)) => result,
-        Some(None) => {
-            // If this fails, the key is deleted with the lease.
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, unlock(session, key)).await;
-            Err(interrupted())
-        }
-        None => Err(Failure::server_error(Exit::Error, "mutex: session is expired")),
-    }
+    let Some(locked) = locked else {
+        let key = [&name[..], format!("/{:x}", lease_session.lease).as_bytes()].concat();
+        // If this fails, the key is deleted with the lease.
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, unlock(session, key)).await;
+        return Err(interrupted());
+    };
+    locked.ok_or_else(|| Failure::server_error(Exit::Error, "mutex: session is expired"))
 }
 
 async fn unlock(session: &mut Session, key: Vec<u8>) -> Result<(), Failure> {

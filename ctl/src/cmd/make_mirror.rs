@@ -212,8 +212,9 @@ impl Mirror {
                     WatchUpdate::Progress(_) => {}
                     WatchUpdate::Canceled(_, batch, reason) if batch.compact_revision > 0 => {
                         let message = format!(
-                            "the source no longer has the changes from revision {next} on \
-                             ({reason}); start again with an empty destination"
+                            "the source no longer has the changes before revision {} ({reason}); \
+                             start again with an empty destination",
+                            batch.compact_revision
                         );
                         return Err(Failure::new(Exit::Error, message).etcdctl(reason));
                     }
@@ -326,7 +327,10 @@ impl Mirror {
             Some(Request::RequestPut(put)) => {
                 let put = call_with_reconnect(&mut self.to, |to| {
                     let put = put.clone();
-                    async move { to.kv().put(put).await }
+                    async move {
+                        to.check_size(&put)?;
+                        to.kv().put(put).await
+                    }
                 });
                 put.await?;
             }
@@ -337,7 +341,10 @@ impl Mirror {
                 let request = TxnRequest { success, ..TxnRequest::default() };
                 let txn = call_with_reconnect(&mut self.to, |to| {
                     let request = request.clone();
-                    async move { to.kv().txn(request).await }
+                    async move {
+                        to.check_size(&request)?;
+                        to.kv().txn(request).await
+                    }
                 });
                 txn.await?;
             }

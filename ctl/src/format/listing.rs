@@ -136,9 +136,10 @@ pub(crate) fn columns(rows: &[Vec<String>], is_number: impl Fn(usize) -> bool) -
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
-    let aligned = |(column, cell): (usize, &String)| match (widths[column], is_number(column)) {
-        (width, true) => format!("{cell:>width$}"),
-        (width, false) => format!("{cell:width$}"),
+    let aligned = |(column, cell): (usize, &String)| {
+        // `format!` panics for a width above 65535, and keys can be longer.
+        let padding = " ".repeat(widths[column] - cell.chars().count());
+        if is_number(column) { padding + cell } else { format!("{cell}{padding}") }
     };
     let line = |row: &Vec<String>| {
         let cells: Vec<String> = row.iter().enumerate().map(aligned).collect();
@@ -157,6 +158,12 @@ mod tests {
         listing.push(RowStyle::Directory, row(Cell::Count(1200), Cell::Bytes(2048), "/a/"));
         listing.push(RowStyle::Plain, row(Cell::Count(1), Cell::Missing, "b"));
         listing
+    }
+
+    #[test]
+    fn a_cell_may_be_as_long_as_a_key() {
+        let rows = [vec!["k".repeat(70_000), "1".into()], vec!["k".into(), "2".into()]];
+        assert!(columns(&rows, |_| false).iter().all(|line| line.len() == 70_001 + GAP.len()));
     }
 
     #[test]

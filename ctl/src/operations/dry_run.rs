@@ -29,6 +29,9 @@ pub(crate) async fn lease_revoke(session: &mut Session, id: i64) -> Result<(), F
 }
 
 pub(crate) async fn compaction(session: &mut Session, revision: i64) -> Result<(), Failure> {
+    if revision < 0 {
+        return Err(server_rejection("mvcc: required revision has been compacted"));
+    }
     // A compaction must be after the last one, and a read may be at it, so a read one revision
     // earlier has the same lower limit. The minimum is 1, because a read at 0 is at the newest
     // revision.

@@ -3,7 +3,7 @@
 //! - [`LeaseSession`]: a lease that is kept alive while a command runs. Without the command it
 //!   expires, and its keys are deleted.
 //! - [`Ttl`]: `--ttl` gives a key a lease of its own, which is granted before the key is written,
-//!   and revoked if that fails.
+//!   and revoked if the write is refused.
 
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::arguments::extensions::EXTENSION_HEADING;
-use crate::failure::{Exit, Failure, connection_error, server_text};
+use crate::failure::{Exit, Failure, connection_error, is_unavailable, server_text};
 use crate::options::Options;
 use crate::session::{CallKind, Connection, Session};
 use crate::{go, print};
@@ -27,6 +27,8 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct LeaseSession {
     pub(crate) lease: i64,
+    options: Options,
+    ttl: i64,
     /// Keeps the lease alive, and completes when it has ended.
     keep_alive: Pin<Box<dyn Future<Output = Result<(), Failure>>>>,
 }
@@ -40,11 +42,49 @@ impl LeaseSession {
             to.lease().lease_grant(request).await
         });
         let lease = grant.await?.id;
-        let mut keep_alive_session = Session::open(options).await?;
-        let keep_alive = Box::pin(async move {
-            keep_alive_until_end(&mut keep_alive_session, lease, |_| Ok(())).await
-        });
-        Ok((Self { lease, keep_alive }, session))
+        Ok((Self::of_lease(lease, options, ttl).await?, session))
+    }
+
+    async fn of_lease(lease: i64, options: Options, ttl: i64) -> Result<Self, Failure> {
+        let mut session = Session::open(options.clone()).await?;
+        let keep_alive =
+            Box::pin(async move { keep_alive_until_end(&mut session, lease, |_| Ok(())).await });
+        Ok(Self { lease, options, ttl, keep_alive })
+    }
+
+    /// Makes a call that waits in the queue of a lock or an election, with the key of the given lease.
+    /// Returns `None` if the lease ends first.
+    ///
+    /// After a lost connection, the call is repeated with a new lease. The member that has the lost call
+    /// deletes its key when it notices the loss, which may be after this client has got the lock.
+    pub(crate) async fn wait_in_queue<T, Fut>(
+        &mut self,
+        session: &mut Session,
+        make: impl Fn(Connection, i64) -> Fut,
+    ) -> Result<Option<T>, Failure>
+    where
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        loop {
+            let (lease, ttl, options) = (self.lease, self.ttl, self.options.clone());
+            let status = match self.run_while_alive(session.attempt(|to| make(to, lease))).await? {
+                None => return Ok(None),
+                Some(Ok(response)) => return Ok(Some(response.into_inner())),
+                Some(Err(status)) => status,
+            };
+            let replace_lease = async {
+                reconnect(session, &status).await?;
+                let grant = |to: Connection| async move {
+                    to.lease().lease_grant(LeaseGrantRequest { ttl, id: 0 }).await
+                };
+                Self::of_lease(call_with_reconnect(session, grant).await?.id, options, ttl).await
+            };
+            let Some(next) = self.run_while_alive(replace_lease).await? else { return Ok(None) };
+            *self = next?;
+            if self.run_while_alive(revoke(session, lease)).await?.is_none() {
+                return Ok(None);
+            }
+        }
     }
 
     /// Returns the result of `work`, or `None` if the lease ends first.
@@ -60,8 +100,7 @@ impl LeaseSession {
     }
 }
 
-/// Makes a call that waits for other clients, and that may be repeated. If the connection is lost,
-/// the next endpoint is used.
+/// Makes a call that may be repeated. If the connection is lost, the next endpoint is used.
 pub(crate) async fn call_with_reconnect<T, F, Fut>(
     session: &mut Session,
     make: F,
@@ -71,23 +110,28 @@ where
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     loop {
-        let status = match session.attempt(&make).await {
+        match session.attempt(&make).await {
             Ok(response) => return Ok(response.into_inner()),
-            Err(status) => status,
-        };
-        let lost = connection_error(&status);
-        if lost.is_none() && status.code() != Code::Unavailable {
-            return Err(session.failure(&status).await);
+            Err(status) => reconnect(session, &status).await?,
         }
-        let why = lost.unwrap_or_else(|| server_text(&status));
-        print::kvctl_note(&format!(
-            "lost the connection to {}: {why}; reconnecting",
-            session.endpoint()
-        ));
-        tokio::time::sleep(RECONNECT_PAUSE).await;
-        // All endpoints may be unreachable. The next attempt fails then, and is repeated.
-        let _ = session.reopen().await;
     }
+}
+
+/// Connects to the next endpoint if a call has ended because its member is unavailable. Returns any other
+/// error.
+async fn reconnect(session: &mut Session, status: &Status) -> Result<(), Failure> {
+    if !is_unavailable(status) {
+        return Err(session.failure(status).await);
+    }
+    let why = connection_error(status).unwrap_or_else(|| server_text(status));
+    print::kvctl_note(&format!(
+        "lost the connection to {}: {why}; reconnecting",
+        session.endpoint()
+    ));
+    tokio::time::sleep(RECONNECT_PAUSE).await;
+    // All endpoints may be unreachable. The next attempt fails then, and is repeated.
+    let _ = session.reopen().await;
+    Ok(())
 }
 
 /// Signals that end a command.
@@ -241,8 +285,16 @@ pub(crate) async fn grant(session: &mut Session, seconds: i64) -> Result<i64, Fa
     Ok(grant.await?.id)
 }
 
-/// Writes with a new lease of so many seconds. If that fails, the lease is revoked, with all keys
-/// attached to it.
+async fn revoke(session: &mut Session, id: i64) {
+    let request = LeaseRevokeRequest { id };
+    let call =
+        session.call(CallKind::Write, |to| async move { to.lease().lease_revoke(request).await });
+    // If no server answers, the lease expires by itself.
+    let _ = call.await;
+}
+
+/// Writes with a new lease of so many seconds. The lease is revoked if the write is refused, but not if
+/// it may have been made: that would delete the key.
 pub(crate) async fn with_lease<T>(
     session: &mut Session,
     seconds: i64,
@@ -250,12 +302,8 @@ pub(crate) async fn with_lease<T>(
 ) -> Result<T, Failure> {
     let id = grant(session, seconds).await?;
     let written = write(session, id).await;
-    if written.is_err() {
-        let request = LeaseRevokeRequest { id };
-        let revoke = session
-            .call(CallKind::Write, |to| async move { to.lease().lease_revoke(request).await });
-        // If no server answers, the lease expires by itself.
-        let _ = revoke.await;
+    if written.is_err() && !session.has_undecided_write() {
+        revoke(session, id).await;
     }
     written
 }

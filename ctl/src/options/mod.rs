@@ -218,7 +218,7 @@ impl GlobalArgs {
             command_timeout_set: command_timeout.map(|timeout| timeout.min(TIMEOUT_MAX)),
             keepalive: Keepalive {
                 interval: seconds(keepalive_time, 2),
-                timeout: seconds(keepalive_timeout, 6),
+                timeout: seconds(keepalive_timeout.filter(|timeout| !timeout.is_zero()), 6),
             },
             request_bytes_max: limit(request_bytes, REQUEST_BYTES_MAX),
             answer_bytes_max: limit(answer_bytes, ANSWER_BYTES_MAX),

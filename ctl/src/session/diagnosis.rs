@@ -30,6 +30,13 @@ pub(crate) const START_SERVER_ADVICE: &str = "start kvd there, or pass other --e
 /// Advice for an endpoint that is slow.
 const SLOW_SERVER_ADVICE: &str = "see 'kvctl doctor', or raise --command-timeout";
 
+/// Advice for an endpoint that accepts connections and does not respond.
+const SUSPENDED_ADVICE: &str =
+    "its process is starting, suspended or overloaded: see its log on its machine";
+
+/// Advice for an endpoint without a leader.
+const QUORUM_ADVICE: &str = "a quorum of members must run: see 'kvctl doctor'";
+
 /// Advice for two clocks that differ.
 const CLOCK_ADVICE: &str =
     "correct the wrong clock: run 'timedatectl set-ntp true' on that machine";
@@ -46,7 +53,8 @@ pub(crate) fn is_alive(cause: &Diagnosis) -> bool {
 /// have been made, unless client and server could not communicate at all.
 pub(crate) fn of_unanswered_change(cause: Diagnosis) -> Diagnosis {
     match cause.advice.as_str() {
-        START_SERVER_ADVICE | RETRY_ADVICE | SLOW_SERVER_ADVICE => {
+        START_SERVER_ADVICE | RETRY_ADVICE | SLOW_SERVER_ADVICE | SUSPENDED_ADVICE
+        | QUORUM_ADVICE => {
             let advice = format!("the change may have been made; {}", cause.advice);
             Diagnosis { advice, ..cause }
         }
@@ -91,7 +99,7 @@ pub(crate) async fn of_timeout(options: &Options, endpoint: &str) -> Diagnosis {
     match repeat_call(options, endpoint, Instant::now() + DIAGNOSIS_TIMEOUT).await {
         Err(cause) => cause,
         Ok(Some(StatusResponse { leader: 0, .. })) => {
-            Diagnosis::new("it has no leader", "a quorum of members must run: see 'kvctl doctor'")
+            Diagnosis::new("it has no leader", QUORUM_ADVICE)
         }
         Ok(_) => Diagnosis::new(
             "it responds to status requests, but is slow or waits for other members",
@@ -121,10 +129,9 @@ async fn repeat_call(
     let unchecked = options.with_any_certificate();
     match timeout_at(deadline, request_status(&unchecked, endpoint)).await {
         Ok(Ok(status)) => Ok(status),
-        Err(_) => Err(Diagnosis::new(
-            "it accepts connections but does not respond",
-            "its process is starting, suspended or overloaded: see its log on its machine",
-        )),
+        Err(_) => {
+            Err(Diagnosis::new("it accepts connections but does not respond", SUSPENDED_ADVICE))
+        }
         Ok(Err(reason)) => {
             let requires_tls = match address {
                 Some((_, false)) => speaks_tls(&unchecked, endpoint, deadline).await,

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{AuthUserGetRequest, MemberListRequest, MemberListRespo
 use tokio::task::JoinSet;
 use tonic::{Code, Response, Status};
 
-use crate::failure::{Exit, Failure, NO_ANSWER, connection_error, never_sent};
+use crate::failure::{Exit, Failure, NO_ANSWER, connection_error, is_unavailable, never_sent};
 use crate::options::Options;
 use crate::print;
 use crate::program;
@@ -53,6 +53,7 @@ pub(crate) struct Session {
     options: Options,
     /// The connection in use, and the position of its endpoint.
     dialed: DialedEndpoint,
+    has_undecided_write: bool,
 }
 
 impl Session {
@@ -62,9 +63,7 @@ impl Session {
             return Err(Failure::no_endpoints());
         }
         let reached = match program::is_etcdctl() {
-            true => {
-                dial::wait(&options).await.map(|dialed| Self { options: options.clone(), dialed })
-            }
+            true => dial::wait(&options).await.map(|dialed| Self::new(options.clone(), dialed)),
             false => Self::reach(options.clone()).await,
         };
         match reached {
@@ -77,7 +76,16 @@ impl Session {
     /// them in detail.
     pub(crate) async fn reach(options: Options) -> Result<Self, NoEndpoint> {
         let dialed = dial::connect(&options, 0..options.endpoints.len()).await?;
-        Ok(Self { options, dialed })
+        Ok(Self::new(options, dialed))
+    }
+
+    fn new(options: Options, dialed: DialedEndpoint) -> Self {
+        Self { options, dialed, has_undecided_write: false }
+    }
+
+    /// True if a write has failed, but may have been made.
+    pub(crate) fn has_undecided_write(&self) -> bool {
+        self.has_undecided_write
     }
 
     pub(crate) fn endpoint(&self) -> &str {
@@ -202,11 +210,20 @@ impl Session {
             let status = match with_limit(limit, self.attempt(&make)).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => status,
-                Err(waited) => return Err(self.timeout_failure(call, waited).await),
+                Err(waited) => {
+                    self.has_undecided_write |= call.is_at_most_once();
+                    return Err(self.timeout_failure(call, waited).await);
+                }
             };
             self.log_failed(&status);
-            let may_fail_over = (!call.is_at_most_once() || never_sent(&status))
-                && (status.code() == Code::Unavailable || connection_error(&status).is_some());
+            let may_be_applied = call.is_at_most_once() && !never_sent(&status);
+            let is_undecided = is_unavailable(&status)
+                || matches!(
+                    status.code(),
+                    Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
+                );
+            self.has_undecided_write |= may_be_applied && is_undecided;
+            let may_fail_over = !may_be_applied && is_unavailable(&status);
             tried.push((self.dialed.at, status));
             let is_untried = |at: &usize| tried.iter().all(|(tried, _)| tried != at);
             let untried: Vec<usize> =

@@ -30,6 +30,8 @@ impl Address {
         let host = match host.strip_prefix('[') {
             Some(address) => address.strip_suffix(']')?.replacen("%25", "%", 1),
             None if host.contains(':') => return None,
+            // As in Go, an address without a host is on this machine.
+            None if host.is_empty() => "localhost".to_owned(),
             None => host.to_owned(),
         };
         Some(Self { host, port: port.parse().ok()? })
@@ -126,6 +128,7 @@ mod tests {
     fn an_address_has_a_host_and_a_port() {
         for (text, host, authority) in [
             ("pi1:2379", "pi1", "pi1:2379"),
+            (":2379", "localhost", "localhost:2379"),
             ("[::1]:2379", "::1", "[::1]:2379"),
             ("[fe80::1%25eth0]:2379", "fe80::1%eth0", "[fe80::1]:2379"),
             ("[fe80::1%eth0]:2379", "fe80::1%eth0", "[fe80::1]:2379"),

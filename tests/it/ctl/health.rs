@@ -205,8 +205,8 @@ async fn stopped_members_are_reported() {
     assert_eq!(
         String::from_utf8(refused.stderr).unwrap(),
         format!(
-            "kvctl: {one} did not answer within 300ms; it has no leader; a quorum of members must \
-             run: see 'kvctl doctor'\n"
+            "kvctl: {one} did not answer within 300ms; it has no leader; the change may have been \
+             made; a quorum of members must run: see 'kvctl doctor'\n"
         )
     );
 

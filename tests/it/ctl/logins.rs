@@ -94,3 +94,13 @@ fn a_refused_watch_does_not_end_the_others() {
     done(&address, "ctl --user root:new put a 2 >/dev/null");
     assert_eq!(watch.event(), ["PUT", "a", "2"]);
 }
+
+#[test]
+fn an_observer_without_permission_ends_with_an_error() {
+    let (_node, endpoint) = start_with_short_tokens();
+    done(&endpoint, "ctl user add guest:pw --user root:pw");
+    let line = r#"timeout 60 "$CTL" elect --listen name --user guest:pw"#;
+    let output = run(&workspace_binary("kvctl").unwrap(), &endpoint, line).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("permission denied"), "{output:?}");
+}

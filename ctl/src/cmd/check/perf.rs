@@ -15,6 +15,9 @@ use crate::options::GlobalArgs;
 use crate::session::Session;
 use crate::{go, print};
 
+/// A longer `--duration` would overflow the clock.
+const DURATION_MAX: Duration = Duration::from_secs(u32::MAX as u64);
+
 #[derive(Args, Debug)]
 pub(super) struct Perf {
     #[command(flatten)]
@@ -86,7 +89,11 @@ struct SteadySchedule {
 impl SteadySchedule {
     fn new(rate: u32, duration: Duration) -> Self {
         let next = Instant::now();
-        Self { next, interval: Duration::from_secs(1) / rate, end: next + duration }
+        Self {
+            next,
+            interval: Duration::from_secs(1) / rate,
+            end: next + duration.min(DURATION_MAX),
+        }
     }
 }
 

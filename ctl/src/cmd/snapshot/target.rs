@@ -5,9 +5,9 @@
 //!
 //! A pipe, a terminal or a file that is open already (`/dev/stdout`) gets the data as it arrives.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use ring::digest::{self, SHA256};
@@ -76,9 +76,10 @@ impl PartFile {
         match is_stream {
             // Earlier output in the file is kept.
             true => options.append(true),
-            false => options.write(true).create(true).truncate(true).mode(0o600),
+            false => options.write(true).create(true).truncate(false).mode(0o600),
         };
-        let file = options.open(&path).map_err(|error| {
+        let take = |file| if is_stream { Ok(file) } else { lock_and_truncate(file, &path) };
+        let file = options.open(&path).and_then(take).map_err(|error| {
             let (path, why) = (path.display(), root_cause(&error));
             Failure::new(Exit::Interrupted, format!("cannot create {path}: {why}; {NOTHING}"))
                 .etcdctl(format!("could not open {path} (open {path}: {why})"))
@@ -110,6 +111,19 @@ impl PartFile {
             Failure::new(Exit::Interrupted, message)
         })
     }
+}
+
+/// Fails if another command saves under the same name. The checksum would not show that, because it is
+/// computed from the received bytes.
+fn lock_and_truncate(file: File, path: &Path) -> io::Result<File> {
+    // Not all file systems have locks.
+    let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    // The other command may have just given the file its final name.
+    if is_locked || fs::metadata(path)?.ino() != file.metadata()?.ino() {
+        return Err(io::Error::other("another command is writing it"));
+    }
+    file.set_len(0)?;
+    Ok(file)
 }
 
 /// Returns the path of the `.part` file.
@@ -192,6 +206,17 @@ impl Drop for PartFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_second_command_does_not_write_to_the_same_part_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("backup.db");
+        let (_first, mut writer) = PartFile::create(&target).unwrap();
+        writer.file.write_all(b"first").unwrap();
+        let Err(failure) = PartFile::create(&target) else { panic!("both commands write") };
+        assert!(failure.line.contains("another command is writing it"), "{failure:?}");
+        assert_eq!(fs::read(&writer.path).unwrap(), b"first");
+    }
 
     /// Saves these blobs, and returns the error.
     fn failure_of(blobs: &[&[u8]]) -> Option<String> {

@@ -70,7 +70,9 @@ impl ExecWatch {
             });
         };
         // Two watches, because other keys sort between `a` and `a/`, such as `a-`.
-        watch(Keys { key: key.to_vec(), range_end: Vec::new() });
+        if !self.recursive || directory(key) != key {
+            watch(Keys { key: key.to_vec(), range_end: Vec::new() });
+        }
         if self.recursive {
             watch(Keys::below(&directory(key)));
         }

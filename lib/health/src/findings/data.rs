@@ -46,8 +46,8 @@ impl Survey {
 }
 
 fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
-    let (member, kind) = alarm.split_once(" alarm:").unwrap_or(("", alarm));
-    let id: u64 = member.trim_start_matches("memberID:").parse().unwrap_or(0);
+    let (member, kind) = alarm.split_once("alarm:").unwrap_or(("", alarm));
+    let id: u64 = member.trim().trim_start_matches("memberID:").parse().unwrap_or(0);
     let member = survey.members.iter().find(|member| member.id == id);
     let title = member.map_or_else(|| "a member".to_owned(), Member::title);
     let (what, why, fix) = match kind {
@@ -67,6 +67,13 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
                  the members with a larger --quota-backend-bytes; the alarm ends by itself below \
                  90 % of the quota; with --strict-etcd-quota, end it with kvctl alarm disarm"
             ),
+        ),
+        "CORRUPT" if id == 0 => (
+            "CORRUPT: the members' data differ, and no majority agrees".to_owned(),
+            "members return different data for the same keys".to_owned(),
+            "'kvctl endpoint hashkv --cluster' shows the differences: restore the cluster from a \
+             backup, or from a snapshot of the member that has the right data"
+                .to_owned(),
         ),
         "CORRUPT" => (
             format!("CORRUPT: the data of {title} differ from the others'"),

@@ -277,23 +277,26 @@ pub(super) fn learners(survey: &Survey) -> Vec<Finding> {
     ready.map(to_finding).collect()
 }
 
+/// Compares the versions of etcd's API, and those of kvd if they are equal.
 pub(super) fn versions(survey: &Survey) -> Vec<Finding> {
-    let numbers = |version: &str| -> Vec<u64> {
+    let of_api = older_members(survey, |answer| Some(answer.status.version.clone()));
+    of_api.or_else(|| older_members(survey, MemberAnswer::kvd_version)).into_iter().collect()
+}
+
+fn older_members(survey: &Survey, version: fn(&MemberAnswer) -> Option<String>) -> Option<Finding> {
+    let numbers = |version: &String| -> Vec<u64> {
         version.split(['.', '-']).map_while(|number| number.parse().ok()).collect()
     };
-    let all = || survey.answering().map(|(_, answer)| answer.status.version.as_str());
-    let Some(newest) = all().max_by_key(|version| numbers(version)) else { return Vec::new() };
-    let old = survey.answering().filter(|(_, answer)| answer.status.version != newest);
-    let old: Vec<String> = old
-        .map(|(member, answer)| format!("{} ({})", member.title(), answer.status.version))
+    let all = || survey.answering().filter_map(|(member, answer)| Some((member, version(answer)?)));
+    let newest = all().map(|(_, version)| version).max_by_key(numbers)?;
+    let old: Vec<String> = all()
+        .filter(|(_, version)| *version != newest)
+        .map(|(member, version)| format!("{} ({version})", member.title()))
         .collect();
-    if old.is_empty() {
-        return Vec::new();
-    }
     let what = format!("not all members run {newest}: {}", join_names(&old));
     let why = "different versions are supported only during an upgrade";
     let fix = format!("upgrade {}, one after the other", join_names(&old));
-    vec![Finding::new(Severity::Warning, what, why, fix)]
+    (!old.is_empty()).then(|| Finding::new(Severity::Warning, what, why, fix))
 }
 
 pub(super) fn failed_notifications(survey: &Survey) -> Vec<Finding> {

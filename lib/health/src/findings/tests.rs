@@ -446,3 +446,28 @@ fn peer_certificates_count_and_those_that_renew_themselves_only_when_late() {
     change(&mut survey, Some(30.0));
     assert_eq!(survey.findings(), []);
 }
+
+#[test]
+fn versions_of_kvd_are_compared() {
+    let change = |survey: &mut Survey| {
+        each(survey, |index, answer| {
+            let version = if index == 0 { "0.9.0" } else { "0.10.0" };
+            answer.metrics.as_mut().unwrap().kvd_version = Some(version.into());
+        });
+    };
+    expect_finding(
+        change,
+        Severity::Warning,
+        "not all members run 0.10.0: n1 (0.9.0)",
+        "upgrade n1",
+    );
+}
+
+#[test]
+fn a_corrupt_alarm_of_the_whole_cluster_is_explained() {
+    let change = |survey: &mut Survey| {
+        each(survey, |_, answer| answer.status.errors = vec!["alarm:CORRUPT".into()]);
+    };
+    let what = "CORRUPT: the members' data differ, and no majority agrees";
+    expect_finding(change, Severity::Urgent, what, "restore the cluster");
+}
