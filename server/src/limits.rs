@@ -201,6 +201,10 @@ pub const SNAPSHOT_READER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// memory.
 pub const STALLED_READER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Silence on an accepted connection before the kernel sends a probe, and the time between probes, as in
+/// etcd.
+pub const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Free disk space that snapshot files and checkpoints do not use, besides the log's next segment.
 pub const LOG_MARGIN_BYTES: u64 = 2 << 20;
 

@@ -79,8 +79,11 @@ fn cve_2018_1098_and_1099_origins_and_hosts_are_limited() {
     assert_eq!(ask(&some, "GET", "http://elsewhere.example"), (200, "none".to_owned()));
     drop(some);
     options.args = vec!["--host-whitelist=there.example".to_owned()];
+    let metrics = format!("http://127.0.0.1:{}", free_port());
+    options.args.push(format!("--listen-metrics-urls={metrics}"));
     let other = start(&options);
     assert_eq!(ask(&other, "GET", there).0, 421);
+    assert_eq!(HttpRequest::get(&metrics, "/livez").send().unwrap().status, 200, "a probe by IP");
     drop(other);
     options.args = vec!["--host-whitelist=127.0.0.1".to_owned()];
     assert_eq!(ask(&start(&options), "GET", there).0, 200);

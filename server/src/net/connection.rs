@@ -49,6 +49,8 @@ pub trait ConnectionHandler: Clone + Send + Unpin + 'static {
 #[derive(Clone)]
 pub struct ConnectionInfo {
     pub listener_config: Arc<ListenerConfig>,
+    /// A listener with TLS may accept plain connections, too.
+    pub is_tls: bool,
     /// Certificate that the client presented.
     pub certificate: Option<ClientCertificate>,
     /// Counts the bytes of the connection.
@@ -148,10 +150,11 @@ async fn connection<S: ConnectionHandler>(
             None => return,
         },
     };
-    let meter = S::meter();
+    let (meter, is_tls) = (S::meter(), !matches!(stream, Stream::Plain(_)));
     let mut stream = MeteredStream::new(stream, meter.clone());
     let info = ConnectionInfo {
         listener_config,
+        is_tls,
         certificate,
         meter,
         writes: WriteRate::default(),

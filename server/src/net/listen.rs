@@ -216,7 +216,7 @@ impl Listener {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 // This fails only if the connection is already closed.
-                let _ = stream.set_nodelay(true);
+                let _ = set_tcp_options(&stream);
                 stream.into_std()
             }
             Listener::Unix { listener, .. } => {
@@ -227,11 +227,28 @@ impl Listener {
     }
 }
 
+/// With keepalive, the kernel ends the connection of a client that has lost power. HTTP/1 has no pings.
+fn set_tcp_options(stream: &tokio::net::TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, limits::TCP_KEEPALIVE_INTERVAL)?;
+    Ok(sockopt::set_tcp_keepintvl(stream, limits::TCP_KEEPALIVE_INTERVAL)?)
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[tokio::test]
+    async fn accepted_connections_have_tcp_keepalive() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let accepted = Listener::Tcp(listener).accept().await.unwrap();
+        assert!(sockopt::socket_keepalive(&accepted).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&accepted).unwrap(), limits::TCP_KEEPALIVE_INTERVAL);
+    }
 
     #[test]
     fn binding_is_retried_while_the_port_is_in_use() {

@@ -101,6 +101,8 @@ fn claim_of(response: &mut Response<Body>) -> Option<BudgetShare> {
 struct BufferedBody {
     buffered: Arc<BufferedResponse>,
     kind: MethodKind,
+    /// Reservation that lasts until the end: that of a stream which has all of its messages in memory.
+    lasting_bytes: usize,
 }
 
 struct BufferedResponse {
@@ -173,6 +175,7 @@ fn drop_stalled(timeout: Duration) -> usize {
 
 impl BufferedBody {
     fn new(body: Body, claim: BudgetShare, kind: MethodKind) -> BufferedBody {
+        let lasting_bytes = if kind == MethodKind::ServerStream { claim.size() } else { 0 };
         let remaining = Mutex::new(RemainingBody { body: Some(body), data: Bytes::new(), claim });
         let buffered =
             Arc::new(BufferedResponse { remaining, last_read: AtomicU64::new(now_ms()) });
@@ -183,7 +186,7 @@ impl BufferedBody {
             all.reserve(count);
         }
         all.push(Arc::downgrade(&buffered));
-        BufferedBody { buffered, kind }
+        BufferedBody { buffered, kind, lasting_bytes }
     }
 }
 
@@ -203,7 +206,7 @@ impl hyper::body::Body for BufferedBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let BufferedBody { buffered, kind } = &*self;
+        let BufferedBody { buffered, kind, lasting_bytes } = &*self;
         buffered.last_read.store(now_ms(), Relaxed);
         let remaining = &mut *lock(&buffered.remaining);
         if remaining.data.is_empty() {
@@ -218,8 +221,7 @@ impl hyper::body::Body for BufferedBody {
             };
             remaining.data = match frame.into_data() {
                 Ok(data) if data.len() <= limits::RESPONSE_CHUNK_BYTES => {
-                    // A response with a reservation has a single frame, and the library takes all of it.
-                    let _ = remaining.claim.resize(0);
+                    let _ = remaining.claim.resize(*lasting_bytes);
                     return Poll::Ready(Some(Ok(counted(data))));
                 }
                 Ok(data) => data,
@@ -242,7 +244,7 @@ impl hyper::body::Body for BufferedBody {
         remaining.data.advance(count);
         if remaining.data.is_empty() {
             remaining.data = Bytes::new();
-            let _ = remaining.claim.resize(0);
+            let _ = remaining.claim.resize(*lasting_bytes);
         }
         Poll::Ready(Some(Ok(counted(piece))))
     }
@@ -295,15 +297,18 @@ mod tests {
         assert_eq!(drop_stalled(Duration::ZERO), size);
         assert!(poll(&mut stalled).is_some_and(|piece| piece.is_err()));
         drop(read);
-    }
 
-    #[test]
-    fn a_chunk_does_not_keep_the_response_in_memory() {
-        let mut body = unsent(2 * limits::RESPONSE_CHUNK_BYTES);
-        let buffered = Arc::downgrade(&body.buffered);
-        let piece = poll(&mut body);
-        drop(body);
-        assert_eq!(buffered.strong_count(), 0);
-        drop(piece);
+        let mut claim = budget::RESPONSES.claim();
+        claim.force_resize(size);
+        let first_message = Body::new(RequestBody::Whole(Some(vec![7; 10].into())));
+        let mut stream = BufferedBody::new(first_message, claim, MethodKind::ServerStream);
+        assert!(poll(&mut stream).is_some_and(|piece| piece.is_ok()));
+        assert_eq!(drop_stalled(Duration::ZERO), size, "the other messages are in memory");
+
+        let response = Bytes::from(vec![7; size]);
+        let body = Body::new(RequestBody::Whole(Some(response.clone())));
+        let piece =
+            poll(&mut BufferedBody::new(body, budget::RESPONSES.claim(), MethodKind::Unary));
+        assert!(piece.is_some() && response.is_unique(), "a piece keeps the response in memory");
     }
 }

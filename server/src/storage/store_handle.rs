@@ -59,9 +59,10 @@ impl StoreHandle {
         self.applied.send_if_modified(|applied| std::mem::replace(applied, newest) != newest);
     }
 
-    /// Returns once this member has applied `index`; false if it never will.
+    /// Returns once this member has applied `index`, also to what is outside of the store, such as
+    /// tokens; false if it never will.
     pub async fn wait_applied(&self, index: u64) -> bool {
-        self.wait_read_index(LogId { term: 0, index }).await
+        self.applied.subscribe().wait_for(|applied| applied.index >= index).await.is_ok()
     }
 
     /// Returns once a read may be served whose read index is `id`; false if it never will.

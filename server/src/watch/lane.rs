@@ -1,8 +1,8 @@
 //! A lane: the watchers of all streams of one runtime, and the task that queues events for the
 //! synced ones.
 //!
-//! The task and the streams run on the thread of that runtime, so the lane's lock is never
-//! contended.
+//! The task and the streams run on the thread of that runtime, so the lane's lock is rarely
+//! contended: another thread takes it only to drop the stream of a client that does not read.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -194,14 +194,14 @@ pub struct RequestFilter {
 
 impl RequestFilter {
     /// Returns an error response if the requested host is not allowed. Over TLS, the certificate
-    /// has already proved the host.
+    /// has already proved the host. A listener for metrics serves all hosts, as in etcd.
     pub fn check_host<B>(
         &self,
         request: &Request<B>,
         info: &ConnectionInfo,
     ) -> Option<Response<Body>> {
-        if info.listener_config.tls.is_some() || self.hosts.is_empty() || has_wildcard(&self.hosts)
-        {
+        let is_exempt = info.is_tls || info.listener_config.protocols == ServedProtocols::Metrics;
+        if is_exempt || self.hosts.is_empty() || has_wildcard(&self.hosts) {
             return None;
         }
         let host = host_of(request);

@@ -64,6 +64,7 @@ pub fn connection<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Connection<S,
     let listener =
         ListenerConfig { protocols: ServedProtocols::All, tls: None, allows_plaintext: false };
     let info = ConnectionInfo {
+        is_tls: false,
         listener_config: Arc::new(listener),
         certificate: None,
         meter: TrafficMeter::default(),

@@ -2,8 +2,7 @@
 //! certificates that a member generates.
 
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -15,6 +14,7 @@ use rustls::pki_types::pem::PemObject as _;
 use x509::read_pem;
 use x509_parser::time::ASN1Time;
 
+use super::pki::replace_file;
 use crate::config::tls::KeyPair;
 
 /// Value built from files. It is built again when one of them was replaced or written to.
@@ -30,11 +30,12 @@ struct State<T> {
     value: Arc<T>,
 }
 
-/// Identity, size and modification time of a file, which stay the same as long as the file does.
+/// Identity, size and times of a file, which stay the same as long as its content, owner and mode do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileStamp {
     file: (u64, u64),
     bytes: u64,
+    modified: (i64, i64),
     changed: (i64, i64),
 }
 
@@ -82,8 +83,12 @@ fn stamps(files: &[PathBuf]) -> Vec<Option<FileStamp>> {
         // Follows symbolic links, because a mounted secret is renewed by changing the target of a
         // link.
         let file = fs::metadata(path).ok()?;
-        let (file, changed) = ((file.dev(), file.ino()), (file.mtime(), file.mtime_nsec()));
-        Some(FileStamp { file, bytes: fs::metadata(path).ok()?.size(), changed })
+        Some(FileStamp {
+            file: (file.dev(), file.ino()),
+            bytes: file.size(),
+            modified: (file.mtime(), file.mtime_nsec()),
+            changed: (file.ctime(), file.ctime_nsec()),
+        })
     };
     files.iter().map(stamp).collect()
 }
@@ -115,7 +120,7 @@ const PROGRAM_YEARS: u32 = 10;
 /// If the certificate cannot be generated or written.
 pub fn make_certificate(dir: &Path, hosts: &[String], years: u32) -> anyhow::Result<KeyPair> {
     let pair = KeyPair { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
-    if pair.key.exists() && is_current(&pair.cert) {
+    if fs::metadata(&pair.key).is_ok_and(|key| key.len() > 0) && is_current(&pair.cert) {
         return Ok(pair);
     }
     let generate_context = "cannot generate a certificate for --auto-tls";
@@ -130,8 +135,10 @@ pub fn make_certificate(dir: &Path, hosts: &[String], years: u32) -> anyhow::Res
 
     let write_context = || format!("cannot write the certificate to {}", dir.display());
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(write_context)?;
-    write(&pair.key, &key.serialize_pem(), 0o600).with_context(write_context)?;
-    write(&pair.cert, &certificate.pem(), 0o644).with_context(write_context)?;
+    // After a power cut between the two files, no certificate must be left that has another key.
+    store::disk::remove_all(&pair.cert).with_context(write_context)?;
+    replace_file(&pair.key, &key.serialize_pem(), 0o600)?;
+    replace_file(&pair.cert, &certificate.pem(), 0o644)?;
     tracing::info!(
         "generated a self-signed certificate for {}: {}",
         hosts.join(", "),
@@ -168,15 +175,32 @@ fn is_current(cert: &Path) -> bool {
     })
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
-    let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(mode).open(path)?;
-    file.write_all(text.as_bytes())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[test]
+    fn a_file_is_loaded_again_after_its_mode_was_corrected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_owned();
+        let mode = move || Ok(fs::metadata(&path)?.mode() & 0o777);
+        let loaded = Reloadable::new("a key", vec![file.path().to_owned()], mode).unwrap();
+        // The clock of the file system has coarse steps.
+        std::thread::sleep(Duration::from_millis(50));
+        fs::set_permissions(file.path(), fs::Permissions::from_mode(0o640)).unwrap();
+        assert_eq!(*loaded.current(), 0o640);
+    }
+
+    #[test]
+    fn a_generated_key_that_a_power_cut_has_emptied_is_replaced() {
+        let (dir, hosts) = (tempfile::tempdir().unwrap(), ["localhost".to_owned()]);
+        let pair = make_certificate(dir.path(), &hosts, 1).unwrap();
+        fs::write(&pair.key, "").unwrap();
+        make_certificate(dir.path(), &hosts, 1).unwrap();
+        assert!(fs::read_to_string(&pair.key).unwrap().contains("PRIVATE KEY"));
+    }
 
     #[test]
     fn a_certificate_generated_in_1970_is_valid_after_the_clock_was_set() {
