@@ -80,7 +80,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         strict_etcd_quota: flag("strict-etcd-quota")?,
         max_txn_ops: integer(s, "max-txn-ops")? as usize,
         max_request_bytes: bytes(s, "max-request-bytes", 1, REQUEST_BYTES_MAX)? as usize,
-        max_concurrent_streams: integer(s, "max-concurrent-streams")? as u32,
+        max_concurrent_streams: max_concurrent_streams(s)?,
         grpc_keepalive: grpc_keepalive(s)?,
         watch_progress_notify_interval: progress_interval(s)?,
         auth_token: s.parse("auth-token", auth_token::parse)?,
@@ -110,6 +110,10 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         warnings: Vec::new(),
         notes: Vec::new(),
     })
+}
+
+fn max_concurrent_streams(s: &Settings) -> Result<u32, Error> {
+    Ok(positive_integer(s, "max-concurrent-streams")?.map_or(u32::MAX, |streams| streams as u32))
 }
 
 fn grpc_keepalive(s: &Settings) -> Result<GrpcKeepalive, Error> {
@@ -172,7 +176,8 @@ fn name(s: &Settings) -> Result<String, Error> {
 /// `NAME.etcd`, to which `etcdutl snapshot restore` writes as well, unless `NAME.kvd` exists.
 fn data_dir(s: &Settings, name: &str) -> Result<PathBuf, Error> {
     let (kvd_dir, etcd_dir) = (format!("{name}.kvd"), format!("{name}.etcd"));
-    match s.given("data-dir") {
+    // For etcd, an empty value is the default.
+    match s.given("data-dir").filter(|given| !given.text.is_empty() || !super::is_called_etcd()) {
         Some(_) => nonempty_path(s, "data-dir"),
         None if super::is_called_etcd() && !Path::new(&kvd_dir).exists() => Ok(etcd_dir.into()),
         None => Ok(kvd_dir.into()),
@@ -202,20 +207,18 @@ fn urls(s: &Settings, name: &str) -> Result<Vec<Url>, Error> {
     }
 }
 
-/// Returns the client URLs to advertise. If only the URLs to listen on are given, as etcd allows in
-/// a config file, these are advertised, unless one of them is for all addresses.
 fn advertise_client_urls(s: &Settings) -> Result<Vec<Url>, Error> {
-    let listen_urls = urls(s, "listen-client-urls")?;
+    urls(s, if advertises_listen_urls(s) { "listen-client-urls" } else { "advertise-client-urls" })
+}
+
+/// True if only the URLs to listen on are given, as etcd allows in a config file, and none of them is for
+/// all addresses.
+pub fn advertises_listen_urls(s: &Settings) -> bool {
     let can_be_advertised =
         |url: &Url| !url.listen_address().is_some_and(|it| it.ip().is_unspecified());
-    match s.given("advertise-client-urls") {
-        None if s.given("listen-client-urls").is_some()
-            && listen_urls.iter().all(can_be_advertised) =>
-        {
-            Ok(listen_urls)
-        }
-        _ => urls(s, "advertise-client-urls"),
-    }
+    s.given("advertise-client-urls").is_none()
+        && s.given("listen-client-urls").is_some()
+        && urls(s, "listen-client-urls").is_ok_and(|urls| urls.iter().all(can_be_advertised))
 }
 
 /// Parses a number whose bounds `Settings::check` has already checked.

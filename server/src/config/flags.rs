@@ -76,6 +76,7 @@ pub fn parse(args: &[String]) -> CommandLine {
             None => (body, None),
         };
         match name {
+            "" if arg == "--" && args.peek().is_none() => break,
             "help" | "h" => return CommandLine::Help,
             "version" => return CommandLine::Version,
             _ => {}

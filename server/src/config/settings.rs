@@ -95,7 +95,13 @@ impl Settings {
             let remedy = format!("keep {} only", new.spelling());
             self.problems.push(Error::new(old.to_string(), why, remedy));
         }
-        let text = value::normalize_choice(option.kind, text);
+        let text = match (option.name, text.as_str()) {
+            // etcd accepts these for the default. A template with an unset variable gives the empty ones.
+            ("log-level" | "log-format" | "metrics", "") | ("bcrypt-cost", "0") => {
+                option.default.into()
+            }
+            _ => value::normalize_choice(option.kind, text),
+        };
         self.given.insert(option.name, GivenValue { text, origin });
     }
 

@@ -78,9 +78,9 @@ pub static LIMITS: &[OptionSpec] = &[
     option("max-request-bytes", Bytes, "1572864", "Maximum size of a request."),
     option(
         "max-concurrent-streams",
-        Integer(1, u32::MAX as i64),
+        Integer(0, u32::MAX as i64),
         "4294967295",
-        "Maximum number of concurrent streams on a client connection.",
+        "Maximum number of concurrent streams on a client connection; 0 means the default.",
     ),
     option(
         "grpc-keepalive-min-time",
@@ -152,7 +152,7 @@ pub static LIMITS: &[OptionSpec] = &[
     ),
     option(
         "max-learners",
-        Integer(1, i32::MAX as i64),
+        Integer(0, i32::MAX as i64),
         "1",
         "Maximum number of learners in the cluster.",
     )

@@ -10,7 +10,7 @@ use crate::config::flags::MASK;
 use crate::config::memory;
 use crate::config::options::{self, GROUPS, Kind, OptionSpec, State};
 use crate::config::settings::{Origin, Settings};
-use crate::config::value;
+use crate::config::{Config, build, value};
 
 /// Maximum width of the value column. A longer value only moves the origin in its own row.
 const VALUE_WIDTH: usize = 48;
@@ -22,6 +22,8 @@ struct OptionRow<'a> {
     value: String,
     /// None: the default.
     origin: Option<&'a Origin>,
+    /// True for a default that has another effect if it is given. A config file has it as a comment.
+    is_implicit: bool,
 }
 
 pub(super) fn report(settings: &Settings, output: Output, given_only: bool) -> Report {
@@ -48,7 +50,8 @@ pub(super) fn report(settings: &Settings, output: Output, given_only: bool) -> R
 pub fn config_file(settings: &Settings) -> String {
     let rows = options::all().filter_map(|option| {
         let given = settings.given(option.name)?;
-        Some(OptionRow { option, value: given.text.trim().to_owned(), origin: Some(&given.origin) })
+        let value = given.text.trim().to_owned();
+        Some(OptionRow { option, value, origin: Some(&given.origin), is_implicit: false })
     });
     as_yaml(&rows.collect::<Vec<_>>(), false)
 }
@@ -64,7 +67,21 @@ fn row<'a>(settings: &'a Settings, option: &'static OptionSpec) -> Option<Option
         Some(given) => given.text.trim().to_owned(),
         None => default(settings, option),
     };
-    Some(OptionRow { option, value, origin: given.map(|given| &given.origin) })
+    let is_implicit = given.is_none() && has_effect(settings, option, &value);
+    Some(OptionRow { option, value, origin: given.map(|given| &given.origin), is_implicit })
+}
+
+/// True if the configuration changes, or is refused, when a config file gives this value.
+fn has_effect(settings: &Settings, option: &'static OptionSpec, value: &str) -> bool {
+    let mut with_value = settings.clone();
+    let origin = Origin::File { path: String::new(), line: 0, column: 0, key: option.key.into() };
+    with_value.set(option, value.to_owned(), origin);
+    let [before, after] = [settings.clone(), with_value].map(|settings| {
+        let config = build::build(settings).ok()?;
+        let (warnings, notes, initial_cluster_origin) = Default::default();
+        Some(format!("{:?}", Config { warnings, notes, initial_cluster_origin, ..config }))
+    });
+    before != after
 }
 
 /// Returns the default of an option. Some defaults depend on other options.
@@ -77,6 +94,9 @@ fn default(settings: &Settings, option: &OptionSpec) -> String {
         "initial-cluster" => {
             let urls = value::list(settings.text("initial-advertise-peer-urls"));
             urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+        }
+        "advertise-client-urls" if build::advertises_listen_urls(settings) => {
+            settings.text("listen-client-urls").to_owned()
         }
         _ => option.default.replace("${name}", name),
     }
@@ -191,9 +211,10 @@ fn as_yaml(rows: &[OptionRow<'_>], with_comments: bool) -> String {
 }
 
 /// True if the option is written to the file. A config file cannot name another one, and an empty
-/// value needs no line.
+/// value needs a line only if it replaces a default.
 fn is_written(row: &OptionRow<'_>) -> bool {
-    row.option.name != "config-file" && !row.value.is_empty()
+    let replaces_default = row.origin.is_some() && !row.option.default.is_empty();
+    row.option.name != "config-file" && (!row.value.is_empty() || replaces_default)
 }
 
 fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, with_comments: bool, out: &mut String) {
@@ -201,8 +222,8 @@ fn write_key(row: &OptionRow<'_>, key: &str, depth: usize, with_comments: bool, 
         return;
     }
     let indent = "  ".repeat(depth);
-    // Written as a comment: a config file with the mask would use it as the value.
-    let comment_prefix = if row.value == MASK { "# " } else { "" };
+    // A config file with the mask would use it as the value.
+    let comment_prefix = if row.value == MASK || row.is_implicit { "# " } else { "" };
     let remark = row.remark().map(|remark| format!(", {remark}")).unwrap_or_default();
     let value = match row.option.kind {
         Kind::Bool => value::boolean(&row.value).map_or(quoted(&row.value), |on| on.to_string()),

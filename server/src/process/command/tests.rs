@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::Report;
-use crate::config::{Error, Startup, load};
+use crate::config::{Config, Error, Startup, load};
 
 fn run(line: &str, variables: &[(&str, &str)]) -> Result<Report, Error> {
     let args: Vec<String> =
@@ -90,6 +90,40 @@ fn yaml_output_is_a_valid_config_file() {
     assert_eq!(from_file, values(line), "{yaml}");
     assert!(from_file.contains(&("\"key-file\"".into(), "\"k\"".into())));
     assert!(yaml.contains("client-transport-security:\n"), "{yaml}");
+}
+
+/// Some options have another effect if they are given with their default.
+#[test]
+fn yaml_output_gives_the_same_configuration() {
+    let config = |line: &str| {
+        let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        let Ok(Startup::Run(config)) = load(&args, &[]) else {
+            panic!("{line}: {:?}", load(&args, &[]))
+        };
+        let (warnings, notes, initial_cluster_origin) = Default::default();
+        format!("{:#?}", Config { warnings, notes, initial_cluster_origin, ..*config })
+    };
+    for line in [
+        "--feature-gates=InitialCorruptCheck=true",
+        "--discovery-srv=example.test",
+        "--max-wals=3",
+        "--auth-token=",
+        "--log-level= --log-format= --metrics= --bcrypt-cost=0 --max-concurrent-streams=0 --max-learners=0",
+    ] {
+        let yaml = show(&format!("--output yaml {line}"), &[]).stdout;
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(yaml.as_bytes()).unwrap();
+        let from_file = config(&format!("--config-file={}", file.path().display()));
+        assert!(from_file == config(&format!("{line} --")), "{line}\n{yaml}");
+    }
+}
+
+#[test]
+fn config_check_reports_jwt_options_that_fail_the_start() {
+    for options in ["sign-method=XX", "sign-method=RS256,priv-key=/dev/null"] {
+        let (code, lines) = check(&format!("--auth-token=jwt,{options}"));
+        assert!(code == 1 && lines[0].contains("--auth-token"), "{lines:?}");
+    }
 }
 
 #[test]

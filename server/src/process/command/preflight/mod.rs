@@ -2,7 +2,6 @@
 
 mod tls;
 
-use std::fs::File;
 use std::io;
 use std::net::ToSocketAddrs;
 use std::os::unix::net::UnixStream;
@@ -13,9 +12,10 @@ use rustix::fs::{Access, access, statvfs};
 use store::datadir::{DataDir, DataDirError};
 
 use super::check::Findings;
+use crate::auth::Tokens;
 use crate::backup::target::{Bucket, Directory};
 use crate::config::settings::Settings;
-use crate::config::{Config, Error, Location, LogOutput, Url, value};
+use crate::config::{Config, Error, Location, LogOutput, Url};
 use crate::net::listen::{self, TcpOptions};
 use crate::process::bootstrap;
 use crate::process::member::unused_data;
@@ -207,15 +207,14 @@ fn check_log_outputs(context: &mut PreflightContext<'_>) {
     }
 }
 
-/// Checks that the keys of `--auth-token=jwt,...` can be read.
+/// Checks the method and the keys of `--auth-token=jwt,...`.
 fn check_token_keys(context: &mut PreflightContext<'_>) {
-    let text = context.settings.text("auth-token").to_owned();
-    for word in value::list(&text) {
-        let Some(("pub-key" | "priv-key", path)) = word.split_once('=') else { continue };
-        if let Err(error) = File::open(path) {
-            let why = format!("{path} cannot be read ({error})");
-            context.problem("auth-token", why, "check the path and its rights");
-        }
+    if let Err(error) = Tokens::new(&context.config.auth_token, context.config.auth_token_ttl, 0) {
+        context.problem(
+            "auth-token",
+            format!("{error:#}"),
+            "check the method, the keys and their rights",
+        );
     }
 }
 
