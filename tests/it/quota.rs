@@ -222,7 +222,7 @@ async fn concurrent_writers_stay_below_the_quota() {
 
 /// The API server of Kubernetes stores the revision of a compaction before it compacts.
 #[tokio::test]
-async fn kubernetes_can_compact_at_the_quota() {
+async fn kubernetes_can_compact_at_the_quota_and_on_a_full_disk() {
     let mut server = Server::start(&[]).await;
     let put = |key: &str, revision: i64| {
         let put = PutRequest {
@@ -239,19 +239,26 @@ async fn kubernetes_can_compact_at_the_quota() {
     server.fill().await;
     assert_no_space(&server.client.kv.txn(put("key/0", 11)).await.unwrap_err());
     server.client.kv.txn(put("compact_rev_key", 11)).await.unwrap();
+
+    let mut server = Server::start(&["--disk-reserve-bytes=1000000TiB"]).await;
+    server.wait_logged("disk is nearly full").await;
+    assert_no_space(&server.client.kv.txn(put("key/0", 11)).await.unwrap_err());
+    server.client.kv.txn(put("compact_rev_key", 11)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_larger_quota_ends_the_alarm_at_the_next_start() {
-    let mut server = Server::start(&[]).await;
-    server.fill().await;
-    assert_eq!(server.alarms().await.len(), 1);
-    server.node.stop().unwrap();
-    server.node.options_mut().args = vec![format!("--quota-backend-bytes={}", 4 * QUOTA)];
-    server.node.start_again().unwrap();
-    server.client = Client::connect(&server.node.endpoint()).await.unwrap();
-    server.wait_no_alarm().await;
-    server.put("new", VALUE_BYTES).await.unwrap();
+async fn a_larger_quota_or_none_ends_the_alarm_at_the_next_start() {
+    for quota in [4 * QUOTA as i64, -1] {
+        let mut server = Server::start(&[]).await;
+        server.fill().await;
+        assert_eq!(server.alarms().await.len(), 1);
+        server.node.stop().unwrap();
+        server.node.options_mut().args = vec![format!("--quota-backend-bytes={quota}")];
+        server.node.start_again().unwrap();
+        server.client = Client::connect(&server.node.endpoint()).await.unwrap();
+        server.wait_no_alarm().await;
+        server.put("new", VALUE_BYTES).await.unwrap();
+    }
 }
 
 #[tokio::test]

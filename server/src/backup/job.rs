@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
-use store::mvcc::Store;
 
 use super::content::Content;
 use super::files::{self, BackupFile};
@@ -14,9 +13,11 @@ use crate::config::{BackupConfig, BackupsKept, Location};
 use crate::raft::Identity;
 use crate::replica::records::now;
 use crate::storage::snapshots::Snapshots;
+use crate::storage::store_handle::StoreHandle;
 
 pub(super) struct Job {
-    pub(super) store: Arc<Store>,
+    /// Not the store itself, which a snapshot from the leader may replace while the target hangs.
+    pub(super) store_handle: Arc<StoreHandle>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) config: BackupConfig,
     pub(super) identity: Identity,
@@ -44,7 +45,8 @@ impl Job {
                 let reserve = if is_own_disk { self.reserve } else { 0 };
                 let directory = Directory::new(path).with_reserve(reserve);
                 let mount_point = directory.mount_point(self.mount_point.as_deref())?;
-                directory.prepare(self.identity.member_id, self.store.used_bytes())?;
+                let used_bytes = self.store_handle.load().used_bytes();
+                directory.prepare(self.identity.member_id, used_bytes)?;
                 Ok(JobResult { mount_point: Some(mount_point), ..self.copy_to(&directory)? })
             }
             Location::S3 { bucket, prefix } => {
@@ -56,11 +58,9 @@ impl Job {
     }
 
     fn copy_to(self, target: &dyn Target) -> anyhow::Result<JobResult> {
-        let Job { store, snapshots, config, identity, .. } = self;
+        let Job { store_handle, snapshots, config, identity, .. } = self;
         let time = now();
-        let snapshot = snapshots.open_current(&store)?;
-        // The store must not wait for the target when a snapshot from the leader replaces it.
-        drop(store);
+        let snapshot = snapshots.open_current(&store_handle.load())?;
         let snapshot = snapshot.context("the member's own disk has no room for a snapshot file")?;
         let mut content = Content::new(snapshot, config.recipients.as_ref())
             .context("the snapshot file on the member's own disk is damaged")?;

@@ -127,7 +127,7 @@ impl BackupTask {
     async fn back_up(&self) -> bool {
         let before = self.own_report();
         let job = job::Job {
-            store: self.replica.store(),
+            store_handle: self.replica.store_handle(),
             snapshots: self.snapshots.clone(),
             config: self.config.clone(),
             identity: self.identity,

@@ -78,15 +78,19 @@ impl AutoReplace {
 /// Keeps the client URLs of the other members in the file `pki::STARTED_MARK`, for a start without data.
 pub(super) async fn keep_addresses(replica: Replica, pki_dir: PathBuf, own_id: u64) {
     let mut written = addresses(&pki_dir).iter().map(|url| format!("{url}\n")).collect();
+    let mut has_failed = false;
     loop {
         let others = replica.store().members().into_iter().filter(|member| member.id != own_id);
         let urls: String = others.flat_map(|it| it.client_urls).map(|url| url + "\n").collect();
         if urls != written {
-            written = urls.clone();
             let mark = pki_dir.join(pki::STARTED_MARK);
-            let write = tokio::task::spawn_blocking(move || pki::replace_file(&mark, &urls, 0o644));
-            if let Ok(Err(error)) = write.await {
-                tracing::warn!("{error:#}");
+            let write = move || pki::replace_file(&mark, &urls, 0o644).map(|()| urls);
+            match tokio::task::spawn_blocking(write).await {
+                Ok(Ok(urls)) => (written, has_failed) = (urls, false),
+                Ok(Err(error)) if !std::mem::replace(&mut has_failed, true) => {
+                    tracing::warn!("{error:#}");
+                }
+                _ => {}
             }
         }
         tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;

@@ -206,11 +206,12 @@ impl Lessor {
         let Some(lease) = self.store_handle.load().lease(id) else {
             return Some((*term, 0, Renewal::Unknown));
         };
-        METRICS.leases.renewed.add(1);
         if injected(Bug::ForgetsRenewals) {
             return Some((*term, lease.ttl, Renewal::Renewed));
         }
-        Some((*term, lease.ttl, deadlines.renew(id, lease.ttl, Instant::now())))
+        let renewal = deadlines.renew(id, lease.ttl, Instant::now());
+        METRICS.leases.renewed.add(u64::from(renewal == Renewal::Renewed));
+        Some((*term, lease.ttl, renewal))
     }
 
     /// Records that checkpoints proposed in this term were applied, or never will be.
@@ -258,10 +259,13 @@ impl Lessor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::RaftStatus;
     use proto::etcdserverpb::{LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest};
+    use proto::peer::{LeaseAnswer, LeaseQuestion};
     use store::LogId;
     use store::engine::MemoryEngine;
     use store::mvcc::{ApplyInput, Store, StoreOptions};
+    use tokio::sync::{mpsc, watch};
 
     const ID: i64 = 7;
     const TTL: i64 = 1000;
@@ -306,6 +310,62 @@ mod tests {
         fn renew(&self) -> Renewal {
             self.lessor.renew(ID).unwrap().2
         }
+    }
+
+    /// A leader that has its quorum, but whose proposals are never committed.
+    #[derive(Clone)]
+    struct StalledDisks {
+        status: watch::Sender<RaftStatus>,
+        proposed: mpsc::UnboundedSender<Command>,
+    }
+
+    impl task::LeaseConsensus for StalledDisks {
+        fn member_id(&self) -> u64 {
+            1
+        }
+
+        fn election_timeout(&self) -> Duration {
+            Duration::from_secs(60)
+        }
+
+        fn watch_status(&self) -> watch::Receiver<RaftStatus> {
+            self.status.subscribe()
+        }
+
+        async fn propose(&self, command: Command) -> bool {
+            self.proposed.send(command).unwrap();
+            std::future::pending().await
+        }
+
+        async fn confirm_leadership(&self) -> bool {
+            true
+        }
+
+        async fn ask_leader(&self, _: u64, _: Vec<LeaseQuestion>) -> Vec<LeaseAnswer> {
+            unreachable!("this member leads")
+        }
+    }
+
+    #[tokio::test]
+    async fn a_renewal_that_waits_for_the_log_does_not_delay_others() {
+        let member = Member::new(5);
+        member.apply(1, Op::LeaseGrant(LeaseGrantRequest { id: ID + 1, ttl: 10 }));
+        let status = watch::Sender::new(RaftStatus { leader: 1, term: 1, ..RaftStatus::default() });
+        let ((proposed, mut proposals), (request_tx, requests)) =
+            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let consensus = StalledDisks { status, proposed };
+        task::start(consensus, Arc::new(member.lessor), request_tx.clone(), requests);
+        let renew = |id| {
+            let (answer, answered) = oneshot::channel();
+            let request = LeaseRequest::Renew(id);
+            request_tx.send(PendingLeaseRequest { request, from_peer: false, answer }).unwrap();
+            answered
+        };
+        let mut with_checkpoint = renew(ID);
+        assert!(matches!(proposals.recv().await.unwrap().op, Some(Op::LeaseCheckpoint(_))));
+        let other = tokio::time::timeout(Duration::from_secs(30), renew(ID + 1)).await;
+        assert_eq!(other.expect("it does not wait for the log").unwrap().unwrap().ttl, Some(10));
+        assert!(with_checkpoint.try_recv().is_err(), "the checkpoint is still in the log");
     }
 
     #[test]

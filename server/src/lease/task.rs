@@ -196,15 +196,22 @@ impl<C: LeaseConsensus> LeaseTask<C> {
         let (context, request_tx, batch_done_tx) =
             (self.context.clone(), self.request_tx.clone(), self.batch_done_tx.clone());
         tokio::spawn(async move {
-            let pending = match leads {
+            let (mut pending, with_checkpoint) = match leads {
                 true => context.answer(batch).await,
-                false => context.forward_to_leader(leader, batch).await,
+                false => (context.forward_to_leader(leader, batch).await, Vec::new()),
             };
             // The lease task ends only when the process stops.
             let _ = batch_done_tx.send(());
+            let queue = |call| drop(request_tx.send(call));
+            // This waits for the disks of a majority, and the next batch must not.
+            if !with_checkpoint.is_empty() && context.clear_checkpoints(&with_checkpoint).await {
+                with_checkpoint.into_iter().for_each(queue);
+            } else {
+                pending.extend(unanswered(with_checkpoint));
+            }
             if !pending.is_empty() {
                 tokio::time::sleep(limits::LEASE_RETRY_INTERVAL).await;
-                pending.into_iter().for_each(|call| drop(request_tx.send(call)));
+                pending.into_iter().for_each(queue);
             }
         });
     }
@@ -240,36 +247,19 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         self.consensus.propose(Command { only_in_term: term, ..Command::from(op) }).await
     }
 
-    /// Answers requests as the leader. Returns those of local clients that cannot be answered yet.
-    async fn answer(&self, requests: Vec<PendingLeaseRequest>) -> Vec<PendingLeaseRequest> {
+    /// Answers requests as the leader. Returns those of local clients that cannot be answered yet, and
+    /// those for leases with a checkpoint in the log, which has to be cleared first.
+    async fn answer(
+        &self,
+        requests: Vec<PendingLeaseRequest>,
+    ) -> (Vec<PendingLeaseRequest>, Vec<PendingLeaseRequest>) {
         let (begun, timeout) = (Instant::now(), self.consensus.election_timeout());
         let confirmed = tokio::time::timeout(timeout, self.consensus.confirm_leadership()).await;
         // If the process was paused, this member may have lost the leadership after it was
         // confirmed.
         if confirmed != Ok(true) || begun.elapsed() >= timeout {
-            return unanswered(requests);
+            return (unanswered(requests), Vec::new());
         }
-        let (mut pending, with_checkpoint) = self.answer_each(requests);
-        if !with_checkpoint.is_empty() {
-            let mut with_checkpoint = self.clear_checkpoints(with_checkpoint).await;
-            // The confirmation may be too old: the command may have taken long, or the process was
-            // paused.
-            if begun.elapsed() < timeout {
-                let (waiting, still_with_checkpoint) = self.answer_each(with_checkpoint);
-                pending.extend(waiting);
-                with_checkpoint = still_with_checkpoint;
-            }
-            pending.extend(with_checkpoint);
-        }
-        unanswered(pending)
-    }
-
-    /// Answers what can be answered. Returns the requests that have to wait, and those for leases
-    /// with a checkpoint in the log, which has to be cleared first.
-    fn answer_each(
-        &self,
-        requests: Vec<PendingLeaseRequest>,
-    ) -> (Vec<PendingLeaseRequest>, Vec<PendingLeaseRequest>) {
         let (mut pending, mut with_checkpoint) = (Vec::new(), Vec::new());
         for call in requests {
             let lease_ttl = match call.request {
@@ -294,15 +284,12 @@ impl<C: LeaseConsensus> LeaseContext<C> {
                 None => pending.push(call),
             }
         }
-        (pending, with_checkpoint)
+        (unanswered(pending), with_checkpoint)
     }
 
     /// Clears the checkpoints of leases that are being renewed: the next leader must not use a
-    /// checkpoint that is older than the renewal. Returns the requests.
-    async fn clear_checkpoints(
-        &self,
-        requests: Vec<PendingLeaseRequest>,
-    ) -> Vec<PendingLeaseRequest> {
+    /// checkpoint that is older than the renewal. Returns true if the command was applied.
+    async fn clear_checkpoints(&self, requests: &[PendingLeaseRequest]) -> bool {
         let ids = || {
             requests.iter().filter_map(|call| match call.request {
                 LeaseRequest::Renew(id) => Some(id),
@@ -312,10 +299,11 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         let checkpoints = ids().map(|id| LeaseCheckpoint { id, remaining_ttl: 0 }).collect();
         let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
         let term = self.status().term;
-        if self.propose(op, term).await {
+        let is_applied = self.propose(op, term).await;
+        if is_applied {
             self.lessor.on_checkpoints_cleared(term, ids());
         }
-        requests
+        is_applied
     }
 
     /// Sends requests to the leader. Returns those that it did not answer.

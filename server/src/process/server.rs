@@ -138,6 +138,8 @@ impl Member {
             stop_clients.send_replace(true);
             serving.await.context("serving clients")
         });
+        // Also after an error, or the threads would not end.
+        stop_clients.send_replace(true);
         clients_runtime.shutdown_timeout(limits::DRAIN_TIMEOUT);
         for thread in threads {
             thread.join().map_err(|_| anyhow!("a gRPC thread panicked"))?;
@@ -212,6 +214,7 @@ impl Member {
             member_id: self.identity.member_id,
             quota: Quota::new(config.quota_backend_bytes, config.strict_etcd_quota),
             current: self.store_handle.clone(),
+            reachable_peers: Arc::default(),
             versions: self.versions.clone(),
             admission: admission.clone(),
             standing: status,
@@ -228,18 +231,13 @@ impl Member {
             me: self.local_identity(),
             founders: self.founders.clone(),
             moved_to: self.announced_urls.clone(),
-            heartbeat_interval: config.heartbeat_interval,
-            election_timeout: config.election_timeout,
-            request_timeout: request_timeout(config),
-            campaigns: config.campaigns,
-            peer_timeouts: config.peer_timeouts,
-            strict_reconfig_check: config.strict_reconfig_check,
-            max_learners: config.max_learners,
+            options: raft_options(config),
             log: self.log.clone(),
             machine: self.state_machine(config, &shared, &hub, &waker, &forwarded),
             forwarded,
             store_handle: self.store_handle.clone(),
             admission,
+            reachable_peers: shared.reachable_peers.clone(),
             snapshots: self.snapshots.clone(),
             requests,
             completion_queues,
@@ -402,6 +400,18 @@ fn corruption_check_options(
 
 fn request_timeout(config: &Config) -> Duration {
     limits::REQUEST_TIMEOUT_BASE + 2 * config.election_timeout
+}
+
+fn raft_options(config: &Config) -> raft::RaftOptions {
+    raft::RaftOptions {
+        heartbeat_interval: config.heartbeat_interval,
+        election_timeout: config.election_timeout,
+        request_timeout: request_timeout(config),
+        campaigns: config.campaigns,
+        peer_timeouts: config.peer_timeouts,
+        strict_reconfig_check: config.strict_reconfig_check,
+        max_learners: config.max_learners,
+    }
 }
 
 fn replica_options(config: &Config) -> ReplicaOptions {

@@ -22,6 +22,12 @@ use crate::storage::space::DiskGauge;
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 
+/// Kubernetes' API server writes the revision under this key before it compacts, and does not
+/// compact if the write fails.
+const KUBERNETES_COMPACTION_KEY: &[u8] = b"compact_rev_key";
+/// Maximum number of digits in a revision.
+const REVISION_DIGITS_MAX: usize = 20;
+
 pub struct AdmissionControl {
     store_handle: Arc<StoreHandle>,
     request_bytes_max: usize,
@@ -153,13 +159,25 @@ fn is_bulk(proposal: &Proposal, writes: &WriteRate) -> bool {
     writes.add(proposal.command_len() + limits::ROW_OVERHEAD_BYTES, Instant::now())
 }
 
-/// True if a command can add a value or a lease.
+/// True if a command can add a value or a lease, other than the few bytes that a compaction needs.
 fn may_grow(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::LeaseGrant(_) => true,
-        Op::Txn(txn) => may_put(txn),
+        Op::Txn(txn) => may_put(txn) && !is_kubernetes_compaction(op),
         _ => false,
     }
+}
+
+/// True if a transaction puts nothing but the revision that Kubernetes is about to compact.
+pub fn is_kubernetes_compaction(op: &Op) -> bool {
+    let Op::Txn(txn) = op else { return false };
+    txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+        Some(Request::RequestPut(put)) => {
+            put.key == KUBERNETES_COMPACTION_KEY && put.value.len() <= REVISION_DIGITS_MAX
+        }
+        Some(Request::RequestTxn(_)) => false,
+        _ => true,
+    })
 }
 
 fn may_put(txn: &TxnRequest) -> bool {

@@ -198,7 +198,7 @@ pub async fn change_as_leader(
     // A membership that is not committed yet may still be lost. And the rules are checked against
     // the member table, so the table must already have this membership.
     let applied = types::stored_membership(context.store_handle.load().membership());
-    if applied.log_id() != stored.log_id() {
+    if metrics.current_leader != Some(metrics.id) || applied.log_id() != stored.log_id() {
         return Err(AdminError::NotLeader);
     }
     if is_done(stored, &change) {

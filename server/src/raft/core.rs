@@ -60,13 +60,8 @@ pub async fn read_state<T: Send + 'static>(
     result.await.ok()
 }
 
-/// Parameters of [`start`].
-pub struct Start {
-    pub me: LocalIdentity,
-    /// Members of a new cluster, the same on each of them. Ignored once the log has begun. `None`
-    /// if the log has begun, or if a leader will send it.
-    pub founders: Option<BTreeMap<u64, Node>>,
-    pub moved_to: MovedTo,
+/// Timeouts and rules of consensus.
+pub struct RaftOptions {
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
     pub request_timeout: Duration,
@@ -74,11 +69,22 @@ pub struct Start {
     pub peer_timeouts: PeerTimeouts,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
+}
+
+/// Parameters of [`start`].
+pub struct Start {
+    pub me: LocalIdentity,
+    /// Members of a new cluster, the same on each of them. Ignored once the log has begun. `None`
+    /// if the log has begun, or if a leader will send it.
+    pub founders: Option<BTreeMap<u64, Node>>,
+    pub moved_to: MovedTo,
+    pub options: RaftOptions,
     pub log: Log,
     pub machine: StateMachine,
     pub forwarded: Arc<ForwardedProposals>,
     pub store_handle: Arc<StoreHandle>,
     pub admission: Arc<AdmissionControl>,
+    pub reachable_peers: Arc<ReachablePeers>,
     pub snapshots: Arc<Snapshots>,
     pub requests: mpsc::UnboundedReceiver<RequestBatch>,
     pub completion_queues: Arc<CompletionQueues>,
@@ -122,24 +128,27 @@ pub struct RaftContext {
 impl RaftContext {
     fn new(start: &Start) -> Self {
         let member_id = start.me.member_id;
-        let mut elections =
-            Elections::new(member_id, start.election_timeout, start.campaigns.pre_vote);
-        if !start.campaigns.initial_tick_advance {
-            elections.delay_first_campaign(start.election_timeout);
+        let mut elections = Elections::new(
+            member_id,
+            start.options.election_timeout,
+            start.options.campaigns.pre_vote,
+        );
+        if !start.options.campaigns.initial_tick_advance {
+            elections.delay_first_campaign(start.options.election_timeout);
         }
         Self {
             member_id,
             store_handle: start.store_handle.clone(),
             versions: start.pages.versions.clone(),
-            reachable_peers: Arc::default(),
+            reachable_peers: start.reachable_peers.clone(),
             incarnations: Arc::default(),
             admission: start.admission.clone(),
-            liveness: Arc::new(LeaderLiveness::new(start.election_timeout)),
+            liveness: Arc::new(LeaderLiveness::new(start.options.election_timeout)),
             elections: Arc::new(elections),
             status: start.status.subscribe(),
-            election_timeout: start.election_timeout,
-            strict_reconfig_check: start.strict_reconfig_check,
-            max_learners: start.max_learners,
+            election_timeout: start.options.election_timeout,
+            strict_reconfig_check: start.options.strict_reconfig_check,
+            max_learners: start.options.max_learners,
             membership_lock: Arc::default(),
         }
     }
@@ -182,7 +191,8 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let context = RaftContext::new(&start);
     let Start { me, founders, log, machine, store_handle, requests, purge, .. } = start;
     let address_book = Arc::new(AddressBook::new(store_handle.clone(), start.connector));
-    let timeouts = ConnectionTimeouts::new(start.election_timeout, start.peer_timeouts);
+    let timeouts =
+        ConnectionTimeouts::new(start.options.election_timeout, start.options.peer_timeouts);
     let pool = PeerPool::new(me, address_book.clone(), timeouts, start.moved_to);
     let network = PeerNetwork {
         pool: pool.clone(),
@@ -192,7 +202,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), store_handle),
         log: log.clone(),
         purge: purge.clone(),
-        retry_interval: start.heartbeat_interval,
+        retry_interval: start.options.heartbeat_interval,
     };
     let raft = Raft::new(me.member_id, config, network, log.clone(), machine)
         .await
@@ -218,7 +228,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         context: context.clone(),
         pool: pool.clone(),
         completion_queues: start.completion_queues,
-        retry_interval: start.heartbeat_interval,
+        retry_interval: start.options.heartbeat_interval,
     };
     let reads = read_index.spawn();
     let driver = RaftDriver {
@@ -229,7 +239,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         pool,
         forwarded: start.forwarded,
         status: start.status,
-        request_timeout: start.request_timeout,
+        request_timeout: start.options.request_timeout,
         proposals: Vec::new(),
         reads,
         retry_tx,
@@ -239,7 +249,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         retries,
         purge,
         snapshot_requests: start.snapshot_requests,
-        tick_interval: start.heartbeat_interval,
+        tick_interval: start.options.heartbeat_interval,
     };
     driver.run(inputs, stop).await?;
     peer_server_task.await.context("serving peers")
@@ -251,10 +261,10 @@ async fn shutdown(raft: &RaftNode) -> anyhow::Result<()> {
 }
 
 fn raft_config(start: &Start) -> anyhow::Result<Arc<Config>> {
-    let election = start.election_timeout.as_millis() as u64;
+    let election = start.options.election_timeout.as_millis() as u64;
     let config = Config {
         cluster_name: "kvd".into(),
-        heartbeat_interval: start.heartbeat_interval.as_millis() as u64,
+        heartbeat_interval: start.options.heartbeat_interval.as_millis() as u64,
         // A member campaigns when it has received nothing from a leader for `max` and then for a
         // random time from `min` to `max`: from 1.1 to 1.4 election timeouts, where etcd takes from
         // 1 to 2. The votes it then asks for have to arrive within `min`, the syncs of the voters'

@@ -138,16 +138,35 @@ impl CorruptionChecker {
     async fn compare_at_start(&self) {
         let Some(own) = own_hash(self.context.store_handle.load()).await else { return };
         let peers = self.request_hashes(own.hash_revision).await;
+        let (member_id, revision) = (self.context.member_id, own.hash_revision);
         let differs = |hash: &HashKv| is_comparable(&own, hash) && own.hash != hash.hash;
-        let differing = peers.iter().find(|(_, hash)| hash.as_ref().is_some_and(differs));
-        if let Some((peer, _)) = differing {
-            crate::stop::abort_process(&format!(
-                "data corruption: this member's data differs from that of member {peer:x} at \
-                 revision {}; stop this member, move its data directory away, and add it again",
-                own.hash_revision
-            ));
-        }
-        tracing::info!("this member's data agrees with that of the members that answered");
+        let Some((peer, _)) = peers.iter().find(|(_, hash)| hash.as_ref().is_some_and(differs))
+        else {
+            return tracing::info!(
+                "this member's data agrees with that of the members that answered"
+            );
+        };
+        let remedy = match compare_hashes((member_id, own), &peers) {
+            HashComparison::Diverging(ids) if !ids.contains(&member_id) => {
+                return tracing::error!(
+                    member = format!("{peer:x}"),
+                    revision,
+                    "data corruption: a member's data differs from that of the majority; remove \
+                     the member, and add it again"
+                );
+            }
+            HashComparison::Diverging(_) => {
+                "stop this member, move its data directory away, and add it again"
+            }
+            _ => {
+                "no majority agrees, so keep all data directories: start the members without \
+                 InitialCorruptCheck, and compare them with 'kvctl endpoint hashkv --cluster'"
+            }
+        };
+        crate::stop::abort_process(&format!(
+            "data corruption: this member's data differs from that of member {peer:x} at revision \
+             {revision}; {remedy}"
+        ));
     }
 
     fn other_member_ids(&self) -> Vec<u64> {

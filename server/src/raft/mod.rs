@@ -55,10 +55,11 @@ pub mod types;
 mod wire;
 
 pub use self::change::{Change, ChangeError};
-pub use self::core::{Start, start};
+pub use self::core::{RaftOptions, Start, start};
 pub use self::corruption::CorruptionCheckOptions;
 pub use self::forward::ForwardedProposals;
 pub use self::log::Log;
 pub use self::peer_pages::Identity;
 pub use self::peer_pool::{LocalIdentity, MovedTo};
+pub use self::probe::ReachablePeers;
 pub use self::state_machine::StateMachine;

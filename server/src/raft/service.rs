@@ -382,7 +382,8 @@ impl peer_server::Peer for PeerService {
     ) -> Answer<peer::LeasesResponse> {
         let peer::LeasesRequest { identity, questions } = request.into_inner();
         self.check(identity)?;
-        let timeout = self.context.election_timeout;
+        // Shorter than the sender's timeout, so that one request that waits does not lose the other answers.
+        let timeout = self.context.election_timeout / 2;
         let answers = lease::task::answer(&self.leases, questions, timeout).await;
         let etcd_version = self.context.versions.server.clone();
         let incarnation = self.me.incarnation;

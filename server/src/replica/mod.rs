@@ -23,6 +23,7 @@ use crate::consensus::Unavailable;
 use crate::lease::{self, Lessor};
 use crate::limits;
 use crate::net::write_rate::WriteRate;
+use crate::raft::ReachablePeers;
 use crate::raft::admission::AdmissionControl;
 use crate::raft::requests::{
     Admin, AdminError, Completion, CompletionQueues, CompletionReceiver, ProposalWaiter,
@@ -62,6 +63,7 @@ pub struct ReplicaContext {
     pub versions: Arc<Versions>,
     pub admission: Arc<AdmissionControl>,
     pub quota: Quota,
+    pub reachable_peers: Arc<ReachablePeers>,
     pub standing: watch::Receiver<RaftStatus>,
     pub completion_queues: Arc<CompletionQueues>,
     pub options: ReplicaOptions,
@@ -97,6 +99,15 @@ impl Replica {
 
     pub fn store(&self) -> Arc<Store> {
         self.shared.current.load()
+    }
+
+    pub fn store_handle(&self) -> Arc<StoreHandle> {
+        self.shared.current.clone()
+    }
+
+    /// True if another member has answered the last probe of this one.
+    pub fn is_reachable(&self, member_id: u64) -> bool {
+        self.shared.reachable_peers.contains(member_id)
     }
 
     /// The etcd versions that are reported to clients.

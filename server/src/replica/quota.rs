@@ -10,6 +10,7 @@
 //! The member that receives a request checks the quota before it proposes the command. When a
 //! command is applied, the alarm refuses fewer commands, see `store/src/mvcc/alarms.rs`.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -22,18 +23,15 @@ use tokio::time::MissedTickBehavior;
 
 use crate::consensus::Unavailable;
 use crate::limits;
+use crate::raft::admission::is_kubernetes_compaction;
 use crate::replica::Replica;
 
 /// Bytes that a key costs in addition to its data, and that a lease costs, as in etcd.
 const KEY_COST: u64 = 256;
 const LEASE_COST: u64 = 64;
 
-/// Kubernetes' API server writes the revision under this key before it compacts, and does not
-/// compact if the write fails. So this put is admitted at the quota, up to a reserve beyond it.
-const KUBERNETES_COMPACTION_KEY: &[u8] = b"compact_rev_key";
+/// Bytes beyond the quota up to which Kubernetes can announce a compaction.
 const COMPACTION_RESERVE_BYTES: u64 = 64 << 10;
-/// Maximum number of digits in a revision.
-const REVISION_DIGITS_MAX: usize = 20;
 
 /// Percentages of the quota at which a warning is logged.
 const WARNINGS_PERCENT: [u64; 2] = [80, 90];
@@ -117,18 +115,6 @@ fn remedy(store: &Store) -> String {
     )
 }
 
-/// True if a transaction puts nothing but the revision that Kubernetes is about to compact.
-fn is_kubernetes_compaction(op: &Op) -> bool {
-    let Op::Txn(txn) = op else { return false };
-    txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
-        Some(Request::RequestPut(put)) => {
-            put.key == KUBERNETES_COMPACTION_KEY && put.value.len() <= REVISION_DIGITS_MAX
-        }
-        Some(Request::RequestTxn(_)) => false,
-        _ => true,
-    })
-}
-
 /// Returns the bytes that a command may cost, as in etcd.
 fn cost(op: &Op) -> u64 {
     match op {
@@ -170,14 +156,19 @@ async fn change_alarm(
     Box::pin(replica.propose(op)).await.map(drop)
 }
 
-/// Warns before the quota is reached, and disarms this member's alarm when there is space again.
+/// Warns before the quota is reached, and disarms this member's alarm when there is space again. The
+/// leader also disarms the alarms of members that are down.
 pub async fn watch(replica: Replica, member_id: u64) {
     let own = replica.quota();
-    let Some(quota) = own.bytes else { return };
+    // There may be an alarm from a start with a quota.
+    let quota = own.bytes.unwrap_or(u64::MAX);
     // A member that is still catching up has old sizes and alarms.
     while replica.read_barrier().await.is_err() {}
     // The cause of an alarm that is older than the process is unknown, so it counts as a lack of space.
-    let mut usage = QuotaUsage { raised_for_space: true, ..QuotaUsage::default() };
+    let at_start = || QuotaUsage { raised_for_space: true, ..QuotaUsage::default() };
+    let mut usage = at_start();
+    let mut members: BTreeMap<u64, QuotaUsage> =
+        replica.store().members().iter().map(|member| (member.id, at_start())).collect();
     let mut interval = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -197,15 +188,41 @@ pub async fn watch(replica: Replica, member_id: u64) {
         if alarmed {
             usage.refused(own.refused_bytes.swap(0, Ordering::Relaxed));
         }
-        if !own.strict && usage.may_disarm(used, quota, alarmed) {
-            tracing::info!(
-                "database size is below the quota again; the NOSPACE alarm is disarmed, and \
-                 writes are accepted"
-            );
-            if let Err(why) = change_alarm(&replica, AlarmAction::Deactivate, member_id).await {
-                tracing::debug!(?why, "cannot disarm the alarm; retrying");
-            }
+        if own.strict {
+            continue;
         }
+        let mut ended = ended_alarms(&mut members, &store, quota);
+        let leads = replica.status().leader == member_id;
+        ended.retain(|id| leads && *id != member_id && !replica.is_reachable(*id));
+        ended.extend(usage.may_disarm(used, quota, alarmed).then_some(member_id));
+        drop(store);
+        for id in ended {
+            disarm(&replica, id).await;
+        }
+    }
+}
+
+/// Returns the members whose alarm was raised for lack of space, if there is space again.
+fn ended_alarms(members: &mut BTreeMap<u64, QuotaUsage>, store: &Store, quota: u64) -> Vec<u64> {
+    let used = store.used_bytes();
+    if !store.active_alarms().no_space {
+        members.clear();
+        return Vec::new();
+    }
+    let has_ended = |id: &u64| {
+        let alarmed = store.has_alarm(AlarmType::Nospace, *id);
+        members.entry(*id).or_default().may_disarm(used, quota, alarmed)
+    };
+    store.members().iter().map(|member| member.id).filter(has_ended).collect()
+}
+
+async fn disarm(replica: &Replica, member_id: u64) {
+    tracing::info!(
+        "database size is below the quota again; the NOSPACE alarm is disarmed, and writes are \
+         accepted"
+    );
+    if let Err(why) = change_alarm(replica, AlarmAction::Deactivate, member_id).await {
+        tracing::debug!(?why, "cannot disarm the alarm; retrying");
     }
 }
 

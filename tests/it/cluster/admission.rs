@@ -2,7 +2,7 @@
 
 use harness::Members;
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 use tonic::Code;
 
@@ -98,4 +98,28 @@ async fn a_leader_with_a_full_disk_refuses_forwarded_writes() {
     client.kv.delete_range(delete).await.unwrap();
     assert_eq!(get(&cluster, full, "a").await, None);
     cluster.wait_converged().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_ends_the_quota_alarm_of_a_member_that_is_down() {
+    if Target::from_env().unwrap() == Target::Etcd {
+        return;
+    }
+    let options = ClusterOptions::new(Target::Kvd, 3).arg("--quota-backend-bytes=1000000");
+    let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    let mut client = cluster.client(follower).await.unwrap();
+    while try_put(&mut client, "a", &"v".repeat(50_000)).await.is_ok() {}
+    let has_warned =
+        async || cluster.node(leader).log().contains("90 % of the quota").then_some(());
+    cluster.wait("the leader has checked its quota", has_warned).await.unwrap();
+    cluster.kill(follower).unwrap();
+    let mut client = cluster.client(leader).await.unwrap();
+    let delete = DeleteRangeRequest { key: b"a".into(), ..DeleteRangeRequest::default() };
+    let revision = client.kv.delete_range(delete).await.unwrap().get_ref().header.unwrap().revision;
+    assert_eq!(try_put(&mut client, "b", "").await.unwrap_err().code(), Code::ResourceExhausted);
+    client.kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    let is_accepted = async || try_put(&mut client.clone(), "b", "").await.ok();
+    cluster.wait("a put is accepted", is_accepted).await.unwrap();
 }

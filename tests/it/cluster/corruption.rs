@@ -154,6 +154,28 @@ async fn a_diverged_member_stops_at_the_initial_corrupt_check() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_of_the_majority_passes_the_initial_corrupt_check() {
+    let (mut cluster, diverging) = diverged(options()).await;
+    cluster.start_again(diverging).unwrap();
+    let intact = (diverging + 1) % 3;
+    cluster.stop(intact).unwrap();
+    cluster
+        .node_mut(intact)
+        .options_mut()
+        .args
+        .push("--feature-gates=InitialCorruptCheck=true".into());
+    cluster.start_again(intact).unwrap();
+    let finding = async || {
+        let log = cluster.node(intact).log();
+        log.lines().find(|line| line.contains("data corruption")).map(str::to_owned)
+    };
+    let line = cluster.wait("the check has a result", finding).await.unwrap();
+    assert!(line.contains("differs from that of the majority"), "{line}");
+    assert!(line.contains(&format!("{:x}", cluster.id(diverging).await.unwrap())), "{line}");
+    put(&cluster, intact, "k", "v").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_members_raise_no_alarm() {
     let options = options().arg("--corrupt-check-time=1s");
     let mut trial = trial_with(options.arg("--experimental-initial-corrupt-check=true"));

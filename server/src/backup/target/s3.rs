@@ -120,7 +120,11 @@ impl Bucket {
                 Ok(mut response) => {
                     let text = response.body_mut().read_to_string().unwrap_or_default();
                     let status = response.status();
-                    (status.is_server_error(), response_error(&status.to_string(), &text))
+                    let is_throttled = status == http::StatusCode::TOO_MANY_REQUESTS;
+                    (
+                        status.is_server_error() || is_throttled,
+                        response_error(&status.to_string(), &text),
+                    )
                 }
                 Err(error) => {
                     let host = self.bucket.base_url().authority();

@@ -201,10 +201,10 @@ fn compress(path: &Path) -> io::Result<()> {
     let target = File::create(&compressed)?;
     copy_owner(&target, &source.metadata()?)?;
     let mut encoder = GzEncoder::new(target, Compression::default());
-    let written = io::copy(&mut source, &mut encoder).and_then(|_| encoder.finish());
+    let written = io::copy(&mut source, &mut encoder).and_then(|_| encoder.finish()?.sync_all());
     // The complete file stays if the disk is full.
     fs::remove_file(if written.is_ok() { path.as_os_str() } else { &compressed })?;
-    written.map(drop)
+    written
 }
 
 #[cfg(test)]
