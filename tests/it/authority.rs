@@ -25,7 +25,7 @@ fn node() -> Node {
 #[test]
 fn a_url_as_authority_is_served() {
     let node = node();
-    let mut wire = Http2Connection::connect(&node);
+    let mut connection = Http2Connection::connect(&node);
     let path = "/etcdserverpb.Maintenance/Status";
     // The content type has the index 31 in the static table.
     let url = field(0x40, 1, &node.endpoint());
@@ -35,26 +35,26 @@ fn a_url_as_authority_is_served() {
     let second = request(3, path, &[0x80 | 63, 0x80 | 62]);
     // Send the authority again, as a field that is not indexed, byte by byte.
     let third = request(5, path, &[&field(0, 1, &node.endpoint())[..], &[0x80 | 62]].concat());
-    let answer = |wire: &mut Http2Connection, stream| {
-        StatusResponse::decode(&wire.answer(stream)[..]).unwrap()
+    let answer = |connection: &mut Http2Connection, stream| {
+        StatusResponse::decode(&connection.answer(stream)[..]).unwrap()
     };
-    wire.send(&first);
-    let status = answer(&mut wire, 1);
+    connection.send(&first);
+    let status = answer(&mut connection, 1);
     assert_ne!(status.leader, 0);
-    wire.send(&second);
-    assert_eq!(answer(&mut wire, 3).version, status.version);
+    connection.send(&second);
+    assert_eq!(answer(&mut connection, 3).version, status.version);
     for byte in third {
-        wire.send(&[byte]);
+        connection.send(&[byte]);
     }
-    assert_eq!(answer(&mut wire, 5).version, status.version);
+    assert_eq!(answer(&mut connection, 5).version, status.version);
 }
 
 /// Returns true if etcdctl is installed. Without it the test is skipped, or fails if etcd is
 /// required.
 fn has_etcdctl() -> bool {
-    let has = Path::new(ETCDCTL).exists();
-    assert!(has || !etcd_is_required(), "no {ETCDCTL}, and KVD_REQUIRE_ETCD is set");
-    has
+    let is_installed = Path::new(ETCDCTL).exists();
+    assert!(is_installed || !etcd_is_required(), "no {ETCDCTL}, and KVD_REQUIRE_ETCD is set");
+    is_installed
 }
 
 fn etcdctl(node: &Node, words: &[&str]) -> Command {
@@ -116,8 +116,8 @@ fn etcdctl_of_debian_reads_and_writes() {
     assert_eq!(seen, ["PUT", "a", "2", "PUT", "b", "3", "DELETE", "a", ""]);
     check(&node, "compaction 4", "compacted revision 4\n");
     let refused = etcdctl(&node, &["get", "a", "--rev", "3"]).output().unwrap();
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(said.contains("mvcc: required revision has been compacted"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert!(stderr.contains("mvcc: required revision has been compacted"), "{stderr}");
 }
 
 #[test]
@@ -138,13 +138,13 @@ fn etcdctl_of_debian_reports_status_and_saves_snapshots() {
         }
     }
     for words in ["status", "hashkv"] {
-        let said = run(&node, &["endpoint", words], "");
-        assert!(said.starts_with(&format!("{}, ", node.endpoint())), "{said}");
+        let stdout = run(&node, &["endpoint", words], "");
+        assert!(stdout.starts_with(&format!("{}, ", node.endpoint())), "{stdout}");
     }
     run(&node, &["snapshot", "save", &file], "");
     // The fields are hash, revision, keys and size.
-    let figures = run(&node, &["snapshot", "status", &file], "");
-    assert_eq!(figures.split(", ").nth(1), Some("2"), "{figures}");
+    let status = run(&node, &["snapshot", "status", &file], "");
+    assert_eq!(status.split(", ").nth(1), Some("2"), "{status}");
 }
 
 #[test]

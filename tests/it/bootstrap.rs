@@ -35,10 +35,10 @@ fn spawned(options: NodeOptions) -> Node {
 
 /// Returns the error of a process that must not start, and must end with etcd's exit code.
 fn refused(options: NodeOptions) -> String {
-    refuses(&mut Node::prepare(options).unwrap(), 1)
+    expect_start_failure(&mut Node::prepare(options).unwrap(), 1)
 }
 
-fn refuses(node: &mut Node, code: i32) -> String {
+fn expect_start_failure(node: &mut Node, code: i32) -> String {
     node.spawn().unwrap();
     let status = node.wait_exit(Duration::from_secs(10)).unwrap();
     assert_eq!(status.code(), Some(code), "{}", node.log());
@@ -113,7 +113,7 @@ fn invalid_initial_clusters_are_explained() {
     let options = kvd();
     let own = format!("http://127.0.0.1:{}", options.peer_port);
     let list = format!("n1={own},n2={own}");
-    for (options, want) in [
+    for (options, expected) in [
         (with("other=http://127.0.0.1:1"), "it does not list this member, \"n1\", only other"),
         (with("n1=http://127.0.0.1:1"), "give both the same URLs"),
         (with(""), "it lists no members"),
@@ -121,9 +121,9 @@ fn invalid_initial_clusters_are_explained() {
         (kvd().arg("--initial-cluster-state=existing"), "list all its members"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let said = refused(options.dir(dir.path()));
-        assert!(said.starts_with("kvd: --initial-cluster: "), "{said}");
-        assert!(said.contains(want), "{said}");
+        let error = refused(options.dir(dir.path()));
+        assert!(error.starts_with("kvd: --initial-cluster: "), "{error}");
+        assert!(error.contains(expected), "{error}");
         assert!(!dir.path().join("n1.data").exists(), "nothing is left behind");
     }
 }
@@ -137,24 +137,24 @@ fn a_running_cluster_in_the_list_is_reported() {
     };
     let mut options = NodeOptions { name: "n2".into(), ..kvd() };
     options.initial_cluster = Some(list(&options));
-    let said = refused(options.clone());
-    assert!(said.contains("is a member of the running cluster"), "{said}");
-    assert!(said.contains("kvctl member add n2 --peer-urls=http://127.0.0.1:"), "{said}");
+    let error = refused(options.clone());
+    assert!(error.contains("is a member of the running cluster"), "{error}");
+    assert!(error.contains("kvctl member add n2 --peer-urls=http://127.0.0.1:"), "{error}");
 
     // This flag is not enough: the running cluster has to add the member.
-    let said = refused(options.clone().arg("--initial-cluster-state=existing"));
-    assert!(said.contains("\"n2\" with the URLs http://127.0.0.1:"), "{said}");
-    assert!(said.contains("kvctl member add n2"), "{said}");
+    let error = refused(options.clone().arg("--initial-cluster-state=existing"));
+    assert!(error.contains("\"n2\" with the URLs http://127.0.0.1:"), "{error}");
+    assert!(error.contains("kvctl member add n2"), "{error}");
 
     options.initial_cluster =
         Some(format!("n2=http://127.0.0.1:{},n1=http://127.0.0.1:1", options.peer_port));
-    let said = refused(options.arg("--initial-cluster-state=existing"));
-    assert!(said.contains("no other member returned the member list"), "{said}");
-    assert!(said.contains("http://127.0.0.1:1: "), "{said}");
+    let error = refused(options.arg("--initial-cluster-state=existing"));
+    assert!(error.contains("no other member returned the member list"), "{error}");
+    assert!(error.contains("http://127.0.0.1:1: "), "{error}");
 }
 
 /// Answers every request on a port with the same text, until the test ends.
-fn answers_always(port: u16, text: String) {
+fn serve_fixed_response(port: u16, text: String) {
     let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
@@ -185,7 +185,7 @@ async fn a_wiped_founder_is_refused_by_the_other_members() {
         node.endpoint()
     );
     let cluster_id = identity.cluster_id;
-    answers_always(
+    serve_fixed_response(
         port,
         format!(
             "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: {cluster_id:x}\r\nX-Kvd-Version: 1\r\n\
@@ -193,12 +193,12 @@ async fn a_wiped_founder_is_refused_by_the_other_members() {
             members.len()
         ),
     );
-    let said = refuses(&mut node, 1);
+    let error = expect_start_failure(&mut node, 1);
     let id = format!("{:x}", identity.member_id);
-    assert!(said.contains(&format!("member {id} has already been bootstrapped")), "{said}");
-    assert!(said.contains(&format!("kvctl member remove {id}")), "{said}");
-    assert!(said.contains("kvctl member add n1"), "{said}");
-    assert!(said.contains("--initial-cluster-state=existing"), "{said}");
+    assert!(error.contains(&format!("member {id} has already been bootstrapped")), "{error}");
+    assert!(error.contains(&format!("kvctl member remove {id}")), "{error}");
+    assert!(error.contains("kvctl member add n1"), "{error}");
+    assert!(error.contains("--initial-cluster-state=existing"), "{error}");
 }
 
 /// A member without its log has lost its votes and the entries that it has acknowledged.
@@ -211,9 +211,9 @@ fn a_member_without_its_log_does_not_start() {
     fs::remove_dir_all(node.member_dir().join("db")).unwrap();
     // A second start fails as well.
     for _ in 0..2 {
-        let said = refuses(&mut node, EXIT_PERMANENT);
-        assert!(said.contains("the log is missing"), "{said}");
-        assert!(said.contains("kvctl member remove"), "{said}");
+        let error = expect_start_failure(&mut node, EXIT_PERMANENT);
+        assert!(error.contains("the log is missing"), "{error}");
+        assert!(error.contains("kvctl member remove"), "{error}");
     }
 }
 
@@ -229,11 +229,11 @@ async fn the_peer_port_lists_the_members() {
     stream.read_to_string(&mut text).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     assert!(head.contains(&format!("x-etcd-cluster-id: {:x}\r\n", identity.cluster_id)), "{head}");
-    let want = format!(
+    let expected = format!(
         r#"[{{"id":{},"peerURLs":["{}"],"name":"n1","clientURLs":["{}"]}}]"#,
         identity.member_id,
         node.peer_url(),
         node.endpoint()
     );
-    assert_eq!(body, want);
+    assert_eq!(body, expected);
 }

@@ -15,7 +15,7 @@ async fn history_older_than_the_retention_is_compacted() {
         .arg(format!("--auto-compaction-retention={}s", RETENTION.as_secs()));
     let node = Node::start(options).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     let compacted = loop {
         let put = PutRequest { key: b"k".into(), value: b"v".into(), ..Default::default() };
         client.kv.put(put).await.unwrap();
@@ -23,12 +23,12 @@ async fn history_older_than_the_retention_is_compacted() {
         if hash.get_ref().compact_revision > 2 {
             break hash.get_ref().compact_revision;
         }
-        assert!(begun.elapsed() < WAIT_TIMEOUT, "nothing is compacted");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "nothing is compacted");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     // The first compaction comes after a whole retention period, and removes hardly anything. This
     // period may have begun before the server was ready.
-    assert!(begun.elapsed() >= RETENTION, "after {:?}", begun.elapsed());
+    assert!(started.elapsed() >= RETENTION, "after {:?}", started.elapsed());
     let range = |revision| RangeRequest { key: b"k".into(), revision, ..Default::default() };
     let before = client.kv.range(range(compacted - 1)).await.unwrap_err();
     assert_eq!(before.code(), Code::OutOfRange);

@@ -227,7 +227,7 @@ fn pages_name_the_image_of_this_version() {
             found += 1;
         }
     }
-    assert!(found > 10, "{found} were looked at");
+    assert!(found > 10, "{found} were checked");
 }
 
 /// A member without data would create a new cluster, which is empty.
@@ -253,7 +253,7 @@ fn guides_create_the_data_before_they_start_a_member() {
             }
         }
     }
-    assert!(starts >= 6, "{starts} were looked at");
+    assert!(starts >= 6, "{starts} were checked");
 }
 
 /// Quotes a text as one word of a shell command.

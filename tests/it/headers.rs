@@ -28,8 +28,8 @@ fn kvctl_explains_that_a_token_is_too_long() {
         .arg("t".repeat(70_000))
         .output()
         .unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("tokens of up to 64 KiB; pass a shorter --auth-jwt-token"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("tokens of up to 64 KiB; pass a shorter --auth-jwt-token"), "{stderr}");
 }
 
 /// A put of the key `gzip`, compressed by gzip.
@@ -40,13 +40,13 @@ const GZIP_PUT: &[u8] =
 #[tokio::test]
 async fn compressed_messages_are_accepted() {
     let node = node();
-    let mut wire = Http2Connection::connect(&node);
+    let mut connection = Http2Connection::connect(&node);
     let fields =
         [&field(0, 1, "a")[..], b"\x0f\x10\x10application/grpc", b"\x00\x0dgrpc-encoding\x04gzip"];
-    wire.send(&call(1, "/etcdserverpb.KV/Put", &fields.concat()));
+    connection.send(&call(1, "/etcdserverpb.KV/Put", &fields.concat()));
     let message = [&[1, 0, 0, 0, u8::try_from(GZIP_PUT.len()).unwrap()], GZIP_PUT].concat();
-    wire.send(&frame(DATA, END_STREAM, 1, &message));
-    assert!(!wire.answer(1).is_empty(), "a header with a revision");
+    connection.send(&frame(DATA, END_STREAM, 1, &message));
+    assert!(!connection.answer(1).is_empty(), "a header with a revision");
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let range = RangeRequest { key: "gzip".into(), ..Default::default() };
     assert_eq!(client.kv.range(range).await.unwrap().get_ref().count, 1);

@@ -86,9 +86,9 @@ impl RecordedFault {
 
 /// Returns the recorded histories, with the state of the checker before each.
 fn histories() -> Vec<(RecordedFault, Checker, Round)> {
-    let load = |trouble: RecordedFault| {
-        let (before, round) = record::load(&trouble.path()).unwrap();
-        (trouble, before, round)
+    let load = |fault: RecordedFault| {
+        let (before, round) = record::load(&fault.path()).unwrap();
+        (fault, before, round)
     };
     RecordedFault::ALL.into_iter().map(load).collect()
 }
@@ -96,13 +96,13 @@ fn histories() -> Vec<(RecordedFault, Checker, Round)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn histories_of_etcd_are_accepted() {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|value| value == "1") {
-        for trouble in RecordedFault::ALL {
-            trouble.record(Target::from_env().unwrap()).await;
+        for fault in RecordedFault::ALL {
+            fault.record(Target::from_env().unwrap()).await;
         }
     }
-    for (trouble, mut before, round) in histories() {
+    for (fault, mut before, round) in histories() {
         let summary =
-            before.check_round(&round).unwrap_or_else(|found| panic!("{trouble:?}: {found:#?}"));
+            before.check_round(&round).unwrap_or_else(|found| panic!("{fault:?}: {found:#?}"));
         assert!(
             summary.acknowledged >= 3 * WRITES_PER_PHASE as u64 && summary.reads >= 50,
             "{summary:?}"
@@ -113,11 +113,11 @@ async fn histories_of_etcd_are_accepted() {
 #[test]
 fn a_saved_history_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
-    for (trouble, before, round) in histories() {
+    for (fault, before, round) in histories() {
         let path = dir.path().join("again.jsonl");
         record::save(&path, &before, &round).unwrap();
-        let [one, two] = [&path, &trouble.path()].map(|path| fs::read_to_string(path).unwrap());
-        assert!(one == two, "{trouble:?} is not the same");
+        let [one, two] = [&path, &fault.path()].map(|path| fs::read_to_string(path).unwrap());
+        assert!(one == two, "{fault:?} is not the same");
     }
 }
 
@@ -128,11 +128,14 @@ fn incomplete_and_foreign_files_are_refused() {
     let whole = fs::read_to_string(RecordedFault::None.path()).unwrap();
     let (half, _) = whole.trim_end().rsplit_once('\n').unwrap();
     fs::write(&path, half).unwrap();
-    let why = format!("{:#}", record::load(&path).unwrap_err());
-    assert!(why.ends_with("has no end: it was not written to the last line"), "{why}");
+    let error = format!("{:#}", record::load(&path).unwrap_err());
+    assert!(error.ends_with("has no end: it was not written to the last line"), "{error}");
     fs::write(&path, whole.replacen("{\"format\":1}", "{\"format\":2}", 1)).unwrap();
-    let why = format!("{:#}", record::load(&path).unwrap_err());
-    assert!(why.starts_with("line 1 of ") && why.ends_with("is not that of a history"), "{why}");
+    let error = format!("{:#}", record::load(&path).unwrap_err());
+    assert!(
+        error.starts_with("line 1 of ") && error.ends_with("is not that of a history"),
+        "{error}"
+    );
 }
 
 /// A published checker gives the same verdicts on the keys, which are exported to it as registers.
@@ -147,19 +150,19 @@ fn porcupine_gives_the_same_verdicts() {
         assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
         output.status.success()
     };
-    for trouble in RecordedFault::ALL {
+    for fault in RecordedFault::ALL {
         let dir = tempfile::tempdir().unwrap();
         let mut export = Command::new(workspace_binary("kvjepsen").unwrap());
-        let export = export.arg("history").arg(trouble.path()).arg("--edn").arg(dir.path());
+        let export = export.arg("history").arg(fault.path()).arg("--edn").arg(dir.path());
         assert!(export.output().unwrap().status.success());
         let files = fs::read_dir(dir.path().join("registers")).unwrap();
         let files: Vec<PathBuf> = files.map(|entry| entry.unwrap().path()).collect();
-        assert!(files.len() > 10 && accepts(&files), "{trouble:?}");
-        let mut noticed = 0;
+        assert!(files.len() > 10 && accepts(&files), "{fault:?}");
+        let mut detected = 0;
         for file in files {
-            noticed += u64::from(add_stale_read(&file) && !accepts(&[file]));
+            detected += u64::from(add_stale_read(&file) && !accepts(&[file]));
         }
-        assert!(noticed > 5, "{trouble:?}: {noticed}");
+        assert!(detected > 5, "{fault:?}: {detected}");
     }
 }
 
@@ -183,7 +186,7 @@ fn every_damage_is_detected() {
     let mut damaged = 0;
     for (what, damage) in damage::ALL {
         let damaged_before = damaged;
-        for (trouble, before, round) in histories() {
+        for (fault, before, round) in histories() {
             for place in (0..).step_by(PLACES_STEP) {
                 let mut broken = round.clone();
                 if damage(&before, &mut broken, place).is_none() {
@@ -191,7 +194,7 @@ fn every_damage_is_detected() {
                 }
                 damaged += 1;
                 if before.clone().check_round(&broken).is_ok() {
-                    missed.push(format!("{trouble:?}, place {place}: {what}"));
+                    missed.push(format!("{fault:?}, place {place}: {what}"));
                 }
             }
         }

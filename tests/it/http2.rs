@@ -65,9 +65,9 @@ impl Http2Connection {
         let connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
         connection.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         connection.set_nodelay(true).unwrap();
-        let mut wire = Http2Connection(connection);
-        wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
-        wire
+        let mut http2 = Http2Connection(connection);
+        http2.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
+        http2
     }
 
     pub(super) fn send(&mut self, bytes: &[u8]) {

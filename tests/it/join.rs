@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// A directory in which members run.
-pub(crate) struct Site(TempDir);
+pub(crate) struct WorkDir(TempDir);
 
 /// The process of a member, which is killed when this is dropped.
 pub(crate) struct Member {
@@ -64,7 +64,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-impl Site {
+impl WorkDir {
     pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -105,7 +105,7 @@ impl Site {
     }
 
     /// Starts three members at once, and waits until all vote.
-    fn three(&self) -> [Member; 3] {
+    fn start_three(&self) -> [Member; 3] {
         let a = self.init("a", "");
         let (b, c) = (self.join("b", &a), self.join("c", &a));
         a.wait_for_voters(&[&a, &b, &c]);
@@ -178,18 +178,18 @@ impl Member {
 
 #[test]
 fn three_commands_make_a_cluster_that_survives_its_first_member() {
-    let site = Site::new();
-    let [mut a, b, c] = site.three();
+    let work_dir = WorkDir::new();
+    let [mut a, b, c] = work_dir.start_three();
     a.kvctl("put key value");
-    let said = format!("{}{}", b.output(), c.output());
-    assert!(said.contains("Two members keep the data twice"), "{said}");
-    assert!(said.contains("has 3 members, and goes on if one of them fails"), "{said}");
+    let output = format!("{}{}", b.output(), c.output());
+    assert!(output.contains("Two members keep the data twice"), "{output}");
+    assert!(output.contains("has 3 members, and goes on if one of them fails"), "{output}");
     let client = format!("KVCTL_ENDPOINTS=https://{} KVCTL_CACERT=", a.address);
     assert!(a.output().contains(&client) && !a.output().contains("K1"));
 
     a.kill();
     assert_eq!(b.kvctl("get key --print-value-only"), "value");
-    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    let a = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
     assert_eq!(a.kvctl("get key --print-value-only"), "value");
     a.kvctl("member re c");
     b.wait_for_voters(&[&a, &b]);
@@ -197,18 +197,18 @@ fn three_commands_make_a_cluster_that_survives_its_first_member() {
 
 #[test]
 fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
-    let site = Site::new();
-    let (a, other) = (site.init("a", ""), site.init("other", ""));
+    let work_dir = WorkDir::new();
+    let (a, other) = (work_dir.init("a", ""), work_dir.init("other", ""));
     let [once, brief, revoked] =
         ["", " --ttl 1s", ""].map(|ttl| a.join_command(&format!("member token create{ttl}")));
-    let b = site.set_up("b", "b", &free_address(), &once);
+    let b = work_dir.set_up("b", "b", &free_address(), &once);
     a.wait_for_voters(&[&a, &b]);
     b.kvctl(&format!("member token revoke {}", revoked.rsplit(' ').next().unwrap()));
     wait("the token expires", || a.kvctl("member token list").contains("expired").then_some(()));
     other.kvctl("member list");
 
     let (own, last) = (format!("join {} --token-file a.token", a.address), once.len() - 4);
-    for (name, command, why) in [
+    for (name, command, reason) in [
         ("c", once.clone(), "the token was used by b; run kvctl member token create"),
         ("c", brief, "the token expired"),
         ("c", revoked, "the token was revoked"),
@@ -225,9 +225,9 @@ fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
             "the member b has the same name. If it has lost its data, run kvctl member replace b",
         ),
     ] {
-        let output = site.refused(name, "c", &command);
-        assert!(output.contains(why), "{command}: {output}");
-        assert!(!site.0.path().join("c/pki").exists(), "{command}");
+        let output = work_dir.refused(name, "c", &command);
+        assert!(output.contains(reason), "{command}: {output}");
+        assert!(!work_dir.0.path().join("c/pki").exists(), "{command}");
     }
     a.wait_for_voters(&[&a, &b]);
     let listed: Value = serde_json::from_str(&b.kvctl("member token list -w json")).unwrap();
@@ -239,8 +239,8 @@ fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
 
 #[test]
 fn a_member_is_replaced_whether_it_runs_or_not() {
-    let site = Site::new();
-    let [mut a, mut b, c] = site.three();
+    let work_dir = WorkDir::new();
+    let [mut a, mut b, c] = work_dir.start_three();
     a.kvctl("put key value");
 
     // A new machine with the name of one that hangs.
@@ -252,15 +252,15 @@ fn a_member_is_replaced_whether_it_runs_or_not() {
             .unwrap()
             .success()
     );
-    let c = site.set_up("c", "new-c", &free_address(), &a.join_command("member replace c"));
+    let c = work_dir.set_up("c", "new-c", &free_address(), &a.join_command("member replace c"));
     a.wait_for_voters(&[&a, &b, &c]);
     // A new disk in the same machine.
     b.kill();
-    let b = site.set_up("b", "new-b", &b.address, &a.join_command("member replace b"));
+    let b = work_dir.set_up("b", "new-b", &b.address, &a.join_command("member replace b"));
     wait("the old member is removed", || b.output().contains("has joined").then_some(()));
     a.wait_for_voters(&[&a, &b, &c]);
     // The first member, while it runs.
-    let d = site.set_up("d", "d", &free_address(), &a.join_command("member replace a"));
+    let d = work_dir.set_up("d", "d", &free_address(), &a.join_command("member replace a"));
     b.wait_for_voters(&[&b, &c, &d]);
     let status = wait("the replaced member stops", || a.process.try_wait().unwrap());
     assert_eq!(status.code(), Some(harness::EXIT_PERMANENT));
@@ -276,24 +276,24 @@ fn a_member_is_replaced_whether_it_runs_or_not() {
 
 #[test]
 fn init_keeps_the_data_of_a_member_and_follows_its_address() {
-    let site = Site::new();
+    let work_dir = WorkDir::new();
     let (address, peers) = (free_address(), free_address());
     let urls = format!(
         "--listen-client-urls=http://{address} --advertise-client-urls=http://{address} \
          --listen-peer-urls=http://{peers} --initial-advertise-peer-urls=http://{peers}"
     );
-    let mut plain = site.spawn("a", "a", &address, &format!("--data-dir=a {urls}"));
+    let mut plain = work_dir.spawn("a", "a", &address, &format!("--data-dir=a {urls}"));
     let before = wait("a put without TLS", || {
         let mut put = Command::new(workspace_binary("kvctl").unwrap());
         let output =
             put.args(["--endpoints", &address, "put", "key", "value", "-w", "json"]).output();
         serde_json::from_slice::<Value>(&output.unwrap().stdout).ok()
     });
-    assert!(site.refused("a", "a", "init").contains("in use"));
+    assert!(work_dir.refused("a", "a", "init").contains("in use"));
     plain.kill();
 
-    let a = site.init("a", " --max-txn-ops=7");
-    let mut b = site.join("b", &a);
+    let a = work_dir.init("a", " --max-txn-ops=7");
+    let mut b = work_dir.join("b", &a);
     a.wait_for_voters(&[&a, &b]);
     for field in ["cluster_id", "member_id", "revision"] {
         assert_eq!(a.header()[field], before["header"][field], "{field}");
@@ -301,7 +301,8 @@ fn init_keeps_the_data_of_a_member_and_follows_its_address() {
     assert!(fs::read_to_string(a.data_dir.join("kvd.yaml")).unwrap().contains("max-txn-ops: 7\n"));
 
     b.kill();
-    let moved = site.set_up("b", "b", &free_address().replace("127.0.0.1", "127.0.0.2"), "init");
+    let moved =
+        work_dir.set_up("b", "b", &free_address().replace("127.0.0.1", "127.0.0.2"), "init");
     a.wait_for_voters(&[&a, &moved]);
     wait("the peer URL is updated", || {
         (moved.kvctl("member list").matches("https://127.0.0.2:").count() == 2).then_some(())
@@ -311,18 +312,18 @@ fn init_keeps_the_data_of_a_member_and_follows_its_address() {
 
 #[test]
 fn members_join_again_after_the_quorum_was_lost() {
-    let site = Site::new();
-    let [mut a, mut b, mut c] = site.three();
+    let work_dir = WorkDir::new();
+    let [mut a, mut b, mut c] = work_dir.start_three();
     a.kvctl("put key value");
     c.kill();
-    let again = format!("join {} --token-file a.token", a.address);
-    assert!(site.refused("c", "c", &again).contains("is a member of the cluster already"));
+    let rejoin = format!("join {} --token-file a.token", a.address);
+    assert!(work_dir.refused("c", "c", &rejoin).contains("is a member of the cluster already"));
     b.kill();
     a.kill();
 
-    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml --force-new-cluster");
+    let a = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml --force-new-cluster");
     let command = a.join_command("member token create --uses 2");
-    let [b, c] = [b, c].map(|old| site.set_up(old.name, old.name, &old.address, &command));
+    let [b, c] = [b, c].map(|old| work_dir.set_up(old.name, old.name, &old.address, &command));
     a.wait_for_voters(&[&a, &b, &c]);
     assert_eq!(c.kvctl("get key --print-value-only"), "value");
     assert!(c.output().contains("The data of the old member is in"));
@@ -331,25 +332,25 @@ fn members_join_again_after_the_quorum_was_lost() {
 #[test]
 fn certificates_are_renewed_while_a_member_runs_and_at_its_start() {
     const LIFETIME: Duration = Duration::from_secs(6);
-    let site = Site::new();
-    let mut a = site.init("a", &format!(" --certificate-lifetime={LIFETIME:?}"));
+    let work_dir = WorkDir::new();
+    let mut a = work_dir.init("a", &format!(" --certificate-lifetime={LIFETIME:?}"));
     a.kvctl("put key value");
     // The first certificate has expired when the third is signed.
     let renewals = |member: &Member| member.output().matches("renewed a certificate").count();
     wait("two renewals", || (renewals(&a) >= 2).then_some(()));
-    let b = site.join("b", &a);
+    let b = work_dir.join("b", &a);
     b.wait_for_voters(&[&a, &b]);
 
     a.kill();
     fs::remove_file(a.data_dir.join("pki/member.crt")).unwrap();
-    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    let a = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
     assert_eq!(a.kvctl("get key --print-value-only"), "value");
 }
 
 #[test]
 fn the_peer_port_refuses_the_certificate_of_clients() {
-    let site = Site::new();
-    let a = site.init("a", "");
+    let work_dir = WorkDir::new();
+    let a = work_dir.init("a", "");
     let members = a.kvctl("member list");
     let peer_url = members.split(", ").nth(3).unwrap();
     let is_served = |name: &str| {
@@ -364,41 +365,44 @@ fn the_peer_port_refuses_the_certificate_of_clients() {
 
 #[test]
 fn the_first_member_founds_no_second_cluster_without_its_data() {
-    let site = Site::new();
-    let [mut a, b, c] = site.three();
+    let work_dir = WorkDir::new();
+    let [mut a, b, c] = work_dir.start_three();
     a.kvctl("put key value");
     a.kill();
     fs::remove_dir_all(a.data_dir.join("member")).unwrap();
-    let mut started = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    let mut started = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
     let status = wait("the member stops", || started.process.try_wait().unwrap());
     assert_eq!(status.code(), Some(harness::EXIT_PERMANENT));
-    for output in [started.output(), site.refused("a", "a", "init")] {
+    for output in [started.output(), work_dir.refused("a", "a", "init")] {
         assert!(output.contains("its data is missing; run kvctl member replace a"), "{output}");
     }
-    let a = site.set_up("a", "a", &a.address, &b.join_command("member replace a"));
+    let a = work_dir.set_up("a", "a", &a.address, &b.join_command("member replace a"));
     assert_eq!(a.kvctl("get key --print-value-only"), "value");
     b.wait_for_voters(&[&a, &b, &c]);
 }
 
 #[test]
 fn the_errors_of_a_member_name_steps_that_give_it_certificates() {
-    let site = Site::new();
-    let [a, mut b, mut c] = site.three();
+    let work_dir = WorkDir::new();
+    let [a, mut b, mut c] = work_dir.start_three();
     a.kvctl("member remove c");
     wait("the member stops", || c.process.try_wait().unwrap());
-    let said = c.output();
-    assert!(said.contains("again, run kvctl member token create on another member"), "{said}");
-    let c = site.set_up("c", "c", &c.address, &a.join_command("member token create"));
+    let output = c.output();
+    assert!(output.contains("again, run kvctl member token create on another member"), "{output}");
+    let c = work_dir.set_up("c", "c", &c.address, &a.join_command("member token create"));
     a.wait_for_voters(&[&a, &b, &c]);
 
     b.kill();
     fs::remove_dir_all(b.data_dir.join("member/wal")).unwrap();
-    let mut started = site.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
+    let mut started = work_dir.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
     wait("the member stops", || started.process.try_wait().unwrap());
-    let said = started.output();
-    assert!(said.contains("  kvctl member replace b") && !said.contains("member add"), "{said}");
-    let b = site.set_up("b", "b", &b.address, &a.join_command("member replace b"));
-    wait("it is a voter", || b.output().contains("is a voter").then_some(()));
+    let output = started.output();
+    assert!(
+        output.contains("  kvctl member replace b") && !output.contains("member add"),
+        "{output}"
+    );
+    let b = work_dir.set_up("b", "b", &b.address, &a.join_command("member replace b"));
+    wait("the new member is a voter", || b.output().contains("is a voter").then_some(()));
     a.wait_for_voters(&[&a, &b, &c]);
 }
 
@@ -406,59 +410,61 @@ fn the_errors_of_a_member_name_steps_that_give_it_certificates() {
 fn init_refuses_a_killed_member_of_a_larger_cluster() {
     let mut cluster = Cluster::start(Target::Kvd, 2).unwrap();
     cluster.kill(0).unwrap();
-    let (site, data_dir) = (Site::new(), cluster.node(0).data_dir());
-    let output = site.refused("a", data_dir.to_str().unwrap(), "init");
+    let (work_dir, data_dir) = (WorkDir::new(), cluster.node(0).data_dir());
+    let output = work_dir.refused("a", data_dir.to_str().unwrap(), "init");
     assert!(output.contains("the member of this machine is one of 2"), "{output}");
     assert!(!data_dir.join("pki").exists());
 }
 
 #[test]
 fn a_join_that_only_waited_leaves_its_token_to_the_next() {
-    let site = Site::new();
-    let a = site.init("a", "");
+    let work_dir = WorkDir::new();
+    let a = work_dir.init("a", "");
     let command = a.join_command("member token create");
     a.kvctl(&format!("member add never --learner --peer-urls https://{}", free_address()));
-    let mut waiting = site.set_up("b", "b", &free_address(), &command);
-    wait("it waits", || waiting.output().contains("another machine joins first").then_some(()));
+    let mut waiting = work_dir.set_up("b", "b", &free_address(), &command);
+    wait("the join waits", || {
+        waiting.output().contains("another machine joins first").then_some(())
+    });
     waiting.kill();
 
     let members = a.kvctl("member list");
     let learner = members.lines().find(|line| line.contains("unstarted")).unwrap();
     let replace = format!("member replace {}", learner.split(',').next().unwrap());
     let [first, second] = [(); 2].map(|()| a.join_command(&replace));
-    let c = site.set_up("c", "c", &free_address(), &format!("{first} --wal-dir log"));
+    let c = work_dir.set_up("c", "c", &free_address(), &format!("{first} --wal-dir log"));
     a.wait_for_voters(&[&a, &c]);
-    assert!(site.refused("d", "d", &second).contains("replaces a member that was removed"));
-    let d = site.set_up("d", "d", &free_address(), &command);
+    assert!(work_dir.refused("d", "d", &second).contains("replaces a member that was removed"));
+    let d = work_dir.set_up("d", "d", &free_address(), &command);
     a.wait_for_voters(&[&a, &c, &d]);
 
     // The old member has its data and a log of its own, and runs at first.
     let (mut old, replace) = (c, a.join_command("member replace c"));
-    let same = site.refused_at("c", "other", &old.address, &replace);
-    assert!(same.contains("or give another --address"), "{same}");
+    let output = work_dir.refused_at("c", "other", &old.address, &replace);
+    assert!(output.contains("or give another --address"), "{output}");
     old.kill();
-    let c = site.set_up("c", "c", &old.address, &replace);
-    wait("it is a voter", || c.output().contains("is a voter").then_some(()));
+    let c = work_dir.set_up("c", "c", &old.address, &replace);
+    wait("the new member is a voter", || c.output().contains("is a voter").then_some(()));
     a.wait_for_voters(&[&a, &c, &d]);
 }
 
 #[test]
 fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
     const DELAY: Duration = Duration::from_secs(2);
-    let site = Site::new();
-    let mut a = site.init("a", &format!(" --auto-replace={DELAY:?}"));
-    let (mut b, mut c) = (site.join("b", &a), site.join("c", &a));
+    let work_dir = WorkDir::new();
+    let mut a = work_dir.init("a", &format!(" --auto-replace={DELAY:?}"));
+    let (mut b, mut c) = (work_dir.join("b", &a), work_dir.join("c", &a));
     a.wait_for_voters(&[&a, &b, &c]);
     a.kvctl("put key value");
     let join = format!("join {} --token-file a.token", b.address);
-    assert!(site.refused("c", "other", &join).contains("the member c has the same name"));
+    assert!(work_dir.refused("c", "other", &join).contains("the member c has the same name"));
 
     // A new disk with a token. The member b has taken over the option.
     c.kill();
-    let began = Instant::now();
-    let c = site.set_up("c", "new-c", &c.address, &join);
+    let started = Instant::now();
+    let c = work_dir.set_up("c", "new-c", &c.address, &join);
     wait("c is a voter", || c.output().contains("is a voter").then_some(()));
-    assert!(began.elapsed() >= DELAY && c.output().contains("replaces it after 2 seconds"));
+    assert!(started.elapsed() >= DELAY && c.output().contains("replaces it after 2 seconds"));
     let tokens: Value = serde_json::from_str(&a.kvctl("member token list -w json")).unwrap();
     let has_three_uses = |it: &Value| it["used_by"].as_str().unwrap_or("").split(',').count() == 3;
     assert!(tokens.as_array().unwrap().iter().any(has_three_uses), "{tokens}");
@@ -472,9 +478,9 @@ fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
     a.kill();
     b.kill();
     fs::remove_dir_all(a.data_dir.join("member")).unwrap();
-    let a = site.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+    let a = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
     wait("a waits for a quorum", || a.output().contains("the cluster has no leader").then_some(()));
-    let b = site.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
+    let b = work_dir.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
     assert_eq!(a.kvctl("get key --print-value-only"), "value");
     b.wait_for_voters(&[&a, &b, &c]);
     assert_ne!(a.header()["member_id"], old_id);
@@ -482,8 +488,8 @@ fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
 
 #[test]
 fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
-    let site = Site::new();
-    let (address, backups) = (free_address(), site.0.path().join("backups"));
+    let work_dir = WorkDir::new();
+    let (address, backups) = (free_address(), work_dir.0.path().join("backups"));
     fs::create_dir(&backups).unwrap();
     let backup_of = |revision: i64| {
         let names = fs::read_dir(&backups).unwrap().map(|it| it.unwrap().file_name());
@@ -491,14 +497,14 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
         names.find(|name| name.ends_with(&format!("-r{revision}.db")))
     };
     let init = "init --backup-to backups --backup-every 1s";
-    let old = site.set_up("a", "a", &address, init);
+    let old = work_dir.set_up("a", "a", &address, init);
     old.kvctl("put key value");
     let old_header = old.header();
     let revision = old_header["revision"].as_i64().unwrap();
     wait("a backup has the put", || backup_of(revision));
     drop(old);
 
-    let empty = site.set_up("a", "empty", &address, init);
+    let empty = work_dir.set_up("a", "empty", &address, init);
     assert_ne!(empty.header()["cluster_id"], old_header["cluster_id"]);
     wait("a backup of the empty cluster is the newest", || {
         let names = fs::read_dir(&backups).unwrap().map(|it| it.unwrap().file_name());
@@ -506,33 +512,33 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
         ends.max().filter(|newest| newest.ends_with("-r1.db"))
     });
     drop(empty);
-    assert!(site.refused("a", "new", "restore backups").contains("has a lower revision than"));
+    assert!(work_dir.refused("a", "new", "restore backups").contains("has a lower revision than"));
 
     let restore = format!("restore {}", backup_of(revision).unwrap());
-    site.refused("a", "new", &format!("{restore} --token-file missing/token"));
+    work_dir.refused("a", "new", &format!("{restore} --token-file missing/token"));
     let revisions = [(); 2].map(|()| {
-        let restored = site.set_up("a", "new", &address, &restore);
+        let restored = work_dir.set_up("a", "new", &address, &restore);
         assert_eq!(restored.kvctl("get key --print-value-only"), "value");
         restored.header()["revision"].as_i64().unwrap()
     });
     assert!(revisions[1] > revisions[0] + 1_000_000, "{revisions:?}");
-    let settings = fs::read_to_string(site.0.path().join("new/kvd.yaml")).unwrap();
+    let settings = fs::read_to_string(work_dir.0.path().join("new/kvd.yaml")).unwrap();
     assert!(settings.contains("auto-compaction-retention"), "{settings}");
 }
 
 #[test]
 fn a_replacement_takes_over_the_options_for_backups_and_notifications() {
-    let site = Site::new();
-    let directory = site.0.path().join("backups");
+    let work_dir = WorkDir::new();
+    let directory = work_dir.0.path().join("backups");
     fs::create_dir(&directory).unwrap();
     let key = "age1gxkna08fchruzk7hgq8v9l6a44qz3m308q76l06u8pttdvkjp4dsql7xnh";
     let notify = format!("http://127.0.0.1:{}/topic", free_port());
     let backups = format!("--backup-to=backups --backup-every=1s --backup-encrypt-to={key}");
-    let a = site.init("a", &format!(" --quota-backend-bytes=3GB --notify={notify} {backups}"));
-    let b = site.join("b", &a);
+    let a = work_dir.init("a", &format!(" --quota-backend-bytes=3GB --notify={notify} {backups}"));
+    let b = work_dir.join("b", &a);
     a.wait_for_voters(&[&a, &b]);
     wait("a backup", || a.kvctl("backups").contains(".db.age").then_some(()));
-    let c = site.start("c", &b.join_command("member replace a"));
+    let c = work_dir.start("c", &b.join_command("member replace a"));
     b.wait_for_voters(&[&b, &c]);
     let settings = |member: &Member| fs::read_to_string(member.data_dir.join("kvd.yaml")).unwrap();
     assert!(settings(&b).contains(&notify) && !settings(&b).contains("backup"), "{}", settings(&b));

@@ -14,7 +14,7 @@ use crate::watch::resident_bytes;
 const CLIENTS: i64 = 100;
 /// Limits the leases that expire between two puts of a client: as many as the leader takes up in a
 /// second.
-const ENDED_BETWEEN_PUTS_MAX: i64 = 1_000;
+const EXPIRED_BETWEEN_PUTS_MAX: i64 = 1_000;
 
 /// Limits the memory that one of many leases needs.
 const BYTES_PER_LEASE_MAX: usize = 500;
@@ -26,7 +26,7 @@ fn leases() -> i64 {
 
 /// Grants leases with a key each. Returns the time that this took.
 async fn grant(node: &Node, ids: RangeInclusive<i64>, ttl: i64, prefix: &'static str) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
         let mut client = Client::connect(&node.endpoint()).await.unwrap();
@@ -43,30 +43,30 @@ async fn grant(node: &Node, ids: RangeInclusive<i64>, ttl: i64, prefix: &'static
         });
     }
     clients.join_all().await;
-    begun.elapsed()
+    started.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_expiry_of_many_leases_does_not_delay_puts() {
     let node = Node::start_one(Target::from_env().unwrap()).unwrap();
-    let (count, tried) = (leases(), leases() / 10);
+    let (count, probe_count) = (leases(), leases() / 10);
     // Long enough that no lease expires before all are granted, at the present speed of this
     // machine.
-    let a_tenth = grant(&node, count + 1..=count + tried, 36_000, "tried").await;
-    let ends_after = Duration::from_secs(5) + 30 * a_tenth;
-    let begun = Instant::now();
-    grant(&node, 1..=count, ends_after.as_secs() as i64, "leased").await;
+    let probe_time = grant(&node, count + 1..=count + probe_count, 36_000, "probe").await;
+    let ttl = Duration::from_secs(5) + 30 * probe_time;
+    let started = Instant::now();
+    grant(&node, 1..=count, ttl.as_secs() as i64, "leased").await;
     let granted = Instant::now();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let listed = client.lease.lease_leases(LeaseLeasesRequest {}).await.unwrap();
-    assert_eq!(listed.get_ref().leases.len() as i64, count + tried);
+    assert_eq!(listed.get_ref().leases.len() as i64, count + probe_count);
     let (mut slowest, mut puts) = (Duration::ZERO, 0_i64);
-    let mut first_ended = None;
+    let mut first_expired = None;
     loop {
         let sent = Instant::now();
         let put = PutRequest { key: b"other".into(), value: b"v".into(), ..Default::default() };
         client.kv.put(put).await.unwrap();
-        if first_ended.is_some() {
+        if first_expired.is_some() {
             slowest = slowest.max(sent.elapsed());
             puts += 1;
         }
@@ -77,21 +77,21 @@ async fn the_expiry_of_many_leases_does_not_delay_puts() {
             ..Default::default()
         };
         let left = client.kv.range(left).await.unwrap().get_ref().count;
-        if left < count && first_ended.is_none() {
-            first_ended = Some(Instant::now());
-            let least = Duration::from_secs(ends_after.as_secs());
-            assert!(begun.elapsed() >= least, "a lease ended after {:?}", begun.elapsed());
+        if left < count && first_expired.is_none() {
+            first_expired = Some(Instant::now());
+            let minimum = Duration::from_secs(ttl.as_secs());
+            assert!(started.elapsed() >= minimum, "a lease expired after {:?}", started.elapsed());
         }
         if left == 0 {
             break;
         }
-        assert!(granted.elapsed() < ends_after + WAIT_TIMEOUT, "{left} leases do not end");
+        assert!(granted.elapsed() < ttl + WAIT_TIMEOUT, "{left} leases do not expire");
     }
-    let took = first_ended.unwrap().elapsed();
-    eprintln!("{count} leases ended within {took:.1?}; {puts} puts, the slowest {slowest:.1?}");
-    assert!(puts >= count / ENDED_BETWEEN_PUTS_MAX, "{puts} puts while {count} leases ended");
+    let took = first_expired.unwrap().elapsed();
+    eprintln!("{count} leases expired within {took:.1?}; {puts} puts, the slowest {slowest:.1?}");
+    assert!(puts >= count / EXPIRED_BETWEEN_PUTS_MAX, "{puts} puts while {count} leases expired");
     let listed = client.lease.lease_leases(LeaseLeasesRequest {}).await.unwrap();
-    assert_eq!(listed.get_ref().leases.len() as i64, tried);
+    assert_eq!(listed.get_ref().leases.len() as i64, probe_count);
 }
 
 /// Grants leases with random IDs, like those of clients, and without keys.
@@ -153,20 +153,20 @@ async fn leases_ignore_the_wall_clock() {
     options.env.extend(clock.env());
     let mut node = Node::start(options).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
-    for (id, ttl, set) in [(5, 4, "+400d"), (6, 2, "-400d")] {
+    for (id, ttl, offset) in [(5, 4, "+400d"), (6, 2, "-400d")] {
         let granted = Instant::now();
         client.lease.lease_grant(LeaseGrantRequest { ttl, id }).await.unwrap();
         let key = id.to_string().into_bytes();
         let put = PutRequest { key: key.clone(), lease: id, ..Default::default() };
         client.kv.put(put).await.unwrap();
-        clock.set(set).unwrap();
+        clock.set(offset).unwrap();
         let range = RangeRequest { key, count_only: true, ..Default::default() };
         while client.kv.range(range.clone()).await.unwrap().get_ref().count > 0 {
-            assert!(granted.elapsed() < WAIT_TIMEOUT, "the lease does not end after {set}");
+            assert!(granted.elapsed() < WAIT_TIMEOUT, "the lease does not expire after {offset}");
             tokio::task::yield_now().await;
         }
         let lived = granted.elapsed();
-        assert!(lived >= Duration::from_secs(ttl as u64), "{lived:?} after {set}");
+        assert!(lived >= Duration::from_secs(ttl as u64), "{lived:?} after {offset}");
     }
     // The process uses the changed clock: its last log line has an earlier date than the first.
     node.stop().unwrap();

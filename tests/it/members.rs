@@ -58,7 +58,7 @@ async fn transfer_leadership(cluster: &Cluster, place: usize) {
         true => Some(()),
         false => cluster.move_leader(place).await.ok(),
     };
-    cluster.wait("it takes the leadership", lead).await.unwrap();
+    cluster.wait("the member takes the leadership", lead).await.unwrap();
 }
 
 /// Asks a member to remove itself, and returns the first answer that is not "unhealthy cluster".
@@ -77,7 +77,7 @@ async fn remove_itself(
 }
 
 /// Waits until a member ends by itself with this exit code, and returns the end of its log.
-fn log_of_ended(cluster: &mut Cluster, place: usize, code: i32) -> String {
+fn wait_for_exit(cluster: &mut Cluster, place: usize, code: i32) -> String {
     let status = cluster.node_mut(place).wait_exit(STOPS_WITHIN).unwrap();
     assert_eq!(status.code(), Some(code), "{}", cluster.node(place).log_tail());
     cluster.node(place).log_tail()
@@ -140,8 +140,8 @@ async fn a_learner_serves_serializable_reads_until_promoted() {
     wait_for(&cluster, place, "1").await;
     transfer_leadership(&cluster, place).await;
     let mut follower = cluster.client(2).await.unwrap();
-    let again = follower.cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
-    assert_eq!(again.message(), "etcdserver: can only promote a learner member");
+    let refused = follower.cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: can only promote a learner member");
 }
 
 #[tokio::test]
@@ -151,18 +151,18 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
     let place = cluster.leader().await.unwrap();
     let (id, other) = (cluster.id(place).await.unwrap(), (place + 1) % 3);
     cluster.remove(other, id).await.unwrap();
-    let said = log_of_ended(&mut cluster, place, EXIT_PERMANENT);
-    assert!(said.contains("permanently removed from the cluster"), "{said}");
+    let log = wait_for_exit(&mut cluster, place, EXIT_PERMANENT);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
     put(&cluster, other, "2").await;
     // With its data, the member gets the same error again. Without data, it is unknown.
     cluster.spawn(place).unwrap();
-    let said = log_of_ended(&mut cluster, place, EXIT_PERMANENT);
-    assert!(said.contains("permanently removed from the cluster"), "{said}");
+    let log = wait_for_exit(&mut cluster, place, EXIT_PERMANENT);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
     cluster.wipe(place).unwrap();
     cluster.spawn(place).unwrap();
-    let said = log_of_ended(&mut cluster, place, 1);
-    assert!(said.contains(&format!("member {id:x} is not a member of cluster")), "{said}");
-    assert!(said.contains("kvctl member add"), "{said}");
+    let log = wait_for_exit(&mut cluster, place, 1);
+    assert!(log.contains(&format!("member {id:x} is not a member of cluster")), "{log}");
+    assert!(log.contains("kvctl member add"), "{log}");
 
     let mut client = cluster.client(other).await.unwrap();
     let gone = client.cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
@@ -170,8 +170,8 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
     // Nor can it join as a member of an existing cluster.
     cluster.node_mut(place).options_mut().args.push("--initial-cluster-state=existing".into());
     cluster.spawn(place).unwrap();
-    let said = log_of_ended(&mut cluster, place, 1);
-    assert!(said.contains("is not a member of cluster"), "{said}");
+    let log = wait_for_exit(&mut cluster, place, 1);
+    assert!(log.contains("is not a member of cluster"), "{log}");
 }
 
 /// A member that removes itself, as the leader or as a follower, answers its client before it ends.
@@ -187,9 +187,9 @@ async fn a_member_that_removes_itself_answers_before_it_stops() {
         let removed = remove_itself(&cluster, place, id).await.unwrap();
         assert_eq!(removed.members.len(), members - 1);
         assert!(removed.members.iter().all(|member| member.id != id));
-        let said = log_of_ended(&mut cluster, place, EXIT_PERMANENT);
-        assert!(said.contains("permanently removed from the cluster"), "{said}");
-        assert!(said.contains("kvctl member add"), "{said}");
+        let log = wait_for_exit(&mut cluster, place, EXIT_PERMANENT);
+        assert!(log.contains("permanently removed from the cluster"), "{log}");
+        assert!(log.contains("kvctl member add"), "{log}");
         put(&cluster, (place + 1) % members, "2").await;
     }
 }
@@ -218,17 +218,17 @@ async fn a_leader_that_is_replaced_while_it_removes_itself_answers_before_it_sto
         cluster.reconnect((leader + 2) % 3);
         Instant::now()
     };
-    let began = Instant::now();
+    let started = Instant::now();
     let (answer, reconnected) = tokio::join!(remove_itself(&cluster, leader, id), replace_leader);
     // On a busy machine, the election may take much of the request's time limit of 7 s.
-    let is_late = reconnected - began > Duration::from_secs(3);
+    let is_late = reconnected - started > Duration::from_secs(3);
     match answer {
         Ok(removed) => assert_eq!(removed.members.len(), 2),
         Err(status) => {
             assert!(is_late && status.message().contains("request timed out"), "{status}")
         }
     }
-    log_of_ended(&mut cluster, leader, EXIT_PERMANENT);
+    wait_for_exit(&mut cluster, leader, EXIT_PERMANENT);
 }
 
 /// The remaining member refuses at once, instead of waiting for a leader, also while it still leads.
@@ -243,8 +243,8 @@ async fn no_member_is_added_without_a_quorum() {
     }
     for is_learner in [false, true, false] {
         if is_learner {
-            let alone = async || (cluster.status(leader).await?.leader == 0).then_some(());
-            cluster.wait("the leader is lost", alone).await.unwrap();
+            let has_no_leader = async || (cluster.status(leader).await?.leader == 0).then_some(());
+            cluster.wait("the leader is lost", has_no_leader).await.unwrap();
         }
         let peer_ur_ls = vec!["http://127.0.0.1:1".to_owned()];
         let add = MemberAddRequest { peer_ur_ls, is_learner };
@@ -261,11 +261,11 @@ async fn a_membership_change_that_timed_out_is_not_applied_later() {
     let id = cluster.id(2).await.unwrap();
     cluster.kill(1).unwrap();
     cluster.kill(2).unwrap();
-    let alone = async || (cluster.status(0).await?.leader == 0).then_some(());
-    cluster.wait("no member leads", alone).await.unwrap();
+    let has_no_leader = async || (cluster.status(0).await?.leader == 0).then_some(());
+    cluster.wait("no member leads", has_no_leader).await.unwrap();
     // The removal of a member that has answered its last probe is refused at once.
-    let is_away = async || cluster.node(0).log().find("member is unreachable member=n3");
-    cluster.wait("the probes miss it", is_away).await.unwrap();
+    let is_unreachable = async || cluster.node(0).log().find("member is unreachable member=n3");
+    cluster.wait("the member is logged as unreachable", is_unreachable).await.unwrap();
     let mut client = cluster.client(0).await.unwrap();
     let late = client.cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
     let text = "context deadline exceeded";
@@ -313,9 +313,9 @@ async fn a_wiped_member_must_be_removed_and_added() {
     cluster.kill(2).unwrap();
     cluster.wipe(2).unwrap();
     cluster.spawn(2).unwrap();
-    let said = log_of_ended(&mut cluster, 2, 1);
-    assert!(said.contains(&format!("member {id:x} has already been bootstrapped")), "{said}");
-    assert!(said.contains(&format!("kvctl member remove {id:x}")), "{said}");
+    let log = wait_for_exit(&mut cluster, 2, 1);
+    assert!(log.contains(&format!("member {id:x} has already been bootstrapped")), "{log}");
+    assert!(log.contains(&format!("kvctl member remove {id:x}")), "{log}");
     // The member has changed nothing, so it can be replaced as the message says.
     let new = cluster.replace(2, 0).await.unwrap();
     assert_ne!(new, id);
@@ -362,13 +362,13 @@ async fn a_wiped_member_stops_when_another_member_starts() {
     }
     cluster.wipe(2).unwrap();
     cluster.spawn(2).unwrap();
-    let begun = async || cluster.status(2).await;
-    cluster.wait("it serves, as it cannot know", begun).await.unwrap();
+    let is_serving = async || cluster.status(2).await;
+    cluster.wait("the wiped member serves requests", is_serving).await.unwrap();
     // Together, these two members would be a quorum.
     cluster.spawn(0).unwrap();
-    let said = log_of_ended(&mut cluster, 2, EXIT_PERMANENT);
-    assert!(said.contains("the member has already been bootstrapped"), "{said}");
-    assert!(said.contains("kvctl member remove"), "{said}");
+    let log = wait_for_exit(&mut cluster, 2, EXIT_PERMANENT);
+    assert!(log.contains("the member has already been bootstrapped"), "{log}");
+    assert!(log.contains("kvctl member remove"), "{log}");
     cluster.start_again(1).unwrap();
     wait_for(&cluster, 0, "1").await;
     cluster.replace(2, 0).await.unwrap();

@@ -61,7 +61,7 @@ fn add_series(page: &mut Page, line: &str) {
 }
 
 /// Sends requests of all kinds, because some series exist only after their first use.
-fn use_all(endpoint: &str) {
+fn send_all_kinds(endpoint: &str) {
     for (path, body) in [
         ("/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
         ("/v3/kv/range", r#"{"key":"YQ=="}"#),
@@ -117,20 +117,20 @@ fn names_types_and_labels_equal_those_of_etcd() {
     let start = |target| {
         let node = Node::start(NodeOptions::new(target).arg("--metrics=extensive"));
         let node = node.unwrap_or_else(|error| panic!("{error:#}"));
-        use_all(&node.endpoint());
+        send_all_kinds(&node.endpoint());
         (page(&node.endpoint()), node)
     };
     let ((kvd, _kvd), (etcd, _etcd)) = (start(Target::Kvd), start(Target::Etcd));
-    let mut wrong = Vec::new();
+    let mut differences = Vec::new();
     for (name, theirs) in &etcd {
         if MISSING_METRICS.iter().any(|(prefix, _)| name.starts_with(prefix)) {
             if kvd.contains_key(name) {
-                wrong.push(format!("{name} is here"));
+                differences.push(format!("{name} is here"));
             }
             continue;
         }
         match kvd.get(name) {
-            None => wrong.push(format!("{name} ({}) is missing", theirs.kind)),
+            None => differences.push(format!("{name} ({}) is missing", theirs.kind)),
             Some(ours) => {
                 for (what, ours, theirs) in [
                     ("type", format!("{:?}", ours.kind), format!("{:?}", theirs.kind)),
@@ -138,15 +138,15 @@ fn names_types_and_labels_equal_those_of_etcd() {
                     ("buckets", format!("{:?}", ours.bounds), format!("{:?}", theirs.bounds)),
                 ] {
                     if ours != theirs {
-                        wrong.push(format!("{name}: {what} {ours}, not {theirs}"));
+                        differences.push(format!("{name}: {what} {ours}, not {theirs}"));
                     }
                 }
             }
         }
     }
     let unknown = kvd.keys().filter(|name| !name.starts_with("kvd_") && !etcd.contains_key(*name));
-    wrong.extend(unknown.map(|name| format!("{name} is not etcd's")));
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    differences.extend(unknown.map(|name| format!("{name} is not etcd's")));
+    assert!(differences.is_empty(), "\n{}", differences.join("\n"));
 }
 
 /// Returns the metrics in a query, with the required values of their labels.
@@ -217,13 +217,13 @@ fn every_series_of_the_dashboard_exists() {
     let cluster = Cluster::start(Target::Kvd, 3).unwrap();
     let mut pages = Vec::new();
     for place in cluster.places() {
-        use_some(&cluster.node(place).endpoint());
+        send_put(&cluster.node(place).endpoint());
         pages.push(page(&cluster.node(place).endpoint()));
     }
-    let mut asked = 0;
+    let mut checked = 0;
     for query in queries {
         for (name, labels) in selectors(query) {
-            asked += 1;
+            checked += 1;
             let plain = name.strip_suffix("_bucket").unwrap_or(&name);
             let found = pages.iter().filter_map(|page| page.get(plain)).any(|family| {
                 family.series.iter().any(|series| {
@@ -237,7 +237,7 @@ fn every_series_of_the_dashboard_exists() {
             assert!(found, "{name}{labels:?} of {query}");
         }
     }
-    assert!(asked > 45, "{asked}");
+    assert!(checked > 45, "{checked}");
 }
 
 /// Series that neither kvd nor etcd has before the first event.
@@ -282,17 +282,18 @@ async fn metrics_pages_can_be_compressed_and_are_not_counted() {
     let before = sent();
     let headers = [("Accept-Encoding", "gzip")];
     let plain = HttpRequest::get(&endpoint, "/metrics").send().unwrap().bytes().unwrap();
-    let mut packed = HttpRequest { headers: &headers, ..HttpRequest::get(&endpoint, "/metrics") }
-        .send()
-        .unwrap();
-    assert_eq!(packed.header("content-encoding"), Some("gzip"));
-    let packed = packed.bytes().unwrap();
-    assert!(packed.starts_with(&[0x1f, 0x8b]) && packed.len() < plain.len() / 5);
+    let mut compressed =
+        HttpRequest { headers: &headers, ..HttpRequest::get(&endpoint, "/metrics") }
+            .send()
+            .unwrap();
+    assert_eq!(compressed.header("content-encoding"), Some("gzip"));
+    let compressed = compressed.bytes().unwrap();
+    assert!(compressed.starts_with(&[0x1f, 0x8b]) && compressed.len() < plain.len() / 5);
     let mut head =
         HttpRequest { method: "HEAD", ..HttpRequest::get(&endpoint, "/metrics") }.send().unwrap();
     assert_eq!((head.status, head.bytes().unwrap().len()), (200, 0));
     // The response to the harness's last call may be counted late. Each page is much longer.
-    assert!(packed.len() > 1000 && sent() < before + 1000.0, "a page was counted");
+    assert!(compressed.len() > 1000 && sent() < before + 1000.0, "a page was counted");
 
     let mut client = Client::connect(&endpoint).await.unwrap();
     let put = PutRequest { key: "a".into(), value: vec![b'v'; 10_000], ..Default::default() };
@@ -348,10 +349,10 @@ fn commands_and_deletions_are_counted_as_in_etcd() {
     ];
     let page = page(&endpoint);
     let has = |name: &str, label: &str, value: &str| {
-        let is_it = |series: &BTreeMap<String, String>| {
+        let matches = |series: &BTreeMap<String, String>| {
             series.get(label).is_some_and(|it| it == value) && series["success"] == "true"
         };
-        assert!(page[name].series.iter().any(is_it), "{name} has no {label}={value}");
+        assert!(page[name].series.iter().any(matches), "{name} has no {label}={value}");
     };
     for command in commands {
         has("etcd_server_apply_duration_seconds", "op", command);
@@ -362,7 +363,7 @@ fn commands_and_deletions_are_counted_as_in_etcd() {
     }
 }
 
-fn use_some(endpoint: &str) {
+fn send_put(endpoint: &str) {
     let put = HttpRequest::post(endpoint, "/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#).send();
     assert_eq!(put.unwrap().status, 200);
 }

@@ -12,7 +12,7 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
 use serde_json::Value;
 
-use crate::join::Site;
+use crate::join::WorkDir;
 
 /// A request that a webhook has accepted.
 #[derive(Clone, Debug)]
@@ -145,8 +145,8 @@ async fn the_page_needs_a_user_and_shows_names_as_text() {
     assert_eq!(get(&cluster, 0, "/status", &[]).0, 401);
     // viewer:a:b, viewer:a, other:a:b
     assert_eq!(status("Basic dmlld2VyOmE6Yg=="), 200);
-    for wrong in ["Basic dmlld2VyOmE=", "Basic b3RoZXI6YTpi", "Basic ?", "Bearer abc.1"] {
-        assert_eq!(status(wrong), 401, "{wrong}");
+    for invalid in ["Basic dmlld2VyOmE=", "Basic b3RoZXI6YTpi", "Basic ?", "Bearer abc.1"] {
+        assert_eq!(status(invalid), 401, "{invalid}");
     }
 }
 
@@ -172,8 +172,8 @@ fn a_browser_opens_the_page_with_a_client_certificate_or_a_password() {
     if !has_browser() {
         return;
     }
-    let site = Site::new();
-    let member = site.start("a", "init");
+    let work_dir = WorkDir::new();
+    let member = work_dir.start("a", "init");
     member.kvctl("put key value");
     let (url, pki) = (format!("https://{}/status", member.address), member.data_dir.join("pki"));
     assert!(browse("page_title.py", &[&url, pki.to_str().unwrap()]).starts_with("kvd: "));
@@ -206,7 +206,7 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     let [(first_id, first), (_, second), (third_id, third)] = by_id(&cluster).await[..] else {
         panic!()
     };
-    let said = |state: &str, place: usize| format!("{state} n{}", place + 1);
+    let notification = |state: &str, place: usize| format!("{state} n{}", place + 1);
     for place in cluster.places() {
         let file = cluster.node(place).member_dir().join("notifications.json");
         let is_tested = async || {
@@ -218,26 +218,26 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     cluster.kill(third).unwrap();
     webhook.wait_for(&cluster, "member", Some(third_id), 1).await;
     let file = cluster.node(second).member_dir().join("notifications.json");
-    let knows = async || {
+    let is_recorded = async || {
         std::fs::read_to_string(&file).ok().filter(|it| it.contains(&third_id.to_string()))
     };
-    cluster.wait("the second member knows of it", knows).await.unwrap();
+    cluster.wait("the second member records the problem", is_recorded).await.unwrap();
     // The sender dies, and with it the quorum.
     cluster.kill(first).unwrap();
     webhook.wait_for(&cluster, "member", Some(first_id), 1).await;
-    assert_eq!(webhook.about("leader", None).last(), Some(&said("problem", second)));
+    assert_eq!(webhook.about("leader", None).last(), Some(&notification("problem", second)));
 
     cluster.start_all().unwrap();
     for id in [first_id, third_id] {
         webhook.wait_for(&cluster, "member", Some(id), 2).await;
     }
-    let is_over =
+    let is_resolved =
         async || webhook.about("leader", None).pop().filter(|it| it.starts_with("resolved"));
-    cluster.wait("there is a leader", is_over).await.unwrap();
+    cluster.wait("there is a leader", is_resolved).await.unwrap();
     let of_third = webhook.about("member", Some(third_id));
-    assert_eq!(of_third, [said("problem", first), said("resolved", first)]);
+    assert_eq!(of_third, [notification("problem", first), notification("resolved", first)]);
     let of_first = webhook.about("member", Some(first_id));
-    assert_eq!(of_first, [said("problem", second), said("resolved", first)]);
+    assert_eq!(of_first, [notification("problem", second), notification("resolved", first)]);
     assert_eq!(webhook.about("test", None).len(), 3);
 }
 
@@ -281,7 +281,7 @@ async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
     let mut cluster = start(1, &args);
     let reason = "cannot send a notification: the server returned 503";
     let doctor = async || Some(kvctl(&cluster, "doctor")).filter(|it| it.contains(reason));
-    let shown = cluster.wait("doctor names it", doctor).await.unwrap();
+    let shown = cluster.wait("doctor reports the failure", doctor).await.unwrap();
     assert!(
         ![shown, cluster.node(0).log(), get(&cluster, 0, "/debug/vars", &[]).1]
             .concat()
@@ -306,13 +306,13 @@ async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
         let file = cluster.node(0).member_dir().join("notifications.json");
         std::fs::read_to_string(file).ok().filter(|it| it.contains("has failed"))
     };
-    cluster.wait("it is saved", is_saved).await.unwrap();
+    cluster.wait("the problem is saved", is_saved).await.unwrap();
     cluster.stop(0).unwrap();
     cluster.node_mut(0).options_mut().args =
         vec![notify, "--notify-after=1s".into(), "--notify-format=slack".into()];
     cluster.start_again(0).unwrap();
     let post = cluster
-        .wait("its end is sent", async || {
+        .wait("the resolution is sent", async || {
             find("kvd: resolved: this problem is over: the last backup")
         })
         .await

@@ -16,29 +16,29 @@ fn node(args: &[&str]) -> Node {
 }
 
 /// Opens a watch, and waits for the response.
-fn watch(wire: &mut Http2Connection, stream: u32) {
+fn watch(connection: &mut Http2Connection, stream: u32) {
     let create = WatchCreateRequest { key: b"a".to_vec(), ..Default::default() };
     let message =
         WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }.encode_to_vec();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let data = frame(DATA, 0, stream, &[&[0], &length[..], &message].concat());
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
-    wire.send(&[call(stream, "/etcdserverpb.Watch/Watch", &fields), data].concat());
-    assert!(WatchResponse::decode(&wire.answer(stream)[..]).unwrap().created);
+    connection.send(&[call(stream, "/etcdserverpb.Watch/Watch", &fields), data].concat());
+    assert!(WatchResponse::decode(&connection.answer(stream)[..]).unwrap().created);
 }
 
 /// Sends a Status request, and waits for the response.
-fn status(wire: &mut Http2Connection, stream: u32) {
+fn status(connection: &mut Http2Connection, stream: u32) {
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
-    wire.send(&request(stream, "/etcdserverpb.Maintenance/Status", &fields));
-    wire.answer(stream);
+    connection.send(&request(stream, "/etcdserverpb.Maintenance/Status", &fields));
+    connection.answer(stream);
 }
 
 /// Sends a ping, and waits for the answer. The error is the payload of the server's GOAWAY.
-fn ping(wire: &mut Http2Connection) -> Result<(), Vec<u8>> {
-    wire.send(&frame(PING, 0, 0, b"8 bytes."));
+fn ping(connection: &mut Http2Connection) -> Result<(), Vec<u8>> {
+    connection.send(&frame(PING, 0, 0, b"8 bytes."));
     loop {
-        let frame = wire.receive();
+        let frame = connection.receive();
         match frame.kind {
             PING if frame.flags == 1 => {
                 assert_eq!(frame.payload, b"8 bytes.");
@@ -51,20 +51,20 @@ fn ping(wire: &mut Http2Connection) -> Result<(), Vec<u8>> {
 }
 
 /// Pings until the server closes the connection. Returns the number of answered pings.
-fn pings_until_goaway(mut wire: Http2Connection, last_stream: u8) -> usize {
+fn pings_until_goaway(mut connection: Http2Connection, last_stream: u8) -> usize {
     let mut answered = 0;
     loop {
-        match ping(&mut wire) {
+        match ping(&mut connection) {
             Ok(()) => answered += 1,
             Err(goaway) => {
                 let last_stream = [0, 0, 0, last_stream];
                 let expected = [&last_stream, &[0, 0, 0, 11], &b"too_many_pings"[..]].concat();
                 assert_eq!(goaway.escape_ascii().to_string(), expected.escape_ascii().to_string());
-                wire.end();
+                connection.end();
                 return answered;
             }
         }
-        assert!(answered < 20, "it may ping for ever");
+        assert!(answered < 20, "the server does not limit pings");
     }
 }
 
@@ -72,38 +72,38 @@ fn pings_until_goaway(mut wire: Http2Connection, last_stream: u8) -> usize {
 fn the_fourth_consecutive_ping_closes_the_connection() {
     let node = node(&[]);
     assert_eq!(pings_until_goaway(Http2Connection::connect(&node), 0), 4);
-    let mut wire = Http2Connection::connect(&node);
-    watch(&mut wire, 1);
-    assert_eq!(pings_until_goaway(wire, 1), 4);
+    let mut connection = Http2Connection::connect(&node);
+    watch(&mut connection, 1);
+    assert_eq!(pings_until_goaway(connection, 1), 4);
 }
 
 #[test]
 fn a_response_resets_the_ping_limit() {
     let node = node(&[]);
-    let mut wire = Http2Connection::connect(&node);
+    let mut connection = Http2Connection::connect(&node);
     for stream in [1, 3, 5] {
-        status(&mut wire, stream);
+        status(&mut connection, stream);
         for _ in 0..3 {
-            ping(&mut wire).unwrap();
+            ping(&mut connection).unwrap();
         }
     }
-    status(&mut wire, 7);
-    assert_eq!(pings_until_goaway(wire, 7), 4);
+    status(&mut connection, 7);
+    assert_eq!(pings_until_goaway(connection, 7), 4);
 }
 
 #[test]
 fn an_open_stream_permits_pings_at_the_minimum_interval() {
     let node = node(&["--grpc-keepalive-min-time=1ms"]);
-    let mut wire = Http2Connection::connect(&node);
-    watch(&mut wire, 1);
+    let mut connection = Http2Connection::connect(&node);
+    watch(&mut connection, 1);
     for _ in 0..20 {
-        ping(&mut wire).unwrap();
+        ping(&mut connection).unwrap();
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
     // Without an open stream there is no reason to ping.
-    let mut wire = Http2Connection::connect(&node);
-    status(&mut wire, 1);
-    assert_eq!(pings_until_goaway(wire, 1), 4);
+    let mut connection = Http2Connection::connect(&node);
+    status(&mut connection, 1);
+    assert_eq!(pings_until_goaway(connection, 1), 4);
 }
 
 /// Tests the timeout of pings, and all other options that are durations, at their largest value.
@@ -135,9 +135,9 @@ fn clients_need_not_answer_pings() {
                 break;
             }
         }
-        let mut wire = Http2Connection::connect(&node);
-        watch(&mut wire, 1);
-        status(&mut wire, 3);
+        let mut connection = Http2Connection::connect(&node);
+        watch(&mut connection, 1);
+        status(&mut connection, 3);
         status(&mut silent, 1);
     }
 }

@@ -169,9 +169,9 @@ async fn a_paused_member_continues_after_it_is_resumed() {
 async fn a_second_process_on_the_same_data_is_refused() {
     let node = start(kvd());
     put(&node, "a", "1").await;
-    let said = refused(kvd().dir(node.dir()), 1);
+    let log = refused(kvd().dir(node.dir()), 1);
     let pid = node.pid().unwrap().to_string();
-    assert!(said.contains(&pid), "it names the process that has the data:\n{said}");
+    assert!(log.contains(&pid), "the error names the process that has the data:\n{log}");
     put(&node, "a", "2").await;
     assert_eq!(value(&node, "a").await, Some(b"2".to_vec()));
 }
@@ -182,8 +182,8 @@ async fn a_busy_port_is_reported() {
     let mut options = kvd();
     options.client_port = node.options().client_port;
     let port = options.client_port.to_string();
-    let said = refused(options, 1);
-    assert!(said.contains(&port), "it names the port:\n{said}");
+    let log = refused(options, 1);
+    assert!(log.contains(&port), "the error names the port:\n{log}");
     assert_eq!(value(&node, "a").await, None);
 }
 
@@ -205,8 +205,8 @@ fn an_unwritable_directory_is_reported() {
     // Root may write anywhere, so a file takes the place of the directory.
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("n1.data"), "not a directory").unwrap();
-    let said = refused(kvd().dir(dir.path()), EXIT_PERMANENT);
-    assert!(said.contains("n1.data"), "it names the path:\n{said}");
+    let log = refused(kvd().dir(dir.path()), EXIT_PERMANENT);
+    assert!(log.contains("n1.data"), "the error names the path:\n{log}");
     let kept = fs::read_to_string(dir.path().join("n1.data")).unwrap();
     assert_eq!(kept, "not a directory");
 }
@@ -217,8 +217,8 @@ fn data_of_etcd_is_not_changed() {
     let member = dir.path().join("n1.data/member/snap");
     fs::create_dir_all(&member).unwrap();
     fs::write(member.join("db"), "etcd's").unwrap();
-    let said = refused(kvd().dir(dir.path()), EXIT_PERMANENT);
-    assert!(said.contains("etcd"), "it says what it found:\n{said}");
+    let log = refused(kvd().dir(dir.path()), EXIT_PERMANENT);
+    assert!(log.contains("etcd"), "the error names etcd:\n{log}");
     assert_eq!(fs::read_to_string(member.join("db")).unwrap(), "etcd's");
 }
 
@@ -229,8 +229,8 @@ fn data_of_a_newer_version_is_not_changed() {
     let version = node.member_dir().join("VERSION");
     let newer = fs::read_to_string(&version).unwrap().replace("format 1", "format 999");
     fs::write(&version, &newer).unwrap();
-    let said = refused(kvd().dir(node.dir()), EXIT_PERMANENT);
-    assert!(said.contains("start the newer version of kvd that wrote it"), "{said}");
+    let log = refused(kvd().dir(node.dir()), EXIT_PERMANENT);
+    assert!(log.contains("start the newer version of kvd that wrote it"), "{log}");
     assert_eq!(fs::read_to_string(&version).unwrap(), newer);
 }
 
@@ -255,14 +255,14 @@ fn the_name_etcd_selects_the_log_and_exit_codes_of_etcd() {
     // The error of a process that cannot start is in JSON, too.
     let mut options = NodeOptions { program: Some(program), ..kvd() };
     options.args = vec!["--heartbeat-interval=300".to_owned()];
-    let said = refused(options, 1);
-    let last = said.lines().last().unwrap_or_default();
-    assert!(serde_json::from_str::<serde_json::Value>(last).is_ok(), "{said}");
+    let log = refused(options, 1);
+    let last = log.lines().last().unwrap_or_default();
+    assert!(serde_json::from_str::<serde_json::Value>(last).is_ok(), "{log}");
     // Without `--data-dir` it uses etcd's default directory, unless the default directory of kvd
     // exists.
-    for there in [None, Some("default.kvd")] {
+    for existing in [None, Some("default.kvd")] {
         let dir = tempfile::tempdir().unwrap();
-        if let Some(name) = there {
+        if let Some(name) = existing {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
         let urls = ["client", "peer"]
@@ -275,7 +275,7 @@ fn the_name_etcd_selects_the_log_and_exit_codes_of_etcd() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let version = dir.path().join(there.unwrap_or("default.etcd")).join("member/VERSION");
+        let version = dir.path().join(existing.unwrap_or("default.etcd")).join("member/VERSION");
         let deadline = Instant::now() + Duration::from_secs(20);
         while !version.exists() {
             assert!(Instant::now() < deadline, "no {}", version.display());
@@ -292,16 +292,16 @@ fn the_name_etcd_selects_the_log_and_exit_codes_of_etcd() {
 
 #[test]
 fn unknown_flags_are_reported() {
-    let said = refused(kvd().arg("--listen-client-url=http://127.0.0.1:1"), 2);
-    assert!(said.contains("--listen-client-url"), "it names the flag:\n{said}");
-    assert!(said.contains("--listen-client-urls"), "it suggests the nearest:\n{said}");
+    let log = refused(kvd().arg("--listen-client-url=http://127.0.0.1:1"), 2);
+    assert!(log.contains("--listen-client-url"), "the error names the flag:\n{log}");
+    assert!(log.contains("--listen-client-urls"), "the error suggests the nearest flag:\n{log}");
 }
 
 #[test]
 fn cve_2020_15113_data_is_private() {
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let node = start(kvd());
-    assert_eq!(mode(&node.data_dir()), 0o700, "only its owner may look into the data");
+    assert_eq!(mode(&node.data_dir()), 0o700, "only the owner may read the data");
     // An existing directory may be readable for all users, as the root of a separate disk mostly
     // is.
     let mut node = Node::prepare(kvd()).unwrap();
@@ -324,7 +324,7 @@ fn may_lock_memory() -> bool {
 
 /// Returns the resident memory of a process, and the locked part of it, in KiB. Memory that is
 /// shared with other processes counts proportionally in both.
-fn present_and_locked(node: &Node) -> (u64, u64) {
+fn resident_and_locked(node: &Node) -> (u64, u64) {
     let path = format!("/proc/{}/smaps_rollup", node.pid().unwrap());
     let rollup = fs::read_to_string(path).unwrap();
     let field = |name: &str| {
@@ -342,27 +342,24 @@ async fn memory_is_locked_with_memory_mlock() {
         wrapper.extend(["setpriv", "--bounding-set=-ipc_lock"]);
     }
     forbidden.wrapper = wrapper.into_iter().map(str::to_owned).collect();
-    let said = refused(forbidden, 1);
-    assert!(
-        said.contains("cannot lock the memory; leave --memory-mlock out, or allow it"),
-        "{said}"
-    );
+    let log = refused(forbidden, 1);
+    assert!(log.contains("cannot lock the memory; leave --memory-mlock out, or allow it"), "{log}");
     if !may_lock_memory() {
         return;
     }
 
     let node = start(kvd());
-    assert_eq!(present_and_locked(&node).1, 0, "no client asked");
+    assert_eq!(resident_and_locked(&node).1, 0, "no memory is locked without the flag");
     let node = start(kvd().arg("--memory-mlock"));
-    let (present, locked) = present_and_locked(&node);
+    let (resident, locked) = resident_and_locked(&node);
     // Both numbers are from the same read. The kernel's page for reading the clock is never locked.
-    assert!(locked + 64 >= present, "{locked} of {present} KiB");
+    assert!(locked + 64 >= resident, "{locked} of {resident} KiB");
     for place in 0..8 {
         put(&node, &format!("key{place}"), vec![7; 1 << 20]).await;
     }
-    let (present, more) = present_and_locked(&node);
-    assert!(more + 64 >= present, "{more} of {present} KiB");
-    assert!(more >= locked + 4096, "what came later is locked as well: {locked}, then {more} KiB");
+    let (resident, more) = resident_and_locked(&node);
+    assert!(more + 64 >= resident, "{more} of {resident} KiB");
+    assert!(more >= locked + 4096, "new memory is locked as well: {locked}, then {more} KiB");
 }
 
 /// Returns all files below a folder.

@@ -17,7 +17,7 @@ async fn start_and_send(apply: &str, call: &str) -> (Node, Instant) {
         format!("--warning-apply-duration={apply}"),
         format!("--warning-unary-request-duration={call}"),
     ];
-    let began = Instant::now();
+    let started = Instant::now();
     let node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     for _ in 0..PUTS {
@@ -30,7 +30,7 @@ async fn start_and_send(apply: &str, call: &str) -> (Node, Instant) {
     }
     let range = RangeRequest { key: b"where".as_slice().into(), ..Default::default() };
     client.kv.range(range).await.unwrap();
-    (node, began)
+    (node, started)
 }
 
 fn lines(node: &Node, words: &str) -> u64 {
@@ -48,7 +48,7 @@ fn slow_applies(node: &Node) -> u64 {
 #[tokio::test]
 async fn each_threshold_has_its_own_log_lines() {
     for (apply, call, words, others) in [("1ns", "1h", APPLY, CALL), ("1h", "1ns", CALL, APPLY)] {
-        let (node, began) = start_and_send(apply, call).await;
+        let (node, started) = start_and_send(apply, call).await;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while lines(&node, words) == 0 {
             assert!(Instant::now() < deadline, "no {words:?} in\n{}", node.log_tail());
@@ -63,8 +63,8 @@ async fn each_threshold_has_its_own_log_lines() {
         }
         // There are at most a few lines for each second, and not one for each request.
         if node.options().target == Target::Kvd {
-            let most = began.elapsed().as_secs() + 2;
-            assert!(lines(&node, words) <= most, "more than {most}\n{}", node.log_tail());
+            let limit = started.elapsed().as_secs() + 2;
+            assert!(lines(&node, words) <= limit, "more than {limit}\n{}", node.log_tail());
         }
     }
 }

@@ -111,14 +111,14 @@ async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
             // The checkpoint had fewer syncs.
             break;
         }
-        let asked = tokio::time::timeout(WAIT_TIMEOUT, send_all_kinds(&node, &mut client)).await;
-        assert!(asked.is_ok(), "something waits for sync {} of a checkpoint", stalled + 1);
+        let result = tokio::time::timeout(WAIT_TIMEOUT, send_all_kinds(&node, &mut client)).await;
+        assert!(result.is_ok(), "a request waits for sync {} of a checkpoint", stalled + 1);
         stalled += 1;
         drop(sync);
         while checkpoints(&node) == before {
             assert!(
                 Instant::now() < deadline + WAIT_TIMEOUT,
-                "it does not end\n{}",
+                "the checkpoint does not end\n{}",
                 node.log_tail()
             );
         }

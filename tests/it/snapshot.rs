@@ -128,8 +128,8 @@ async fn filled() -> (Node, Client, i64) {
 
 /// Saves a snapshot by etcdctl during writes, and returns its revision.
 async fn save_while_writing(etcdctl: &Path, node: &Node, file: &str) -> i64 {
-    let enough = Arc::new(AtomicBool::new(false));
-    let (seen, endpoint) = (enough.clone(), node.endpoint());
+    let stop = Arc::new(AtomicBool::new(false));
+    let (stopped, endpoint) = (stop.clone(), node.endpoint());
     let (first, wrote) = tokio::sync::oneshot::channel();
     let writer = tokio::spawn(async move {
         let mut client = Client::connect(&endpoint).await.unwrap();
@@ -138,7 +138,7 @@ async fn save_while_writing(etcdctl: &Path, node: &Node, file: &str) -> i64 {
         let mut end = begin;
         for round in 601.. {
             end = change(&mut client, round).await;
-            if seen.load(Ordering::Relaxed) {
+            if stopped.load(Ordering::Relaxed) {
                 break;
             }
         }
@@ -150,7 +150,7 @@ async fn save_while_writing(etcdctl: &Path, node: &Node, file: &str) -> i64 {
     tokio::task::spawn_blocking(move || succeed(&ctl, &[&endpoints, "snapshot", "save", &path]))
         .await
         .unwrap();
-    enough.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     let end = writer.await.unwrap();
     let status = succeed(etcdctl, &["snapshot", "status", "-w", "json", file]);
     let (_, revision) = status.split_once("\"revision\":").unwrap();
@@ -240,7 +240,11 @@ async fn etcd_restores_a_snapshot_saved_by_debians_etcdctl() {
                 assert_eq!(at, compacted);
             }
         }
-        assert_eq!(change(&mut theirs, 0).await, last + 1, "it continues from there");
+        assert_eq!(
+            change(&mut theirs, 0).await,
+            last + 1,
+            "the next revision follows the last one"
+        );
     }
 }
 
@@ -336,7 +340,7 @@ async fn a_killed_member_without_its_engine_keeps_its_history() {
         assert_eq!(hash_kv(&mut client, revision).await, hash, "at {revision}");
         assert!(everything(&mut client, revision).await == kvs, "at {revision}");
     }
-    assert_eq!(change(&mut client, 1).await, last + 1, "it continues from there");
+    assert_eq!(change(&mut client, 1).await, last + 1, "the next revision follows the last one");
 }
 
 /// A large snapshot is sent as it is read from the store, which changes meanwhile.

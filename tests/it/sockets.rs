@@ -31,7 +31,7 @@ async fn clients_can_connect_over_a_unix_socket() {
     let mut other = Client::connect(&node.endpoint()).await.unwrap();
     assert_eq!(other.kv.range(range.clone()).await.unwrap().get_ref().count, 1);
     node.stop().unwrap();
-    assert!(!path.exists(), "a clean stop takes the socket away");
+    assert!(!path.exists(), "a clean stop removes the socket");
     // A killed process leaves the socket behind, and the next one replaces it.
     node.start_again().unwrap();
     node.kill().unwrap();
@@ -69,7 +69,7 @@ async fn a_socket_in_use_is_not_replaced() {
 }
 
 /// Returns true if a page is served there.
-fn answers(address: &str, path: &str) -> bool {
+fn is_served(address: &str, path: &str) -> bool {
     HttpRequest::get(address, path).send().is_ok_and(|answer| answer.status == 200)
 }
 
@@ -92,8 +92,8 @@ fn an_unspecified_address_accepts_ipv4_and_ipv6() {
         ];
         let _node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
         for address in ["127.0.0.1", "[::1]"] {
-            assert!(answers(&format!("{address}:{client}"), "/health"), "{host}: {address}");
-            assert!(answers(&format!("{address}:{peer}"), "/version"), "{host}: {address}");
+            assert!(is_served(&format!("{address}:{client}"), "/health"), "{host}: {address}");
+            assert!(is_served(&format!("{address}:{peer}"), "/version"), "{host}: {address}");
         }
     }
     if target == Target::Etcd {
@@ -106,7 +106,7 @@ fn an_unspecified_address_accepts_ipv4_and_ipv6() {
     options.args = vec![both, format!("--listen-metrics-urls=http://[::1]:{}", free_port())];
     let _node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
     for address in ["127.0.0.1", "[::1]"] {
-        assert!(answers(&format!("{address}:{port}"), "/health"), "{address}");
+        assert!(is_served(&format!("{address}:{port}"), "/health"), "{address}");
     }
 }
 
@@ -173,7 +173,7 @@ async fn addresses_can_have_an_ipv6_zone() {
     };
     options.args = vec![url(&interface)];
     let mut node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
-    assert!(answers(&format!("{address}%{interface}:{port}"), "/health"));
+    assert!(is_served(&format!("{address}%{interface}:{port}"), "/health"));
     node.stop().unwrap();
     node.options_mut().args = vec![url("none0")];
     node.spawn().unwrap();

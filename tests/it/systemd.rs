@@ -82,8 +82,8 @@ fn readiness_waits_for_a_leader() {
     if target == Target::Kvd {
         assert_eq!(manager.receive(), "EXTEND_TIMEOUT_USEC=30000000\nSTATUS=waiting for a leader");
         assert!(!one.log().contains(ready), "{}", one.log());
-        let ask = |path| HttpRequest::get(&one.endpoint(), path).send().unwrap().status;
-        assert_eq!((ask("/health"), ask("/version")), (503, 200));
+        let status_of = |path| HttpRequest::get(&one.endpoint(), path).send().unwrap().status;
+        assert_eq!((status_of("/health"), status_of("/version")), (503, 200));
         let read = r#"{"key":"YQ==","serializable":true}"#;
         assert_eq!(
             HttpRequest::post(&one.endpoint(), "/v3/kv/range", read).send().unwrap().status,
@@ -91,11 +91,11 @@ fn readiness_waits_for_a_leader() {
         );
     }
     let _other = Node::start(other).unwrap_or_else(|error| panic!("{error:#}"));
-    let mut told = manager.receive();
-    while told.starts_with("EXTEND_TIMEOUT_USEC") {
-        told = manager.receive();
+    let mut message = manager.receive();
+    while message.starts_with("EXTEND_TIMEOUT_USEC") {
+        message = manager.receive();
     }
-    assert!(told.starts_with("READY=1"), "{told}");
+    assert!(message.starts_with("READY=1"), "{message}");
     assert!(one.log().contains(ready), "{}", one.log());
 }
 

@@ -45,24 +45,24 @@ async fn check(client: &Client) {
     let kvs: Vec<_> = range.kvs.iter().map(|kv| kv.parse().unwrap()).collect();
     for (prefix, depth) in [("", 3), ("/registry/", 1), ("/registry/pods/", 2), ("/registry/l", 0)]
     {
-        let mut wanted = BTreeMap::from([(Vec::new(), (0, 0))]);
+        let mut expected = BTreeMap::from([(Vec::new(), (0, 0))]);
         for kv in &kvs {
             let Some(name) = kv.key.strip_prefix(prefix.as_bytes()) else { continue };
             let ends = (1..name.len()).filter(|at| name[*at] == b'/').map(|at| at + 1);
             let ends = [0].into_iter().chain(ends).chain([name.len()]);
             for end in ends.take(depth as usize + 1) {
-                let (keys, bytes) = wanted.entry(name[..end].to_vec()).or_default();
+                let (keys, bytes) = expected.entry(name[..end].to_vec()).or_default();
                 *keys += 1;
                 *bytes += (kv.key.len() + kv.value.len()) as u64 + VERSION_BYTES;
             }
         }
         let response = sums(client, prefix, depth, 0).await;
         assert_eq!(response.omitted, 0);
-        let told = response.total.into_iter().chain(response.prefixes);
-        let told = told.filter(|usage| usage.keys > 0 || usage.depth == 0);
-        let told: BTreeMap<_, _> =
-            told.map(|usage| (usage.name, (usage.keys, usage.live_bytes))).collect();
-        assert_eq!(told, wanted, "{prefix}");
+        let reported = response.total.into_iter().chain(response.prefixes);
+        let reported = reported.filter(|usage| usage.keys > 0 || usage.depth == 0);
+        let reported: BTreeMap<_, _> =
+            reported.map(|usage| (usage.name, (usage.keys, usage.live_bytes))).collect();
+        assert_eq!(reported, expected, "{prefix}");
     }
 }
 
@@ -116,9 +116,9 @@ async fn expire_leased_keys(client: &mut Client) {
         client.kv.put(PutRequest { key, lease, ..PutRequest::default() }).await.unwrap();
     }
     check(client).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     while sums(client, "/registry/leases/short/", 0, 0).await.total.unwrap().keys > 0 {
-        assert!(begun.elapsed() < WAIT_TIMEOUT, "the lease does not end");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "the lease does not expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -170,10 +170,10 @@ async fn members_have_equal_prefix_sums_after_a_snapshot() {
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
     let mut random = StdRng::seed_from_u64(8);
     let leader = cluster.leader().await.unwrap();
-    let away = (leader + 1) % 3;
+    let absent = (leader + 1) % 3;
     let mut client = cluster.client(leader).await.unwrap();
     write_some(&mut client, &mut random).await;
-    cluster.kill(away).unwrap();
+    cluster.kill(absent).unwrap();
     // Write until the log has purged the entries that the member lacks. A snapshot is due after
     // twice the size of the data with its history, so that is kept small.
     let writer = tokio::spawn(async move {
@@ -188,11 +188,11 @@ async fn members_have_equal_prefix_sums_after_a_snapshot() {
             client.kv.compact(CompactionRequest { revision, physical: false }).await.unwrap();
         }
     });
-    cluster.wait_purged_without(away).await.unwrap();
+    cluster.wait_purged_without(absent).await.unwrap();
     writer.abort();
-    cluster.start_again(away).unwrap();
-    let installed = async || (cluster.snapshots_installed(away) > 0).then_some(());
-    cluster.wait("it installs a snapshot", installed).await.unwrap();
+    cluster.start_again(absent).unwrap();
+    let installed = async || (cluster.snapshots_installed(absent) > 0).then_some(());
+    cluster.wait("the member installs a snapshot", installed).await.unwrap();
     cluster.wait_converged().await.unwrap();
     for place in cluster.places() {
         check(&cluster.client(place).await.unwrap()).await;
@@ -351,6 +351,9 @@ async fn du_counts_the_keys_of_an_etcd() {
     assert!(note.contains("counting its keys instead") && note.lines().count() == 1);
     let top = kvctl(&node, &["top", "--once"]);
     assert_eq!((top.status.code(), top.stdout.len()), (Some(1), 0));
-    let why = String::from_utf8(top.stderr).unwrap();
-    assert!(why.contains("does not report write statistics") && why.lines().count() == 1, "{why}");
+    let stderr = String::from_utf8(top.stderr).unwrap();
+    assert!(
+        stderr.contains("does not report write statistics") && stderr.lines().count() == 1,
+        "{stderr}"
+    );
 }

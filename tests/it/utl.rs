@@ -100,9 +100,9 @@ fn a_snapshot_hashed_by_etcdutl_can_be_restored() {
     assert!(run(&etcdutl, &["hashkv", "saved.db"], dir.path()).status.success());
     let restore = ["snapshot", "restore", "saved.db"];
     for args in [&restore, &["snapshot", "status", "saved.db"]] {
-        let said = refusal(args, dir.path());
-        assert!(said.contains(": the checksum does not match. "), "{said}");
-        assert!(said.contains("'kvutl snapshot restore --skip-hash-check'"), "{said}");
+        let stderr = refusal(args, dir.path());
+        assert!(stderr.contains(": the checksum does not match. "), "{stderr}");
+        assert!(stderr.contains("'kvutl snapshot restore --skip-hash-check'"), "{stderr}");
     }
     let output = kvutl(&[&restore[..], &["--skip-hash-check"]].concat(), dir.path());
     assert!(output.status.success(), "{output:?}");
@@ -118,8 +118,11 @@ fn damage(original: &[u8], dir: &Path) {
         fs::write(dir.join("flipped.db"), flipped).unwrap();
         for file in ["cut.db", "flipped.db"] {
             for args in [&["snapshot", "status", file][..], &["hashkv", file]] {
-                let said = refusal(args, dir);
-                assert!(said.starts_with(&format!("kvutl: {file} is damaged at ")), "{at}: {said}");
+                let stderr = refusal(args, dir);
+                assert!(
+                    stderr.starts_with(&format!("kvutl: {file} is damaged at ")),
+                    "{at}: {stderr}"
+                );
             }
         }
     }
@@ -168,8 +171,8 @@ fn files_that_are_no_snapshots_are_refused() {
         ),
     ];
     for (args, expected) in cases {
-        let said = refusal(&args, path);
-        assert!(said.starts_with(expected), "{args:?}: {said}");
+        let stderr = refusal(&args, path);
+        assert!(stderr.starts_with(expected), "{args:?}: {stderr}");
     }
     let commands_for_kvd_data: [&[&str]; 6] = [
         &["check", "etcds"],
@@ -180,9 +183,9 @@ fn files_that_are_no_snapshots_are_refused() {
         &["wal", "verify", "etcds"],
     ];
     for args in commands_for_kvd_data {
-        let said = refusal(args, path);
-        assert!(said.contains(" etcds was written by etcd "), "{args:?}: {said}");
-        assert!(said.contains("`kvutl migrate --from etcds "), "{args:?}: {said}");
+        let stderr = refusal(args, path);
+        assert!(stderr.contains(" etcds was written by etcd "), "{args:?}: {stderr}");
+        assert!(stderr.contains("`kvutl migrate --from etcds "), "{args:?}: {stderr}");
     }
     let without_json: [&[&str]; 4] = [
         &["migrate", "--from", "text"],
@@ -191,8 +194,8 @@ fn files_that_are_no_snapshots_are_refused() {
         &["repair", "."],
     ];
     for args in without_json {
-        let said = refusal(&[args, &["-w", "json"]].concat(), path);
-        assert_eq!(said, "kvutl: json not supported as output format; pass --write-out=simple\n");
+        let stderr = refusal(&[args, &["-w", "json"]].concat(), path);
+        assert_eq!(stderr, "kvutl: json not supported as output format; pass --write-out=simple\n");
     }
     let mut names: Vec<_> = fs::read_dir(path).unwrap().map(|e| e.unwrap().file_name()).collect();
     names.sort();
@@ -213,8 +216,8 @@ fn wal_verify_does_not_change_the_log() {
     let mut node = Node::start_one(Target::Kvd).unwrap();
     let data = node.data_dir();
     let name = data.to_str().unwrap().to_owned();
-    let said = refusal(&["wal", "verify", &name], dir.path());
-    assert!(said.contains(" is in use by another process (pid "), "{said}");
+    let stderr = refusal(&["wal", "verify", &name], dir.path());
+    assert!(stderr.contains(" is in use by another process (pid "), "{stderr}");
     let kvctl = workspace_binary("kvctl").unwrap();
     for value in ["1", "2", "3"] {
         let endpoint = node.endpoint();
@@ -246,9 +249,9 @@ fn wal_verify_does_not_change_the_log() {
     let at = damaged.windows(6).position(|bytes| bytes == b"needle").unwrap();
     damaged[at] ^= 1;
     fs::write(path, damaged).unwrap();
-    let said = refusal(&["wal", "verify", &name], dir.path());
+    let stderr = refusal(&["wal", "verify", &name], dir.path());
     let file = path.file_name().unwrap().to_str().unwrap();
-    assert!(said.contains(file) && said.contains("damaged at offset "), "{said}");
+    assert!(stderr.contains(file) && stderr.contains("damaged at offset "), "{stderr}");
 }
 
 #[test]

@@ -13,10 +13,10 @@ use crate::utl::{go_tools, run, save_snapshot};
 /// adds and the repeated error after it.
 fn errors(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let is_said = |line: &&str| !line.starts_with(|first: char| first.is_ascii_digit());
+    let is_error = |line: &&str| !line.starts_with(|first: char| first.is_ascii_digit());
     let is_help = |line: &str| line.starts_with("Usage:") || line.starts_with("Run 'etcdutl ");
-    let said = stderr.lines().filter(is_said).take_while(|line| !is_help(line));
-    said.collect::<Vec<_>>().join("\n").trim_end().to_owned()
+    let lines = stderr.lines().filter(is_error).take_while(|line| !is_help(line));
+    lines.collect::<Vec<_>>().join("\n").trim_end().to_owned()
 }
 
 #[test]
@@ -121,11 +121,11 @@ fn restore_behaves_as_in_etcdutl() {
     let status = String::from_utf8(status.stdout).unwrap();
     let revision = status.split(", ").nth(1).unwrap();
     let output = run(&ours, &["snapshot", "restore", "saved.db"], dir.path());
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("\ndefault.etcd: ") && output.status.success(), "{said}");
-    assert!(said.contains(&format!(" at revision {revision}\n")), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("\ndefault.etcd: ") && output.status.success(), "{stderr}");
+    assert!(stderr.contains(&format!(" at revision {revision}\n")), "{stderr}");
     // Scripts search for this line.
-    assert!(said.contains("\tadded member\t{\"cluster-id\": \"cdf818194e3a8c32\", "), "{said}");
+    assert!(stderr.contains("\tadded member\t{\"cluster-id\": \"cdf818194e3a8c32\", "), "{stderr}");
 
     let mut damaged = fs::read(dir.path().join("saved.db")).unwrap();
     damaged[9000] ^= 1;

@@ -47,11 +47,11 @@ fn change(revision: i64, key: &[u8], value: &[u8]) -> Change {
 }
 
 /// Panics at the first difference, because complete lists would be too long to read.
-fn assert_same(seen: &[Change], expected: &[Change], who: &str) {
+fn assert_same(seen: &[Change], expected: &[Change], label: &str) {
     let at = seen.iter().zip(expected).position(|(seen, expected)| seen != expected);
     let at = at.unwrap_or(seen.len().min(expected.len()));
     let (got, wanted) = (seen.get(at), expected.get(at));
-    assert!(got.is_none() && wanted.is_none(), "{who}: change {at} is {got:?}, not {wanted:?}");
+    assert!(got.is_none() && wanted.is_none(), "{label}: change {at} is {got:?}, not {wanted:?}");
 }
 
 async fn put(client: &mut Client, key: &str, value: Vec<u8>) -> Result<Change, Status> {
@@ -61,13 +61,13 @@ async fn put(client: &mut Client, key: &str, value: Vec<u8>) -> Result<Change, S
     Ok(change(header.revision, key.as_bytes(), &value))
 }
 
-fn on(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
+fn watcher_of(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
     let (key, range_end) = (key.into(), range_end.into());
     WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }
 
-fn on_all(start_revision: i64) -> WatchCreateRequest {
-    on("\0", "\0", start_revision)
+fn watcher_of_all(start_revision: i64) -> WatchCreateRequest {
+    watcher_of("\0", "\0", start_revision)
 }
 
 /// A stream with its watchers, on a separate connection. It is read only when the test calls a
@@ -191,7 +191,7 @@ impl Load {
     }
 
     async fn progress(&self) {
-        timeout(WAIT_TIMEOUT, self.progress.notified()).await.expect("writers get on");
+        timeout(WAIT_TIMEOUT, self.progress.notified()).await.expect("the writers make progress");
     }
 
     /// Lets the writers continue for a while. Returns their puts per second, and the member's peak
@@ -239,10 +239,10 @@ async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
     let (_never, others) = watch::channel(false);
     let mut readers = Vec::new();
     for stream in 0..STREAMS {
-        let mut watchers = vec![on("w/", "w0", 0); WATCHERS_OF_A_STREAM];
+        let mut watchers = vec![watcher_of("w/", "w0", 0); WATCHERS_OF_A_STREAM];
         // The first stream stalls, and only it watches the large values.
         let stalled = if stream == 0 {
-            watchers.push(on_all(0));
+            watchers.push(watcher_of_all(0));
             stalled.clone()
         } else {
             others.clone()
@@ -263,17 +263,17 @@ async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
     written.push(put(&mut client, END_KEY, Vec::new()).await.unwrap());
 
     let revisions: Vec<i64> = written.iter().map(|change| change.0).collect();
-    assert!(revisions.iter().copied().eq(2..2 + written.len() as i64), "one revision a put");
+    assert!(revisions.iter().copied().eq(2..2 + written.len() as i64), "each put has one revision");
     let mut narrow = None;
     for (stream, reader) in readers.into_iter().enumerate() {
         let reader = reader.await.unwrap();
         for (watcher, seen) in reader.seen.iter().enumerate() {
-            let who = format!("watcher {watcher} of stream {stream}");
+            let label = format!("watcher {watcher} of stream {stream}");
             if watcher == WATCHERS_OF_A_STREAM {
-                assert_same(seen, &written, &who);
+                assert_same(seen, &written, &label);
                 continue;
             }
-            assert_same(seen, narrow.get_or_insert_with(|| seen.clone()), &who);
+            assert_same(seen, narrow.get_or_insert_with(|| seen.clone()), &label);
         }
     }
     let narrow = narrow.unwrap();
@@ -281,7 +281,7 @@ async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
     let bulk_puts = load.bulk_bytes.load(Ordering::Relaxed) / BULK_BYTES;
     assert_eq!(narrow.len(), written.len() - bulk_puts, "all but the bulk is in the range");
     assert!(while_stalled >= usual / 4.0, "{while_stalled:.0} puts/s, else {usual:.0}");
-    assert!(growth < GROWTH_BYTES_MAX, "grown by {} MB for what is unread", growth >> 20);
+    assert!(growth < GROWTH_BYTES_MAX, "grown by {} MB while a reader stalled", growth >> 20);
 }
 
 #[tokio::test]
@@ -289,7 +289,7 @@ async fn a_stalled_watcher_is_canceled_after_a_compaction() {
     const PUTS: usize = 120;
     const COMPACTED: usize = 100;
     let node = Node::start_one(Target::Kvd).unwrap();
-    let mut reader = Reader::open(&node.endpoint(), vec![on_all(0)]).await.unwrap();
+    let mut reader = Reader::open(&node.endpoint(), vec![watcher_of_all(0)]).await.unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let mut written = Vec::new();
     // Far more than queues and connections hold, so that the next change to be read is compacted.
@@ -312,15 +312,15 @@ async fn a_stalled_watcher_is_canceled_after_a_compaction() {
     };
     let (before, compacted) = (reader.seen[0].len(), written[COMPACTED].0);
     assert_eq!((canceled.compact_revision, canceled.events.len()), (compacted, 0));
-    assert_same(&reader.seen[0], &written[..before], "what came before the cancel");
+    assert_same(&reader.seen[0], &written[..before], "events before the cancellation");
     assert!(before > 0 && written[before].0 < compacted, "the next one was not compacted");
     // Continue like a client: on the same stream, from the oldest remaining revision.
-    reader.requests.send(create_request(on_all(compacted))).unwrap();
+    reader.requests.send(create_request(watcher_of_all(compacted))).unwrap();
     reader.seen.push(Vec::new());
     while reader.ended == 0 {
         assert!(reader.next().await.unwrap().is_none(), "nothing else is compacted");
     }
-    assert_same(&reader.seen[1], &written[COMPACTED..], "what came after it");
+    assert_same(&reader.seen[1], &written[COMPACTED..], "events after the cancellation");
 }
 
 /// Watches all keys across the crashes of the member, and continues after the last revision
@@ -330,7 +330,7 @@ async fn follow(endpoint: String, mut starts: watch::Receiver<usize>) -> Vec<Cha
     loop {
         starts.borrow_and_update();
         let next = seen.last().map_or(2, |change| change.0 + 1);
-        if let Ok(mut reader) = Reader::open(&endpoint, vec![on_all(next)]).await {
+        if let Ok(mut reader) = Reader::open(&endpoint, vec![watcher_of_all(next)]).await {
             let end = reader.read_to_end().await;
             seen.append(&mut reader.seen[0]);
             if end.is_ok() {
@@ -363,12 +363,12 @@ async fn watchers_resume_at_their_revision_after_a_crash() {
     }
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     answered.push(put(&mut client, END_KEY, Vec::new()).await.unwrap());
-    let mut history = Reader::open(&node.endpoint(), vec![on_all(2)]).await.unwrap();
+    let mut history = Reader::open(&node.endpoint(), vec![watcher_of_all(2)]).await.unwrap();
     history.read_to_end().await.unwrap();
     let history = &history.seen[0];
     assert!(history.iter().map(|change| change.0).eq(2..2 + history.len() as i64));
     let lost = answered.iter().find(|change| history.binary_search(change).is_err());
-    assert_eq!(lost, None, "what was answered is in the history");
+    assert_eq!(lost, None, "every acknowledged put is in the history");
     for (follower, seen) in all_of(followers).await.iter().enumerate() {
         assert_same(seen, history, &format!("follower {follower}"));
     }
@@ -377,7 +377,8 @@ async fn watchers_resume_at_their_revision_after_a_crash() {
 async fn all_of(tasks: Vec<JoinHandle<Vec<Change>>>) -> Vec<Vec<Change>> {
     let mut results = Vec::new();
     for task in tasks {
-        results.push(timeout(WAIT_TIMEOUT, task).await.expect("followers get on").unwrap());
+        results
+            .push(timeout(WAIT_TIMEOUT, task).await.expect("the watchers finish in time").unwrap());
     }
     results
 }

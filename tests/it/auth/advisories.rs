@@ -16,21 +16,21 @@ use super::{add_role, add_user, enable, get, options, populate, put, start};
 struct AuthServer {
     /// Keeps the server running as long as its clients are used.
     node: Node,
-    nobody: Client,
+    anonymous: Client,
     root: Client,
 }
 
 async fn start_with_auth() -> AuthServer {
     let node = start(options());
-    let mut nobody = Client::connect(&node.endpoint()).await.unwrap();
-    populate(&mut nobody).await;
-    let root = enable(&mut nobody).await;
-    AuthServer { node, nobody, root }
+    let mut anonymous = Client::connect(&node.endpoint()).await.unwrap();
+    populate(&mut anonymous).await;
+    let root = enable(&mut anonymous).await;
+    AuthServer { node, anonymous, root }
 }
 
 impl AuthServer {
     async fn user(&self, name: &str) -> Client {
-        self.nobody.log_in(name, name).await.unwrap()
+        self.anonymous.log_in(name, name).await.unwrap()
     }
 }
 
@@ -51,38 +51,40 @@ fn txn_of(request: Request) -> pb::TxnRequest {
 
 #[tokio::test]
 async fn cve_2023_32082_time_to_live_shows_keys_to_readers_only() {
-    let mut world = start_with_auth().await;
+    let mut server = start_with_auth().await;
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
-    world.root.lease.lease_grant(grant).await.unwrap();
-    put(&mut world.root, "z-secret", 7).await.unwrap();
-    let mut reader = world.user("reader").await;
-    let ask = |keys| pb::LeaseTimeToLiveRequest { id: 7, keys };
-    assert_denied(reader.lease.lease_time_to_live(ask(true)).await);
-    let told = reader.lease.lease_time_to_live(ask(false)).await.unwrap();
-    assert!(told.get_ref().keys.is_empty());
+    server.root.lease.lease_grant(grant).await.unwrap();
+    put(&mut server.root, "z-secret", 7).await.unwrap();
+    let mut reader = server.user("reader").await;
+    let request = |keys| pb::LeaseTimeToLiveRequest { id: 7, keys };
+    assert_denied(reader.lease.lease_time_to_live(request(true)).await);
+    let response = reader.lease.lease_time_to_live(request(false)).await.unwrap();
+    assert!(response.get_ref().keys.is_empty());
     assert_denied(reader.lease.lease_leases(pb::LeaseLeasesRequest {}).await);
 }
 
 #[tokio::test]
 async fn cve_2026_33413_administrative_requests_need_a_user() {
-    let AuthServer { mut nobody, mut root, node: _node } = start_with_auth().await;
+    let AuthServer { mut anonymous, mut root, node: _node } = start_with_auth().await;
     root.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
-    assert_no_user(nobody.cluster.member_list(pb::MemberListRequest::default()).await);
-    assert_no_user(nobody.maintenance.alarm(pb::AlarmRequest::default()).await);
-    assert_no_user(nobody.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 8 }).await);
-    assert_no_user(nobody.lease.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await);
-    assert_no_user(nobody.lease.lease_leases(pb::LeaseLeasesRequest {}).await);
-    let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
-    assert_no_user(nobody.lease.lease_time_to_live(ask).await);
-    assert_no_user(nobody.keep_alive(vec![7]).await.pop().unwrap());
-    assert_no_user(nobody.kv.compact(pb::CompactionRequest { revision: 2, physical: false }).await);
-    assert_no_user(nobody.maintenance.snapshot(pb::SnapshotRequest {}).await.map(|_| ()));
+    assert_no_user(anonymous.cluster.member_list(pb::MemberListRequest::default()).await);
+    assert_no_user(anonymous.maintenance.alarm(pb::AlarmRequest::default()).await);
+    assert_no_user(anonymous.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 8 }).await);
+    assert_no_user(anonymous.lease.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await);
+    assert_no_user(anonymous.lease.lease_leases(pb::LeaseLeasesRequest {}).await);
+    let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
+    assert_no_user(anonymous.lease.lease_time_to_live(request).await);
+    assert_no_user(anonymous.keep_alive(vec![7]).await.pop().unwrap());
+    assert_no_user(
+        anonymous.kv.compact(pb::CompactionRequest { revision: 2, physical: false }).await,
+    );
+    assert_no_user(anonymous.maintenance.snapshot(pb::SnapshotRequest {}).await.map(|_| ()));
 }
 
 #[tokio::test]
 async fn cve_2026_33343_nested_transactions_need_permissions() {
-    let mut world = start_with_auth().await;
-    let mut both = world.user("both").await;
+    let mut server = start_with_auth().await;
+    let mut both = server.user("both").await;
     let range = pb::RangeRequest { key: b"z".into(), ..Default::default() };
     let delete = pb::DeleteRangeRequest { key: b"z".into(), ..Default::default() };
     let put = pb::PutRequest { key: b"z".into(), ..Default::default() };
@@ -94,15 +96,15 @@ async fn cve_2026_33343_nested_transactions_need_permissions() {
         let nested = txn_of(Request::RequestTxn(txn_of(request)));
         assert_denied(both.kv.txn(nested).await);
     }
-    assert_eq!(get(&mut world.root, "z").await.unwrap(), 1);
+    assert_eq!(get(&mut server.root, "z").await.unwrap(), 1);
 }
 
 #[tokio::test]
 async fn cve_2026_44283_prev_kv_and_lease_of_a_put_need_permissions() {
-    let mut world = start_with_auth().await;
-    world.root.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
-    put(&mut world.root, "z", 7).await.unwrap();
-    let mut writer = world.user("writer").await;
+    let mut server = start_with_auth().await;
+    server.root.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
+    put(&mut server.root, "z", 7).await.unwrap();
+    let mut writer = server.user("writer").await;
     let put = pb::PutRequest { key: b"k1".into(), ..Default::default() };
     let prev_kv = pb::PutRequest { prev_kv: true, ..put.clone() };
     assert_denied(writer.kv.txn(txn_of(Request::RequestPut(prev_kv))).await);
@@ -113,8 +115,8 @@ async fn cve_2026_44283_prev_kv_and_lease_of_a_put_need_permissions() {
 
 #[tokio::test]
 async fn ghsa_xg4h_6gfc_h4m8_open_ranges_need_a_permission() {
-    let world = start_with_auth().await;
-    let reader = world.user("reader").await;
+    let server = start_with_auth().await;
+    let reader = server.user("reader").await;
     let (key, range_end) = (b"p".to_vec(), b"\0".to_vec());
     let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
     let mut stream = harness::script::WatchStream::open(&reader);
@@ -183,8 +185,8 @@ async fn failed_logins_do_not_delay_other_clients() {
             }
         });
     }
-    let (begun, mut slowest, mut puts) = (Instant::now(), Duration::ZERO, 0);
-    while begun.elapsed() < Duration::from_secs(3) {
+    let (started, mut slowest, mut puts) = (Instant::now(), Duration::ZERO, 0);
+    while started.elapsed() < Duration::from_secs(3) {
         let sent = Instant::now();
         put(&mut root, "k", 0).await.unwrap();
         slowest = slowest.max(sent.elapsed());

@@ -55,9 +55,9 @@ async fn changed_permissions_apply_at_every_member() {
     let root = enable(&mut clients[0]).await;
     drop(root);
     for round in 0..10 {
-        let (changed, asked) = (round % 3, (round + 1) % 3);
+        let (changed, checked) = (round % 3, (round + 1) % 3);
         let mut root = clients[changed].log_in("root", "root").await.unwrap();
-        let mut none = clients[asked].log_in("none", "none").await.unwrap();
+        let mut none = clients[checked].log_in("none", "none").await.unwrap();
         grant_role(&mut root, "none", "r").await;
         assert_eq!(get(&mut none, "k1").await.unwrap(), 1);
         let revoke = pb::AuthUserRevokeRoleRequest { name: "none".into(), role: "r".into() };
@@ -82,13 +82,13 @@ fn short_log() -> ClusterOptions {
 
 /// Writes until the logs of the other members have purged the entries that the absent one
 /// lacks.
-async fn write_until_purged(cluster: &Cluster, root: &mut Client, away: usize) {
+async fn write_until_purged(cluster: &Cluster, root: &mut Client, absent: usize) {
     let (name, password) = ("root".to_owned(), "root".to_owned());
     let login = root.auth.authenticate(pb::AuthenticateRequest { name, password }).await.unwrap();
     // A simple token ends with the index of its log entry.
     let last: u64 = login.get_ref().token.split_once('.').unwrap().1.parse().unwrap();
     let value = vec![b'v'; 64 << 10];
-    let begun = Instant::now();
+    let started = Instant::now();
     for round in 1.. {
         let mut revision = 0;
         for n in 0..100 {
@@ -97,15 +97,16 @@ async fn write_until_purged(cluster: &Cluster, root: &mut Client, away: usize) {
             revision = root.kv.put(put).await.unwrap().get_ref().header.unwrap().revision;
         }
         root.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
-        let purged = || (0..3).filter(|place| *place != away).all(|it| cluster.purged(it) >= last);
-        let is_outrun = match Target::from_env().unwrap() {
+        let purged =
+            || (0..3).filter(|place| *place != absent).all(|it| cluster.purged(it) >= last);
+        let is_purged = match Target::from_env().unwrap() {
             Target::Etcd => round == 4,
             Target::Kvd => purged(),
         };
-        if is_outrun {
+        if is_purged {
             return;
         }
-        assert!(begun.elapsed() < WAIT_TIMEOUT, "the logs keep what is before {last}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "the logs keep what is before {last}");
     }
 }
 
@@ -113,21 +114,21 @@ async fn write_until_purged(cluster: &Cluster, root: &mut Client, away: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_roles_are_in_snapshots() {
     let mut cluster = cluster(short_log());
-    let away = (cluster.leader().await.unwrap() + 1) % 3;
-    let at = cluster.node((away + 1) % 3).endpoint();
-    let mut client = Client::connect(&at).await.unwrap();
-    cluster.kill(away).unwrap();
+    let absent = (cluster.leader().await.unwrap() + 1) % 3;
+    let endpoint = cluster.node((absent + 1) % 3).endpoint();
+    let mut client = Client::connect(&endpoint).await.unwrap();
+    cluster.kill(absent).unwrap();
     populate(&mut client).await;
     let mut root = enable(&mut client).await;
-    write_until_purged(&cluster, &mut root, away).await;
-    cluster.start_again(away).unwrap();
-    let late = Client::connect(&cluster.node(away).endpoint()).await.unwrap();
-    let begun = Instant::now();
+    write_until_purged(&cluster, &mut root, absent).await;
+    cluster.start_again(absent).unwrap();
+    let late = Client::connect(&cluster.node(absent).endpoint()).await.unwrap();
+    let started = Instant::now();
     let mut reader = loop {
         match late.log_in("reader", "reader").await {
             Ok(reader) => break reader,
             Err(status) => {
-                assert!(begun.elapsed() < WAIT_TIMEOUT, "{status}");
+                assert!(started.elapsed() < WAIT_TIMEOUT, "{status}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -149,27 +150,27 @@ async fn a_snapshot_invalidates_earlier_tokens() {
     let mut clients = clients(&cluster).await;
     populate(&mut clients[0]).await;
     // Get the leader before auth is enabled, because Status needs a token afterwards.
-    let away = (cluster.leader().await.unwrap() + 1) % 3;
+    let absent = (cluster.leader().await.unwrap() + 1) % 3;
     enable(&mut clients[0]).await;
-    let mut both = clients[away].log_in("both", "both").await.unwrap();
+    let mut both = clients[absent].log_in("both", "both").await.unwrap();
     assert_eq!(get(&mut both, "k1").await.unwrap(), 1);
-    cluster.pause(away).unwrap();
-    let mut root = clients[(away + 1) % 3].log_in("root", "root").await.unwrap();
+    cluster.pause(absent).unwrap();
+    let mut root = clients[(absent + 1) % 3].log_in("root", "root").await.unwrap();
     // The first entries still fit into the sockets of the paused member.
-    write_until_purged(&cluster, &mut root, away).await;
+    write_until_purged(&cluster, &mut root, absent).await;
     let (name, password) = ("both".to_owned(), "new".to_owned());
     let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     root.auth.user_change_password(change).await.unwrap();
-    write_until_purged(&cluster, &mut root, away).await;
-    cluster.resume(away).unwrap();
-    let installed = async || (cluster.snapshots_installed(away) > 0).then_some(());
+    write_until_purged(&cluster, &mut root, absent).await;
+    cluster.resume(absent).unwrap();
+    let installed = async || (cluster.snapshots_installed(absent) > 0).then_some(());
     cluster.wait("it installs a snapshot", installed).await.unwrap();
     // The log line is written a moment before the snapshot takes effect.
-    let forgotten = async || {
+    let is_invalid = async || {
         let refused = get(&mut both.clone(), "k1").await.err()?;
         (refused.message() == "etcdserver: invalid auth token").then_some(())
     };
-    cluster.wait("it forgets the token", forgotten).await.unwrap();
+    cluster.wait("it forgets the token", is_invalid).await.unwrap();
 }
 
 /// As in etcd, a member loses its simple tokens at a restart. The other members keep them.
@@ -183,8 +184,8 @@ async fn a_member_that_restarts_forgets_simple_tokens() {
     let token = clients[1].auth.authenticate(request).await.unwrap().into_inner().token;
     cluster.stop(1).unwrap();
     cluster.start_again(1).unwrap();
-    let again = Client::connect(&cluster.node(1).endpoint()).await.unwrap();
-    let status = put(&mut again.with_token(&token).unwrap(), "k1", 0).await.unwrap_err();
+    let restarted = Client::connect(&cluster.node(1).endpoint()).await.unwrap();
+    let status = put(&mut restarted.with_token(&token).unwrap(), "k1", 0).await.unwrap_err();
     assert_eq!(status.message(), "etcdserver: invalid auth token");
     put(&mut clients[2].with_token(&token).unwrap(), "k1", 0).await.unwrap();
 }

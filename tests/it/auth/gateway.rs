@@ -67,8 +67,8 @@ pub(super) fn path(method: &str) -> Option<&'static str> {
     PATHS.iter().find(|(known, _)| *known == method).map(|(_, path)| *path)
 }
 
-/// Sends a request, like [`super::raw::ask`].
-pub(super) fn ask(endpoint: &str, token: Option<&str>, method: &str, body: &[u8]) -> Verdict {
+/// Sends a request, like [`super::raw::send`].
+pub(super) fn send(endpoint: &str, token: Option<&str>, method: &str, body: &[u8]) -> Verdict {
     let path = format!("/v3/{}", path(method).unwrap());
     let (service, name) = method[1..].split_once('/').unwrap();
     let service = MESSAGES.get_service_by_name(service).unwrap();

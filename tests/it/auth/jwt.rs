@@ -53,7 +53,7 @@ fn keys(dir: &Path, kind: &[&str]) -> String {
     format!("priv-key={private},pub-key={public}")
 }
 
-fn with(options: NodeOptions, method: &str, rest: &str) -> NodeOptions {
+fn with_jwt(options: NodeOptions, method: &str, rest: &str) -> NodeOptions {
     options.arg(format!("--auth-token=jwt,sign-method={method},{rest}"))
 }
 
@@ -82,7 +82,7 @@ async fn tokens_of_every_method_are_exchanged_with_etcd() {
         let dir = tempfile::tempdir().unwrap();
         let keys = keys(dir.path(), kind);
         let servers = [Target::Kvd, Target::Etcd].map(NodeOptions::new);
-        let [kvd, etcd] = servers.map(|options| with(options, method, &keys));
+        let [kvd, etcd] = servers.map(|options| with_jwt(options, method, &keys));
         let ((_kvd, mut ours), (_etcd, mut theirs)) = tokio::join!(populated(kvd), populated(etcd));
         check_token(&mut ours, &theirs, method).await;
         check_token(&mut theirs, &ours, method).await;
@@ -93,7 +93,7 @@ async fn tokens_of_every_method_are_exchanged_with_etcd() {
 async fn check_token(from: &mut Client, to: &Client, method: &str) {
     let token = token_of(from, "both").await;
     let mut both = to.with_token(&token).unwrap();
-    put(&mut both, "k1", 0).await.unwrap_or_else(|why| panic!("{method}: {why}"));
+    put(&mut both, "k1", 0).await.unwrap_or_else(|error| panic!("{method}: {error}"));
     let denied = put(&mut both, "z", 0).await.unwrap_err();
     assert_eq!(denied.message(), "etcdserver: permission denied", "{method}");
 }
@@ -104,7 +104,7 @@ async fn check_token(from: &mut Client, to: &Client, method: &str) {
 async fn a_signed_token_is_invalid_after_auth_changes() {
     let dir = tempfile::tempdir().unwrap();
     let keys = keys(dir.path(), RSA);
-    let (mut node, mut client) = populated(with(options(), "RS256", &keys)).await;
+    let (mut node, mut client) = populated(with_jwt(options(), "RS256", &keys)).await;
     let token = token_of(&mut client, "both").await;
     let mut both = client.with_token(&token).unwrap();
     put(&mut both, "k1", 0).await.unwrap();
@@ -123,9 +123,9 @@ async fn a_signed_token_is_invalid_after_auth_changes() {
     assert_eq!(put(&mut root, "k1", 0).await.unwrap_err().message(), old);
     let mut both = client.log_in("both", "both").await.unwrap();
     assert_eq!(get(&mut both, "k1").await.unwrap(), 1);
-    for wrong in ["", "a.b.c", "abcdefghijklmnop.7", &token[..token.len() - 8]] {
-        let status = get(&mut client.with_token(wrong).unwrap(), "k1").await.unwrap_err();
-        assert_eq!(status.message(), "etcdserver: invalid auth token", "{wrong}");
+    for invalid in ["", "a.b.c", "abcdefghijklmnop.7", &token[..token.len() - 8]] {
+        let status = get(&mut client.with_token(invalid).unwrap(), "k1").await.unwrap_err();
+        assert_eq!(status.message(), "etcdserver: invalid auth token", "{invalid}");
     }
 }
 
@@ -134,19 +134,19 @@ async fn a_token_expires_and_a_public_key_only_checks() {
     let dir = tempfile::tempdir().unwrap();
     let keys = keys(dir.path(), RSA);
     let (mut node, mut client) =
-        populated(with(options(), "RS256", &format!("{keys},ttl=1s"))).await;
+        populated(with_jwt(options(), "RS256", &format!("{keys},ttl=1s"))).await;
     let token = token_of(&mut client, "both").await;
     let mut both = client.with_token(&token).unwrap();
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while get(&mut both, "k1").await.is_ok() {
-        assert!(begun.elapsed() < harness::WAIT_TIMEOUT);
+        assert!(started.elapsed() < harness::WAIT_TIMEOUT);
     }
     let status = get(&mut both, "k1").await.unwrap_err();
     assert_eq!(status.message(), "etcdserver: invalid auth token");
 
     node.stop().unwrap();
     let public = format!("pub-key={}", dir.path().join("key.pub").display());
-    let check_only = with(options(), "RS256", &public);
+    let check_only = with_jwt(options(), "RS256", &public);
     node.options_mut().args.retain(|arg| !arg.starts_with("--auth-token="));
     node.options_mut().args.extend(check_only.args);
     node.start_again().unwrap();

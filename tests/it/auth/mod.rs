@@ -1,4 +1,4 @@
-//! Auth: permissions of all methods (`matrix`), vulnerabilities of etcd (`advisories`), expiry of
+//! Auth: permissions of all methods (`permission_matrix`), vulnerabilities of etcd (`advisories`), expiry of
 //! simple tokens (`tokens`), signed tokens (`jwt`), several members (`cluster`), a forgotten root
 //! password (`reset`), and random commands (`random`). With `TARGET=etcd` the tests run against
 //! etcd.

@@ -7,14 +7,23 @@ use harness::{Client, Node, NodeOptions, Target, etcd_is_required};
 use proto::etcdserverpb as pb;
 
 use super::gateway;
-use super::raw::{Verdict, ask};
+use super::raw::{Verdict, send};
 use super::requests::{self, BARE_LEASE, FOREIGN_LEASE, LEASE};
 use super::{enable, populate, put, start};
 
-/// Users that send the requests. `nobody` has no token, `stranger` has one that was never issued,
-/// and `gone` was deleted after its login.
-const CALLERS: [&str; 9] =
-    ["nobody", "stranger", "gone", "none", "reader", "writer", "both", "other-root", "root"];
+/// Users that send the requests. `anonymous` has no token, `invalid-token` has one that was never issued,
+/// and `deleted` was deleted after its login.
+const CALLERS: [&str; 9] = [
+    "anonymous",
+    "invalid-token",
+    "deleted",
+    "none",
+    "reader",
+    "writer",
+    "both",
+    "other-root",
+    "root",
+];
 
 /// The first method does not exist in the etcd that kvd is compared with. It needs the same
 /// permissions as the second one.
@@ -42,7 +51,7 @@ enum Protocol {
 struct AuthServer {
     node: Node,
     root: Client,
-    stranger: Client,
+    anonymous: Client,
     tokens: BTreeMap<&'static str, String>,
 }
 
@@ -57,15 +66,15 @@ impl AuthServer {
         let node = start(NodeOptions::new(target));
         let mut client = Client::connect(&node.endpoint()).await.unwrap();
         populate(&mut client).await;
-        super::add_user(&mut client, "gone", &["r", "w"]).await;
+        super::add_user(&mut client, "deleted", &["r", "w"]).await;
         let mut root = enable(&mut client).await;
-        let mut tokens = BTreeMap::from([("stranger", "abcdefghijklmnop.1".to_owned())]);
-        for name in CALLERS.iter().filter(|name| !["nobody", "stranger"].contains(name)) {
+        let mut tokens = BTreeMap::from([("invalid-token", "abcdefghijklmnop.1".to_owned())]);
+        for name in CALLERS.iter().filter(|name| !["anonymous", "invalid-token"].contains(name)) {
             tokens.insert(name, token(&client, name).await);
         }
-        let gone = pb::AuthUserDeleteRequest { name: "gone".into() };
-        root.auth.user_delete(gone).await.unwrap();
-        Self { node, root, stranger: client, tokens }
+        let delete = pb::AuthUserDeleteRequest { name: "deleted".into() };
+        root.auth.user_delete(delete).await.unwrap();
+        Self { node, root, anonymous: client, tokens }
     }
 
     /// Restores the leases and keys that earlier requests may have deleted.
@@ -88,15 +97,15 @@ impl AuthServer {
     }
 
     /// Returns the verdict of the server for each method and request, in order.
-    async fn ask_all(&mut self, caller: &str) -> Vec<(String, Verdict)> {
-        self.ask_by(Protocol::Grpc, caller).await
+    async fn send_all(&mut self, caller: &str) -> Vec<(String, Verdict)> {
+        self.send_all_by(Protocol::Grpc, caller).await
     }
 
-    async fn ask_by(&mut self, way: Protocol, caller: &str) -> Vec<(String, Verdict)> {
+    async fn send_all_by(&mut self, protocol: Protocol, caller: &str) -> Vec<(String, Verdict)> {
         let mut verdicts = Vec::new();
         self.restore().await;
         for path in proto::METHODS.iter().map(|method| method.path) {
-            if way != Protocol::Grpc && gateway::path(path).is_none() {
+            if protocol != Protocol::Grpc && gateway::path(path).is_none() {
                 continue;
             }
             for (name, body) in requests::of(path) {
@@ -104,9 +113,9 @@ impl AuthServer {
                     continue;
                 }
                 let token = self.tokens.get(caller).map(String::as_str);
-                let verdict = match way {
-                    Protocol::Gateway => gateway::ask(&self.node.endpoint(), token, path, &body),
-                    _ => ask(&self.stranger, token, path, &body).await,
+                let verdict = match protocol {
+                    Protocol::Gateway => gateway::send(&self.node.endpoint(), token, path, &body),
+                    _ => send(&self.anonymous, token, path, &body).await,
                 };
                 if verdict == Verdict::Permitted
                     && (name.contains("delete") || path.ends_with("Revoke"))
@@ -136,26 +145,30 @@ async fn every_rpc_and_field_is_guarded_as_in_etcd() {
     }
     let (mut ours, mut theirs) =
         tokio::join!(AuthServer::start(Target::Kvd), AuthServer::start(Target::Etcd));
-    let (mut differences, mut compared, mut turned_away) = (Vec::new(), 0, 0);
+    let (mut differences, mut compared, mut refused) = (Vec::new(), 0, 0);
     for caller in CALLERS {
-        let (kvd, etcd) = tokio::join!(ours.ask_all(caller), theirs.ask_all(caller));
+        let (kvd, etcd) = tokio::join!(ours.send_all(caller), theirs.send_all(caller));
         assert_eq!(kvd.len(), etcd.len());
         for ((what, ours), (_, theirs)) in kvd.iter().zip(&etcd) {
             differences.extend(compare(what, ours, theirs));
             compared += 1;
-            turned_away += usize::from(matches!(ours, Verdict::Refused(_)));
+            refused += usize::from(matches!(ours, Verdict::Refused(_)));
         }
-        let of = |path: &str| {
+        let verdicts_of = |path: &str| {
             let path = format!(": {path} ");
-            let asked = kvd.iter().filter(move |(what, _)| what.contains(&path));
-            asked.map(|(_, verdict)| verdict.clone()).collect::<Vec<_>>()
+            let matching = kvd.iter().filter(move |(what, _)| what.contains(&path));
+            matching.map(|(_, verdict)| verdict.clone()).collect::<Vec<_>>()
         };
-        assert_eq!(of(RANGE_STREAM_AND_RANGE.0), of(RANGE_STREAM_AND_RANGE.1), "{caller}");
+        assert_eq!(
+            verdicts_of(RANGE_STREAM_AND_RANGE.0),
+            verdicts_of(RANGE_STREAM_AND_RANGE.1),
+            "{caller}"
+        );
         for (what, verdict) in
             kvd.iter().filter(|(what, _)| ROOT_SERVICES.iter().any(|it| what.contains(it)))
         {
             let is_refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(_));
-            assert_eq!(is_refused(verdict), is_refused(&of(ROOT_METHOD)[0]), "{what}");
+            assert_eq!(is_refused(verdict), is_refused(&verdicts_of(ROOT_METHOD)[0]), "{what}");
         }
         for (what, verdict) in kvd.iter().filter(|(what, _)| what.contains(KVD_METHOD)) {
             let range = what.replace(KVD_METHOD, RANGE_STREAM_AND_RANGE.1);
@@ -163,18 +176,19 @@ async fn every_rpc_and_field_is_guarded_as_in_etcd() {
             assert_eq!(Some(verdict), ranged.map(|(_, verdict)| verdict), "{what}");
         }
     }
-    eprintln!("{compared} answers compared, {turned_away} of them refusals");
+    eprintln!("{compared} answers compared, {refused} of them refusals");
     assert!(differences.is_empty(), "{}\n{}", differences.len(), differences.join("\n"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gateway_has_the_permissions_of_grpc() {
     let target = Target::from_env().unwrap();
-    let (mut calls, mut pages) = tokio::join!(AuthServer::start(target), AuthServer::start(target));
+    let (mut grpc_server, mut gateway_server) =
+        tokio::join!(AuthServer::start(target), AuthServer::start(target));
     let (mut differences, mut compared) = (Vec::new(), 0);
-    for caller in ["nobody", "gone", "reader", "writer", "root"] {
-        let grpc = calls.ask_by(Protocol::GrpcIfBoth, caller).await;
-        let json = pages.ask_by(Protocol::Gateway, caller).await;
+    for caller in ["anonymous", "deleted", "reader", "writer", "root"] {
+        let grpc = grpc_server.send_all_by(Protocol::GrpcIfBoth, caller).await;
+        let json = gateway_server.send_all_by(Protocol::Gateway, caller).await;
         assert_eq!(grpc.len(), json.len());
         for ((what, grpc), (_, json)) in grpc.iter().zip(&json) {
             compared += 1;
@@ -190,18 +204,18 @@ async fn the_gateway_has_the_permissions_of_grpc() {
 /// Without a token, a client can authenticate, but cannot read or write anything.
 #[tokio::test]
 async fn requests_without_a_token_are_refused() {
-    let mut world = AuthServer::start(Target::from_env().unwrap()).await;
+    let mut server = AuthServer::start(Target::from_env().unwrap()).await;
     // In etcd 3.7 and later, AuthStatus needs no permission.
     let open = ["/etcdserverpb.Auth/Authenticate ", "/etcdserverpb.Auth/AuthStatus "];
     // These show no keys, but only the revision, or that the server is running.
     let harmless = ["/etcdserverpb.KV/Txn empty", "/grpc.health.v1.Health/", WAITING_METHOD];
-    for (what, verdict) in world.ask_all("nobody").await {
-        let is_free = open.iter().chain(&harmless).any(|free| what.contains(free));
+    for (what, verdict) in server.send_all("anonymous").await {
+        let is_public = open.iter().chain(&harmless).any(|public| what.contains(public));
         let is_refused = matches!(verdict, Verdict::Refused(_));
-        assert!(is_free || is_refused, "{what}: {verdict:?}");
+        assert!(is_public || is_refused, "{what}: {verdict:?}");
     }
     // A refused request must leave nothing behind, such as the lease of a lock.
-    let leases = world.root.lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
+    let leases = server.root.lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
     let mut ids: Vec<i64> = leases.get_ref().leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     assert_eq!(ids, [LEASE, FOREIGN_LEASE, BARE_LEASE]);

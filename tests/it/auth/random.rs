@@ -28,24 +28,25 @@ const KEYS: [&str; 8] = ["a", "ab", "b", "c", "d", "e", "f", "g"];
 struct ScriptGenerator(StdRng);
 
 impl ScriptGenerator {
-    fn one<'w>(&mut self, words: &[&'w str]) -> &'w str {
+    fn choose<'w>(&mut self, words: &[&'w str]) -> &'w str {
         words.choose(&mut self.0).unwrap()
     }
 
     /// Returns a key or a range. The end of a range is never before its start, because etcd permits
     /// such a range or not depending on the other permissions.
     fn keys(&mut self) -> String {
-        let (key, end) = (self.one(&KEYS), self.one(&["", "", "c", "d", "e", "f", "h", "\\0"]));
+        let (key, end) =
+            (self.choose(&KEYS), self.choose(&["", "", "c", "d", "e", "f", "h", "\\0"]));
         let end = if end > key || end == "\\0" { end } else { "" };
         format!("{key} {end}").trim_end().to_owned()
     }
 
-    /// Returns a command of an administrator. Sometimes the client is a user that is none.
-    fn administration(&mut self) -> String {
-        let who = if self.0.random_ratio(1, 12) { self.one(&["c1", "c2"]) } else { "c0" };
-        let (user, role) = (self.one(&USERS), self.one(&ROLES));
+    /// Returns a command of an administrator. Sometimes a client without the role root sends it.
+    fn admin_command(&mut self) -> String {
+        let client = if self.0.random_ratio(1, 12) { self.choose(&["c1", "c2"]) } else { "c0" };
+        let (user, role) = (self.choose(&USERS), self.choose(&ROLES));
         let (key, end) = GRANTS.choose(&mut self.0).unwrap();
-        let kind = self.one(&["read", "write", "readwrite"]);
+        let kind = self.choose(&["read", "write", "readwrite"]);
         let command = match self.0.random_range(0..20) {
             0 => format!("user add {user} {user}"),
             1 => format!("user delete {user}"),
@@ -61,12 +62,12 @@ impl ScriptGenerator {
             18 => "user list".to_owned(),
             _ => "auth status".to_owned(),
         };
-        format!("{who}: {}", command.trim_end())
+        format!("{client}: {}", command.trim_end())
     }
 
     fn op(&mut self) -> String {
-        let (key, keys) = (self.one(&KEYS), self.keys());
-        let prev_kv = self.one(&["", " prev_kv"]);
+        let (key, keys) = (self.choose(&KEYS), self.keys());
+        let prev_kv = self.choose(&["", " prev_kv"]);
         match self.0.random_range(0..3) {
             0 => format!("put {key} v{prev_kv}"),
             1 => format!("range {keys}"),
@@ -74,8 +75,8 @@ impl ScriptGenerator {
         }
     }
 
-    fn use_of_keys(&mut self) -> String {
-        let who = self.one(&["c1", "c2", "c3", "c4"]);
+    fn key_command(&mut self) -> String {
+        let client = self.choose(&["c1", "c2", "c3", "c4"]);
         let command = match self.0.random_range(0..8) {
             0..5 => self.op(),
             5 => {
@@ -86,7 +87,7 @@ impl ScriptGenerator {
             6 => format!("txn (then txn (then {}))", self.op()),
             _ => "lease list".to_owned(),
         };
-        format!("{who}: {command}")
+        format!("{client}: {command}")
     }
 
     /// Authenticates a client as a user that often was deleted or has another password.
@@ -116,9 +117,9 @@ impl ScriptGenerator {
         script.push_str("---\n");
         for number in 0..COMMANDS {
             let line = match self.0.random_range(0..10) {
-                0..4 => self.administration(),
+                0..4 => self.admin_command(),
                 4 => self.login(),
-                _ => self.use_of_keys(),
+                _ => self.key_command(),
             };
             writeln!(script, "\n# {number}\n{line}").unwrap();
             // Authenticate again after a change of root's password, or no client could make further
@@ -139,8 +140,9 @@ fn random_users_get_the_answers_of_etcd() {
     }
     let seed = rand::random();
     let script = ScriptGenerator(StdRng::seed_from_u64(seed)).script();
-    let play = |target| script::run_script(&script, target).unwrap_or_else(|why| panic!("{why:#}"));
-    let (ours, theirs) = (play(Target::Kvd), play(Target::Etcd));
+    let run =
+        |target| script::run_script(&script, target).unwrap_or_else(|error| panic!("{error:#}"));
+    let (ours, theirs) = (run(Target::Kvd), run(Target::Etcd));
     let steps = |script: &str| script::parse_steps(script).unwrap().1;
     for (ours, theirs) in steps(&ours).into_iter().zip(steps(&theirs)) {
         let same = ours.answers == theirs.answers;
@@ -149,6 +151,6 @@ fn random_users_get_the_answers_of_etcd() {
     let refused = theirs.lines().filter(|line| line.contains("permission denied")).count();
     let done = theirs.lines().filter(|line| line.contains("{C M T")).count();
     eprintln!("{COMMANDS} commands: {done} carried out, {refused} not allowed");
-    // How many depends on the seed: some scripts take most rights away early.
+    // The counts depend on the seed: some scripts revoke most permissions early.
     assert!(refused > COMMANDS / 50 && done > COMMANDS / 50, "{refused} refused, {done} done");
 }

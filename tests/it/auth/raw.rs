@@ -11,7 +11,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct BytesCodec;
@@ -78,7 +78,7 @@ fn verdict(code: Code, message: &str) -> Verdict {
 }
 
 /// Sends one message to the method at `path`, and evaluates the first response.
-pub(super) async fn ask(client: &Client, token: Option<&str>, path: &str, body: &[u8]) -> Verdict {
+pub(super) async fn send(client: &Client, token: Option<&str>, path: &str, body: &[u8]) -> Verdict {
     let mut grpc = Grpc::new(client.channel.clone());
     grpc.ready().await.unwrap();
     let mut request = Request::new(tokio_stream::iter([body.to_vec()]));
@@ -91,7 +91,7 @@ pub(super) async fn ask(client: &Client, token: Option<&str>, path: &str, body: 
         let mut answers = grpc.streaming(request, path, BytesCodec).await?.into_inner();
         answers.message().await
     };
-    let Ok(answer) = tokio::time::timeout(ANSWER_WITHIN, call).await else {
+    let Ok(answer) = tokio::time::timeout(RESPONSE_TIMEOUT, call).await else {
         // The call waits, perhaps for a lock, so it was permitted.
         return Verdict::Permitted;
     };

@@ -113,11 +113,11 @@ fn gets() -> impl Iterator<Item = (String, pb::RangeRequest)> {
 
 /// The names are those of the range requests for the same keys.
 fn prefixes() -> Vec<Variant> {
-    let ask = |(prefix, range): (&str, &str)| {
+    let variant = |(prefix, range): (&str, &str)| {
         let request = PrefixesRequest { prefix: prefix.into(), depth: 1, ..Default::default() };
         (format!("range {range} whole"), request.encode_to_vec())
     };
-    [("k", r#""k" "l""#), ("", r#""\0" "\0""#)].map(ask).into()
+    [("k", r#""k" "l""#), ("", r#""\0" "\0""#)].map(variant).into()
 }
 
 fn keys(method: &str) -> Vec<Variant> {
@@ -127,11 +127,11 @@ fn keys(method: &str) -> Vec<Variant> {
             gets().map(|(name, get)| encoded((name, get.encode_to_vec()))).collect()
         }
         "Put" => puts().into_iter().map(|(name, put)| (name, put.encode_to_vec())).collect(),
-        "DeleteRange" => deletes().map(|(name, of)| (name, of.encode_to_vec())).collect(),
+        "DeleteRange" => deletes().map(|(name, delete)| (name, delete.encode_to_vec())).collect(),
         "Txn" => txns(),
         // Revision -1 always counts as compacted.
         "Compact" => one("", &pb::CompactionRequest { revision: -1, physical: false }),
-        other => panic!("the matrix does not know {other}"),
+        other => panic!("the matrix has no requests for {other}"),
     }
 }
 
@@ -184,11 +184,11 @@ fn leases(method: &str) -> Vec<Variant> {
                 })
             })
             .collect(),
-        other => panic!("the matrix does not know {other}"),
+        other => panic!("the matrix has no requests for {other}"),
     }
 }
 
-/// The member does not exist, so that a permitted call does no harm.
+/// The member does not exist, and the added one is a learner, so that a permitted call does no harm.
 fn members(method: &str) -> Vec<Variant> {
     let (id, peer_ur_ls) = (NO_MEMBER, vec!["http://127.0.0.1:1".to_owned()]);
     match method {
@@ -202,7 +202,7 @@ fn members(method: &str) -> Vec<Variant> {
                 one(&linearizable.to_string(), &pb::MemberListRequest { linearizable })
             })
             .collect(),
-        other => panic!("the matrix does not know {other}"),
+        other => panic!("the matrix has no requests for {other}"),
     }
 }
 
@@ -218,7 +218,7 @@ fn maintenance(method: &str) -> Vec<Variant> {
         "HashKV" => one("", &pb::HashKvRequest { revision: 0 }),
         "Downgrade" => one("", &pb::DowngradeRequest { action: 2, ..Default::default() }),
         "Status" | "Defragment" | "Hash" | "Snapshot" => one("", &()),
-        other => panic!("the matrix does not know {other}"),
+        other => panic!("the matrix has no requests for {other}"),
     }
 }
 
@@ -265,11 +265,11 @@ fn users(method: &str) -> Vec<Variant> {
             let (role, key) = (victim(), b"x".into());
             one("", &pb::AuthRoleRevokePermissionRequest { role, key, ..Default::default() })
         }
-        other => panic!("the matrix does not know {other}"),
+        other => panic!("the matrix has no requests for {other}"),
     }
 }
 
-static UNUSED: AtomicU64 = AtomicU64::new(0);
+static NEXT_NAME: AtomicU64 = AtomicU64::new(0);
 
 /// Requests with a lease of the client, and without one, for which the server grants a lease.
 fn lock_and_election(path: &str) -> Vec<Variant> {
@@ -285,7 +285,7 @@ fn lock_and_election(path: &str) -> Vec<Variant> {
         let without = |name: &str| {
             // A call without a lease gets a new one each time, and would wait for earlier calls
             // with the same name.
-            let other = UNUSED.fetch_add(1, Ordering::Relaxed);
+            let other = NEXT_NAME.fetch_add(1, Ordering::Relaxed);
             (format!("{name} lease 0"), message(&format!("{name}/{other}"), 0))
         };
         ["k", "z"].into_iter().flat_map(|name| [with(name), without(name)]).collect()
@@ -312,6 +312,6 @@ fn lock_and_election(path: &str) -> Vec<Variant> {
             let leader = leader(name, lease);
             v3electionpb::ResignRequest { leader }.encode_to_vec()
         }),
-        other => panic!("the matrix does not know {other}"),
+        other => panic!("the matrix has no requests for {other}"),
     }
 }

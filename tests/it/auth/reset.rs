@@ -30,16 +30,18 @@ async fn a_file_in_the_data_directory_sets_the_password_of_root() {
     };
 
     // The file as an editor on Windows saves it, with a byte order mark and CRLF.
-    let said = restart_with(&mut node, "\u{feff}a new one\r\nand a second line\r\n");
-    assert!(said.contains("WARN the password of root was set from"), "{said}");
+    let log = restart_with(&mut node, "\u{feff}a new one\r\nand a second line\r\n");
+    assert!(log.contains("WARN the password of root was set from"), "{log}");
     assert!(log_in(&node, "root", "a new one").await);
     assert!(!log_in(&node, "root", "root").await);
-    assert!(log_in(&node, "reader", "reader").await, "the others keep theirs");
+    assert!(log_in(&node, "reader", "reader").await, "other users keep their passwords");
 
     // An invalid password changes nothing.
-    for (content, why) in [("\n", "its first line is empty"), (&*"x".repeat(73), "than 72 bytes")] {
-        let said = restart_with(&mut node, content);
-        assert!(said.contains("ERROR") && said.contains(why), "{said}");
+    for (content, reason) in
+        [("\n", "its first line is empty"), (&*"x".repeat(73), "than 72 bytes")]
+    {
+        let log = restart_with(&mut node, content);
+        assert!(log.contains("ERROR") && log.contains(reason), "{log}");
         assert!(log_in(&node, "root", "a new one").await);
     }
 }

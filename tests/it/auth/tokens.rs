@@ -13,7 +13,7 @@ use super::{enable, get, options, populate, put, start};
 const TTL: &str = "--auth-token-ttl=1";
 /// Time after which an unused token has expired, even if the server checks its tokens only once a
 /// second.
-const ENDED_AFTER: Duration = Duration::from_secs(3);
+const EXPIRED_AFTER: Duration = Duration::from_secs(3);
 
 fn watch(stream: &mut WatchStream) {
     let (key, range_end) = (b"k".to_vec(), b"l".to_vec());
@@ -33,12 +33,12 @@ async fn a_watch_continues_after_its_token_has_expired() {
     watch(&mut stream);
     assert!(stream.receive().await.unwrap().created);
 
-    let begun = Instant::now();
-    while begun.elapsed() < ENDED_AFTER {
+    let started = Instant::now();
+    while started.elapsed() < EXPIRED_AFTER {
         assert_eq!(get(&mut busy, "k1").await.unwrap(), 1, "a token in use stays valid");
     }
-    let ended = get(&mut idle, "k1").await.unwrap_err();
-    assert_eq!(ended.message(), "etcdserver: invalid auth token");
+    let expired = get(&mut idle, "k1").await.unwrap_err();
+    assert_eq!(expired.message(), "etcdserver: invalid auth token");
 
     put(&mut busy, "k1", 0).await.unwrap();
     assert_eq!(stream.receive().await.unwrap().events.len(), 1);
@@ -59,14 +59,14 @@ async fn keep_alive_streams_end_when_the_permission_is_revoked() {
     put(&mut root, "k1", 7).await.unwrap();
     let mut writer = client.log_in("writer", "writer").await.unwrap();
     let (requests, outgoing) = tokio::sync::mpsc::channel(1);
-    let keep = || pb::LeaseKeepAliveRequest { id: 7 };
-    requests.send(keep()).await.unwrap();
+    let keep_alive = || pb::LeaseKeepAliveRequest { id: 7 };
+    requests.send(keep_alive()).await.unwrap();
     let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
     let mut answers = writer.lease.lease_keep_alive(outgoing).await.unwrap().into_inner();
     assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
     let revoke = pb::AuthUserRevokeRoleRequest { name: "writer".into(), role: "w".into() };
     root.auth.user_revoke_role(revoke).await.unwrap();
-    requests.send(keep()).await.unwrap();
+    requests.send(keep_alive()).await.unwrap();
     let denied = answers.message().await.unwrap_err();
     assert_eq!(denied.message(), "etcdserver: permission denied");
 }

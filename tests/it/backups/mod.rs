@@ -57,7 +57,7 @@ async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
     for _ in 0..3 {
         next_backup(&cluster).await;
     }
-    let made = |cluster: &Cluster, place| -> Vec<String> {
+    let backup_times = |cluster: &Cluster, place| -> Vec<String> {
         let log = cluster.node(place).log();
         let lines = log.lines().filter(|line| line.contains("made and checked a backup"));
         lines
@@ -69,10 +69,12 @@ async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
             })
             .collect()
     };
-    let busiest = cluster.places().max_by_key(|place| made(&cluster, *place).len()).unwrap();
+    let busiest =
+        cluster.places().max_by_key(|place| backup_times(&cluster, *place).len()).unwrap();
     cluster.kill(busiest).unwrap();
     next_backup(&cluster).await;
-    let mut times: Vec<String> = cluster.places().flat_map(|place| made(&cluster, place)).collect();
+    let mut times: Vec<String> =
+        cluster.places().flat_map(|place| backup_times(&cluster, place)).collect();
     times.sort();
     assert!(times.len() >= 4 && times.windows(2).all(|pair| pair[0] != pair[1]), "{times:?}");
 }
@@ -83,13 +85,17 @@ async fn a_follower_makes_the_backup() {
     // The leader waits longest with a long interval, and does not change with a long timeout.
     let cluster = start(3, directory.path(), &["--backup-every=6h", "--election-timeout=10000"]);
     let has_made = |place: &usize| cluster.node(*place).log().contains("made and checked a backup");
-    let maker = cluster.wait("a backup", async || cluster.places().find(has_made)).await.unwrap();
-    assert_ne!(maker, cluster.leader().await.unwrap());
+    let backup_member =
+        cluster.wait("a backup", async || cluster.places().find(has_made)).await.unwrap();
+    assert_ne!(backup_member, cluster.leader().await.unwrap());
     let page = async || {
-        let page = HttpRequest::get(&cluster.node(maker).endpoint(), "/status").send().ok()?.text();
+        let page = HttpRequest::get(&cluster.node(backup_member).endpoint(), "/status")
+            .send()
+            .ok()?
+            .text();
         page.ok()?.split_once("last good backup: ")?.1.split('<').next()?.find(" ago")
     };
-    cluster.wait("the status page shows it", page).await.unwrap();
+    cluster.wait("the status page shows the backup", page).await.unwrap();
 }
 
 #[tokio::test]
@@ -114,10 +120,10 @@ async fn only_old_backups_of_this_cluster_are_removed() {
         .chain(&kept)
         .for_each(|name| fs::write(directory.path().join(name), "").unwrap());
     // With a backup of last week, at the change of the week, the oldest of these would be removed, too.
-    let of_now = names(directory.path())
+    let recent = names(directory.path())
         .into_iter()
         .filter(|it| !removed.contains(it) && !kept.contains(it));
-    of_now.for_each(|name| fs::remove_file(directory.path().join(name)).unwrap());
+    recent.for_each(|name| fs::remove_file(directory.path().join(name)).unwrap());
     cluster.node_mut(0).options_mut().args.push("--backup-every=3s".into());
     cluster.start_again(0).unwrap();
     let is_pruned = async || {
@@ -130,18 +136,18 @@ async fn only_old_backups_of_this_cluster_are_removed() {
 #[tokio::test]
 async fn a_failure_is_reported_and_leaves_the_older_backups() {
     let parent = tempfile::tempdir().unwrap();
-    let (directory, away) = (parent.path().join("backups"), parent.path().join("away"));
+    let (directory, moved) = (parent.path().join("backups"), parent.path().join("away"));
     fs::create_dir(&directory).unwrap();
     let mut cluster = start(1, &directory, &[]);
     next_backup(&cluster).await;
     cluster.stop(0).unwrap();
-    fs::rename(&directory, &away).unwrap();
+    fs::rename(&directory, &moved).unwrap();
     cluster.start_again(0).unwrap();
 
     let reason = "mount its disk, or create the directory";
     for command in ["backups", "status", "doctor"] {
-        let names_it = async || kvctl(&cluster, command).contains(reason).then_some(());
-        cluster.wait(command, names_it).await.unwrap();
+        let is_reported = async || kvctl(&cluster, command).contains(reason).then_some(());
+        cluster.wait(command, is_reported).await.unwrap();
     }
     assert!(cluster.node(0).log().contains(reason) && !directory.exists());
     let metrics = HttpRequest::get(&cluster.node(0).endpoint(), "/metrics").send().unwrap().text();
@@ -150,12 +156,12 @@ async fn a_failure_is_reported_and_leaves_the_older_backups() {
         .lines()
         .find_map(|line| line.strip_prefix("kvd_backup_failures_total ")?.parse::<u64>().ok());
     assert!(failures > Some(0), "{failures:?}");
-    let older = names(&away).into_iter().find(|name| name.ends_with(".db")).unwrap();
+    let older = names(&moved).into_iter().find(|name| name.ends_with(".db")).unwrap();
     let status =
-        run("kvutl", &["snapshot", "status", "-w", "json", away.join(older).to_str().unwrap()]);
+        run("kvutl", &["snapshot", "status", "-w", "json", moved.join(older).to_str().unwrap()]);
     assert!(status.contains(r#""totalKey":1"#), "{status}");
 
-    fs::rename(&away, &directory).unwrap();
+    fs::rename(&moved, &directory).unwrap();
     next_backup(&cluster).await;
     assert!(!kvctl(&cluster, "doctor").contains("backup"));
 }
@@ -173,7 +179,10 @@ async fn members_without_backups_report_those_of_another_until_it_makes_none() {
         .await
         .unwrap();
     cluster.kill(0).unwrap();
-    cluster.wait("the others know it", async || shows(&cluster).then_some(())).await.unwrap();
+    cluster
+        .wait("the other members report the backup", async || shows(&cluster).then_some(()))
+        .await
+        .unwrap();
     cluster.node_mut(0).options_mut().args.clear();
     cluster.start_again(0).unwrap();
     let is_forgotten = async || (!kvctl(&cluster, "status").contains("last backup")).then_some(());

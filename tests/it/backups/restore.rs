@@ -9,7 +9,7 @@ use harness::{Members, free_port, go_binary, nightly_program};
 use tempfile::TempDir;
 
 use super::*;
-use crate::join::Site;
+use crate::join::WorkDir;
 
 /// Makes a key of age. Returns its file and its public key.
 fn age_key(dir: &Path, name: &str) -> (String, String) {
@@ -34,9 +34,9 @@ fn the_newest_backup_is_restored_or_that_of_a_time() {
             &format!("snapshot save {directory}/kvd-1-2020010{day}T120000Z-r{revision}.db"),
         );
     }
-    let site = Site::new();
+    let work_dir = WorkDir::new();
     for (name, time, day) in [("a", "", "5"), ("b", " --time 2020-01-04", "3")] {
-        let restored = site.start(name, &format!("restore {directory}{time}"));
+        let restored = work_dir.start(name, &format!("restore {directory}{time}"));
         assert_eq!(restored.kvctl("get day --print-value-only"), day);
     }
 }
@@ -57,14 +57,14 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     let plain = Command::new("age").args(["-d", "-i", &one.0]).arg(&file).output().unwrap();
     assert!(plain.status.success() && contains(&plain.stdout));
 
-    let (site, restore) = (Site::new(), format!("restore {}", directory.path().display()));
-    for (options, why) in [
+    let (work_dir, restore) = (WorkDir::new(), format!("restore {}", directory.path().display()));
+    for (options, reason) in [
         (String::new(), "the backup is encrypted; add --identity FILE"),
         (format!(" --identity {}", other.0), "is not encrypted for the key in"),
         (" --identity /dev/null".to_owned(), "has no line AGE-SECRET-KEY-"),
     ] {
-        let output = site.refused("a", "a", &format!("{restore}{options}"));
-        assert!(output.contains(why), "{output}");
+        let output = work_dir.refused("a", "a", &format!("{restore}{options}"));
+        assert!(output.contains(reason), "{output}");
     }
     assert!(
         run("kvutl", &["snapshot", "status", file.to_str().unwrap()]).contains("it is encrypted")
@@ -73,12 +73,12 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&damaged, bytes).unwrap();
     let output =
-        site.refused("a", "a", &format!("restore {} --identity {}", damaged.display(), one.0));
+        work_dir.refused("a", "a", &format!("restore {} --identity {}", damaged.display(), one.0));
     assert!(output.contains("is damaged, and nothing was changed"), "{output}");
     // As Notepad saves it.
     let windows = format!("\u{feff}{}", fs::read_to_string(&two.0).unwrap().replace('\n', "\r\n"));
     fs::write(&two.0, windows).unwrap();
-    let restored = site.start("a", &format!("{restore} --identity {}", two.0));
+    let restored = work_dir.start("a", &format!("{restore} --identity {}", two.0));
     assert_eq!(restored.kvctl("get password --print-value-only"), "hunter2");
     assert!(!names(&restored.data_dir).iter().any(|name| name.starts_with("restoring")));
 }
@@ -138,8 +138,8 @@ impl S3Server {
 }
 
 async fn wait_for_failure(cluster: &Cluster, reason: &str) {
-    let names_it = async || kvctl(cluster, "status").contains(reason).then_some(());
-    cluster.wait(reason, names_it).await.unwrap();
+    let is_reported = async || kvctl(cluster, "status").contains(reason).then_some(());
+    cluster.wait(reason, is_reported).await.unwrap();
     assert!(cluster.node(0).log().contains(reason));
 }
 
@@ -149,10 +149,10 @@ async fn a_backup_of_several_parts_in_s3_is_restored() {
     let keys = tempfile::tempdir().unwrap();
     let (key_file, public) = age_key(keys.path(), "key");
     let [endpoint, credentials] = s3.options();
-    let place = "s3://backups/pi+s/küche";
+    let location = "s3://backups/pi+s/küche";
     let mut cluster = start(
         1,
-        Path::new(place),
+        Path::new(location),
         &[&endpoint, &credentials, &format!("--backup-encrypt-to={public}")],
     );
     let mut client = cluster.client(0).await.unwrap();
@@ -176,19 +176,21 @@ async fn a_backup_of_several_parts_in_s3_is_restored() {
     fs::write(&unchecked, "damaged").unwrap();
     fs::write(unchecked.with_extension("db.unchecked"), "").unwrap();
 
-    let site = Site::new();
-    for (name, from) in [("newest", place.to_owned()), ("named", format!("{place}/{newest}"))] {
-        let restored = site
+    let work_dir = WorkDir::new();
+    for (name, from) in [("newest", location.to_owned()), ("named", format!("{location}/{newest}"))]
+    {
+        let restored = work_dir
             .start(name, &format!("restore {from} {endpoint} {credentials} --identity {key_file}"));
         assert_eq!(restored.kvctl("get large/19 --print-value-only").len(), 1 << 20);
     }
-    for (from, why) in [
-        (format!("{place} --time 2001-01-01"), "no backup is that old"),
+    for (from, reason) in [
+        (format!("{location} --time 2001-01-01"), "no backup is that old"),
         ("s3://backups/other".to_owned(), "has no backups of kvd"),
         ("s3://none".to_owned(), "NoSuchBucket"),
     ] {
-        let output = site.refused("a", "a", &format!("restore {from} {endpoint} {credentials}"));
-        assert!(output.contains(why), "{output}");
+        let output =
+            work_dir.refused("a", "a", &format!("restore {from} {endpoint} {credentials}"));
+        assert!(output.contains(reason), "{output}");
     }
 }
 

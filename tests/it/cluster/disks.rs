@@ -69,17 +69,21 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
     trial.cluster.start_again(slow).unwrap();
     trial.cluster.leader().await.unwrap();
     trial.cluster.move_leader(slow).await.unwrap();
-    let begin = Instant::now();
+    let started = Instant::now();
     trial.start_clients(ClientOptions { compact: false, ..ClientOptions::default() });
     let moved = async || {
         let leader = trial.cluster.leader().await.ok()?;
         (leader != slow).then_some(())
     };
     trial.cluster.wait("a member with a fast disk leads", moved).await.unwrap();
-    eprintln!("a leader that syncs in 200 ms handed over after {:?}", begin.elapsed());
+    eprintln!("a leader that syncs in 200 ms handed over after {:?}", started.elapsed());
     for _ in 0..5 {
         wait_for_writes(&trial).await;
-        assert_ne!(trial.cluster.leader().await.unwrap(), slow, "it does not lead again");
+        assert_ne!(
+            trial.cluster.leader().await.unwrap(),
+            slow,
+            "the slow member does not lead again"
+        );
     }
     check(&mut trial).await;
 }
@@ -138,11 +142,11 @@ async fn a_damaged_log_error_explains_the_replacement() {
     let status = trial.cluster.wait_exit(follower).unwrap();
     // EX_CONFIG: a restart does not help.
     assert_eq!(status.code(), Some(78));
-    let said = trial.cluster.node(follower).log_tail();
-    for due in [&segments[0].display().to_string(), "member remove", "member add"] {
-        assert!(said.contains(due), "the error lacks {due}:\n{said}");
+    let log = trial.cluster.node(follower).log_tail();
+    for expected in [&segments[0].display().to_string(), "member remove", "member add"] {
+        assert!(log.contains(expected), "the error lacks {expected}:\n{log}");
     }
-    assert!(said.contains(&format!("{id:x}")), "the error lacks the member ID {id:x}:\n{said}");
+    assert!(log.contains(&format!("{id:x}")), "the error lacks the member ID {id:x}:\n{log}");
     wait_for_writes(&trial).await;
     trial.cluster.replace(follower, leader).await.unwrap_or_else(|error| panic!("{error:#}"));
     wait_for_writes(&trial).await;

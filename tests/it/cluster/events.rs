@@ -46,8 +46,8 @@ async fn leader_and_connection_changes_are_logged() {
     logged(&cluster, &others, &elected).await;
     logged(&cluster, &others, &["WARN member is unreachable", &member, &id, " error="]).await;
     cluster.start_again(first).unwrap();
-    let back = ["INFO member is reachable again", &member, &id, " unreachable_for_s="];
-    logged(&cluster, &others, &back).await;
+    let reachable = ["INFO member is reachable again", &member, &id, " unreachable_for_s="];
+    logged(&cluster, &others, &reachable).await;
 }
 
 /// All members have the same tables of members and alarms, so all log the same changes.
@@ -56,7 +56,7 @@ async fn membership_and_alarm_changes_are_logged() {
     let mut cluster = start(3);
     let all = [0, 1, 2];
     let id = cluster.id(1).await.unwrap();
-    let of = format!("alarm=NOSPACE member=n2 id={id:x}");
+    let fields = format!("alarm=NOSPACE member=n2 id={id:x}");
     let events = [
         ("WARN alarm raised", AlarmAction::Activate),
         ("INFO alarm disarmed", AlarmAction::Deactivate),
@@ -65,7 +65,7 @@ async fn membership_and_alarm_changes_are_logged() {
         let (action, alarm) = (action.into(), AlarmType::Nospace.into());
         let request = AlarmRequest { action, member_id: id, alarm };
         cluster.client(0).await.unwrap().maintenance.alarm(request).await.unwrap();
-        logged(&cluster, &all, &[event, &of]).await;
+        logged(&cluster, &all, &[event, &fields]).await;
     }
 
     let new = cluster.add_and_start(0, true).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_slow_disk_is_logged_once_a_minute() {
     }
     const SLOW: [&str; 2] = ["WARN slow disk", " longest_over_ms=512"];
     let cluster = start(1);
-    let begin = Instant::now();
+    let started = Instant::now();
     let slow = DiskFault::Slow(Duration::from_millis(600));
     let _disk = FaultyDisk::of(cluster.node(0), slow).unwrap();
     put(&cluster, 0, "a", "1").await;
@@ -116,6 +116,6 @@ async fn a_slow_disk_is_logged_once_a_minute() {
     for count in 0..5 {
         put(&cluster, 0, "a", &count.to_string()).await;
     }
-    let minutes = begin.elapsed().as_secs() as usize / 60;
+    let minutes = started.elapsed().as_secs() as usize / 60;
     assert!(lines(&cluster, 0, &SLOW[..1]) <= 1 + minutes, "{}", cluster.node(0).log());
 }

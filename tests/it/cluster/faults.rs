@@ -39,7 +39,7 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
         true => Some(()),
         false => trial.cluster.move_leader(leader).await.err().and(None),
     };
-    trial.cluster.wait("it leads", leads).await.unwrap();
+    trial.cluster.wait("the member is the leader", leads).await.unwrap();
     trial.cluster.pause(leader).unwrap();
     let paused = Instant::now();
     let first = wait_for_writes(&trial).await;
@@ -70,7 +70,7 @@ async fn a_network_partition_loses_no_acknowledged_writes() {
         trial.cluster.cut(other, leader);
     });
     let first = wait_for_writes(&trial).await;
-    eprintln!("first write {first:?} after the leader became deaf");
+    eprintln!("first write {first:?} after messages to the leader were dropped");
     trial.cluster.heal();
     wait_for_writes(&trial).await;
     let leader = trial.cluster.leader().await.unwrap();
@@ -112,19 +112,19 @@ async fn a_rolling_restart_under_load_delays_writes_only_briefly() {
     wait_for_writes(&trial).await;
     let leader = trial.cluster.leader().await.unwrap();
     for place in [leader, (leader + 1) % 3, (leader + 2) % 3] {
-        let begin = Instant::now();
-        let led = trial.cluster.leader().await.unwrap() == place;
+        let started = Instant::now();
+        let was_leader = trial.cluster.leader().await.unwrap() == place;
         trial.cluster.stop(place).unwrap();
-        let stopped = begin.elapsed();
+        let stopped = started.elapsed();
         wait_for_writes(&trial).await;
-        let again = begin.elapsed();
+        let restarted_after = started.elapsed();
         trial.cluster.start_again(place).unwrap();
         wait_for_writes(&trial).await;
-        let (at, gap) = trial.client_pool().longest_gap(begin);
-        let what = if led { "the leader" } else { "a follower" };
+        let (at, gap) = trial.client_pool().longest_gap(started);
+        let role = if was_leader { "the leader" } else { "a follower" };
         eprintln!(
-            "no write for {gap:.0?}, from {at:.0?} on, when {what} was stopped, which took \
-             {stopped:.0?}, and started after {again:.0?}"
+            "no write for {gap:.0?}, from {at:.0?} on, when {role} was stopped, which took \
+             {stopped:.0?}, and started after {restarted_after:.0?}"
         );
     }
     check(&mut trial).await;
@@ -137,8 +137,8 @@ async fn a_member_that_lost_its_data_is_replaced() {
     wait_for_writes(&trial).await;
     let leader = trial.cluster.leader().await.unwrap();
     for place in [(leader + 1) % 3, leader] {
-        let by = (place + 1) % 3;
-        trial.cluster.replace(place, by).await.unwrap_or_else(|error| panic!("{error:#}"));
+        let via = (place + 1) % 3;
+        trial.cluster.replace(place, via).await.unwrap_or_else(|error| panic!("{error:#}"));
         wait_for_writes(&trial).await;
     }
     check(&mut trial).await;

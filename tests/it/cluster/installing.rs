@@ -36,7 +36,7 @@ async fn a_member_installing_a_snapshot_answers_heartbeats_and_votes() {
     let disk = FaultyDisk::of(cluster.node(late), DiskFault::HangsAtFolders).unwrap();
     cluster.heal();
     let installing = async || is_installing(cluster, late).then_some(());
-    cluster.wait("it installs a snapshot", installing).await.unwrap();
+    cluster.wait("the member installs a snapshot", installing).await.unwrap();
 
     // A linearizable read needs a heartbeat that a quorum has answered.
     cluster.kill(other).unwrap();
@@ -46,7 +46,7 @@ async fn a_member_installing_a_snapshot_answers_heartbeats_and_votes() {
     cluster.spawn(other).unwrap();
     assert_eq!(cluster.leader_of(&[other]).await.unwrap(), other);
     assert!(cluster.term(other).await.unwrap() > term);
-    assert!(is_installing(cluster, late), "it is not done");
+    assert!(is_installing(cluster, late), "the installation is still in progress");
 
     drop(disk);
     // A linearizable read waits until the member has applied everything.

@@ -16,7 +16,7 @@ const TTL: Duration = Duration::from_secs(4);
 /// Interval between two keep-alive requests.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 /// Time limit of a response. After it, the client uses another member.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limits the delay of an expiry after an election: another TTL, an election, and a few polls.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -42,23 +42,23 @@ fn key(id: i64) -> Vec<u8> {
 }
 
 /// Sends a keep-alive request. Returns the TTL if the response arrives in time.
-async fn keep(endpoint: &str, id: i64) -> Option<i64> {
-    let ask = async {
+async fn keep_alive(endpoint: &str, id: i64) -> Option<i64> {
+    let call = async {
         let mut client = Client::connect(endpoint).await.ok()?;
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
         let mut answers = client.lease.lease_keep_alive(requests).await.ok()?.into_inner();
         Some(answers.message().await.ok()??.ttl)
     };
-    tokio::time::timeout(ANSWER_WITHIN, ask).await.ok()?
+    tokio::time::timeout(RESPONSE_TIMEOUT, call).await.ok()?
 }
 
 async fn time_to_live(cluster: &Cluster, place: usize, id: i64) -> LeaseTimeToLiveResponse {
-    let ask = async || {
+    let call = async || {
         let mut client = cluster.client(place).await.ok()?;
         let request = LeaseTimeToLiveRequest { id, keys: true };
         Some(client.lease.lease_time_to_live(request).await.ok()?.into_inner())
     };
-    cluster.wait("a lease is reported", ask).await.unwrap()
+    cluster.wait("a lease is reported", call).await.unwrap()
 }
 
 /// A client that keeps a lease alive, at any member that responds.
@@ -74,19 +74,21 @@ impl LeaseKeeper {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let (mut at, mut kept) = (0, Instant::now());
+            let (mut next, mut renewed) = (0, Instant::now());
             while !stopped.load(Ordering::Relaxed) {
                 let sent = Instant::now();
-                match keep(&endpoints[at], id).await {
-                    Some(0) => panic!("lease {id} ended {:?} after a keepalive", kept.elapsed()),
-                    Some(_) => kept = sent,
+                match keep_alive(&endpoints[next], id).await {
+                    Some(0) => {
+                        panic!("lease {id} expired {:?} after a keepalive", renewed.elapsed())
+                    }
+                    Some(_) => renewed = sent,
                     None => {}
                 }
                 // Use all members in turn.
-                at = (at + 1) % endpoints.len();
+                next = (next + 1) % endpoints.len();
                 tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             }
-            kept
+            renewed
         });
         Self { stop, task }
     }
@@ -99,13 +101,13 @@ impl LeaseKeeper {
 
 /// Waits until the key of a lease is deleted. Returns the time at which this was observed.
 async fn wait_key_deleted(cluster: &Cluster, id: i64) -> Instant {
-    let look = async || {
+    let is_deleted = async || {
         let place = *cluster.running_places().first()?;
         let mut client = cluster.client(place).await.ok()?;
         let name = String::from_utf8(key(id)).unwrap();
         try_get(&mut client, &name).await.ok()?.is_none().then(Instant::now)
     };
-    cluster.wait("a lease ends", look).await.unwrap()
+    cluster.wait("a lease expires", is_deleted).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,12 +116,12 @@ async fn every_member_renews_and_reports_leases() {
     grant(&cluster, 7, TTL).await;
     for place in cluster.places() {
         let endpoint = cluster.node(place).endpoint();
-        let kept = async || keep(&endpoint, 7).await;
-        assert_eq!(cluster.wait("a keepalive is answered", kept).await.unwrap(), 4);
-        assert_eq!(keep(&endpoint, 8).await, Some(0));
-        let told = time_to_live(&cluster, place, 7).await;
-        assert_eq!((told.granted_ttl, told.keys), (4, vec![key(7)]));
-        assert!((2..=5).contains(&told.ttl), "{}", told.ttl);
+        let renewed = async || keep_alive(&endpoint, 7).await;
+        assert_eq!(cluster.wait("a keepalive is answered", renewed).await.unwrap(), 4);
+        assert_eq!(keep_alive(&endpoint, 8).await, Some(0));
+        let response = time_to_live(&cluster, place, 7).await;
+        assert_eq!((response.granted_ttl, response.keys), (4, vec![key(7)]));
+        assert!((2..=5).contains(&response.ttl), "{}", response.ttl);
         let unknown = time_to_live(&cluster, place, 8).await;
         assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0));
     }
@@ -156,10 +158,10 @@ async fn a_renewed_lease_survives_leader_changes() {
     cluster.cut_off(leader);
     let others: Vec<usize> = cluster.places().filter(|place| *place != leader).collect();
     cluster.leader_of(&others).await.unwrap();
-    let deaf = cluster.node(leader).endpoint();
-    let begun = Instant::now();
-    while begun.elapsed() < TTL + TTL {
-        assert_eq!(keep(&deaf, 7).await, None);
+    let partitioned = cluster.node(leader).endpoint();
+    let started = Instant::now();
+    while started.elapsed() < TTL + TTL {
+        assert_eq!(keep_alive(&partitioned, 7).await, None);
     }
     cluster.heal();
     assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
@@ -169,13 +171,13 @@ async fn a_renewed_lease_survives_leader_changes() {
     }
     cluster.start_all().unwrap();
     tokio::time::sleep(TTL).await;
-    let told = time_to_live(&cluster, leader, 7).await;
-    assert_eq!(told.keys, [key(7)]);
+    let response = time_to_live(&cluster, leader, 7).await;
+    assert_eq!(response.keys, [key(7)]);
 
-    let kept = keeper.stop().await;
-    let ended = wait_key_deleted(&cluster, 7).await;
-    assert!(ended - kept >= TTL, "ended after {:?}", ended - kept);
-    assert!(ended - kept <= TTL + EXPIRY_DELAY_MAX, "ended after {:?}", ended - kept);
+    let renewed = keeper.stop().await;
+    let expired = wait_key_deleted(&cluster, 7).await;
+    assert!(expired - renewed >= TTL, "expired after {:?}", expired - renewed);
+    assert!(expired - renewed <= TTL + EXPIRY_DELAY_MAX, "expired after {:?}", expired - renewed);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,11 +214,11 @@ async fn no_lease_expires_early_during_leader_changes() {
         }
     }
     for (id, granted, keeper) in leases {
-        let kept = match keeper {
+        let renewed = match keeper {
             Some(keeper) => keeper.stop().await,
             None => granted,
         };
-        let ended = wait_key_deleted(&cluster, id).await;
-        assert!(ended - kept >= TTL, "lease {id} ended after {:?}", ended - kept);
+        let expired = wait_key_deleted(&cluster, id).await;
+        assert!(expired - renewed >= TTL, "lease {id} expired after {:?}", expired - renewed);
     }
 }

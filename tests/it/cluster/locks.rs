@@ -17,11 +17,11 @@ async fn grant(cluster: &Cluster, place: usize, id: i64) {
 
 /// Waits until a client's key is in the queue.
 async fn queued(cluster: &Cluster, place: usize, key: &str) {
-    let look = async || {
+    let is_queued = async || {
         let mut client = cluster.client(place).await.ok()?;
         try_get(&mut client, key).await.ok().flatten()
     };
-    cluster.wait("a client waits in the queue", look).await.unwrap();
+    cluster.wait("a client waits in the queue", is_queued).await.unwrap();
 }
 
 /// Returns the place of the leader, and those of the other members.
@@ -42,11 +42,11 @@ async fn a_lock_passes_between_clients_of_different_members() {
         tokio::spawn(async move {
             let mut client = Client::connect(&endpoint).await.unwrap();
             let request = LockRequest { name: b"name".into(), lease };
-            client.lock.lock(request).await.map(|held| held.into_inner().key)
+            client.lock.lock(request).await.map(|response| response.into_inner().key)
         })
     };
-    let held = lock(leader, 1).await.unwrap().unwrap();
-    assert_eq!(held, b"name/1");
+    let lock_key = lock(leader, 1).await.unwrap().unwrap();
+    assert_eq!(lock_key, b"name/1");
     let second = lock(one, 2);
     queued(&cluster, other, "name/2").await;
     let third = lock(other, 3);
@@ -55,16 +55,16 @@ async fn a_lock_passes_between_clients_of_different_members() {
     cluster.kill(leader).unwrap();
     let unlock = async || {
         let mut client = cluster.client(other).await.ok()?;
-        client.lock.unlock(UnlockRequest { key: held.clone() }).await.ok()
+        client.lock.unlock(UnlockRequest { key: lock_key.clone() }).await.ok()
     };
-    cluster.wait("the lock is given back", unlock).await.unwrap();
+    cluster.wait("the lock is released", unlock).await.unwrap();
     assert_eq!(second.await.unwrap().unwrap(), b"name/2");
     assert!(!third.is_finished(), "two clients hold the lock");
     let revoke = async || {
         let mut client = cluster.client(other).await.ok()?;
         client.lease.lease_revoke(LeaseRevokeRequest { id: 2 }).await.ok()
     };
-    cluster.wait("the holder's lease ends", revoke).await.unwrap();
+    cluster.wait("the holder's lease is revoked", revoke).await.unwrap();
     assert_eq!(third.await.unwrap().unwrap(), b"name/3");
 }
 
@@ -88,11 +88,11 @@ async fn observers_receive_elections_at_other_members() {
             }
         }
     };
-    let (told, ()) = tokio::join!(observe, campaigns);
-    let mut told = told.unwrap().into_inner();
+    let (responses, ()) = tokio::join!(observe, campaigns);
+    let mut responses = responses.unwrap().into_inner();
     let last = tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
-            let kv = told.message().await.unwrap().expect("the stream continues").kv.unwrap();
+            let kv = responses.message().await.unwrap().expect("the stream continues").kv.unwrap();
             if kv.parse().unwrap().lease == 2 {
                 return kv.parse().unwrap();
             }

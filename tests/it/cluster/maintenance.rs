@@ -96,8 +96,8 @@ async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
     let compaction =
         CompactionRequest { revision: deleted.header.unwrap().revision, physical: false };
     client.kv.compact(compaction).await.unwrap();
-    let calm = async || alarms(&cluster, leader).await?.is_empty().then_some(());
-    cluster.wait("the alarms end", calm).await.unwrap();
+    let is_disarmed = async || alarms(&cluster, leader).await?.is_empty().then_some(());
+    cluster.wait("the alarms are disarmed", is_disarmed).await.unwrap();
     put(&cluster, follower, "new", &value).await;
 }
 
@@ -136,19 +136,19 @@ async fn downgrades_are_replicated_and_defragmentation_is_local() {
     let answer = client.maintenance.downgrade(enable).await.unwrap().into_inner();
     assert_eq!(answer.version, "3.7");
     for place in cluster.places() {
-        let told = async || {
+        let is_reported = async || {
             let info = cluster.status(place).await?.downgrade_info?;
             (info.enabled && info.target_version == "3.6.0").then_some(())
         };
-        cluster.wait("a downgrade is reported", told).await.unwrap();
+        cluster.wait("a downgrade is reported", is_reported).await.unwrap();
         let mut client = cluster.client(place).await.unwrap();
         client.maintenance.defragment(DefragmentRequest {}).await.unwrap();
     }
     let cancel = DowngradeRequest { action: 2, version: String::new() };
     let mut client = cluster.client(1).await.unwrap();
     client.maintenance.downgrade(cancel).await.unwrap();
-    let told = async || (!cluster.status(2).await?.downgrade_info?.enabled).then_some(());
-    cluster.wait("a downgrade is canceled", told).await.unwrap();
+    let is_reported = async || (!cluster.status(2).await?.downgrade_info?.enabled).then_some(());
+    cluster.wait("a downgrade is canceled", is_reported).await.unwrap();
     put(&cluster, 2, "k", "v").await;
 }
 

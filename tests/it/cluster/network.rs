@@ -32,13 +32,13 @@ async fn a_partitioned_follower_returns_without_an_election() {
     let term = cluster.term(leader).await.unwrap();
     cluster.cut_off(follower);
     // The follower notices that it has lost its leader.
-    let alone = async || (cluster.status(follower).await?.leader == 0).then_some(());
-    cluster.wait("the follower misses its leader", alone).await.unwrap();
+    let has_no_leader = async || (cluster.status(follower).await?.leader == 0).then_some(());
+    cluster.wait("the follower has no leader", has_no_leader).await.unwrap();
     let mut writer = cluster.client(follower).await.unwrap();
     let mut reader = cluster.client(follower).await.unwrap();
     let (write, read) = tokio::join!(try_put(&mut writer, "a", "2"), try_get(&mut reader, "a"));
-    assert!(write.is_err(), "it has no quorum");
-    assert!(read.is_err(), "it cannot know the newest value");
+    assert!(write.is_err(), "the member has no quorum");
+    assert!(read.is_err(), "a read needs a quorum");
     put(&cluster, leader, "a", "3").await;
     cluster.heal();
     assert_eq!(
@@ -61,10 +61,10 @@ async fn a_partitioned_leader_steps_down() {
     let others: Vec<usize> = cluster.places().filter(|place| *place != old).collect();
     cluster.cut_off(old);
     let mut client = cluster.client(old).await.unwrap();
-    assert!(try_put(&mut client, "a", "lost").await.is_err(), "it has no quorum");
+    assert!(try_put(&mut client, "a", "lost").await.is_err(), "the member has no quorum");
     let new = cluster.leader_of(&others).await.unwrap();
     put(&cluster, new, "a", "2").await;
-    assert!(try_get(&mut client, "a").await.is_err(), "it cannot know the newest value");
+    assert!(try_get(&mut client, "a").await.is_err(), "a read needs a quorum");
     let stepped_down = async || (cluster.status(old).await?.leader == 0).then_some(());
     cluster.wait("the old leader steps down", stepped_down).await.unwrap();
     cluster.heal();
@@ -87,7 +87,7 @@ async fn a_leader_that_receives_no_messages_is_replaced() {
     put(&cluster, new, "a", "2").await;
     let mut client = cluster.client(old).await.unwrap();
     let stale = try_get(&mut client, "a").await;
-    assert!(stale.is_err(), "it has no quorum, but reads {stale:?}");
+    assert!(stale.is_err(), "the member has no quorum, but reads {stale:?}");
     cluster.heal();
     cluster.leader().await.unwrap();
     assert_eq!(get(&cluster, old, "a").await, Some("2".to_owned()));
@@ -142,7 +142,7 @@ async fn a_paused_leader_returns_no_stale_reads() {
     cluster.resume(old).unwrap();
     for read in reads {
         let read = read.await.unwrap();
-        assert!(read.is_err(), "it has no quorum, but reads {read:?}");
+        assert!(read.is_err(), "the member has no quorum, but reads {read:?}");
     }
     cluster.heal();
     assert_eq!(get(&cluster, old, "a").await, Some("2".to_owned()));
@@ -169,34 +169,35 @@ async fn requests_that_require_a_leader_fail_without_one() {
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let watch = || tokio_stream::once(create.clone()).chain(tokio_stream::pending());
     client.kv.range(require_leader(local())).await.unwrap();
-    let mut asks = client.watch.watch(require_leader(watch())).await.unwrap().into_inner();
-    let mut does_not_ask = client.watch.watch(watch()).await.unwrap().into_inner();
-    assert!(asks.message().await.unwrap().unwrap().created);
-    assert!(does_not_ask.message().await.unwrap().unwrap().created);
+    let mut requires_leader =
+        client.watch.watch(require_leader(watch())).await.unwrap().into_inner();
+    let mut plain_watch = client.watch.watch(watch()).await.unwrap().into_inner();
+    assert!(requires_leader.message().await.unwrap().unwrap().created);
+    assert!(plain_watch.message().await.unwrap().unwrap().created);
     cluster.cut_off(place);
-    let alone = async || (cluster.status(place).await?.leader == 0).then_some(());
-    cluster.wait("the follower misses its leader", alone).await.unwrap();
+    let has_no_leader = async || (cluster.status(place).await?.leader == 0).then_some(());
+    cluster.wait("the follower has no leader", has_no_leader).await.unwrap();
 
     client.kv.range(local()).await.unwrap();
     let status = client.kv.range(require_leader(local())).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER));
     let status = client.watch.watch(require_leader(watch())).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER));
-    let status = asks.message().await.unwrap_err();
+    let status = requires_leader.message().await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER));
     // A request without the metadata waits, and fails after a timeout without an effect.
     let write = PutRequest { key: b"b".into(), ..PutRequest::default() };
     let status = client.kv.put(write).await.unwrap_err();
-    let told = (status.code(), status.message());
-    assert_eq!(told, (Code::DeadlineExceeded, "context deadline exceeded"));
+    let error = (status.code(), status.message());
+    assert_eq!(error, (Code::DeadlineExceeded, "context deadline exceeded"));
     let status = client.kv.range(RangeRequest { serializable: false, ..local() }).await;
     let status = status.unwrap_err();
-    let told = (status.code(), status.message());
-    assert_eq!(told, (Code::Unavailable, "etcdserver: request timed out"));
+    let error = (status.code(), status.message());
+    assert_eq!(error, (Code::Unavailable, "etcdserver: request timed out"));
 
     cluster.heal();
     put(&cluster, leader, "a", "2").await;
-    let events = does_not_ask.message().await.unwrap().unwrap().events;
+    let events = plain_watch.message().await.unwrap().unwrap().events;
     assert_eq!(events.len(), 1);
     assert_eq!(get(&cluster, place, "b").await, None);
     cluster.wait_converged().await.unwrap();
@@ -211,10 +212,10 @@ async fn a_follower_cut_off_from_the_leader_starts_no_election() {
     let term = cluster.term(leader).await.unwrap();
     cluster.cut(leader, follower);
     // The third member still receives heartbeats, so it rejects the follower's pre-vote.
-    let alone = async || (cluster.status(follower).await?.leader == 0).then_some(());
-    cluster.wait("the follower misses its leader", alone).await.unwrap();
-    let begin = Instant::now();
-    while begin.elapsed() < 3 * ELECTION_TIMEOUT {
+    let has_no_leader = async || (cluster.status(follower).await?.leader == 0).then_some(());
+    cluster.wait("the follower has no leader", has_no_leader).await.unwrap();
+    let started = Instant::now();
+    while started.elapsed() < 3 * ELECTION_TIMEOUT {
         put(&cluster, leader, "a", "2").await;
         assert_eq!(cluster.term(leader).await.unwrap(), term, "pre-vote keeps the term");
     }

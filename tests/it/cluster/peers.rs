@@ -20,7 +20,7 @@ use super::*;
 const TERM: u64 = 1 << 40;
 
 /// Returns the error of a member for each type of message.
-async fn answers(peer: &mut PeerClient<Channel>, identity: Identity) -> Vec<Status> {
+async fn errors(peer: &mut PeerClient<Channel>, identity: Identity) -> Vec<Status> {
     let from = identity.from;
     let identity = || Some(identity);
     let vote = || Some(Vote { term: TERM, member_id: from, committed: true });
@@ -63,7 +63,7 @@ async fn messages_for_another_member_are_refused() {
     for place in cluster.places() {
         let header = cluster.status(place).await.unwrap().header.unwrap();
         let other = cluster.id((place + 1) % 3).await.unwrap();
-        let right = Identity {
+        let valid = Identity {
             cluster_id: header.cluster_id,
             from: other,
             to: header.member_id,
@@ -71,15 +71,15 @@ async fn messages_for_another_member_are_refused() {
         };
         let port = cluster.node(place).options().peer_port;
         let mut peer = PeerClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
-        let wrong = [
-            (Identity { cluster_id: 7, ..right }, "cluster ID mismatch: "),
-            (Identity { to: other, ..right }, "member ID mismatch: "),
-            (Identity { from: 7, to_log: 7, ..right }, "log mismatch: "),
+        let mismatches = [
+            (Identity { cluster_id: 7, ..valid }, "cluster ID mismatch: "),
+            (Identity { to: other, ..valid }, "member ID mismatch: "),
+            (Identity { from: 7, to_log: 7, ..valid }, "log mismatch: "),
         ];
-        for (identity, why) in wrong {
-            for status in answers(&mut peer, identity).await {
+        for (identity, reason) in mismatches {
+            for status in errors(&mut peer, identity).await {
                 assert_eq!(status.code(), Code::FailedPrecondition, "{status:?}");
-                assert!(status.message().starts_with(why), "{status:?}");
+                assert!(status.message().starts_with(reason), "{status:?}");
             }
         }
     }

@@ -34,7 +34,7 @@ async fn a_follower_that_lacks_purged_entries_gets_a_snapshot() {
         if target == Target::Kvd {
             let installed =
                 async || (trial.cluster.snapshots_installed(follower) >= time).then_some(());
-            trial.cluster.wait("it installs a snapshot", installed).await.unwrap();
+            trial.cluster.wait("the follower installs a snapshot", installed).await.unwrap();
         }
     }
     check(&mut trial).await;
@@ -122,22 +122,22 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
     let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, 3) };
     let options = options.arg("--snapshot-log-bytes=8MiB").arg("--log-retention-bytes=1MiB");
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
-    for how in [AbsenceReason::Killed, AbsenceReason::Paused, AbsenceReason::DiskHangs] {
-        if how == AbsenceReason::DiskHangs && !can_slow_disks() {
+    for reason in [AbsenceReason::Killed, AbsenceReason::Paused, AbsenceReason::DiskHangs] {
+        if reason == AbsenceReason::DiskHangs && !can_slow_disks() {
             continue;
         }
         let leader = cluster.leader().await.unwrap();
-        let away = (leader + 1) % 3;
-        let installed = cluster.snapshots_installed(away);
+        let absent = (leader + 1) % 3;
+        let installed = cluster.snapshots_installed(absent);
         let mut hung = None;
-        match how {
-            AbsenceReason::Killed => cluster.kill(away).unwrap(),
-            AbsenceReason::Paused => cluster.pause(away).unwrap(),
+        match reason {
+            AbsenceReason::Killed => cluster.kill(absent).unwrap(),
+            AbsenceReason::Paused => cluster.pause(absent).unwrap(),
             AbsenceReason::DiskHangs => {
-                hung = Some(FaultyDisk::of(cluster.node(away), DiskFault::Hangs).unwrap());
+                hung = Some(FaultyDisk::of(cluster.node(absent), DiskFault::Hangs).unwrap());
             }
         }
-        let (mut most, sent) = (0, cluster.snapshots_sent(leader));
+        let (mut peak, sent) = (0, cluster.snapshots_sent(leader));
         for _ in 0..ROUNDS {
             let before = cluster.status(leader).await.unwrap().raft_index;
             write_and_compact(&cluster, leader).await;
@@ -152,24 +152,24 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
                     (bytes <= BOUND).then_some(bytes)
                 };
                 let what = format!("the log takes {BOUND} bytes at most");
-                most = most.max(cluster.wait(&what, short).await.unwrap());
+                peak = peak.max(cluster.wait(&what, short).await.unwrap());
             }
         }
-        if how == AbsenceReason::Killed {
+        if reason == AbsenceReason::Killed {
             assert_eq!(cluster.snapshots_sent(leader), sent, "no running member needs a snapshot");
         }
-        let (most, bound) = (most / MIB, BOUND / MIB);
+        let (peak, bound) = (peak / MIB, BOUND / MIB);
         let written = ROUNDS * ROUND_BYTES / MIB;
         eprintln!(
-            "{how:?}: {written} MiB were written; logs took {most} MiB of the {bound} they may take"
+            "{reason:?}: {written} MiB were written; logs took {peak} MiB of the {bound} they may take"
         );
-        match how {
-            AbsenceReason::Killed => cluster.start_again(away).unwrap(),
-            AbsenceReason::Paused => cluster.resume(away).unwrap(),
+        match reason {
+            AbsenceReason::Killed => cluster.start_again(absent).unwrap(),
+            AbsenceReason::Paused => cluster.resume(absent).unwrap(),
             AbsenceReason::DiskHangs => drop(hung),
         }
-        let caught_up = async || (cluster.snapshots_installed(away) > installed).then_some(());
-        cluster.wait("it gets a snapshot", caught_up).await.unwrap();
+        let caught_up = async || (cluster.snapshots_installed(absent) > installed).then_some(());
+        cluster.wait("the member installs a snapshot", caught_up).await.unwrap();
         cluster.wait_converged().await.unwrap();
     }
 }
@@ -224,9 +224,9 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
     let mut cluster = Cluster::start_with(small_log()).unwrap_or_else(|error| panic!("{error:#}"));
     for is_killed in [false, true] {
         let leader = cluster.leader().await.unwrap();
-        let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
-        let installed = cluster.snapshots_installed(away);
-        cluster.kill(away).unwrap();
+        let (absent, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let installed = cluster.snapshots_installed(absent);
+        cluster.kill(absent).unwrap();
         for key in 0..KEYS {
             let value = "v".repeat(VALUE_BYTES);
             put(&cluster, leader, &format!("large/{key}"), &value).await;
@@ -235,25 +235,25 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
         while [leader, other].iter().any(|place| cluster.purged(*place) < last) {
             write_and_compact(&cluster, leader).await;
         }
-        cluster.cut_after(leader, away, KEYS * VALUE_BYTES / 2);
-        cluster.spawn(away).unwrap();
-        let cut = async || cluster.is_cut(leader, away).then_some(());
+        cluster.cut_after(leader, absent, KEYS * VALUE_BYTES / 2);
+        cluster.spawn(absent).unwrap();
+        let cut = async || cluster.is_cut(leader, absent).then_some(());
         cluster.wait("half of the file is sent", cut).await.unwrap();
-        assert_eq!(cluster.snapshots_installed(away), installed);
-        assert_eq!(incoming(&cluster, away).len(), 1);
+        assert_eq!(cluster.snapshots_installed(absent), installed);
+        assert_eq!(incoming(&cluster, absent).len(), 1);
         if is_killed {
-            cluster.kill(away).unwrap();
+            cluster.kill(absent).unwrap();
             cluster.heal();
-            cluster.start_again(away).unwrap();
+            cluster.start_again(absent).unwrap();
         } else {
             cluster.heal();
         }
-        let arrived = async || (cluster.snapshots_installed(away) > installed).then_some(());
+        let arrived = async || (cluster.snapshots_installed(absent) > installed).then_some(());
         cluster.wait("the snapshot arrives", arrived).await.unwrap();
         cluster.wait_converged().await.unwrap();
-        assert_eq!(incoming(&cluster, away), Vec::<PathBuf>::new());
+        assert_eq!(incoming(&cluster, absent), Vec::<PathBuf>::new());
         // An open file takes disk space even after it was deleted.
-        let closed = async || open_files(&cluster, away).is_empty().then_some(());
+        let closed = async || open_files(&cluster, absent).is_empty().then_some(());
         cluster.wait("no snapshot file is open", closed).await.unwrap();
     }
 }
@@ -306,10 +306,10 @@ async fn a_stalled_snapshot_transfer_times_out() {
     let pieces = tokio_stream::iter(pieces).chain(tokio_stream::pending());
     let mut peer = PeerClient::connect(cluster.node(0).peer_url()).await.unwrap();
     let sending = tokio::spawn(async move { peer.install_snapshot(pieces).await });
-    let begun = async || (incoming(&cluster, 0).len() == 1).then_some(());
-    cluster.wait("a file is begun", begun).await.unwrap();
-    let given_up = sending.await.unwrap().unwrap_err();
-    assert_eq!(given_up.code(), Code::DeadlineExceeded, "{given_up:?}");
+    let is_receiving = async || (incoming(&cluster, 0).len() == 1).then_some(());
+    cluster.wait("a file is created", is_receiving).await.unwrap();
+    let status = sending.await.unwrap().unwrap_err();
+    assert_eq!(status.code(), Code::DeadlineExceeded, "{status:?}");
     // The member removes it in the background.
     let removed = async || incoming(&cluster, 0).is_empty().then_some(());
     cluster.wait("the file is removed", removed).await.unwrap();
@@ -341,8 +341,8 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     }
     let mut cluster = Cluster::start_with(small_log()).unwrap_or_else(|error| panic!("{error:#}"));
     let leader = cluster.leader().await.unwrap();
-    let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.kill(away).unwrap();
+    let (absent, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.kill(absent).unwrap();
     write_and_compact(&cluster, leader).await;
     let last = cluster.status(leader).await.unwrap().raft_index;
     while [leader, other].iter().any(|place| cluster.purged(*place) < last) {
@@ -354,22 +354,22 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     for place in [leader, other] {
         write_file(&cluster, place).await;
     }
-    let received = cluster.snapshots_received(away);
-    let installed = cluster.snapshots_installed(away);
+    let received = cluster.snapshots_received(absent);
+    let installed = cluster.snapshots_installed(absent);
     // Either of them may become the leader.
     for place in [leader, other] {
         cluster.stop(place).unwrap();
         damage(&cluster, place);
     }
-    for place in [leader, other, away] {
+    for place in [leader, other, absent] {
         cluster.spawn(place).unwrap();
     }
-    let arrived = async || (cluster.snapshots_installed(away) > installed).then_some(());
-    cluster.wait("it gets a snapshot all the same", arrived).await.unwrap();
+    let arrived = async || (cluster.snapshots_installed(absent) > installed).then_some(());
+    cluster.wait("the member installs a snapshot", arrived).await.unwrap();
     cluster.wait_converged().await.unwrap();
 
     // The damaged file and its replacement were sent, and both again if the leader has changed.
-    let received = cluster.snapshots_received(away) - received;
+    let received = cluster.snapshots_received(absent) - received;
     assert!((2..=4).contains(&received), "{received} files were sent: {}", cluster.log_tails());
     let mut replaced = 0;
     for place in [leader, other] {

@@ -13,7 +13,7 @@ use super::{kvd, remove_variables, text};
 /// Returns the exit code, and the lines with problems and warnings.
 fn check(dir: &Path, flags: &[String]) -> (Option<i32>, Vec<String>) {
     let data_dir = format!("--data-dir={}", dir.join("data").display());
-    let own = [
+    let defaults = [
         "config",
         "check",
         &data_dir,
@@ -21,11 +21,11 @@ fn check(dir: &Path, flags: &[String]) -> (Option<i32>, Vec<String>) {
         "--advertise-client-urls=https://127.0.0.1:2379",
         "--listen-peer-urls=http://127.0.0.1:0",
     ];
-    let flags: Vec<&str> = own.into_iter().chain(flags.iter().map(String::as_str)).collect();
+    let flags: Vec<&str> = defaults.into_iter().chain(flags.iter().map(String::as_str)).collect();
     let output = kvd(&flags, &[]);
-    let said = text(&output.stdout).replace(&dir.display().to_string(), "DIR");
+    let stdout = text(&output.stdout).replace(&dir.display().to_string(), "DIR");
     assert_eq!(text(&output.stderr), "");
-    let lines = said.lines().filter(|line| !line.starts_with("note: "));
+    let lines = stdout.lines().filter(|line| !line.starts_with("note: "));
     (output.status.code(), lines.map(str::to_owned).collect())
 }
 
@@ -45,11 +45,11 @@ fn peers(pair: &CertificatePaths, ca: &Path) -> Vec<String> {
 }
 
 /// Checks that a line starts with `want`, and that there is no other problem.
-fn expect_finding(dir: &Path, flags: &[String], want: &str) {
+fn expect_finding(dir: &Path, flags: &[String], expected: &str) {
     let (code, lines) = check(dir, flags);
-    assert!(lines.iter().any(|line| line.starts_with(want)), "{want}\n{lines:#?}");
+    assert!(lines.iter().any(|line| line.starts_with(expected)), "{expected}\n{lines:#?}");
     let problems = lines.iter().filter(|line| line.starts_with("problem: ")).count();
-    assert_eq!(problems, usize::from(want.starts_with("problem: ")), "{lines:#?}");
+    assert_eq!(problems, usize::from(expected.starts_with("problem: ")), "{lines:#?}");
     assert_eq!(code, Some(i32::try_from(problems).unwrap()), "{lines:#?}");
 }
 
@@ -114,9 +114,9 @@ fn certificates_are_checked() {
         &both(&good, &good.key),
         "problem: --peer-trusted-ca-file: DIR/good-key.pem holds",
     );
-    let nobody = format!("--client-crl-file={}", dir.join("none.crl").display());
+    let missing_crl = format!("--client-crl-file={}", dir.join("none.crl").display());
     let trusted = format!("--trusted-ca-file={}", ca.cert.display());
-    let flags = [clients(&good), vec![trusted, nobody]].concat();
+    let flags = [clients(&good), vec![trusted, missing_crl]].concat();
     expect_finding(dir, &flags, "problem: --client-crl-file: cannot read DIR/none.crl");
     assert!(!dir.join("data").exists(), "a check leaves nothing behind");
 }
@@ -183,11 +183,11 @@ fn a_running_member_is_noted() {
         ["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0"];
     let advertised = "--advertise-client-urls=http://127.0.0.1:2379";
     let output = kvd(&["config", "check", &data_dir, ports[0], ports[1], advertised], &[]);
-    let said = text(&output.stdout);
+    let stdout = text(&output.stdout);
     let process = format!("is in use by process {} now", node.pid().unwrap());
     let note = format!("note: {}: {} {process}", "--data-dir", node.data_dir().display());
-    assert!(said.contains(&note), "no {note:?} in {said}");
-    assert!(said.ends_with("a start would work, 0 warnings\n"), "{said}");
+    assert!(stdout.contains(&note), "no {note:?} in {stdout}");
+    assert!(stdout.ends_with("a start would work, 0 warnings\n"), "{stdout}");
 }
 
 /// etcd's data is in etcd's default directory, and kvd would create a new directory beside it.
@@ -201,8 +201,8 @@ fn data_of_etcd_is_reported() {
         let command = command.current_dir(folder.path()).args(["config", "check", "--name", name]);
         text(&command.output().unwrap().stdout)
     };
-    let what = "`kvutl migrate --from n1.etcd --data-dir n1.kvd`\n";
-    assert!(check_output("n1").contains(what), "{}", check_output("n1"));
+    let hint = "`kvutl migrate --from n1.etcd --data-dir n1.kvd`\n";
+    assert!(check_output("n1").contains(hint), "{}", check_output("n1"));
     assert!(!check_output("n2").contains("migrate"), "{}", check_output("n2"));
 }
 
@@ -215,22 +215,22 @@ fn files_and_variables_are_checked() {
     let path = file.to_str().unwrap();
     let variables = [("ETCD_CONFIG_FILE", path), ("KVD_PRE_VOTE", "perhaps")];
     let output = kvd(&["config", "check"], &variables);
-    let said = text(&output.stdout).replace(path, "FILE");
+    let stdout = text(&output.stdout).replace(path, "FILE");
     for line in [
         "problem: FILE:2:1: max-txn-ops: must be a whole number, not \"x\"; see kvd --help\n",
         "problem: KVD_PRE_VOTE: must be true or false, not \"perhaps\"; see kvd --help\n",
         "warning: FILE:1:1: nmae: there is no such key; did you mean name?\n",
     ] {
-        assert!(said.contains(line), "{line}\n{said}");
+        assert!(stdout.contains(line), "{line}\n{stdout}");
     }
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert_eq!(output.status.code(), Some(1), "{stdout}");
 }
 
 #[test]
 fn backups_that_would_fail_or_be_unencrypted_are_named() {
     let folder = tempfile::tempdir().unwrap();
     let (dir, file) = (folder.path(), folder.path().join("kvd.yaml"));
-    for (yaml, want) in [
+    for (yaml, expected) in [
         ("backup-to: /none", "backups will fail: cannot open /none"),
         ("backup-to: s3://b\nbackup-s3-credentials: /dev/null", "/dev/null has no access key"),
         ("backup-to: /\nbackup-encrypt-to:", "is empty; give it a value"),
@@ -252,7 +252,7 @@ fn backups_that_would_fail_or_be_unencrypted_are_named() {
             );
             format!("{}{}", text(&output.stdout), text(&output.stderr))
         });
-        assert!(check.contains(want), "{yaml}: {check}");
+        assert!(check.contains(expected), "{yaml}: {check}");
         assert!(!check.contains("S3CRET") && !show.contains("S3CRET"), "{check}{show}");
     }
 }

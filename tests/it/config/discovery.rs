@@ -51,17 +51,17 @@ fn answer(query: &[u8], records: &[(&str, Vec<u16>)]) -> Vec<u8> {
     let mut reply = Packet::new_reply(query.id());
     let question = &query.questions[0];
     reply.questions.push(question.clone());
-    let (name, asked) = (question.qname.clone(), question.qname.to_string());
+    let (name, queried) = (question.qname.clone(), question.qname.to_string());
     let mut add = |data| {
         reply.answers.push(ResourceRecord::new(name.clone(), CLASS::IN, 60, data));
     };
-    let listed = records.iter().find(|(name, _)| *name == asked);
+    let listed = records.iter().find(|(name, _)| *name == queried);
     if let Some((_, ports)) = listed {
         for port in ports {
             let target = Name::new_unchecked("host.example.com");
             add(RData::SRV(SRV { priority: 0, weight: 0, port: *port, target }));
         }
-    } else if asked != "host.example.com" {
+    } else if queried != "host.example.com" {
         *reply.rcode_mut() = RCODE::NameError;
     } else if question.qtype == QTYPE::TYPE(TYPE::A) {
         add(RData::A(A { address: Ipv4Addr::LOCALHOST.into() }));
@@ -182,7 +182,7 @@ fn missing_records_are_named() {
     }
 }
 
-/// Starts a discovery service with a place for `size` members.
+/// Starts a discovery service for a cluster of `size` members.
 async fn service(target: Target, size: &str) -> Node {
     let service = Node::start_one(target).unwrap();
     let mut client = Client::connect(&service.endpoint()).await.unwrap();
@@ -225,8 +225,8 @@ async fn members_find_each_other_with_the_discovery_service() {
             let mut late = Node::prepare(options("n3", free_port())).unwrap();
             late.spawn().unwrap();
             assert_eq!(late.wait_exit(Duration::from_secs(10)).unwrap().code(), Some(1));
-            let why = "failed to join discovery cluster (discovery: cluster is full; ";
-            assert!(late.log().contains(why), "{}", late.log());
+            let expected = "failed to join discovery cluster (discovery: cluster is full; ";
+            assert!(late.log().contains(expected), "{}", late.log());
         }
     }
     assert!(found.windows(2).all(|pair| pair[0] == pair[1]), "{found:?}");
@@ -272,10 +272,10 @@ async fn a_list_without_a_size_is_refused() {
     let mut node = Node::prepare(options).unwrap();
     node.spawn().unwrap();
     assert_eq!(node.wait_exit(Duration::from_secs(10)).unwrap().code(), Some(1));
-    let why = "--discovery-endpoints: failed to join discovery cluster (discovery: size key not \
+    let expected = "--discovery-endpoints: failed to join discovery cluster (discovery: size key not \
                found; write the number of members: etcdctl put \
                /_etcd/registry/token/_config/size 3)";
-    assert!(node.log().contains(why), "{}", node.log());
+    assert!(node.log().contains(expected), "{}", node.log());
 }
 
 /// etcd 3.7 has no such flag either, and kvd names the new ones.
@@ -283,6 +283,6 @@ async fn a_list_without_a_size_is_refused() {
 fn the_old_discovery_service_is_refused() {
     let output = kvd(&["--discovery=https://discovery.example.com/token"], &[]);
     assert_eq!(output.status.code(), Some(1));
-    let said = text(&output.stderr);
-    assert!(said.contains("use --discovery-endpoints and --discovery-token"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("use --discovery-endpoints and --discovery-token"), "{stderr}");
 }

@@ -152,14 +152,14 @@ fn every_flag_of_etcd_is_known() {
 /// accepts.
 fn given(name: &str, default: Option<&str>) -> String {
     match default {
-        Some("") if name.ends_with("-interval") => unprinted(name).to_owned(),
+        Some("") if name.ends_with("-interval") => substitute_value(name).to_owned(),
         Some("math.MaxUint32") => u32::MAX.to_string(),
         Some(default) => default.replace("${name}", "default"),
-        None => unprinted(name).to_owned(),
+        None => substitute_value(name).to_owned(),
     }
 }
 
-fn unprinted(name: &str) -> &'static str {
+fn substitute_value(name: &str) -> &'static str {
     let is = |words: &[&str]| words.iter().any(|word| name.contains(word));
     match () {
         () if is(&["-interval", "-time"]) => "10s",
@@ -191,8 +191,8 @@ fn no_flag_of_etcd_is_ignored_silently() {
     }
     // Without etcd there are no flags. With it, most flags must have the same effect as there.
     let [used, without_effect, refused] = counts;
-    let some = used >= 35 && without_effect <= 5 && refused <= 2;
-    assert!(some || counts == [0; 3], "{counts:?}");
+    let is_plausible = used >= 35 && without_effect <= 5 && refused <= 2;
+    assert!(is_plausible || counts == [0; 3], "{counts:?}");
 }
 
 /// Returns a value that differs from the default, if one can be derived from the default.

@@ -100,11 +100,11 @@ impl Host {
         self.run(program, &["healthcheck-client.crt", "healthcheck-client.key"], words)
     }
 
-    fn run(&self, program: &Path, shown: &[&str], words: &[&str]) -> (bool, String) {
+    fn run(&self, program: &Path, client_files: &[&str], words: &[&str]) -> (bool, String) {
         let mut command = Command::new(program);
         command.arg(format!("--endpoints=https://127.0.0.1:{}", self.clients));
         command.arg(format!("--cacert={}", self.pki("ca.crt")));
-        if let [cert, key] = shown {
+        if let [cert, key] = client_files {
             command.arg(format!("--cert={}", self.pki(cert)));
             command.arg(format!("--key={}", self.pki(key)));
         }
@@ -176,14 +176,14 @@ fn check_member(host: &Host, member: &Member) {
     assert_eq!(member.get("/readyz").unwrap().1.trim_end(), "ok");
     for client in clients() {
         for words in [&["put", "k", "v"][..], &["get", "k"], &["endpoint", "health"]] {
-            let (ok, said) = host.ctl(&client, words);
-            assert!(ok, "{}: {words:?}: {said}", client.display());
+            let (ok, output) = host.ctl(&client, words);
+            assert!(ok, "{}: {words:?}: {output}", client.display());
         }
-        let (ok, said) = host.ctl(&client, &["member", "list"]);
-        assert!(ok && said.contains(&format!("https://{NODE}:{}", host.peers)), "{said}");
+        let (ok, output) = host.ctl(&client, &["member", "list"]);
+        assert!(ok && output.contains(&format!("https://{NODE}:{}", host.peers)), "{output}");
         let words = ["--dial-timeout=2s", "--command-timeout=2s", "get", "k"];
-        let (ok, said) = host.run(&client, &[], &words);
-        assert!(!ok, "without a certificate: {said}");
+        let (ok, output) = host.run(&client, &[], &words);
+        assert!(!ok, "without a certificate: {output}");
     }
 }
 

@@ -98,8 +98,8 @@ fn a_missing_journal_is_an_error() {
     }
     let output = kvd(&["--log-outputs=systemd/journal"], &[]);
     assert_eq!(output.status.code(), Some(1));
-    let said = text(&output.stderr);
-    let why = "can't find journal (dial unixgram /run/systemd/journal/socket: connect: no such \
+    let stderr = text(&output.stderr);
+    let expected = "can't find journal (dial unixgram /run/systemd/journal/socket: connect: no such \
                file or directory); ";
-    assert!(said.contains(why), "{said}");
+    assert!(stderr.contains(expected), "{stderr}");
 }

@@ -112,9 +112,9 @@ async fn a_compaction_pauses_after_each_batch() {
     for number in 0..REMOVED + 5 {
         revision = put(&mut client, &format!("key{}", number % 5), 10).await;
     }
-    let began = Instant::now();
+    let started = Instant::now();
     compact(&mut client, revision).await;
-    assert!(began.elapsed() >= PAUSE * (REMOVED - 1), "{:?}", began.elapsed());
+    assert!(started.elapsed() >= PAUSE * (REMOVED - 1), "{:?}", started.elapsed());
 }
 
 #[tokio::test]

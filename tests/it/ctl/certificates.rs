@@ -65,19 +65,19 @@ fn a_certificate_names_the_user() {
     let server = TlsServer::start();
     let prepared = server.run("as root user add root:pw && as root auth enable");
     assert!(prepared.status.success(), "{prepared:?}\n{}", server.node.log_tail());
-    let said = |line: &str| String::from_utf8(server.run(line).stderr).unwrap();
+    let stderr_of = |line: &str| String::from_utf8(server.run(line).stderr).unwrap();
     let unknown = "the user is alice, the CN of --cert, and does not exist: create it as root with \
                    'kvctl user add alice --no-password', or pass --user\n";
-    let denied = said("as alice get a");
+    let denied = stderr_of("as alice get a");
     assert_eq!(denied, format!("Error: etcdserver: permission denied; {unknown}"));
-    assert!(said("as alice user list").ends_with(unknown));
-    assert_eq!(said("as root user add alice --no-password"), "");
-    let denied = said("as alice get a");
+    assert!(stderr_of("as alice user list").ends_with(unknown));
+    assert_eq!(stderr_of("as root user add alice --no-password"), "");
+    let denied = stderr_of("as alice get a");
     assert!(
         denied.ends_with("'kvctl user get alice --detail' shows its permissions\n"),
         "{denied}"
     );
-    let missing = said("as root user get bob");
+    let missing = stderr_of("as root user get bob");
     assert_eq!(missing, "Error: etcdserver: user name not found\n");
 }
 

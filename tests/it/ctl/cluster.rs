@@ -34,7 +34,7 @@ impl Members {
     }
 
     /// Returns the addresses of members in the form of `--endpoints`.
-    fn at(&self, places: &[usize]) -> String {
+    fn endpoints_of(&self, places: &[usize]) -> String {
         let address = |place: &usize| address(self.cluster.node(*place));
         places.iter().map(address).collect::<Vec<_>>().join(",")
     }
@@ -45,7 +45,7 @@ impl Members {
 
     /// Returns the output of a line that must succeed. Retries, because a busy machine may lose its
     /// leader for a moment.
-    fn done(&self, endpoints: &str, line: &str) -> String {
+    fn succeed(&self, endpoints: &str, line: &str) -> String {
         let mut output = self.kvctl(endpoints, line);
         for _ in 0..5 {
             if output.status.success() {
@@ -105,8 +105,8 @@ fn without_durations(stdout: &[u8]) -> Vec<String> {
 async fn member_and_endpoint_output_equals_that_of_etcdctl() {
     let Some(etcdctl) = etcdctl() else { return };
     let members = Members::start();
-    let (one, all) = (members.at(&[1]), members.at(&[2, 0, 1]));
-    members.done(&all, "ctl put a 1; ctl put b 2; ctl del a");
+    let (one, all) = (members.endpoints_of(&[1]), members.endpoints_of(&[2, 0, 1]));
+    members.succeed(&all, "ctl put a 1; ctl put b 2; ctl del a");
     members.cluster.wait_converged().await.unwrap();
     for format in ["simple", "fields", "json", "table", "protobuf"] {
         for line in ["member list", "member list --hex", "member list --consistency=s"] {
@@ -128,14 +128,14 @@ async fn member_and_endpoint_output_equals_that_of_etcdctl() {
 async fn partial_failures_are_printed_as_in_etcdctl() {
     let Some(etcdctl) = etcdctl() else { return };
     let mut members = Members::start();
-    let (all, living) = (members.at(&[2, 0, 1]), members.at(&[0]));
+    let (all, running) = (members.endpoints_of(&[2, 0, 1]), members.endpoints_of(&[0]));
     members.cluster.kill(2).unwrap();
     members.cluster.leader().await.unwrap();
     for format in ["simple", "json"] {
         for line in ["status", "hashkv"] {
             let line = format!("ctl endpoint {line} --command-timeout 2s -w {format}");
             check_equal(&etcdctl, &members, &all, &line);
-            check_equal(&etcdctl, &members, &living, &format!("{line} --cluster"));
+            check_equal(&etcdctl, &members, &running, &format!("{line} --cluster"));
         }
     }
     for line in [
@@ -147,9 +147,9 @@ async fn partial_failures_are_printed_as_in_etcdctl() {
         check_equal(&etcdctl, &members, &all, line);
     }
     let stderr = members.kvctl(&all, "ctl endpoint status").stderr;
-    let gone = members.at(&[2]);
-    let said = format!("Failed to get the status of endpoint {gone} (cannot reach {gone}: ");
-    assert!(String::from_utf8(stderr).unwrap().starts_with(&said));
+    let gone = members.endpoints_of(&[2]);
+    let expected = format!("Failed to get the status of endpoint {gone} (cannot reach {gone}: ");
+    assert!(String::from_utf8(stderr).unwrap().starts_with(&expected));
 }
 
 /// Transfers the leadership, also to the present leader, and refuses invalid targets.
@@ -159,21 +159,21 @@ async fn move_leader_transfers_the_leadership() {
     let leader = members.cluster.leader().await.unwrap();
     let (to, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let (from_id, to_id) = (members.id(leader).await, members.id(to).await);
-    let followers = members.at(&[to, other]);
+    let followers = members.endpoints_of(&[to, other]);
     let refused = members.kvctl(&followers, &format!("ctl move-leader {to_id}"));
     assert_eq!(refused.status.code(), Some(128), "{refused:?}");
-    let said = format!("kvctl: no leader endpoint given at {}; ", followers.replace(',', ", "));
-    assert!(String::from_utf8(refused.stderr).unwrap().starts_with(&said));
+    let expected = format!("kvctl: no leader endpoint given at {}; ", followers.replace(',', ", "));
+    assert!(String::from_utf8(refused.stderr).unwrap().starts_with(&expected));
 
     // The leader may be any of the endpoints, also after one that cannot be reached.
-    let endpoints = format!("127.0.0.1:1,{}", members.at(&[to, leader, other]));
+    let endpoints = format!("127.0.0.1:1,{}", members.endpoints_of(&[to, leader, other]));
     assert_eq!(
-        members.done(&endpoints, &format!("ctl move-leader {to_id}")),
+        members.succeed(&endpoints, &format!("ctl move-leader {to_id}")),
         format!("Leadership transferred from {from_id} to {to_id}\n")
     );
     assert_eq!(members.cluster.leader().await.unwrap(), to);
     assert_eq!(
-        members.done(&members.at(&[to]), &format!("ctl move-leader {to_id} -w json")),
+        members.succeed(&members.endpoints_of(&[to]), &format!("ctl move-leader {to_id} -w json")),
         "{}\n"
     );
     let refused = members.kvctl(&endpoints, "ctl move-leader 1");
@@ -188,8 +188,8 @@ async fn move_leader_transfers_the_leadership() {
 async fn a_learner_joins_and_becomes_a_voter() {
     // Links accept only members that the cluster has started.
     let members = Members::start_with(|options| options.links = false);
-    let all = members.at(&[0, 1, 2]);
-    members.done(&all, "ctl put before 1");
+    let all = members.endpoints_of(&[0, 1, 2]);
+    members.succeed(&all, "ctl put before 1");
     let mut options = NodeOptions::new(Target::from_env().unwrap());
     (options.name, options.peer_port) = ("n4".to_owned(), free_port());
     let url = format!("http://127.0.0.1:{}", options.peer_port);
@@ -206,8 +206,8 @@ async fn a_learner_joins_and_becomes_a_voter() {
         let mut node = Node::prepare(options.clone()).unwrap();
         node.spawn().unwrap();
         node.wait_exit(Duration::from_secs(10)).unwrap();
-        let said = "kvd: --initial-cluster-state=existing is missing: ";
-        assert!(node.log().lines().last().unwrap().starts_with(said), "{}", node.log());
+        let expected = "kvd: --initial-cluster-state=existing is missing: ";
+        assert!(node.log().lines().last().unwrap().starts_with(expected), "{}", node.log());
     }
     let state = variable("INITIAL_CLUSTER_STATE");
     let mut node = Node::prepare(options.arg(format!("--initial-cluster-state={state}"))).unwrap();
@@ -217,22 +217,22 @@ async fn a_learner_joins_and_becomes_a_voter() {
     let id = added.split_whitespace().nth(1).unwrap();
     let promoted = wait_for(&members, &all, &format!("ctl member promote {id}")).await;
     assert!(promoted.starts_with(&format!("Member {id:>16} promoted in cluster ")), "{promoted}");
-    let list = members.done(&all, "ctl member list");
+    let list = members.succeed(&all, "ctl member list");
     let line = list.lines().find(|line| line.starts_with(id)).unwrap();
     assert!(line.contains(", started, n4, ") && line.ends_with(", false"), "{line}");
-    assert_eq!(members.done(&address(&node), "ctl get before"), "before\n1\n");
+    assert_eq!(members.succeed(&address(&node), "ctl get before"), "before\n1\n");
     let removed = wait_for(&members, &all, &format!("ctl member remove {id}")).await;
     assert!(removed.starts_with(&format!("Member {id:>16} removed from cluster ")), "{removed}");
-    assert_eq!(members.done(&all, "ctl member list").lines().count(), 3);
+    assert_eq!(members.succeed(&all, "ctl member list").lines().count(), 3);
 }
 
 /// Runs a line until it succeeds, and returns its output.
 async fn wait_for(members: &Members, endpoints: &str, line: &str) -> String {
-    let try_it = async || {
+    let attempt = async || {
         let output = members.kvctl(endpoints, line);
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     };
-    members.cluster.wait(line, try_it).await.unwrap()
+    members.cluster.wait(line, attempt).await.unwrap()
 }
 
 /// If the first endpoint has any fault, another one is used.
@@ -241,26 +241,26 @@ async fn the_best_endpoint_is_used() {
     let mut members = Members::start();
     let leader = members.cluster.leader().await.unwrap();
     let first = (leader + 1) % 3;
-    let all = members.at(&[first, leader, (leader + 2) % 3]);
+    let all = members.endpoints_of(&[first, leader, (leader + 2) % 3]);
     let check = |members: &Members, what: &str| {
-        let printed = members.done(&all, "ctl put a 1 && ctl get a && ctl member list");
+        let printed = members.succeed(&all, "ctl put a 1 && ctl get a && ctl member list");
         assert!(printed.starts_with("OK\na\n1\n"), "{what}: {printed}");
         assert_eq!(printed.lines().count(), 6, "{what}: {printed}");
     };
-    check(&members, "all well");
+    check(&members, "healthy");
     members.cluster.pause(first).unwrap();
-    check(&members, "frozen");
+    check(&members, "paused");
     members.cluster.resume(first).unwrap();
     members.cluster.cut_off(first);
-    let alone = async || {
+    let has_no_leader = async || {
         let status = members.cluster.status(first).await?;
         (status.leader == 0).then_some(())
     };
-    members.cluster.wait("the first member has no leader", alone).await.unwrap();
+    members.cluster.wait("the first member has no leader", has_no_leader).await.unwrap();
     check(&members, "cut off");
     members.cluster.heal();
     members.cluster.kill(first).unwrap();
-    check(&members, "gone");
+    check(&members, "killed");
 }
 
 /// A watch changes to another member when its member has lost the leader, and misses no event.
@@ -269,14 +269,14 @@ async fn a_watch_continues_at_another_member() {
     let members = Members::start();
     let leader = members.cluster.leader().await.unwrap();
     let (first, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    members.done(&members.at(&[first]), "ctl put a 1");
-    let endpoints = members.at(&[first, leader, other]);
+    members.succeed(&members.endpoints_of(&[first]), "ctl put a 1");
+    let endpoints = members.endpoints_of(&[first, leader, other]);
     let mut watch = WatchProcess::start(&members.kvctl, &endpoints, &["a", "--rev", "2"]);
     assert_eq!(watch.event(), ["PUT", "a", "1"]);
     members.cluster.cut_off(first);
-    members.done(&members.at(&[leader]), "ctl put a 2");
+    members.succeed(&members.endpoints_of(&[leader]), "ctl put a 2");
     assert_eq!(watch.event(), ["PUT", "a", "2"]);
-    members.done(&members.at(&[other]), "ctl del a");
+    members.succeed(&members.endpoints_of(&[other]), "ctl del a");
     assert_eq!(watch.event(), ["DELETE", "a", ""]);
 }
 
@@ -286,9 +286,9 @@ async fn an_unsent_write_is_sent_to_another_member() {
     let mut members = Members::start();
     let leader = members.cluster.leader().await.unwrap();
     let (first, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let all = members.at(&[first, leader, other]);
+    let all = members.endpoints_of(&[first, leader, other]);
     for key in ["k1", "k2", "k3", "k4"] {
-        members.done(&all, &format!("ctl put {key} x"));
+        members.succeed(&all, &format!("ctl put {key} x"));
     }
     let mut command = std::process::Command::new(&members.kvctl);
     command.args(["--endpoints", &all, "del", "--prefix", "k"]);
@@ -307,12 +307,12 @@ async fn an_unsent_write_is_sent_to_another_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_failed_endpoints_are_named() {
     let mut members = Members::start();
-    let all = members.at(&[0, 1, 2]);
-    let [a, b, c] = [0, 1, 2].map(|place| members.at(&[place]));
+    let all = members.endpoints_of(&[0, 1, 2]);
+    let [a, b, c] = [0, 1, 2].map(|place| members.endpoints_of(&[place]));
     members.cluster.kill(1).unwrap();
     members.cluster.kill(2).unwrap();
-    let alone = async || (members.cluster.status(0).await?.leader == 0).then_some(());
-    members.cluster.wait("the last member has no leader", alone).await.unwrap();
+    let has_no_leader = async || (members.cluster.status(0).await?.leader == 0).then_some(());
+    members.cluster.wait("the last member has no leader", has_no_leader).await.unwrap();
     let refused = members.kvctl(&all, "ctl put a 1 --command-timeout 300ms");
     assert_eq!(
         String::from_utf8(refused.stderr).unwrap(),
@@ -322,7 +322,7 @@ async fn all_failed_endpoints_are_named() {
              members must run\n"
         )
     );
-    assert_eq!(members.done(&all, "ctl member list --consistency s").lines().count(), 3);
+    assert_eq!(members.succeed(&all, "ctl member list --consistency s").lines().count(), 3);
     members.cluster.kill(0).unwrap();
     for line in ["ctl get a", "ctl put a 1", "ctl member list", "ctl endpoint status --cluster"] {
         let refused = members.kvctl(&all, line);
@@ -344,9 +344,9 @@ async fn a_lock_is_released_at_another_member() {
     let mut members = Members::start();
     let leader = members.cluster.leader().await.unwrap();
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (all, kvctl) = (members.at(&[first, second, leader]), members.kvctl.clone());
-    let signs = tempfile::tempdir().unwrap();
-    let [held, gone] = ["held", "gone"].map(|name| signs.path().join(name));
+    let (all, kvctl) = (members.endpoints_of(&[first, second, leader]), members.kvctl.clone());
+    let markers = tempfile::tempdir().unwrap();
+    let [held, gone] = ["held", "gone"].map(|name| markers.path().join(name));
     let (held_name, gone_name) = (held.display(), gone.display());
     let line = format!(
         "ctl lock name --ttl 60 -- sh -c 'touch {held_name}; until test -e {gone_name}; do sleep 0.1; done'"
@@ -358,5 +358,5 @@ async fn a_lock_is_released_at_another_member() {
     std::fs::write(&gone, "").unwrap();
     let output = holder.join().unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert_eq!(members.done(&members.at(&[second]), "ctl get name/ --prefix"), "");
+    assert_eq!(members.succeed(&members.endpoints_of(&[second]), "ctl get name/ --prefix"), "");
 }

@@ -18,7 +18,7 @@ fn start() -> Session {
 }
 
 /// Returns the output of a line that must succeed.
-fn done(session: &Session, line: &str) -> String {
+fn succeed(session: &Session, line: &str) -> String {
     let output = session.run(line).unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -29,11 +29,11 @@ fn done(session: &Session, line: &str) -> String {
 #[test]
 fn a_snapshot_is_saved_completely() {
     let session = start();
-    done(&session, "ctl put a 1; ctl put b 2; ctl del a");
+    succeed(&session, "ctl put a 1; ctl put b 2; ctl del a");
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snap.db");
     fs::write(&file, "an older one").unwrap();
-    let printed = done(&session, &format!("ctl snapshot save {}", file.display()));
+    let printed = succeed(&session, &format!("ctl snapshot save {}", file.display()));
     let expected = format!("Snapshot saved at {}\nServer version 3.7.0\n", file.display());
     assert_eq!(printed, expected);
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -55,10 +55,10 @@ fn a_failed_snapshot_leaves_no_file() {
     let endpoint = session.endpoint();
     let check = |session: &Session, line: &str, expected: &str| {
         let output = session.run(line).unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(5), "{line}: {said}");
-        assert!(said.starts_with(&format!("kvctl: {expected}")), "{line}: {said}");
-        assert_eq!(said.lines().count(), 1, "{line}: {said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(5), "{line}: {stderr}");
+        assert!(stderr.starts_with(&format!("kvctl: {expected}")), "{line}: {stderr}");
+        assert_eq!(stderr.lines().count(), 1, "{line}: {stderr}");
         assert_eq!(fs::read(&file).unwrap(), b"an older one", "{line}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{line}");
     };
@@ -78,7 +78,7 @@ fn a_failed_snapshot_leaves_no_file() {
 #[test]
 fn an_interrupted_snapshot_leaves_no_file() {
     let session = start();
-    done(&session, "head -c 1000000 /dev/urandom | ctl put a");
+    succeed(&session, "head -c 1000000 /dev/urandom | ctl put a");
     let (server, listener) = (session.endpoint(), TcpListener::bind("127.0.0.1:0").unwrap());
     let slow = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -95,11 +95,11 @@ fn an_interrupted_snapshot_leaves_no_file() {
     });
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snap.db");
-    let save = |how: &str| {
-        let line = format!("ETCDCTL_ENDPOINTS={slow} {how} snapshot save {}", file.display());
+    let save = |command: &str| {
+        let line = format!("ETCDCTL_ENDPOINTS={slow} {command} snapshot save {}", file.display());
         let output = session.run(&line).unwrap();
         assert_eq!(output.status.code(), Some(5), "{output:?}");
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{how}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{command}");
     };
     save("ctl --command-timeout 1s");
     save("timeout --preserve-status --signal=INT 1 $CTL");
@@ -116,9 +116,9 @@ impl Mirror {
     }
 
     /// Waits until a line of stderr contains these words.
-    fn wait_for_note(&mut self, words: &str) {
-        let notes = BufReader::new(self.0.stderr.as_mut().unwrap()).lines();
-        notes.map(Result::unwrap).find(|line| line.contains(words)).expect("it says so");
+    fn wait_for_stderr(&mut self, words: &str) {
+        let lines = BufReader::new(self.0.stderr.as_mut().unwrap()).lines();
+        lines.map(Result::unwrap).find(|line| line.contains(words)).expect("stderr has the line");
     }
 }
 
@@ -130,11 +130,11 @@ impl Drop for Mirror {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until a server has exactly these keys and values.
 fn wait_for_keys(kvctl: &Path, endpoint: &str, expected: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let output = run(kvctl, endpoint, "ctl get '' --prefix").unwrap();
         let found = String::from_utf8(output.stdout).unwrap();
@@ -152,23 +152,23 @@ fn a_mirror_continues_after_lost_connections() {
     let mut from = start();
     let mut to = Node::start(NodeOptions::new(Target::from_env().unwrap())).unwrap();
     let address = to.endpoint().trim_start_matches("http://").to_owned();
-    done(&from, "ctl put /a/1 x; ctl put /a/2 y; ctl put /b/1 no; ctl del /a/2");
+    succeed(&from, "ctl put /a/1 x; ctl put /a/2 y; ctl put /b/1 no; ctl del /a/2");
     let args = ["--prefix", "/a/", "--dest-prefix", "/copy/", &address];
     let mut mirror = Mirror::start(&from.endpoint(), &args);
     wait_for_keys(&from.program, &address, "/copy/1\nx\n");
-    done(&from, "ctl put /a/3 z; ctl del /a/1");
+    succeed(&from, "ctl put /a/3 z; ctl del /a/1");
     wait_for_keys(&from.program, &address, "/copy/3\nz\n");
 
     to.kill().unwrap();
-    done(&from, "ctl put /a/3 again");
-    mirror.wait_for_note("lost the connection to ");
+    succeed(&from, "ctl put /a/3 again");
+    mirror.wait_for_stderr("lost the connection to ");
     to.start_again().unwrap();
     wait_for_keys(&from.program, &address, "/copy/3\nagain\n");
 
     from.node.kill().unwrap();
-    mirror.wait_for_note("reconnecting");
+    mirror.wait_for_stderr("reconnecting");
     from.node.start_again().unwrap();
-    done(&from, "ctl del /a/3; ctl put /a/4 last");
+    succeed(&from, "ctl del /a/3; ctl put /a/4 last");
     wait_for_keys(&from.program, &address, "/copy/4\nlast\n");
 }
 
@@ -180,15 +180,15 @@ fn a_mirror_copies_the_selected_keys() {
     let first = "for i in $(seq 1 150); do printf 'put k%03d v\\n' $i; done >puts
         { echo; head -100 puts; echo; echo; } | ctl txn >out; { echo; tail -50 puts; echo; echo; } | ctl txn >out
         head -c 1400000 /dev/zero | tr '\\0' x | ctl put large";
-    done(&from, first);
+    succeed(&from, first);
     let target = Target::from_env().unwrap();
     let start = || Node::start(NodeOptions::new(target)).unwrap();
     let (all, root) = (start(), start());
     let address = |node: &Node| node.endpoint().trim_start_matches("http://").to_owned();
     let _all = Mirror::start(&from.endpoint(), &[&address(&all)]);
-    let expected = done(&from, "ctl get '' --prefix");
+    let expected = succeed(&from, "ctl get '' --prefix");
     wait_for_keys(&from.program, &address(&all), &expected);
-    done(&from, "ctl put k1000 new");
+    succeed(&from, "ctl put k1000 new");
     let args = ["--prefix", "k", "--rev", "5", "--no-dest-prefix", &address(&root)];
     let _root = Mirror::start(&from.endpoint(), &args);
     wait_for_keys(&from.program, &address(&root), "1000\nnew\n");
@@ -212,10 +212,10 @@ fn check_perf_prints_its_results_and_deletes_its_keys() {
     let verdict = if output.status.success() { "PASS" } else { "FAIL" };
     assert_eq!(lines[6..], [verdict], "{printed}");
 
-    let printed = done(&session, "ctl check datascale");
+    let printed = succeed(&session, "ctl check datascale");
     let lines: Vec<&str> = printed.lines().collect();
     let start = "Start data scale check for work load [10000 key-value pairs, 1024 bytes per key-value, 50 concurrent clients].";
     assert_eq!(lines[0], start);
     assert!(lines[1].starts_with("PASS: Approximate system memory used : "), "{printed}");
-    assert_eq!(done(&session, "ctl get '' --prefix"), "");
+    assert_eq!(succeed(&session, "ctl get '' --prefix"), "");
 }

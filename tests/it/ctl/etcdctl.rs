@@ -22,13 +22,13 @@ fn start() -> Option<(Session, std::path::PathBuf)> {
 }
 
 /// Returns the exit code and the output of a line, without the text of help pages.
-fn all(output: &Output) -> (Option<i32>, String, Vec<String>) {
-    let said = without_usage(&output.stderr);
-    let said = said.split(|byte| *byte == b'\n').map(|line| without_time(&escaped(line)));
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let is_page = printed.contains("Usage:\n  etcdctl") || printed.contains("Usage: etcdctl");
-    let printed = if is_page { "a page of help".to_owned() } else { printed.into_owned() };
-    (output.status.code(), printed, said.collect())
+fn comparable(output: &Output) -> (Option<i32>, String, Vec<String>) {
+    let stderr = without_usage(&output.stderr);
+    let stderr = stderr.split(|byte| *byte == b'\n').map(|line| without_time(&escaped(line)));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let is_page = stdout.contains("Usage:\n  etcdctl") || stdout.contains("Usage: etcdctl");
+    let stdout = if is_page { "a page of help".to_owned() } else { stdout.into_owned() };
+    (output.status.code(), stdout, stderr.collect())
 }
 
 /// Returns the flags in a help text.
@@ -51,7 +51,7 @@ fn commands(page: &str) -> Vec<&str> {
 fn check(session: &Session, etcdctl: &Path, line: &str) {
     let theirs = run(etcdctl, &session.endpoint(), line).unwrap();
     let ours = run(&session.link(), &session.endpoint(), line).unwrap();
-    assert_eq!(all(&ours), all(&theirs), "{line}");
+    assert_eq!(comparable(&ours), comparable(&theirs), "{line}");
 }
 
 /// Compares the flags of every command and every group of commands of etcdctl.
@@ -155,9 +155,9 @@ fn a_stopped_server_has_the_same_errors() {
     let Some((mut session, etcdctl)) = start() else { return };
     session.node.stop().unwrap();
     let without_log = |output: &Output| {
-        let (code, printed, mut said) = all(output);
-        said.retain(|line| !line.starts_with('{'));
-        (code, printed, said)
+        let (code, stdout, mut stderr) = comparable(output);
+        stderr.retain(|line| !line.starts_with('{'));
+        (code, stdout, stderr)
     };
     for line in [
         "ctl get a --command-timeout 300ms",

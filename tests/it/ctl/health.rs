@@ -134,13 +134,13 @@ async fn a_full_disk_is_reported() {
     assert_eq!(findings(&status), [what], "{status}");
     assert!(status["members"][0]["disk_free_bytes"].as_u64() > Some(0), "{status}");
 
-    const SAID: &str = "disk is nearly full, writes are refused";
+    const DISK_FULL: &str = "disk is nearly full, writes are refused";
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let status = client.maintenance.status(StatusRequest {}).await.unwrap().into_inner();
-    assert_eq!(status.errors, [format!("etcdserver: {SAID}")]);
+    assert_eq!(status.errors, [format!("etcdserver: {DISK_FULL}")]);
     // A full disk is no reason to restart a member, or to send its readers to another one.
     for (path, code, text) in [
-        ("/health", 503, format!("{{\"health\":\"false\",\"reason\":\"{SAID}\"}}")),
+        ("/health", 503, format!("{{\"health\":\"false\",\"reason\":\"{DISK_FULL}\"}}")),
         ("/health?exclude=NOSPACE", 200, "{\"health\":\"true\",\"reason\":\"\"}".to_owned()),
         ("/readyz", 200, "ok".to_owned()),
         ("/livez", 200, "ok".to_owned()),
@@ -150,7 +150,7 @@ async fn a_full_disk_is_reported() {
     }
     let ready =
         HttpRequest::get(&node.endpoint(), "/readyz?verbose").send().unwrap().text().unwrap();
-    assert!(ready.ends_with(&format!("[!]disk_space warning: {SAID}\nok\n")), "{ready}");
+    assert!(ready.ends_with(&format!("[!]disk_space warning: {DISK_FULL}\nok\n")), "{ready}");
     let log = node.log();
     assert_eq!(log.matches("WARN disk is nearly full: writes that grow").count(), 1, "{log}");
 
@@ -158,7 +158,11 @@ async fn a_full_disk_is_reported() {
     if let Ok(etcdctl) = go_binary("etcdctl") {
         let status = run(&etcdctl, &endpoint, "ctl endpoint status -w json").unwrap();
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();
-        assert_eq!(status[0]["Status"]["errors"][0], format!("etcdserver: {SAID}"), "{status}");
+        assert_eq!(
+            status[0]["Status"]["errors"][0],
+            format!("etcdserver: {DISK_FULL}"),
+            "{status}"
+        );
     }
 }
 
@@ -172,9 +176,9 @@ async fn stopped_members_are_reported() {
     let one = address(cluster.node(last));
     let (_, screen) = run_line(&one, "ctl status");
     assert_eq!(screen.matches(" is not known: too few writes").count(), 1, "{screen}");
-    let (code, well) = report(&one, "status");
-    assert_eq!((code, well["members"].as_array().unwrap().len()), (0, 3), "{well}");
-    assert_eq!(well["leader"], format!("{:x}", cluster.id(leader).await.unwrap()));
+    let (code, healthy) = report(&one, "status");
+    assert_eq!((code, healthy["members"].as_array().unwrap().len()), (0, 3), "{healthy}");
+    assert_eq!(healthy["leader"], format!("{:x}", cluster.id(leader).await.unwrap()));
 
     let gone = address(cluster.node(second));
     cluster.kill(second).unwrap();
@@ -242,16 +246,19 @@ async fn abandoned_members_are_reported() {
     cluster.add_and_start(0, true).await.unwrap();
     let ready = async || {
         let (_, report) = report(&one, "doctor");
-        let forgotten =
+        let is_reported =
             findings(&report).contains(&"n2 has caught up with the leader and is still a learner");
-        forgotten.then_some(report)
+        is_reported.then_some(report)
     };
     let ready = cluster.wait("the learner has all data", ready).await.unwrap();
     let promote = ready["findings"][0]["fix"].as_str().unwrap().trim_start_matches("kv");
     assert_eq!(run_line(&one, promote).0, 0, "{promote}");
     let (code, found) = report(&format!("{one},127.0.0.1:1"), "doctor");
-    let stray = "no member answers at the endpoint 127.0.0.1:1: connection refused";
-    assert_eq!((code, findings(&found)), (1, vec![stray, "an even number of voting members: 2"]));
+    let finding_text = "no member answers at the endpoint 127.0.0.1:1: connection refused";
+    assert_eq!(
+        (code, findings(&found)),
+        (1, vec![finding_text, "an even number of voting members: 2"])
+    );
 }
 
 /// A stopped member is reported once, even if its endpoint is written in two ways.
@@ -280,12 +287,12 @@ fn an_endpoint_of_another_cluster_is_reported() {
     assert_eq!(code, 1, "{both}");
     // The first one counts, whichever answers first.
     assert_eq!(both["cluster"], ours["cluster"]);
-    let stray = format!(
+    let finding_text = format!(
         "no member answers at the endpoint {}: it is a member of another cluster, {}",
         address(&two),
         theirs["cluster"].as_str().unwrap()
     );
-    assert_eq!(findings(&both), [stray]);
+    assert_eq!(findings(&both), [finding_text]);
 }
 
 /// A suspended process accepts connections, but does not respond.

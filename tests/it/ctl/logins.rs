@@ -13,7 +13,7 @@ fn address(node: &Node) -> String {
 }
 
 /// Returns the output of a line that must succeed, with nothing on stderr.
-fn done(endpoints: &str, line: &str) -> String {
+fn succeed(endpoints: &str, line: &str) -> String {
     let output = run(&workspace_binary("kvctl").unwrap(), endpoints, line).unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && stderr.is_empty(), "{line}: {output:?}");
@@ -31,16 +31,16 @@ async fn a_learner_among_the_endpoints_does_not_prevent_logins() {
     cluster.wait("the learner has a leader", follows).await.unwrap();
     let both = format!("{},{}", address(cluster.node(learner)), address(cluster.node(0)));
     // The reports include learners.
-    let are_seen = |user: &str| {
-        let screen = done(&both, &format!("ctl status {user}; ctl doctor {user}; true"));
+    let check_reports = |user: &str| {
+        let screen = succeed(&both, &format!("ctl status {user}; ctl doctor {user}; true"));
         assert!(screen.contains(": 2 of 2 members answer, n1 leads"), "{screen}");
         assert!(screen.ends_with("members that answered: 2\n"), "{screen}");
     };
-    are_seen("");
+    check_reports("");
 
-    done(&both, "ctl put a 1 && ctl user add root:pw && ctl auth enable");
-    assert_eq!(done(&both, "ctl get a --user root:pw"), "a\n1\n");
-    are_seen("--user root:pw");
+    succeed(&both, "ctl put a 1 && ctl user add root:pw && ctl auth enable");
+    assert_eq!(succeed(&both, "ctl get a --user root:pw"), "a\n1\n");
+    check_reports("--user root:pw");
     // A wrong password is reported as such, although the learner cannot check it.
     let wrong =
         run(&workspace_binary("kvctl").unwrap(), &both, "ctl get a --user root:no").unwrap();
@@ -54,15 +54,15 @@ fn start_with_short_tokens() -> (Node, String) {
     let options = NodeOptions::new(Target::from_env().unwrap()).arg("--auth-token-ttl=1");
     let node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
     let address = address(&node);
-    done(&address, "ctl put a 1 && ctl user add root:pw && ctl auth enable");
+    succeed(&address, "ctl put a 1 && ctl user add root:pw && ctl auth enable");
     (node, address)
 }
 
 #[test]
 fn a_lock_is_released_with_a_new_token() {
     let (_node, address) = start_with_short_tokens();
-    done(&address, "ctl --user root:pw lock backup --ttl 60 -- sleep 2.5");
-    assert_eq!(done(&address, "ctl --user root:pw get backup/ --prefix"), "");
+    succeed(&address, "ctl --user root:pw lock backup --ttl 60 -- sleep 2.5");
+    assert_eq!(succeed(&address, "ctl --user root:pw get backup/ --prefix"), "");
 }
 
 /// The stream of a watch keeps the token with which it was opened.
@@ -75,7 +75,7 @@ fn a_watch_that_is_added_late_gets_a_new_token() {
     assert_eq!(watch.event(), ["PUT", "a", "1"]);
     assert!(Command::new("sleep").arg("2.5").status().unwrap().success());
     watch.input.write_all(b"watch b --rev 2\n").unwrap();
-    done(&address, "ctl --user root:pw put b 1 >/dev/null");
+    succeed(&address, "ctl --user root:pw put b 1 >/dev/null");
     assert_eq!(watch.event(), ["PUT", "b", "1"]);
 }
 
@@ -87,11 +87,14 @@ fn a_refused_watch_does_not_end_the_others() {
     let mut watch = WatchProcess::start(&kvctl, &address, &["-i", "--user", "root:pw"]);
     watch.input.write_all(b"watch a --rev 2\n").unwrap();
     assert_eq!(watch.event(), ["PUT", "a", "1"]);
-    done(&address, "echo new | ctl --user root:pw user passwd root --interactive=false >/dev/null");
+    succeed(
+        &address,
+        "echo new | ctl --user root:pw user passwd root --interactive=false >/dev/null",
+    );
     watch.input.write_all(b"watch b\n").unwrap();
-    let note = watch.notes.next().unwrap().unwrap();
-    assert!(note.contains("invalid auth token"), "{note}");
-    done(&address, "ctl --user root:new put a 2 >/dev/null");
+    let line = watch.stderr.next().unwrap().unwrap();
+    assert!(line.contains("invalid auth token"), "{line}");
+    succeed(&address, "ctl --user root:new put a 2 >/dev/null");
     assert_eq!(watch.event(), ["PUT", "a", "2"]);
 }
 

@@ -269,12 +269,12 @@ fn a_watch_can_be_added_during_a_reconnect() {
     watch.input.write_all(b"watch a --rev 2\n").unwrap();
     assert_eq!(watch.event(), ["PUT", "a", "1"]);
     session.node.kill().unwrap();
-    let mut notes = watch.notes.by_ref().map(Result::unwrap);
-    notes.find(|note| note.contains("reconnecting")).expect("it says so");
+    let mut stderr = watch.stderr.by_ref().map(Result::unwrap);
+    stderr.find(|line| line.contains("reconnecting")).expect("kvctl reports the reconnect");
     // Each failed attempt makes the pause before the next one longer.
-    let nobody = TcpListener::bind(endpoint.trim_start_matches("http://")).unwrap();
-    (0..6).for_each(|_| drop(nobody.accept().unwrap()));
-    drop(nobody);
+    let listener = TcpListener::bind(endpoint.trim_start_matches("http://")).unwrap();
+    (0..6).for_each(|_| drop(listener.accept().unwrap()));
+    drop(listener);
     session.node.start_again().unwrap();
     watch.input.write_all(b"watch b --rev 2\n").unwrap();
     session.run("ctl put a 2").unwrap();

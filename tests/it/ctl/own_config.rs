@@ -27,18 +27,18 @@ fn contexts_are_saved_and_used() {
          ctl config use --none && ctl config delete home && ctl config list -w json"
     );
     let endpoint = session.endpoint();
-    let wide = endpoint.len();
+    let width = endpoint.len();
     let expected = format!(
         "IN USE  NAME  ENDPOINTS  USER
 OK
 a
 1
-IN USE  NAME   {:wide$}  USER
+IN USE  NAME   {:width$}  USER
 yes     home   {endpoint}  me
-no      other  {:wide$}  -
-OPTION     {:wide$}  FROM
+no      other  {:width$}  -
+OPTION     {:width$}  FROM
 endpoints  {endpoint}  context home
-user       {:wide$}  context home
+user       {:width$}  context home
 600
 [{{\"from\":\"context other\",\"option\":\"endpoints\",\"value\":\"b:1,c:1\"}}]
 [{{\"endpoints\":\"b:1,c:1\",\"in_use\":\"no\",\"name\":\"other\",\"user\":null}}]
@@ -65,8 +65,8 @@ fn a_new_user_clears_the_saved_password() {
     for (flags, expected) in cases {
         let line = format!("{prepared} ctl config set x {flags} && ctl config show x -w json");
         let shown: Vec<serde_json::Value> = serde_json::from_str(&text(&session, &line)).unwrap();
-        let held: Vec<&str> = shown.iter().map(|row| row["option"].as_str().unwrap()).collect();
-        assert_eq!(held.join(" "), expected, "{flags}");
+        let options: Vec<&str> = shown.iter().map(|row| row["option"].as_str().unwrap()).collect();
+        assert_eq!(options.join(" "), expected, "{flags}");
     }
 }
 

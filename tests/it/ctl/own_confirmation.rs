@@ -93,8 +93,8 @@ fn a_dry_run_changes_nothing() {
         ("auth disable".into(), "would change nothing: authentication".into()),
     ];
     for (line, expected) in &cases {
-        let told = text(&session, &format!("ctl {line} --dry-run"));
-        assert!(told.starts_with(expected), "{line}: {told}");
+        let stdout = text(&session, &format!("ctl {line} --dry-run"));
+        assert!(stdout.starts_with(expected), "{line}: {stdout}");
     }
     assert_eq!(before, text(&session, all));
     // A command that would be refused fails with the same error.
@@ -110,14 +110,14 @@ fn a_dry_run_changes_nothing() {
         "user delete bob",
         "role delete writer",
     ] {
-        let rehearsed = session.run(&format!("ctl {line} --dry-run")).unwrap();
-        let done = session.run(&format!("ctl {line}")).unwrap();
-        assert_eq!(rehearsed.stderr, done.stderr, "{line}");
-        assert_eq!(rehearsed.status, done.status, "{line}");
+        let dry_run = session.run(&format!("ctl {line} --dry-run")).unwrap();
+        let real_run = session.run(&format!("ctl {line}")).unwrap();
+        assert_eq!(dry_run.stderr, real_run.stderr, "{line}");
+        assert_eq!(dry_run.status, real_run.status, "{line}");
     }
     text(&session, "ctl del dir/x; ctl compaction 4");
     for line in ["compaction 1", "compaction 3", "compaction 4"] {
-        let rehearsed = session.run(&format!("ctl {line} --dry-run")).unwrap();
-        assert_eq!(rehearsed.stderr, session.run(&format!("ctl {line}")).unwrap().stderr, "{line}");
+        let dry_run = session.run(&format!("ctl {line} --dry-run")).unwrap();
+        assert_eq!(dry_run.stderr, session.run(&format!("ctl {line}")).unwrap().stderr, "{line}");
     }
 }

@@ -48,7 +48,7 @@ fn flags_of_kvutl_may_stand_before_the_command() {
     std::os::unix::fs::symlink(workspace_binary("kvutl").unwrap(), dir.path().join("etcdutl"))
         .unwrap();
     for program in [workspace_binary("kvutl").unwrap(), dir.path().join("etcdutl")] {
-        for (line, made) in [
+        for (line, created) in [
             ("--data-dir r1 snapshot restore saved", "r1"),
             (
                 "--data-dir=r2 --name n --initial-cluster n=http://a:1 --initial-advertise-peer-urls http://a:1 snapshot restore saved",
@@ -60,10 +60,10 @@ fn flags_of_kvutl_may_stand_before_the_command() {
         ] {
             let output = run(&program, &line.split(' ').collect::<Vec<_>>(), dir.path());
             assert!(output.status.success(), "{program:?} {line}: {output:?}");
-            let made = dir.path().join(made);
-            assert!(made.exists(), "{program:?} {line}");
-            if made.is_dir() {
-                fs::remove_dir_all(made).unwrap();
+            let created = dir.path().join(created);
+            assert!(created.exists(), "{program:?} {line}");
+            if created.is_dir() {
+                fs::remove_dir_all(created).unwrap();
             }
         }
     }
@@ -99,8 +99,8 @@ fn a_snapshot_can_be_written_to_a_pipe() {
     let session = session();
     let check = |line: &str| {
         let output = session.run(line).unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains("Snapshot saved at "), "{line}: {said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(stderr.contains("Snapshot saved at "), "{line}: {stderr}");
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("piped"), output.stdout).unwrap();
         let status = kvutl(&["snapshot", "status", "piped"], dir.path());
@@ -110,9 +110,9 @@ fn a_snapshot_can_be_written_to_a_pipe() {
     check("ln -s /proc/self/fd/1 out; ctl snapshot save out >file; test -L out && cat file");
     check("mkfifo pipe; cat pipe & ctl snapshot save pipe >&2; wait; test -p pipe");
     let output = session.run("ctl snapshot save /dev/full").unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(5), "{said}");
-    assert!(said.contains("no space left on device; the output is an incomplete"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(5), "{stderr}");
+    assert!(stderr.contains("no space left on device; the output is an incomplete"), "{stderr}");
 }
 
 /// Link-local addresses need a zone. The test uses a zone that also works for the loopback device.
@@ -123,15 +123,15 @@ fn an_endpoint_may_have_a_zone_and_a_scheme_in_capitals() {
     options =
         options.arg(format!("--listen-client-urls=http://127.0.0.1:{other},http://[::1]:{port}"));
     let node = Node::start(options).unwrap();
-    let ask = |program: &str, args: &[&str]| {
+    let run_program = |program: &str, args: &[&str]| {
         Command::new(workspace_binary(program).unwrap()).args(args).output().unwrap()
     };
     let zoned = format!("HTTP://[::1%251]:{port}");
-    let output = ask("kvctl", &["--endpoints", &zoned, "put", "a", "1"]);
+    let output = run_program("kvctl", &["--endpoints", &zoned, "put", "a", "1"]);
     assert_eq!(output.stdout, b"OK\n", "{output:?}\n{}", node.log_tail());
     let dir = tempfile::tempdir().unwrap();
     let new = dir.path().join("new");
     let line = ["--data-dir", new.to_str().unwrap(), "migrate", "--from", &zoned];
-    let output = ask("kvutl", &line);
+    let output = run_program("kvutl", &line);
     assert!(output.status.success() && new.is_dir(), "{output:?}");
 }

@@ -29,8 +29,8 @@ fn dir_of(program: &Path) -> PathBuf {
 /// Returns true if the program is installed. In CI all of them must be.
 fn is_installed(program: &str) -> bool {
     let found = Command::new("sh").arg("-c").arg(format!("command -v {program}")).output().unwrap();
-    let must = std::env::var_os("CI").is_some();
-    assert!(found.status.success() || !must, "there is no {program}");
+    let is_required = std::env::var_os("CI").is_some();
+    assert!(found.status.success() || !is_required, "there is no {program}");
     found.status.success()
 }
 
@@ -103,8 +103,8 @@ fn completion_supports_the_name_etcdctl() {
         );
         let script = format!("export ETCDCTL_ENDPOINTS=$KVCTL_ENDPOINTS; {script}");
         let text = shell("bash", &session, &path, &script);
-        let (offered, by) = text.trim_end().rsplit_once('\n').unwrap();
-        assert_eq!(by, "complete -F _etcdctl etcdctl");
+        let (offered, registration) = text.trim_end().rsplit_once('\n').unwrap();
+        assert_eq!(registration, "complete -F _etcdctl etcdctl");
         offered.to_owned()
     };
     assert_eq!(offered("etcdctl l"), "lease\nlock");

@@ -11,26 +11,26 @@ pub(super) struct Terminal {
     child: Child,
     terminal: File,
     /// All output on the screen, including the input.
-    seen: String,
+    screen: String,
 }
 
 impl Terminal {
     pub(super) fn start(mut command: Command) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
-        let ours = openpt(flags).unwrap();
-        unlockpt(&ours).unwrap();
-        let theirs = File::from(ioctl_tiocgptpeer(&ours, flags).unwrap());
-        let end = || Stdio::from(theirs.try_clone().unwrap());
+        let master = openpt(flags).unwrap();
+        unlockpt(&master).unwrap();
+        let slave = File::from(ioctl_tiocgptpeer(&master, flags).unwrap());
+        let end = || Stdio::from(slave.try_clone().unwrap());
         let child = command.stdin(end()).stdout(end()).stderr(end()).spawn().unwrap();
         // Only the child has its end open after this, so that reading stops when the child ends.
-        drop((command, theirs));
-        Self { child, terminal: ours.into(), seen: String::new() }
+        drop((command, slave));
+        Self { child, terminal: master.into(), screen: String::new() }
     }
 
     /// Waits until these words are on the screen.
     pub(super) fn wait_for(&mut self, words: &str) {
-        while !self.seen.contains(words) {
-            assert!(self.read(), "no {words:?} in\n{}", self.seen);
+        while !self.screen.contains(words) {
+            assert!(self.read(), "no {words:?} in\n{}", self.screen);
         }
     }
 
@@ -46,7 +46,7 @@ impl Terminal {
     pub(super) fn end(mut self) -> (String, ExitStatus) {
         while self.read() {}
         let status = self.child.wait().unwrap();
-        (std::mem::take(&mut self.seen).replace("\r\n", "\n"), status)
+        (std::mem::take(&mut self.screen).replace("\r\n", "\n"), status)
     }
 
     /// Reads more output. Returns false at the end, where reading fails because the other end is
@@ -54,7 +54,7 @@ impl Terminal {
     fn read(&mut self) -> bool {
         let mut bytes = [0; 4096];
         let count = self.terminal.read(&mut bytes).unwrap_or(0);
-        self.seen.push_str(&String::from_utf8_lossy(&bytes[..count]));
+        self.screen.push_str(&String::from_utf8_lossy(&bytes[..count]));
         count > 0
     }
 }

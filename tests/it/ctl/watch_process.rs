@@ -9,7 +9,7 @@ pub(super) struct WatchProcess {
     child: Child,
     /// Input for `-i`.
     pub(super) input: ChildStdin,
-    pub(super) notes: Lines<BufReader<ChildStderr>>,
+    pub(super) stderr: Lines<BufReader<ChildStderr>>,
     events: Lines<BufReader<ChildStdout>>,
 }
 
@@ -25,9 +25,9 @@ impl WatchProcess {
             .spawn()
             .unwrap();
         let input = child.stdin.take().unwrap();
-        let notes = BufReader::new(child.stderr.take().unwrap()).lines();
+        let stderr = BufReader::new(child.stderr.take().unwrap()).lines();
         let events = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, input, notes, events }
+        Self { child, input, stderr, events }
     }
 
     /// Waits for the next event, and returns its three lines.

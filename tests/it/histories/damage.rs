@@ -19,7 +19,7 @@ pub(super) const ALL: &[(&str, Damage)] = &[
     }),
     ("an acknowledged write is lost, and others have moved up", |_, round, n| {
         let at = applied(round, n)?.1;
-        received_revisions(round).for_each(|seen| forget(seen, at));
+        received_revisions(round).for_each(|seen| remove_revision(seen, at));
         round.fence -= 1;
         Some(())
     }),
@@ -83,10 +83,10 @@ pub(super) const ALL: &[(&str, Damage)] = &[
         Some(())
     }),
     ("a write happened twice", |_, round, n| {
-        let again = round.replayed.iter().filter(|revision| revision.number > 1).nth(n)?.clone();
+        let repeated = round.replayed.iter().filter(|revision| revision.number > 1).nth(n)?.clone();
         round.fence += 1;
-        let again = Revision { number: round.fence, ..again };
-        received_revisions(round).for_each(|seen| seen.push(again.clone()));
+        let repeated = Revision { number: round.fence, ..repeated };
+        received_revisions(round).for_each(|seen| seen.push(repeated.clone()));
         Some(())
     }),
     ("a read misses a key", |_, round, n| found(round, n)?.found.pop().map(drop)),
@@ -150,24 +150,24 @@ pub(super) const ALL: &[(&str, Damage)] = &[
         Some(())
     }),
     ("a watch of some keys misses something", |_, round, n| {
-        let (glimpse, place) = range_watch_place(round, n)?;
-        glimpse.seen.remove(place);
+        let (watch, place) = range_watch_place(round, n)?;
+        watch.seen.remove(place);
         Some(())
     }),
     ("a watch of some keys shows something twice", |_, round, n| {
-        let (glimpse, place) = range_watch_place(round, n)?;
-        glimpse.seen.insert(place, glimpse.seen[place].clone());
+        let (watch, place) = range_watch_place(round, n)?;
+        watch.seen.insert(place, watch.seen[place].clone());
         Some(())
     }),
     ("a watch of some keys shows another one", |_, round, n| {
-        let (glimpse, place) = range_watch_place(round, n)?;
-        let other = glimpse.seen[place].events[0].key + 1;
-        glimpse.range = (other, other);
+        let (watch, place) = range_watch_place(round, n)?;
+        let other = watch.seen[place].events[0].key + 1;
+        watch.range = (other, other);
         Some(())
     }),
     ("a watch of some keys begins too early", |_, round, n| {
-        let (glimpse, _) = range_watch_place(round, n)?;
-        glimpse.from = glimpse.seen[0].number + 1;
+        let (watch, _) = range_watch_place(round, n)?;
+        watch.from = watch.seen[0].number + 1;
         Some(())
     }),
     ("a member has gone back to older data", |_, round, n| swap_serializable_reads(round, n)),
@@ -220,12 +220,12 @@ fn stale_read(before: &Checker, round: &mut Round, n: usize) -> Option<()> {
 /// Swaps the times of two serializable reads of a member, so that the later one returns the older
 /// state.
 fn swap_serializable_reads(round: &mut Round, n: usize) -> Option<()> {
-    let is_free = |place: &usize| {
+    let is_serializable = |place: &usize| {
         let read = &round.reads[*place];
         read.member.is_some() && read.at.is_none() && !read.is_linearizable
     };
-    let free: Vec<usize> = (0..round.reads.len()).filter(is_free).collect();
-    let pairs = free.iter().flat_map(|one| free.iter().map(move |two| (*one, *two)));
+    let candidates: Vec<usize> = (0..round.reads.len()).filter(is_serializable).collect();
+    let pairs = candidates.iter().flat_map(|one| candidates.iter().map(move |two| (*one, *two)));
     let (one, two) = pairs
         .filter(|(one, two)| {
             let [one, two] = [one, two].map(|place| &round.reads[*place]);
@@ -240,9 +240,9 @@ fn swap_serializable_reads(round: &mut Round, n: usize) -> Option<()> {
     Some(())
 }
 
-fn puts(write: &Write, due: Key) -> bool {
+fn puts(write: &Write, wanted: Key) -> bool {
     write.operations.iter().any(|operation| match operation {
-        Operation::Put { key, .. } => *key == due,
+        Operation::Put { key, .. } => *key == wanted,
         Operation::Delete { .. } => false,
     })
 }
@@ -294,13 +294,13 @@ fn revision_place(round: &mut Round, n: usize) -> Option<(&mut Vec<Revision>, us
 fn range_watch_place(round: &mut Round, n: usize) -> Option<(&mut RangeWatch, usize)> {
     let all = round.glimpses.iter().enumerate();
     let mut places =
-        all.flat_map(|(number, glimpse)| (0..glimpse.seen.len()).map(move |place| (number, place)));
+        all.flat_map(|(number, watch)| (0..watch.seen.len()).map(move |place| (number, place)));
     let (number, place) = places.nth(n)?;
     Some((&mut round.glimpses[number], place))
 }
 
 /// Removes a revision and closes the gap, as if it had never existed.
-fn forget(seen: &mut Vec<Revision>, at: i64) {
+fn remove_revision(seen: &mut Vec<Revision>, at: i64) {
     seen.retain(|revision| revision.number != at);
     for revision in seen.iter_mut().filter(|revision| revision.number > at) {
         revision.number -= 1;

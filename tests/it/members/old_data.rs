@@ -8,7 +8,7 @@ use std::time::Duration;
 use harness::{Cluster, EXIT_PERMANENT, Members};
 use tempfile::TempDir;
 
-use super::{STOPS_WITHIN, cluster, get, log_of_ended, put, wait_for};
+use super::{STOPS_WITHIN, cluster, get, put, wait_for, wait_for_exit};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -53,11 +53,14 @@ async fn a_follower_that_lost_acknowledged_entries_is_replaced() {
     cluster.kill(follower).unwrap();
     restore_data(&cluster, follower, &copy);
     cluster.spawn(follower).unwrap();
-    let said = log_of_ended(&mut cluster, follower, EXIT_PERMANENT);
-    assert!(said.contains("has lost acknowledged writes"), "{said}");
-    assert!(said.contains(&format!("kvctl member remove {id:x}")), "{said}");
-    let log = cluster.node(leader).log_tail();
-    assert!(log.contains("has lost acknowledged writes"), "the leader does not log it: {log}");
+    let log = wait_for_exit(&mut cluster, follower, EXIT_PERMANENT);
+    assert!(log.contains("has lost acknowledged writes"), "{log}");
+    assert!(log.contains(&format!("kvctl member remove {id:x}")), "{log}");
+    let other_log = cluster.node(leader).log_tail();
+    assert!(
+        other_log.contains("has lost acknowledged writes"),
+        "the leader does not log it: {other_log}"
+    );
     // Without the follower there is no majority for an older state.
     cluster.start_again(other).unwrap();
     wait_for(&cluster, other, "new").await;
@@ -70,7 +73,7 @@ async fn a_member_with_entries_lost_by_the_others_serves_no_reads() {
     let mut cluster = cluster(3);
     put(&cluster, 0, "old").await;
     cluster.wait_converged().await.unwrap();
-    let [whole, one, two] = leader_first(&cluster).await;
+    let [intact, one, two] = leader_first(&cluster).await;
     for place in [one, two] {
         cluster.stop(place).unwrap();
     }
@@ -78,11 +81,11 @@ async fn a_member_with_entries_lost_by_the_others_serves_no_reads() {
     cluster.spawn(one).unwrap();
     cluster.start_again(two).unwrap();
     for value in ["lost 1", "lost 2", "lost 3"] {
-        put(&cluster, whole, value).await;
+        put(&cluster, intact, value).await;
     }
     cluster.wait_converged().await.unwrap();
-    let term = cluster.term(whole).await.unwrap();
-    for place in [whole, one, two] {
+    let term = cluster.term(intact).await.unwrap();
+    for place in [intact, one, two] {
         cluster.kill(place).unwrap();
     }
     restore_data(&cluster, one, &copies[0]);
@@ -96,10 +99,10 @@ async fn a_member_with_entries_lost_by_the_others_serves_no_reads() {
         let leader = cluster.leader_of(&[one, two]).await.unwrap();
         cluster.move_leader(if leader == one { two } else { one }).await.unwrap();
     }
-    cluster.spawn(whole).unwrap();
-    let said = log_of_ended(&mut cluster, whole, EXIT_PERMANENT);
-    assert!(said.contains("has lost acknowledged writes"), "{said}");
-    assert!(said.contains("Nothing was changed"), "{said}");
+    cluster.spawn(intact).unwrap();
+    let log = wait_for_exit(&mut cluster, intact, EXIT_PERMANENT);
+    assert!(log.contains("has lost acknowledged writes"), "{log}");
+    assert!(log.contains("Nothing was changed"), "{log}");
     assert_eq!(get(&cluster, two).await.unwrap(), "new");
 }
 
@@ -117,11 +120,11 @@ async fn a_copy_of_a_running_member_stops() {
     cluster.start_again(original).unwrap();
     put(&cluster, other, "2").await;
     cluster.spawn(copy).unwrap();
-    let said = log_of_ended(&mut cluster, copy, EXIT_PERMANENT);
-    assert!(said.contains("is a copy: member"), "{said}");
-    assert!(said.contains("kvctl member add"), "{said}");
-    let log = cluster.node(original).log_tail();
-    assert!(log.contains("copy of this member's data directory"), "{log}");
+    let log = wait_for_exit(&mut cluster, copy, EXIT_PERMANENT);
+    assert!(log.contains("is a copy: member"), "{log}");
+    assert!(log.contains("kvctl member add"), "{log}");
+    let other_log = cluster.node(original).log_tail();
+    assert!(other_log.contains("copy of this member's data directory"), "{other_log}");
     put(&cluster, original, "3").await;
     wait_for(&cluster, other, "3").await;
 }
@@ -148,9 +151,9 @@ async fn either_a_member_or_its_copy_stops() {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let Some(stopped) = stopped else { panic!("both run on\n{}", cluster.log_tails()) };
-    let said = cluster.node(stopped).log_tail();
-    assert!(said.contains("the data directory was copied"), "{said}");
+    let Some(stopped) = stopped else { panic!("both members still run\n{}", cluster.log_tails()) };
+    let log = cluster.node(stopped).log_tail();
+    assert!(log.contains("the data directory was copied"), "{log}");
     put(&cluster, other, "2").await;
     let left = if stopped == copy { original } else { copy };
     wait_for(&cluster, left, "2").await;

@@ -14,22 +14,22 @@ async fn save_damaged_files(dir: &Path) {
         client.kv.put(put(format!("k{n}"), vec![b'x'; 50_000], 0)).await.unwrap();
     }
     save(&mut client, &dir.join("saved.db")).await;
-    let sound = fs::read(dir.join("saved.db")).unwrap();
+    let intact = fs::read(dir.join("saved.db")).unwrap();
     let write = |name: &str, bytes: &[u8]| fs::write(dir.join(name), bytes).unwrap();
-    let (image, middle) = (sound.len() - 32, sound.len() / 2);
-    write("cut.db", &sound[..middle]);
-    write("cut at a page.db", &sound[..middle / 4096 * 4096 + 32]);
-    let mut flipped = sound.clone();
+    let (image, middle) = (intact.len() - 32, intact.len() / 2);
+    write("cut.db", &intact[..middle]);
+    write("cut at a page.db", &intact[..middle / 4096 * 4096 + 32]);
+    let mut flipped = intact.clone();
     flipped[middle] ^= 1;
     write("flipped.db", &flipped);
-    write("bare.db", &sound[..image]);
+    write("bare.db", &intact[..image]);
     write("text.db", &b"hello\n".repeat(5000));
     write("empty.db", b"");
-    let mut newer = sound[..image].to_vec();
+    let mut newer = intact[..image].to_vec();
     let at = newer.windows(5).rposition(|bytes| bytes == b"3.6.0").unwrap();
     newer[at..at + 5].copy_from_slice(b"9.8.7");
     write("newer.db", &newer);
-    write("half.sqlite", &[&b"SQLite format 3\0"[..], &sound[..9000]].concat());
+    write("half.sqlite", &[&b"SQLite format 3\0"[..], &intact[..9000]].concat());
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -61,24 +61,27 @@ async fn damaged_sources_create_no_data_directory() {
     ];
     for (file, expected) in cases {
         for target in ["new", "vacant"] {
-            let said = refusal(&["snapshot", "restore", file, "--data-dir", target], dir);
-            assert!(said.starts_with(&format!("kvutl: {expected}")), "{file}: {said}");
+            let stderr = refusal(&["snapshot", "restore", file, "--data-dir", target], dir);
+            assert!(stderr.starts_with(&format!("kvutl: {expected}")), "{file}: {stderr}");
             if file != "bare.db" {
-                let said = refusal(&["migrate", "--from", file, "--data-dir", target], dir);
-                assert!(said.starts_with(&format!("kvutl: {expected}")), "{file}: {said}");
+                let stderr = refusal(&["migrate", "--from", file, "--data-dir", target], dir);
+                assert!(stderr.starts_with(&format!("kvutl: {expected}")), "{file}: {stderr}");
             }
         }
     }
-    let said = refusal(&["migrate", "--from", "half.sqlite"], dir);
-    assert!(said.starts_with("kvutl: cannot read half.sqlite as kine's database: "), "{said}");
-    let said = refusal(&["migrate", "--from", "taken"], dir);
-    assert!(said.starts_with("kvutl: taken is not a data directory of etcd: it has no"), "{said}");
-    let said = refusal(&["migrate", "--from", "127.0.0.1:1"], dir);
-    assert!(said.contains("127.0.0.1:1: connection refused"), "{said}");
-    let said = refusal(&["migrate", "--from", "saved.db", "--wal-dir", "taken"], dir);
-    assert!(said.contains("--wal-dir applies only to a data directory of etcd"), "{said}");
-    let said = refusal(&["snapshot", "restore", "saved.db", "--data-dir", "taken"], dir);
-    assert!(said.contains("taken is not empty (it holds `mine`)"), "{said}");
+    let stderr = refusal(&["migrate", "--from", "half.sqlite"], dir);
+    assert!(stderr.starts_with("kvutl: cannot read half.sqlite as kine's database: "), "{stderr}");
+    let stderr = refusal(&["migrate", "--from", "taken"], dir);
+    assert!(
+        stderr.starts_with("kvutl: taken is not a data directory of etcd: it has no"),
+        "{stderr}"
+    );
+    let stderr = refusal(&["migrate", "--from", "127.0.0.1:1"], dir);
+    assert!(stderr.contains("127.0.0.1:1: connection refused"), "{stderr}");
+    let stderr = refusal(&["migrate", "--from", "saved.db", "--wal-dir", "taken"], dir);
+    assert!(stderr.contains("--wal-dir applies only to a data directory of etcd"), "{stderr}");
+    let stderr = refusal(&["snapshot", "restore", "saved.db", "--data-dir", "taken"], dir);
+    assert!(stderr.contains("taken is not empty (it holds `mine`)"), "{stderr}");
     assert_eq!(names(dir), before);
     assert!(names(&dir.join("vacant")).is_empty());
     assert_eq!(names(&dir.join("taken")), ["mine"]);
@@ -96,8 +99,9 @@ async fn creating_one_of_several_members_requires_a_file() {
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     save(&mut client, &dir.path().join("saved.db")).await;
     let one = ["--name=a", "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2"];
-    let said = refusal(&[&["migrate", "--from", &node.endpoint()], &one[..]].concat(), dir.path());
-    assert!(said.contains("must start with the same data"), "{said}");
+    let stderr =
+        refusal(&[&["migrate", "--from", &node.endpoint()], &one[..]].concat(), dir.path());
+    assert!(stderr.contains("must start with the same data"), "{stderr}");
     succeed(&[&["migrate", "--from", "saved.db"], &one[..]].concat(), dir.path());
     succeed(&["migrate", "--from", &node.endpoint(), one[1], "--data-dir=all"], dir.path());
     assert_eq!(names(dir.path()), ["a.kvd", "all", "saved.db"]);
@@ -115,9 +119,12 @@ async fn an_incomplete_data_directory_is_removed() {
     let program = workspace_binary("kvutl").unwrap();
     let output =
         Command::new("sh").args(["-c", script]).arg(program).current_dir(dir).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("cannot make default.kvd") && said.contains("file too large"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(
+        stderr.contains("cannot make default.kvd") && stderr.contains("file too large"),
+        "{stderr}"
+    );
     assert_eq!(names(dir), before);
 }
 

@@ -43,8 +43,8 @@ async fn fill(client: &mut Client) -> i64 {
         ..Default::default()
     };
     client.kv.delete_range(delete).await.unwrap();
-    let again = (15_000..25_000).map(|n| Request::RequestPut(put(key(n), "again", 0)));
-    let compacted = write(client, again).await;
+    let overwrites = (15_000..25_000).map(|n| Request::RequestPut(put(key(n), "again", 0)));
+    let compacted = write(client, overwrites).await;
     let compact = pb::CompactionRequest { revision: compacted, physical: true };
     client.kv.compact(compact).await.unwrap();
     for n in 0..3 {
@@ -110,8 +110,8 @@ async fn a_hundred_thousand_keys_are_migrated_to_kvd_and_back() {
     let compacted = fill(&mut client).await;
     save(&mut client, &dir.path().join("early.db")).await;
     let mut root = add_log_entries(&mut client).await;
-    let facts = MigratedData::of(&mut root, compacted + 1).await;
-    assert_eq!((facts.leases.len(), facts.users.len(), facts.alarms.len()), (3, 2, 1));
+    let expected = MigratedData::of(&mut root, compacted + 1).await;
+    assert_eq!((expected.leases.len(), expected.users.len(), expected.alarms.len()), (3, 2, 1));
     source.kill().unwrap();
 
     let kvd = started(NodeOptions::new(Target::Kvd), |node| {
@@ -119,12 +119,12 @@ async fn a_hundred_thousand_keys_are_migrated_to_kvd_and_back() {
         let (from, to) = (source.data_dir().join("member/snap/db"), node.data_dir());
         let args =
             ["migrate", "--from", from.to_str().unwrap(), "--data-dir", to.to_str().unwrap()];
-        let said = succeed(&args, dir.path());
-        assert!(said.ends_with(&format!("at revision {}\n", facts.revision)), "{said}");
+        let stderr = succeed(&args, dir.path());
+        assert!(stderr.ends_with(&format!("at revision {}\n", expected.revision)), "{stderr}");
     });
     let client = Client::connect(&kvd.endpoint()).await.unwrap();
     let mut root = client.log_in("root", "root's").await.unwrap();
-    assert_eq!(MigratedData::of(&mut root, compacted + 1).await, facts);
+    assert_eq!(MigratedData::of(&mut root, compacted + 1).await, expected);
     assert_eq!(get(&mut root, "large/1").await.unwrap(), [b'x'; LARGE_BYTES]);
     assert_eq!(get(&mut root, &key(99_999)).await.unwrap(), b"value 99999");
     assert_eq!(get(&mut root, &key(12_000)).await, None);
@@ -143,16 +143,16 @@ async fn a_hundred_thousand_keys_are_migrated_to_kvd_and_back() {
         assert!(output.status.success(), "{output:?}");
     });
     let client = Client::connect(&other.endpoint()).await.unwrap();
-    let mut there = client.log_in("root", "root's").await.unwrap();
-    assert_eq!(MigratedData::of(&mut there, compacted + 1).await, facts);
+    let mut etcd_root = client.log_in("root", "root's").await.unwrap();
+    assert_eq!(MigratedData::of(&mut etcd_root, compacted + 1).await, expected);
 
     // A watch that was interrupted by the change of servers continues at its revision.
     alarm(&mut root, pb::alarm_request::AlarmAction::Deactivate).await;
     root.kv.put(put("new", "x", 0)).await.unwrap();
-    let seen = watched(&mut root, facts.revision - 1, facts.revision + 1).await.unwrap();
+    let seen = watched(&mut root, expected.revision - 1, expected.revision + 1).await.unwrap();
     let revisions: Vec<i64> = seen.iter().map(|(revision, _)| *revision).collect();
-    assert_eq!(revisions.last(), Some(&(facts.revision + 1)), "{seen:?}");
-    assert!(revisions.contains(&facts.revision) && revisions.contains(&(facts.revision - 1)));
+    assert_eq!(revisions.last(), Some(&(expected.revision + 1)), "{seen:?}");
+    assert!(revisions.contains(&expected.revision) && revisions.contains(&(expected.revision - 1)));
 }
 
 /// A snapshot file, a running member, and the directory of a member whose log has nothing beyond
@@ -170,16 +170,16 @@ async fn every_migration_source_gives_the_same_data() {
         client.kv.put(put(format!("k/{}", round % 4), vec![b'x'; round * 100], 0)).await.unwrap();
     }
     let mut root = add_log_entries(&mut client).await;
-    let facts = MigratedData::of(&mut root, 2).await;
+    let expected = MigratedData::of(&mut root, 2).await;
     save(&mut root, &dir.path().join("saved.db")).await;
     let endpoint = source.endpoint();
-    let said = succeed(&["migrate", "--from", &endpoint, "--user=root:root's"], dir.path());
+    let stderr = succeed(&["migrate", "--from", &endpoint, "--user=root:root's"], dir.path());
     // The lines before it may report the progress.
-    let last = said.lines().last();
-    assert!(last.is_some_and(|line| line.starts_with("n1.kvd: member ")), "{said}");
+    let last = stderr.lines().last();
+    assert!(last.is_some_and(|line| line.starts_with("n1.kvd: member ")), "{stderr}");
     let running = source.data_dir().to_str().unwrap().to_owned();
-    let said = refusal(&["migrate", "--from", &running, "--data-dir=no"], dir.path());
-    assert!(said.contains(" is in use by a running etcd; stop it"), "{said}");
+    let stderr = refusal(&["migrate", "--from", &running, "--data-dir=no"], dir.path());
+    assert!(stderr.contains(" is in use by a running etcd; stop it"), "{stderr}");
     source.stop().unwrap();
     succeed(&["migrate", "--from", &running, "--data-dir=stopped"], dir.path());
     succeed(&["migrate", "--from", "saved.db", "--data-dir=saved"], dir.path());
@@ -191,7 +191,7 @@ async fn every_migration_source_gives_the_same_data() {
         assert!(!node.log().contains("the initial cluster options"), "{}", node.log());
         let client = Client::connect(&node.endpoint()).await.unwrap();
         let mut root = client.log_in("root", "root's").await.unwrap();
-        assert_eq!(MigratedData::of(&mut root, 2).await, facts, "{made}");
+        assert_eq!(MigratedData::of(&mut root, 2).await, expected, "{made}");
     }
 }
 

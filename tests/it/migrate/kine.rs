@@ -64,17 +64,17 @@ impl Drop for Kine {
 
 /// Sends the transaction by which the API server creates, changes or deletes a key. It succeeds if
 /// the key was not changed since it was read. Returns the revision of the change.
-async fn change(client: &mut Client, key: &str, is: TargetUnion, request: Request) -> i64 {
-    let target = match is {
+async fn change(client: &mut Client, key: &str, condition: TargetUnion, request: Request) -> i64 {
+    let target = match condition {
         TargetUnion::Version(_) => CompareTarget::Version,
         _ => CompareTarget::Mod,
     };
     let get = pb::RangeRequest { key: key.into(), ..Default::default() };
-    let creates = is == TargetUnion::ModRevision(0);
+    let creates = condition == TargetUnion::ModRevision(0);
     let compare = pb::Compare {
         target: target.into(),
         key: key.into(),
-        target_union: Some(is),
+        target_union: Some(condition),
         ..Default::default()
     };
     let op = |request| pb::RequestOp { request: Some(request) };
@@ -154,7 +154,7 @@ struct ClientView {
     revision: i64,
     /// All objects at each revision, from the one before the compacted revision on.
     lists: Vec<Result<Vec<KeyValue>, String>>,
-    vote: KeyValue,
+    compact_rev_key: KeyValue,
     watched: Result<Vec<(i64, Vec<u8>)>, i64>,
 }
 
@@ -175,9 +175,9 @@ async fn client_view(client: &mut Client, compacted: i64) -> ClientView {
         lists.push(list.map(|kvs| kvs.into_iter().map(unversioned).collect()));
     }
     let request = pb::RangeRequest { key: b"compact_rev_key".into(), ..Default::default() };
-    let vote = range(client, request).await.unwrap().remove(0);
+    let compact_rev_key = range(client, request).await.unwrap().remove(0);
     let watched = watched(client, compacted, newest).await;
-    ClientView { revision: newest, lists, vote, watched }
+    ClientView { revision: newest, lists, compact_rev_key, watched }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

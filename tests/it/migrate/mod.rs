@@ -1,5 +1,5 @@
 //! Data directories that are created from other data: from snapshots (`restore`), from etcd's data
-//! and back (`etcd`, and `takeover` without kvutl), from a member with TLS (`secure`) and from the database of k3s (`kine`).
+//! and back (`etcd`, and `takeover` without kvutl), from a member with TLS (`tls`) and from the database of k3s (`kine`).
 //! Damaged files create none (`damage`).
 
 mod damage;
@@ -27,18 +27,18 @@ fn kvutl(args: &[&str], dir: &Path) -> Output {
 
 fn succeed(args: &[&str], dir: &Path) -> String {
     let output = kvutl(args, dir);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{args:?}: {said}");
-    said
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{args:?}: {stderr}");
+    stderr
 }
 
 /// Returns the error of a command that must fail, which is one line.
 fn refusal(args: &[&str], dir: &Path) -> String {
     let output = kvutl(args, dir);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success(), "{args:?}");
-    assert_eq!(said.lines().count(), 1, "{args:?}: {said}");
-    said
+    assert_eq!(stderr.lines().count(), 1, "{args:?}: {stderr}");
+    stderr
 }
 
 fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lease: i64) -> pb::PutRequest {

@@ -40,9 +40,9 @@ async fn three_members_restored_one_by_one_are_a_cluster() {
         let args = ["snapshot", "restore", "saved.db", "--name", name, "--initial-cluster", list];
         let data = data.to_str().unwrap();
         let more = ["--data-dir", data, "--initial-advertise-peer-urls", &url];
-        let said = succeed(&[&args[..], &more].concat(), dir.path());
-        assert!(said.contains(&format!("({name}) of cluster ")), "{said}");
-        assert!(said.contains(&format!(", 50 keys at revision {}", last + BUMP)), "{said}");
+        let stderr = succeed(&[&args[..], &more].concat(), dir.path());
+        assert!(stderr.contains(&format!("({name}) of cluster ")), "{stderr}");
+        assert!(stderr.contains(&format!(", 50 keys at revision {}", last + BUMP)), "{stderr}");
         let verdict = String::from_utf8(kvutl(&["check", data], dir.path()).stdout).unwrap();
         assert!(verdict.contains("db/ with 50 keys at entry 1"), "{verdict}");
     }
@@ -54,11 +54,11 @@ async fn three_members_restored_one_by_one_are_a_cluster() {
     let revision = clients[0].kv.put(put("new", "x", 0)).await.unwrap().into_inner();
     let revision = revision.header.unwrap().revision;
     assert_eq!(revision, last + BUMP + 1);
-    let facts = MigratedData::of(&mut clients[0], revision).await;
-    assert_eq!(facts.leases, [(7, 3600, vec![b"leased".to_vec()])]);
+    let expected = MigratedData::of(&mut clients[0], revision).await;
+    assert_eq!(expected.leases, [(7, 3600, vec![b"leased".to_vec()])]);
     for client in &mut clients {
         assert_eq!(get(client, "k/049").await.unwrap(), [19; 99]);
-        assert_eq!(MigratedData::of(client, revision).await, facts);
+        assert_eq!(MigratedData::of(client, revision).await, expected);
         // A client that has seen lost revisions must read everything again.
         assert_eq!(watched(client, last + 1, revision).await, Err(last + BUMP));
     }
@@ -72,7 +72,7 @@ async fn three_members_restored_one_by_one_are_a_cluster() {
 async fn flags_determine_the_revision_of_restored_data() {
     let dir = tempfile::tempdir().unwrap();
     let (mut node, mut client, last) = saved(&dir.path().join("saved.db")).await;
-    let facts = MigratedData::of(&mut client, 10).await;
+    let expected = MigratedData::of(&mut client, 10).await;
     node.stop().unwrap();
     let restore = ["snapshot", "restore", "saved.db"];
     let migrate = ["migrate", "--from", "saved.db"];
@@ -93,7 +93,7 @@ async fn flags_determine_the_revision_of_restored_data() {
         let mut client = Client::connect(&node.endpoint()).await.unwrap();
         assert_eq!(super::revision(&mut client).await, revision, "{flags:?}");
         if revision == last {
-            assert_eq!(MigratedData::of(&mut client, 10).await, facts);
+            assert_eq!(MigratedData::of(&mut client, 10).await, expected);
         }
     }
     for flags in [

@@ -6,7 +6,7 @@ use super::etcd::add_log_entries;
 use super::*;
 
 /// Returns the data and the IDs of the cluster and the member.
-async fn facts(node: &Node) -> (MigratedData, u64, u64) {
+async fn data_and_ids(node: &Node) -> (MigratedData, u64, u64) {
     let client = Client::connect(&node.endpoint()).await.unwrap();
     let mut root = client.log_in("root", "root's").await.unwrap();
     let status = root.maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
@@ -75,7 +75,7 @@ async fn take_over_and_roll_back(options: NodeOptions) {
         client.kv.put(put(format!("k/{}", round % 4), vec![b'x'; round * 100], 0)).await.unwrap();
     }
     add_log_entries(&mut client).await;
-    let before = facts(&etcd).await;
+    let before = data_and_ids(&etcd).await;
 
     let mut other = Node::prepare(NodeOptions::new(Target::Kvd).dir(etcd.dir())).unwrap();
     other.spawn().unwrap();
@@ -86,10 +86,10 @@ async fn take_over_and_roll_back(options: NodeOptions) {
     etcd.kill().unwrap();
     let mut kvd = as_target(&etcd, Target::Kvd);
     kvd.start_again().unwrap();
-    assert_eq!(facts(&kvd).await, before);
+    assert_eq!(data_and_ids(&kvd).await, before);
     kvd.stop().unwrap();
     kvd.start_again().unwrap();
-    assert_eq!(facts(&kvd).await, before);
+    assert_eq!(data_and_ids(&kvd).await, before);
     kvd.stop().unwrap();
 
     let log = kvd.log();
@@ -97,10 +97,10 @@ async fn take_over_and_roll_back(options: NodeOptions) {
     let command = line.split('`').nth(1).unwrap();
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
     etcd.start_again().unwrap();
-    assert_eq!(facts(&etcd).await, before);
+    assert_eq!(data_and_ids(&etcd).await, before);
     etcd.stop().unwrap();
     kvd.start_again().unwrap();
-    assert_eq!(facts(&kvd).await, before);
+    assert_eq!(data_and_ids(&kvd).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,8 +114,8 @@ async fn the_data_of_one_of_several_etcds_is_refused() {
     let mut kvd = as_target(cluster.node(0), Target::Kvd);
     kvd.spawn().unwrap();
     assert_eq!(kvd.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(EXIT_PERMANENT));
-    let said = kvd.log();
-    assert!(said.contains("one of 3 members of an etcd cluster"), "{said}");
-    assert!(said.contains("kvutl migrate --from "), "{said}");
+    let log = kvd.log();
+    assert!(log.contains("one of 3 members of an etcd cluster"), "{log}");
+    assert!(log.contains("kvutl migrate --from "), "{log}");
     cluster.start_again(0).unwrap();
 }

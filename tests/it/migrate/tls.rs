@@ -29,13 +29,13 @@ async fn migration_presents_a_client_certificate() {
     // No server runs at the first endpoint.
     let from = format!("https://127.0.0.1:{},https://{endpoint}", free_port());
     let migrate = ["migrate", "--from", &from, "--data-dir=made", "--cacert=ca.pem"];
-    let said = refusal(&migrate, dir.path());
+    let stderr = refusal(&migrate, dir.path());
     let words = format!("{endpoint}: the server requires a client certificate; pass --cert and");
-    assert!(said.contains("cannot request a snapshot (") && said.contains(&words), "{said}");
+    assert!(stderr.contains("cannot request a snapshot (") && stderr.contains(&words), "{stderr}");
     assert!(!dir.path().join("made").exists());
-    let said =
+    let stderr =
         succeed(&[&migrate[..], &["--cert=me.pem", "--key=me-key.pem"]].concat(), dir.path());
-    assert!(said.ends_with(", 1 keys at revision 2\n"), "{said}");
+    assert!(stderr.ends_with(", 1 keys at revision 2\n"), "{stderr}");
 }
 
 /// The certificate that etcd makes with `--auto-tls` is on P-521, and is an authority itself.
@@ -56,13 +56,13 @@ fn data_is_migrated_from_a_member_with_auto_tls() {
     let cacert = format!("--cacert={}", cert.display());
     for (made, access) in [("one", cacert.as_str()), ("two", "--insecure-skip-tls-verify")] {
         let made = format!("--data-dir={made}");
-        let said = succeed(&["migrate", "--from", &from, &made, access], dir.path());
-        assert!(said.ends_with(" keys at revision 1\n"), "{said}");
+        let stderr = succeed(&["migrate", "--from", &from, &made, access], dir.path());
+        assert!(stderr.ends_with(" keys at revision 1\n"), "{stderr}");
     }
     let other = CertificateAuthority::new(dir.path(), "other").unwrap();
     let cacert = format!("--cacert={}", other.cert.display());
-    let said = refusal(&["migrate", "--from", &from, "--data-dir=three", &cacert], dir.path());
+    let stderr = refusal(&["migrate", "--from", &from, "--data-dir=three", &cacert], dir.path());
     let words = "the server's certificate is not signed by a trusted CA; pass the certificate of \
                  the CA that signed it as --cacert";
-    assert!(said.contains(words), "{said}");
+    assert!(stderr.contains(words), "{stderr}");
 }

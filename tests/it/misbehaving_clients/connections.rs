@@ -29,24 +29,24 @@ fn connections_possible() -> u64 {
 
 #[tokio::test]
 async fn ten_thousand_idle_connections() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let count = connections_possible();
     let hello = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     let open = |_| {
-        let mut stream = victim.connect();
+        let mut stream = member.connect();
         stream.write_all(&hello).unwrap();
         stream
     };
     let streams: Vec<TcpStream> = (0..count).map(open).collect();
-    victim.check_serves_others().await;
-    println!("{} idle connections: {} MB", streams.len(), victim.peak_bytes() >> 20);
+    member.check_serves_others().await;
+    println!("{} idle connections: {} MB", streams.len(), member.peak_bytes() >> 20);
     shut_down(streams);
-    victim.check_recovery("idle connections").await;
+    member.check_recovery("idle connections").await;
 }
 
 #[tokio::test]
 async fn connections_without_a_preface_are_closed() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let beginnings: [&[u8]; 5] = [
         b"",
         &PREFACE[..1],
@@ -55,16 +55,16 @@ async fn connections_without_a_preface_are_closed() {
         b"POST /v3/kv/put HT",
     ];
     let open = |number: usize| {
-        let mut stream = victim.connect();
+        let mut stream = member.connect();
         stream.write_all(beginnings[number % beginnings.len()]).unwrap();
         stream
     };
     let streams: Vec<TcpStream> = (0..200).map(open).collect();
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     for stream in streams {
         wait_closed(stream);
     }
-    victim.check_recovery("beginnings of connections").await;
+    member.check_recovery("beginnings of connections").await;
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn cve_2026_73500_incomplete_handshakes_are_closed() {
         format!("--cert-file={}", pair.cert.display()),
         format!("--key-file={}", pair.key.display()),
     ];
-    let victim = AttackedMember::from_node(Node::start(options).unwrap());
+    let member = AttackedMember::from_node(Node::start(options).unwrap());
     // The third one is the beginning of a handshake record, and the last one only the header of a
     // record.
     let beginnings: [&[u8]; 4] =
@@ -90,11 +90,11 @@ async fn cve_2026_73500_incomplete_handshakes_are_closed() {
         stream
     };
     let streams: Vec<TcpStream> = (0..200).map(open).collect();
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     for stream in streams {
         wait_closed(stream);
     }
-    let log = victim.node.log();
+    let log = member.node.log();
     assert!(log.contains("refused a client at 127.0.0.1:") && log.contains("no handshake within"));
-    victim.check_recovery("beginnings of handshakes").await;
+    member.check_recovery("beginnings of handshakes").await;
 }

@@ -19,10 +19,10 @@ const VALUE_BYTES: usize = 1_400_000;
 async fn many_large_requests() {
     const CLIENTS: usize = 100;
     const PUTS: usize = 6;
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let endpoint = victim.node.endpoint();
+        let endpoint = member.node.endpoint();
         clients.spawn(async move {
             let mut client = Client::connect(&endpoint).await.unwrap();
             let key = format!("large {number}").into_bytes();
@@ -43,7 +43,7 @@ async fn many_large_requests() {
             answers
         });
     }
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     let answers: Vec<_> = clients.join_all().await.into_iter().flatten().collect();
     let refused: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
     println!("{} of {} puts were refused", refused.len(), answers.len());
@@ -52,8 +52,8 @@ async fn many_large_requests() {
         let slow = ["timed out", "deadline", "in time"].iter().any(|words| message.contains(words));
         assert!(slow || message == "etcdserver: too many requests", "{status:?}");
     }
-    assert!(answers.len() > refused.len(), "some get through");
-    victim.check_recovery("large requests").await;
+    assert!(answers.len() > refused.len(), "some puts succeed");
+    member.check_recovery("large requests").await;
 }
 
 /// A connection with its HTTP/2 window: the number of bytes that the client may still send.
@@ -65,10 +65,10 @@ struct FlowControlledStream {
 impl FlowControlledStream {
     /// Waits for the server's settings, and acknowledges them, after which they apply.
     fn of(stream: TcpStream) -> FlowControlledStream {
-        let mut credit = FlowControlledStream { stream, bytes: 65_535 };
-        while credit.receive() != Some(SETTINGS) {}
-        assert!(send(&mut credit.stream, &frame(SETTINGS, ACK, 0, &[])));
-        credit
+        let mut connection = FlowControlledStream { stream, bytes: 65_535 };
+        while connection.receive() != Some(SETTINGS) {}
+        assert!(send(&mut connection.stream, &frame(SETTINGS, ACK, 0, &[])));
+        connection
     }
 
     /// Reads a frame and returns its type. `None` at the end of the connection.
@@ -115,26 +115,26 @@ async fn incomplete_messages() {
     const STREAMS: u32 = 30;
     const PART: usize = 16_000;
     const PARTS: usize = 62;
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let message_length = u32::try_from(VALUE_BYTES).unwrap().to_be_bytes();
     let first = [&[0][..], &message_length, &[0; 8_000]].concat();
     let rest = vec![0; PART];
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
-        let mut credit = FlowControlledStream::of(victim.connect_http2(&[]));
+        let mut connection = FlowControlledStream::of(member.connect_http2(&[]));
         for number in (0..STREAMS).map(|nth| 2 * nth + 1) {
             let opened = call(number, "/etcdserverpb.KV/Put", &fields);
             // The server resets a refused stream, and ignores the rest of its data.
-            assert!(send(&mut credit.stream, &opened) && credit.data(number, &first));
-            let sent = (0..PARTS).take_while(|_| credit.data(number, &rest)).count();
-            assert_eq!(sent, PARTS, "the connection stays");
+            assert!(send(&mut connection.stream, &opened) && connection.data(number, &first));
+            let sent = (0..PARTS).take_while(|_| connection.data(number, &rest)).count();
+            assert_eq!(sent, PARTS, "the connection stays open");
         }
-        connections.push(credit.stream);
+        connections.push(connection.stream);
     }
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     shut_down(connections);
-    victim.check_recovery("unfinished messages").await;
+    member.check_recovery("unfinished messages").await;
 }
 
 /// A watch reads requests only as fast as its client reads responses. These clients read nothing,
@@ -145,28 +145,31 @@ async fn watches_with_unread_responses() {
     const CONNECTIONS: usize = 1200;
     const PART: usize = 16_000;
     const NO_ANSWERS: &[u8] = &[0, 4, 0, 0, 0, 0];
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
     let (mut connections, mut sent) = (Vec::new(), 0);
     for _ in 0..CONNECTIONS {
-        let mut credit = FlowControlledStream::of(victim.connect_http2(NO_ANSWERS));
-        credit.read_pending();
-        let window = credit.bytes;
+        let mut connection = FlowControlledStream::of(member.connect_http2(NO_ANSWERS));
+        connection.read_pending();
+        let window = connection.bytes;
         // Each of the two streams may send half of the window.
         for number in [1, 3] {
-            assert!(send(&mut credit.stream, &call(number, "/etcdserverpb.Watch/Watch", &fields)));
+            assert!(send(
+                &mut connection.stream,
+                &call(number, "/etcdserverpb.Watch/Watch", &fields)
+            ));
             let mut left = window / 2;
             while left > 0 {
                 let part = left.min(PART);
-                assert!(credit.data(number, &vec![0; part]));
+                assert!(connection.data(number, &vec![0; part]));
                 left -= part;
             }
         }
         sent += window;
-        connections.push(credit.stream);
+        connections.push(connection.stream);
     }
     println!("{CONNECTIONS} clients sent {} MB ahead", sent >> 20);
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     shut_down(connections);
-    victim.check_recovery("watches that are not read").await;
+    member.check_recovery("watches that are not read").await;
 }

@@ -25,12 +25,12 @@ const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 /// server keeps.
 #[tokio::test]
 async fn endless_headers() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let long = [&[0, 1][..], b"x", &[0x7f, 0xff, 0x00], &[b'v'; 254]].concat();
     let block: Vec<u8> = long.iter().copied().cycle().take(16_000).collect();
     for flags in [0, END_HEADERS] {
         for _ in 0..20 {
-            let mut stream = victim.connect_http2(&[]);
+            let mut stream = member.connect_http2(&[]);
             let first = frame(HEADERS, flags, 1, &block);
             let more = |nth: u32| match flags {
                 0 => frame(CONTINUATION, 0, 1, &block),
@@ -38,38 +38,41 @@ async fn endless_headers() {
             };
             let _ = send(&mut stream, &first) && (0..2000).all(|nth| send(&mut stream, &more(nth)));
             let _ = stream.shutdown(Shutdown::Write);
-            let said = wait_closed(stream);
+            let received = wait_closed(stream);
             // After a reset, the server's last frames may be lost.
-            assert!(said.is_empty() || has_goaway(&said) || flags != 0, "it was taken");
+            assert!(
+                received.is_empty() || has_goaway(&received) || flags != 0,
+                "the server sent no GOAWAY"
+            );
         }
     }
-    victim.check_recovery("headers without end").await;
+    member.check_recovery("headers without end").await;
 }
 
 /// A stream keeps the headers of its request in memory. Long tokens are accepted. Longer headers
 /// are refused, which does not affect the other calls of the connection.
 #[tokio::test]
 async fn headers_that_are_too_long_are_refused() {
-    let victim = AttackedMember::start(&[]);
-    let client = Client::connect(&victim.node.endpoint()).await.unwrap();
-    let ask = async |bytes: usize| {
+    let member = AttackedMember::start(&[]);
+    let client = Client::connect(&member.node.endpoint()).await.unwrap();
+    let status_with_header = async |bytes: usize| {
         let mut request = Request::new(StatusRequest {});
         request.metadata_mut().insert("x", "v".repeat(bytes).parse().unwrap());
         client.maintenance.clone().status(request).await
     };
     for _ in 0..10 {
-        ask(60 << 10).await.unwrap();
-        ask(70 << 10).await.unwrap_err();
+        status_with_header(60 << 10).await.unwrap();
+        status_with_header(70 << 10).await.unwrap_err();
     }
-    victim.check_recovery("long headers").await;
+    member.check_recovery("long headers").await;
 }
 
 #[tokio::test]
 async fn random_bytes() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let mut random = StdRng::seed_from_u64(7);
     for round in 0..300 {
-        let mut stream = victim.connect();
+        let mut stream = member.connect();
         let mut noise = vec![0; 5_000];
         random.fill_bytes(&mut noise);
         if round % 3 == 0 {
@@ -87,21 +90,21 @@ async fn random_bytes() {
         let _ = stream.shutdown(Shutdown::Write);
         wait_closed(stream);
     }
-    victim.check_recovery("noise").await;
+    member.check_recovery("noise").await;
 }
 
 #[tokio::test]
 async fn frames_that_are_too_large_end_their_connection() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let longest = [DATA, HEADERS, SETTINGS, CONTINUATION, 0xee].map(|kind| (kind, [0xff; 3]));
     // Only members may send more than 16 KiB of data.
     for (kind, length) in longest.into_iter().chain([(DATA, [0, 0x40, 1])]) {
-        let mut stream = victim.connect_http2(&[]);
+        let mut stream = member.connect_http2(&[]);
         let header = [&length[..], &[kind, 0], &1_u32.to_be_bytes()].concat();
         assert!(send(&mut stream, &header));
         assert!(has_goaway(&wait_closed(stream)), "{kind}");
     }
-    victim.check_recovery("frames too large").await;
+    member.check_recovery("frames too large").await;
 }
 
 /// Encodes nested transactions, deeper than a message may be.
@@ -117,8 +120,8 @@ fn nested(levels: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn invalid_messages() {
-    let victim = AttackedMember::start(&[]);
-    let mut wire = Http2Connection::connect(&victim.node);
+    let member = AttackedMember::start(&[]);
+    let mut connection = Http2Connection::connect(&member.node);
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
     let messages = [
         ("/etcdserverpb.KV/Txn", nested(60)),
@@ -140,22 +143,22 @@ async fn invalid_messages() {
             bytes.extend(frame(DATA, 0, stream, part));
         }
         bytes.extend(frame(DATA, END_STREAM, stream, &[]));
-        wire.send(&bytes);
+        connection.send(&bytes);
         loop {
-            let frame = wire.receive();
+            let frame = connection.receive();
             if frame.stream == stream && frame.kind == HEADERS && frame.flags & END_STREAM != 0 {
                 break;
             }
             assert!(frame.kind != DATA || frame.stream != stream, "{path} was answered: {frame:?}");
         }
     }
-    victim.check_recovery("invalid messages").await;
+    member.check_recovery("invalid messages").await;
 }
 
 #[tokio::test]
 async fn extreme_numbers() {
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let put = PutRequest { key: "a".into(), lease: i64::MIN, ..Default::default() };
     assert_eq!(client.kv.put(put).await.unwrap_err().code(), Code::NotFound);
     for limit in [i64::MAX, i64::MIN] {
@@ -188,5 +191,5 @@ async fn extreme_numbers() {
             client.watch.watch(tokio_stream::iter([request])).await.unwrap().into_inner();
         assert!(answers.message().await.is_ok());
     }
-    victim.check_recovery("large numbers").await;
+    member.check_recovery("large numbers").await;
 }

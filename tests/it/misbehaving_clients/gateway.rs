@@ -15,34 +15,34 @@ use crate::http2::{DATA, END_STREAM, HEADERS, RST_STREAM, call, field, frame};
 /// More than twice the size that a message may have.
 const TOO_LARGE: usize = 6 << 20;
 
-fn answer(stream: &mut TcpStream) -> String {
-    let mut said = Vec::new();
+fn read_response(stream: &mut TcpStream) -> String {
+    let mut response = Vec::new();
     // A server that refuses a request while it is being sent may reset the connection.
-    let _ = stream.read_to_end(&mut said);
-    String::from_utf8_lossy(&said).into_owned()
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
 async fn bodies_that_are_too_large_or_too_deep() {
-    let victim = AttackedMember::start(&[]);
-    let endpoint = victim.node.endpoint();
+    let member = AttackedMember::start(&[]);
+    let endpoint = member.node.endpoint();
     for _ in 0..30 {
-        let mut stream = victim.connect();
+        let mut stream = member.connect();
         let head =
             format!("POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: {TOO_LARGE}\r\n\r\n");
         assert!(send(&mut stream, head.as_bytes()));
         let body = [b"{\"value\":\"", &vec![b'v'; TOO_LARGE][..]].concat();
         let _ = send(&mut stream, &body[..TOO_LARGE]);
         let _ = stream.shutdown(std::net::Shutdown::Write);
-        let said = answer(&mut stream);
-        assert!(said.is_empty() || said.starts_with("HTTP/1.1 429 "), "{said}");
+        let response = read_response(&mut stream);
+        assert!(response.is_empty() || response.starts_with("HTTP/1.1 429 "), "{response}");
     }
     for body in ["[".repeat(100_000), "{\"a\":".repeat(100_000), "\"".repeat(3)] {
         let mut refused = HttpRequest::post(&endpoint, "/v3/kv/range", &body).send().unwrap();
-        let (status, said) = (refused.status, refused.text());
-        assert_eq!(status, 400, "{said:?}");
+        let (status, response) = (refused.status, refused.text());
+        assert_eq!(status, 400, "{response:?}");
     }
-    victim.check_recovery("bodies").await;
+    member.check_recovery("bodies").await;
 }
 
 /// Each call waits for a lock that another client holds, and has 3.9 MB of JSON: 1.2 GB in total.
@@ -50,8 +50,8 @@ async fn bodies_that_are_too_large_or_too_deep() {
 async fn waiting_calls_release_their_request_body() {
     const CALLS: i64 = 300;
     const PADDING: usize = 3_900_000;
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let grant = LeaseGrantRequest { ttl: 3600, id: 0 };
     let lease = client.lease.lease_grant(grant).await.unwrap().get_ref().id;
     client.lock.lock(LockRequest { name: "held".into(), lease }).await.unwrap();
@@ -71,21 +71,21 @@ async fn waiting_calls_release_their_request_body() {
         let length = json.len();
         let head =
             format!("POST /v3/lock/lock HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n");
-        let mut stream = victim.connect();
+        let mut stream = member.connect();
         assert!(send(&mut stream, head.as_bytes()) && send(&mut stream, json.as_bytes()));
         while client.kv.range(queue.clone()).await.unwrap().get_ref().count <= nth {}
         waiting.push(stream);
     }
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     shut_down(waiting);
     drop(client);
-    victim.check_recovery("calls that wait").await;
+    member.check_recovery("calls that wait").await;
 }
 
 #[tokio::test]
 async fn a_body_in_one_byte_chunks() {
     const BYTES: usize = 100_000;
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let json = format!("{{\"key\":\"YQ==\",\"nobody\":\"{}\"}}", "x".repeat(BYTES));
     let mut chunked: Vec<u8> =
         b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
@@ -94,16 +94,16 @@ async fn a_body_in_one_byte_chunks() {
         chunked.extend_from_slice(&[b'1', b'\r', b'\n', byte, b'\r', b'\n']);
     }
     chunked.extend_from_slice(b"0\r\n\r\n");
-    let mut stream = victim.connect();
+    let mut stream = member.connect();
     stream.write_all(&chunked).unwrap();
-    let said = answer(&mut stream);
-    assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
-    victim.check_recovery("single bytes").await;
+    let response = read_response(&mut stream);
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    member.check_recovery("single bytes").await;
 }
 
 #[tokio::test]
 async fn headers_that_are_too_large() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let many: String = (0..5_000).map(|number| format!("x-{number}: y\r\n")).collect();
     let one = format!("x: {}\r\n", "y".repeat(1 << 20));
     let path = "a".repeat(1 << 20);
@@ -113,14 +113,15 @@ async fn headers_that_are_too_large() {
         format!("GET /{path} HTTP/1.1\r\n\r\n"),
     ] {
         for _ in 0..20 {
-            let mut stream = victim.connect();
+            let mut stream = member.connect();
             let _ = send(&mut stream, head.as_bytes());
-            let said = String::from_utf8_lossy(&wait_closed(stream)).into_owned();
-            let refused = said.starts_with("HTTP/1.1 431") || said.starts_with("HTTP/1.1 414");
-            assert!(said.is_empty() || refused, "{said}");
+            let response = String::from_utf8_lossy(&wait_closed(stream)).into_owned();
+            let refused =
+                response.starts_with("HTTP/1.1 431") || response.starts_with("HTTP/1.1 414");
+            assert!(response.is_empty() || refused, "{response}");
         }
     }
-    victim.check_recovery("heads").await;
+    member.check_recovery("heads").await;
 }
 
 const STREAMS: usize = 10;
@@ -128,10 +129,10 @@ const STREAMS: usize = 10;
 const WINDOW_BYTES: u16 = 1 << 10;
 
 /// Opens connections with [`STREAMS`] watches each.
-fn watch(victim: &AttackedMember, connections: usize, request: &str) -> Vec<TcpStream> {
+fn watch(member: &AttackedMember, connections: usize, request: &str) -> Vec<TcpStream> {
     let window = [&[0, 4, 0, 0][..], &WINDOW_BYTES.to_be_bytes()].concat();
     let connection = |_| {
-        let mut stream = victim.connect_http2(&window);
+        let mut stream = member.connect_http2(&window);
         for number in (0..STREAMS as u32).map(|nth| 2 * nth + 1) {
             let data = frame(DATA, 0, number, request.as_bytes());
             let call = call(number, "/v3/watch", &field(0, 1, "a"));
@@ -164,9 +165,9 @@ fn wait_sent(mut stream: &TcpStream, sent: &mut [usize; STREAMS], bytes: usize) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_watches() {
     const CONNECTIONS: usize = 70;
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
-    let watches = watch(&victim, CONNECTIONS, r#"{"create_request":{"key":"YQ=="}}"#);
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
+    let watches = watch(&member, CONNECTIONS, r#"{"create_request":{"key":"YQ=="}}"#);
     let mut sent = vec![[0; STREAMS]; CONNECTIONS];
     for (stream, sent) in watches.iter().zip(&mut sent) {
         wait_sent(stream, sent, 1);
@@ -176,7 +177,7 @@ async fn unread_watches() {
     for (stream, sent) in watches.iter().zip(&mut sent) {
         wait_sent(stream, sent, WINDOW_BYTES.into());
     }
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     shut_down(watches);
-    victim.check_recovery("gateway watches unread").await;
+    member.check_recovery("gateway watches unread").await;
 }

@@ -27,7 +27,7 @@ use crate::http2::{GOAWAY, PREFACE, SETTINGS, frame};
 const RSS_BYTES_MAX: u64 = 896 << 20;
 
 /// Time limit of every wait.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Number of files by which the open files of an idle member may vary.
 const FILES_SPARE: usize = 16;
@@ -66,7 +66,7 @@ impl AttackedMember {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, work).await.expect("others are served");
+        tokio::time::timeout(WAIT_TIMEOUT, work).await.expect("others are served");
     }
 
     fn connect(&self) -> TcpStream {
@@ -89,7 +89,7 @@ impl AttackedMember {
     #[expect(clippy::print_stdout, reason = "shows the measured values with --nocapture")]
     async fn check_recovery(mut self, attack: &str) {
         self.check_serves_others().await;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while open_files(&self.node) > self.files + FILES_SPARE {
             assert!(Instant::now() < deadline, "{} files stay open", open_files(&self.node));
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -114,7 +114,7 @@ fn assert_retryable(status: &tonic::Status) {
 fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream
 }
 
@@ -139,13 +139,13 @@ fn status_line(node: &Node, name: &str) -> u64 {
 /// Waits until the server has closed the connection, and returns all that it sent before. A client
 /// that sends to a closed connection gets a reset.
 fn wait_closed(mut stream: TcpStream) -> Vec<u8> {
-    let mut said = Vec::new();
-    match stream.read_to_end(&mut said) {
+    let mut received = Vec::new();
+    match stream.read_to_end(&mut received) {
         Ok(_) => {}
         Err(error) if error.kind() == ErrorKind::ConnectionReset => {}
-        Err(error) => panic!("it stays open: {error}"),
+        Err(error) => panic!("the connection stays open: {error}"),
     }
-    said
+    received
 }
 
 /// Sends all bytes. Returns false if the connection is closed before that.
@@ -154,13 +154,13 @@ fn send(mut stream: impl std::io::Write, bytes: &[u8]) -> bool {
 }
 
 /// Returns true if the server has sent GOAWAY.
-fn has_goaway(mut said: &[u8]) -> bool {
-    while let Some(([a, b, c, kind, ..], _)) = said.split_first_chunk::<9>() {
+fn has_goaway(mut received: &[u8]) -> bool {
+    while let Some(([a, b, c, kind, ..], _)) = received.split_first_chunk::<9>() {
         if *kind == GOAWAY {
             return true;
         }
         let length = u32::from_be_bytes([0, *a, *b, *c]) as usize;
-        said = said.get(9 + length..).unwrap_or_default();
+        received = received.get(9 + length..).unwrap_or_default();
     }
     false
 }

@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest,
 };
 
-use super::{AttackedMember, PATIENCE, assert_retryable, send, shut_down, status_line};
+use super::{AttackedMember, WAIT_TIMEOUT, assert_retryable, send, shut_down, status_line};
 use crate::http2::{DATA, END_STREAM, call, field, frame};
 
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
@@ -25,8 +25,8 @@ fn window(bytes: u32) -> Vec<u8> {
     [&[0, 4][..], &bytes.to_be_bytes()].concat()
 }
 
-async fn fill(victim: &AttackedMember) -> Client {
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+async fn fill(member: &AttackedMember) -> Client {
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     for number in 0..VALUES {
         let key = format!("value {number}").into_bytes();
         let value = vec![b'v'; VALUE_BYTES];
@@ -40,8 +40,8 @@ fn everything() -> RangeRequest {
 }
 
 /// Sends a request on each of `count` streams, ten on a connection, and reads nothing.
-fn ask(
-    victim: &AttackedMember,
+fn send_unread(
+    member: &AttackedMember,
     window_bytes: u32,
     count: u32,
     path: &str,
@@ -52,7 +52,7 @@ fn ask(
     let message = [&[0][..], &length, message].concat();
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
     let connection = |_| {
-        let mut stream = victim.connect_http2(&window(window_bytes));
+        let mut stream = member.connect_http2(&window(window_bytes));
         for number in (0..STREAMS).map(|nth| 2 * nth + 1) {
             let data = frame(DATA, END_STREAM, number, &message);
             assert!(send(&mut stream, &[call(number, path, &fields), data].concat()));
@@ -65,7 +65,7 @@ fn ask(
 /// Checks that another client gets all the data in the end, at the cost of the clients that do not
 /// read.
 async fn reads_everything(client: &mut Client) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match client.kv.range(everything()).await {
             Ok(answer) => {
@@ -74,7 +74,7 @@ async fn reads_everything(client: &mut Client) {
             }
             Err(status) => {
                 assert_retryable(&status);
-                assert!(Instant::now() < deadline, "it is refused for ever");
+                assert!(Instant::now() < deadline, "the request is still refused");
             }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -83,8 +83,8 @@ async fn reads_everything(client: &mut Client) {
 
 #[tokio::test]
 async fn unread_ranges() {
-    let victim = AttackedMember::start(&[]);
-    let mut client = fill(&victim).await;
+    let member = AttackedMember::start(&[]);
+    let mut client = fill(&member).await;
     let range = everything();
     let within_txn = RequestOp { request: Some(Request::RequestRange(range.clone())) };
     let txn = TxnRequest { success: vec![within_txn], ..Default::default() };
@@ -99,13 +99,13 @@ async fn unread_ranges() {
     ];
     for window_bytes in [0, 1, 100_000] {
         for (path, count, message) in &calls {
-            let streams = ask(&victim, window_bytes, *count, path, message);
-            victim.check_serves_others().await;
+            let streams = send_unread(&member, window_bytes, *count, path, message);
+            member.check_serves_others().await;
             reads_everything(&mut client).await;
             shut_down(streams);
         }
     }
-    victim.check_recovery("ranges unread").await;
+    member.check_recovery("ranges unread").await;
 }
 
 /// Many streams with the largest possible windows. The responses only wait because the clients do
@@ -114,8 +114,8 @@ async fn unread_ranges() {
 async fn unread_ranges_on_many_streams() {
     const STREAMS: u32 = 3000;
     const CONNECTIONS: u32 = 4;
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let value = vec![b'v'; 300 << 10];
     let put = PutRequest { key: b"medium".to_vec(), value, ..Default::default() };
     client.kv.put(put).await.unwrap();
@@ -123,9 +123,9 @@ async fn unread_ranges_on_many_streams() {
     let length = u32::try_from(range.len()).unwrap().to_be_bytes();
     let message = [&[0][..], &length, &range].concat();
     let fields = [&field(0, 1, "a")[..], GRPC].concat();
-    let asking: Vec<_> = (0..CONNECTIONS)
+    let connections: Vec<_> = (0..CONNECTIONS)
         .map(|_| {
-            let mut stream = victim.connect_http2(&window(i32::MAX as u32));
+            let mut stream = member.connect_http2(&window(i32::MAX as u32));
             let more = (i32::MAX as u32 - u32::from(u16::MAX)).to_be_bytes();
             assert!(send(&mut stream, &frame(WINDOW_UPDATE, 0, 0, &more)));
             stream
@@ -133,29 +133,29 @@ async fn unread_ranges_on_many_streams() {
         .collect();
     // Send the calls gradually, so that there is memory for each response.
     for number in (0..STREAMS).map(|nth| 2 * nth + 1) {
-        for mut stream in &asking {
+        for mut stream in &connections {
             let data = frame(DATA, END_STREAM, number, &message);
             let call = call(number, "/etcdserverpb.KV/Range", &fields);
             assert!(send(&mut stream, &[call, data].concat()));
         }
     }
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     let range = RangeRequest { key: b"medium".to_vec(), ..Default::default() };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while let Err(status) = client.kv.range(range.clone()).await {
         assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
-        assert!(Instant::now() < deadline, "it is refused for ever");
+        assert!(Instant::now() < deadline, "the request is still refused");
     }
-    shut_down(asking);
-    victim.check_recovery("medium ranges unread").await;
+    shut_down(connections);
+    member.check_recovery("medium ranges unread").await;
 }
 
 #[tokio::test]
 async fn unread_leases() {
     const KEYS: usize = 400;
     const KEY_BYTES: usize = 100 << 10;
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let grant = LeaseGrantRequest { ttl: 3600, id: 7 };
     client.lease.lease_grant(grant).await.unwrap();
     for number in 0..KEYS {
@@ -163,55 +163,56 @@ async fn unread_leases() {
         key.resize(KEY_BYTES, b'k');
         client.kv.put(PutRequest { key, lease: 7, ..Default::default() }).await.unwrap();
     }
-    let question = LeaseTimeToLiveRequest { id: 7, keys: true };
+    let request = LeaseTimeToLiveRequest { id: 7, keys: true };
     for window_bytes in [0, 100_000] {
         let path = "/etcdserverpb.Lease/LeaseTimeToLive";
-        let streams = ask(&victim, window_bytes, 100, path, &question.encode_to_vec());
-        victim.check_serves_others().await;
+        let streams = send_unread(&member, window_bytes, 100, path, &request.encode_to_vec());
+        member.check_serves_others().await;
         shut_down(streams);
     }
     let mut client = client.lease.max_decoding_message_size(usize::MAX);
-    let deadline = Instant::now() + PATIENCE;
-    let told = loop {
-        match client.lease_time_to_live(question).await {
-            Ok(told) => break told.into_inner(),
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let response = loop {
+        match client.lease_time_to_live(request).await {
+            Ok(response) => break response.into_inner(),
             // The memory of the closed streams may not be released yet.
             Err(status) => assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}"),
         }
-        assert!(Instant::now() < deadline, "it is refused for ever");
+        assert!(Instant::now() < deadline, "the request is still refused");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    assert_eq!(told.keys.len(), KEYS);
-    victim.check_recovery("leases unread").await;
+    assert_eq!(response.keys.len(), KEYS);
+    member.check_recovery("leases unread").await;
 }
 
 #[tokio::test]
 async fn unread_range_streams() {
-    let victim = AttackedMember::start(&[]);
-    let mut client = fill(&victim).await;
+    let member = AttackedMember::start(&[]);
+    let mut client = fill(&member).await;
     for window_bytes in [1, 100_000] {
         let range = everything().encode_to_vec();
-        let streams = ask(&victim, window_bytes, 100, "/etcdserverpb.KV/RangeStream", &range);
-        victim.check_serves_others().await;
+        let streams =
+            send_unread(&member, window_bytes, 100, "/etcdserverpb.KV/RangeStream", &range);
+        member.check_serves_others().await;
         reads_everything(&mut client).await;
         shut_down(streams);
     }
-    victim.check_recovery("range streams unread").await;
+    member.check_recovery("range streams unread").await;
 }
 
 #[tokio::test]
 async fn unread_snapshots() {
-    let victim = AttackedMember::start(&[]);
-    fill(&victim).await;
-    let streams = ask(&victim, 1, 50, "/etcdserverpb.Maintenance/Snapshot", &[]);
-    victim.check_serves_others().await;
+    let member = AttackedMember::start(&[]);
+    fill(&member).await;
+    let streams = send_unread(&member, 1, 50, "/etcdserverpb.Maintenance/Snapshot", &[]);
+    member.check_serves_others().await;
     shut_down(streams);
-    victim.check_recovery("snapshots unread").await;
+    member.check_recovery("snapshots unread").await;
 }
 
 #[tokio::test]
 async fn unread_watches() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let create = WatchCreateRequest {
         key: b"value".to_vec(),
         range_end: b"values".to_vec(),
@@ -221,13 +222,13 @@ async fn unread_watches() {
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let message = request.encode_to_vec();
-    let streams = ask(&victim, 100, 200, "/etcdserverpb.Watch/Watch", &message);
-    let mut client = fill(&victim).await;
-    fill(&victim).await;
-    victim.check_serves_others().await;
+    let streams = send_unread(&member, 100, 200, "/etcdserverpb.Watch/Watch", &message);
+    let mut client = fill(&member).await;
+    fill(&member).await;
+    member.check_serves_others().await;
     reads_everything(&mut client).await;
     shut_down(streams);
-    victim.check_recovery("watches unread").await;
+    member.check_recovery("watches unread").await;
 }
 
 /// The memory of large responses goes back to the kernel soon after they were sent, even if no
@@ -235,9 +236,9 @@ async fn unread_watches() {
 #[tokio::test]
 async fn an_idle_member_releases_memory() {
     const SPARE_KIB: u64 = 32 << 10;
-    let victim = AttackedMember::start(&[]);
-    let client = fill(&victim).await;
-    let before = status_line(&victim.node, "RssAnon:");
+    let member = AttackedMember::start(&[]);
+    let client = fill(&member).await;
+    let before = status_line(&member.node, "RssAnon:");
     let read = || {
         let mut kv = client.kv.clone();
         async move { kv.range(everything()).await.map(drop) }
@@ -247,10 +248,10 @@ async fn an_idle_member_releases_memory() {
         // Some of the concurrent reads may be refused.
         let _ = read.await.unwrap();
     }
-    let deadline = Instant::now() + PATIENCE;
-    while status_line(&victim.node, "RssAnon:") > before + SPARE_KIB {
-        assert!(Instant::now() < deadline, "{}", status_line(&victim.node, "RssAnon:"));
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while status_line(&member.node, "RssAnon:") > before + SPARE_KIB {
+        assert!(Instant::now() < deadline, "{}", status_line(&member.node, "RssAnon:"));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    victim.check_recovery("large answers").await;
+    member.check_recovery("large answers").await;
 }

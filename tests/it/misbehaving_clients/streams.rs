@@ -38,10 +38,10 @@ fn read_until(stream: &mut TcpStream, wanted: impl Fn(u8, u32) -> bool) -> Vec<u
 /// together.
 #[tokio::test]
 async fn half_open_streams() {
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     let mut connections = Vec::new();
     for _ in 0..STREAMS_MAX / STREAMS_PER_CONNECTION_MAX {
-        let mut stream = victim.connect_http2(&[]);
+        let mut stream = member.connect_http2(&[]);
         assert!(send(&mut stream, &streams(STREAMS_PER_CONNECTION_MAX + 1)));
         let refused = 2 * STREAMS_PER_CONNECTION_MAX + 1;
         let code = read_until(&mut stream, |kind, id| kind == RST_STREAM && id == refused);
@@ -49,15 +49,15 @@ async fn half_open_streams() {
         connections.push(stream);
     }
     // All streams are in use. A further call on any connection gets an error.
-    let mut stream = victim.connect_http2(&[]);
-    let asked = [open(1), frame(DATA, 1, 1, &[0; 5])].concat();
-    assert!(send(&mut stream, &asked));
+    let mut stream = member.connect_http2(&[]);
+    let request = [open(1), frame(DATA, 1, 1, &[0; 5])].concat();
+    assert!(send(&mut stream, &request));
     let answer = read_until(&mut stream, |kind, id| kind == HEADERS && id == 1);
     assert!(answer.len() > 10, "headers with a status: {answer:?}");
-    println!("{STREAMS_MAX} half-open streams: {} MB", victim.peak_bytes() >> 20);
+    println!("{STREAMS_MAX} half-open streams: {} MB", member.peak_bytes() >> 20);
     shut_down(vec![stream]);
     shut_down(connections);
-    victim.check_recovery("half-open streams").await;
+    member.check_recovery("half-open streams").await;
 }
 
 /// Calls with long headers and without an end. The memory of the headers is limited to 64 MiB.
@@ -65,8 +65,8 @@ async fn half_open_streams() {
 async fn half_open_streams_with_long_headers() {
     const HEAD_BYTES: usize = 60_000;
     const STREAMS: u32 = 1_500;
-    let victim = AttackedMember::start(&[]);
-    let mut stream = victim.connect_http2(&[]);
+    let member = AttackedMember::start(&[]);
+    let mut stream = member.connect_http2(&[]);
     // Name `x`, and the length of its value: 127, and the rest in groups of seven bits.
     let rest = HEAD_BYTES - 127;
     let length = [0x7f, rest as u8 | 0x80, (rest >> 7) as u8 | 0x80, (rest >> 14) as u8];
@@ -91,32 +91,32 @@ async fn half_open_streams_with_long_headers() {
         }
         kind == HEADERS && id == last
     });
-    assert!(refused.get() > Some(2 * 1000), "{refused:?} is the first that has no room");
+    assert!(refused.get() > Some(2 * 1000), "{refused:?} is the first refused stream");
     shut_down(vec![stream]);
-    victim.check_recovery("long heads").await;
+    member.check_recovery("long heads").await;
 }
 
 /// Streams that are reset right after their request. The server may close the connection.
 #[tokio::test]
 async fn streams_that_are_reset_at_once() {
-    let victim = AttackedMember::start(&[]);
-    let storm = |first: u32| -> Vec<u8> {
+    let member = AttackedMember::start(&[]);
+    let resets = |first: u32| -> Vec<u8> {
         let streams = (first..first + 1000).map(|nth| 2 * nth + 1);
         let pair = |id| [open(id), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])].concat();
         streams.flat_map(pair).collect()
     };
     for _ in 0..20 {
-        let mut stream = victim.connect_http2(&[]);
-        let sent = (0..100).all(|round| send(&mut stream, &storm(1000 * round)));
+        let mut stream = member.connect_http2(&[]);
+        let sent = (0..100).all(|round| send(&mut stream, &resets(1000 * round)));
         // The kernel takes data that the server may never read, so the connection may end here, too.
         if sent && send(&mut stream, &open(400_001)) {
             shut_down(vec![stream]);
         } else {
             wait_closed(stream);
         }
-        victim.check_serves_others().await;
+        member.check_serves_others().await;
     }
-    victim.check_recovery("streams reset").await;
+    member.check_recovery("streams reset").await;
 }
 
 /// Sends so many frames without reading the answers that the server has to close the connection.
@@ -124,22 +124,22 @@ async fn streams_that_are_reset_at_once() {
 async fn unread_answers_to_pings_and_settings() {
     const PING: u8 = 6;
     const SETTINGS: u8 = 4;
-    let victim = AttackedMember::start(&[]);
+    let member = AttackedMember::start(&[]);
     for kind in [PING, SETTINGS] {
         let payload: &[u8] = if kind == PING { b"8 bytes." } else { &[] };
         let many = frame(kind, 0, 0, payload).repeat(10_000);
-        let mut stream = victim.connect_http2(&[]);
+        let mut stream = member.connect_http2(&[]);
         stream.set_write_timeout(Some(std::time::Duration::from_secs(2))).unwrap();
-        let taken = (0..200).take_while(|_| send(&mut stream, &many)).count();
-        victim.check_serves_others().await;
+        let batches_sent = (0..200).take_while(|_| send(&mut stream, &many)).count();
+        member.check_serves_others().await;
         if kind == PING {
-            let mut said = Vec::new();
+            let mut received = Vec::new();
             // The data does not matter, but the connection must end.
-            let _ = stream.read_to_end(&mut said);
-            assert!(taken < 200 || has_goaway(&said), "pings without end");
+            let _ = stream.read_to_end(&mut received);
+            assert!(batches_sent < 200 || has_goaway(&received), "the server does not limit pings");
         } else {
             shut_down(vec![stream]);
         }
     }
-    victim.check_recovery("pings and settings").await;
+    member.check_recovery("pings and settings").await;
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::{AttackedMember, PATIENCE};
+use super::{AttackedMember, WAIT_TIMEOUT};
 
 const CONNECTIONS: usize = 10;
 const STREAMS: usize = 80;
@@ -36,7 +36,9 @@ impl WatchStream {
 
     /// Returns the next response, which must arrive in time.
     async fn receive(&mut self) -> Result<WatchResponse, Status> {
-        let answer = timeout(PATIENCE, self.answers.message()).await.expect("it is answered");
+        let answer = timeout(WAIT_TIMEOUT, self.answers.message())
+            .await
+            .expect("a response arrives in time");
         answer.map(|answer| answer.expect("the stream continues"))
     }
 
@@ -81,52 +83,52 @@ impl FloodCounts {
 /// Opens many streams on one connection, and creates watchers on each.
 async fn flood(endpoint: String) -> (Vec<WatchStream>, FloodCounts) {
     let mut client = Client::connect(&endpoint).await.unwrap();
-    let (mut open, mut told) = (Vec::new(), FloodCounts::default());
+    let (mut open, mut counts) = (Vec::new(), FloodCounts::default());
     for _ in 0..STREAMS {
         let mut watches = WatchStream::open(&mut client).await.unwrap();
         for _ in 0..WATCHERS {
             let answer = watches.create_long().await;
             let has_ended = answer.is_err();
-            told.count(answer);
+            counts.count(answer);
             if has_ended {
                 break;
             }
         }
         open.push(watches);
     }
-    (open, told)
+    (open, counts)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_with_long_keys() {
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let mut ordinary = WatchStream::open(&mut client).await.unwrap();
     assert!(!ordinary.create(b"other".to_vec(), vec![]).await.unwrap().canceled);
 
     let mut floods = JoinSet::new();
     for _ in 0..CONNECTIONS {
-        floods.spawn(flood(victim.node.endpoint()));
+        floods.spawn(flood(member.node.endpoint()));
     }
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     let mut open = Vec::new();
-    for (streams, told) in floods.join_all().await {
-        println!("{told:?}");
+    for (streams, counts) in floods.join_all().await {
+        println!("{counts:?}");
         assert!(
-            told.refused + told.ended > 0,
-            "no stream of the connection was refused or ended: {told:?}"
+            counts.refused + counts.ended > 0,
+            "no stream of the connection was refused or ended: {counts:?}"
         );
         open.extend(streams);
     }
 
     // A watcher that was created before the flood still gets its events.
-    victim.check_serves_others().await;
+    member.check_serves_others().await;
     for _ in 0..2 {
         assert_eq!(ordinary.receive().await.unwrap().events.len(), 1);
     }
 
     drop(open);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let mut watches = WatchStream::open(&mut client).await.unwrap();
         if watches.create_long().await.is_ok_and(|answer| !answer.canceled) {
@@ -136,15 +138,15 @@ async fn watchers_with_long_keys() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     drop((ordinary, client));
-    victim.check_recovery("watchers with long keys").await;
+    member.check_recovery("watchers with long keys").await;
 }
 
 /// A stream on which a watcher was refused continues with its other watchers, and accepts a new one
 /// when there is memory.
 #[tokio::test]
 async fn a_stream_continues_after_a_refused_watcher() {
-    let victim = AttackedMember::start(&[]);
-    let mut client = Client::connect(&victim.node.endpoint()).await.unwrap();
+    let member = AttackedMember::start(&[]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let mut watches = WatchStream::open(&mut client).await.unwrap();
     assert_eq!(watches.create(b"other".to_vec(), vec![]).await.unwrap().watch_id, 0);
     let mut ids = Vec::new();
@@ -168,7 +170,7 @@ async fn a_stream_continues_after_a_refused_watcher() {
     let request_union = Some(RequestUnion::CancelRequest(cancel));
     watches.requests.send(WatchRequest { request_union }).unwrap();
     assert!(watches.receive().await.unwrap().canceled);
-    assert!(!watches.create_long().await.unwrap().canceled, "there is room again");
+    assert!(!watches.create_long().await.unwrap().canceled, "a new watcher is accepted");
     drop((watches, client));
-    victim.check_recovery("one stream refused").await;
+    member.check_recovery("one stream refused").await;
 }

@@ -7,57 +7,57 @@ use super::*;
 
 #[test]
 fn only_valid_client_certificates_are_accepted() {
-    let site = TlsSite::start(|ca, _| {
+    let server = TlsServer::start(|ca, _| {
         vec![
             "--client-cert-auth".to_owned(),
             format!("--trusted-ca-file={}", ca.cert.display()),
             format!("--client-crl-file={}", ca.revoke("list", &[13]).unwrap().display()),
         ]
     });
-    let stranger = CertificateAuthority::new(site.dir.path(), "stranger").unwrap();
-    let good = site.ca.issue("good", &client_for("good")).unwrap();
-    let (ok, said) = put_with(&site, &good);
-    assert!(ok, "{said}");
-    let refused = |subject: &CertificateOptions<'_>, by: &CertificateAuthority, words: &str| {
-        let (ok, said) = put_with(&site, &by.issue("bad", subject).unwrap());
-        assert!(!ok, "{words}: {said}");
-        site.wait_for_log(words);
+    let untrusted = CertificateAuthority::new(server.dir.path(), "stranger").unwrap();
+    let good = server.ca.issue("good", &client_for("good")).unwrap();
+    let (ok, output) = put_with(&server, &good);
+    assert!(ok, "{output}");
+    let refused = |subject: &CertificateOptions<'_>, issuer: &CertificateAuthority, words: &str| {
+        let (ok, output) = put_with(&server, &issuer.issue("bad", subject).unwrap());
+        assert!(!ok, "{words}: {output}");
+        server.wait_for_log(words);
     };
     let revoked = CertificateOptions { serial: 13, ..client_for("revoked") };
-    refused(&revoked, &site.ca, "its certificate was revoked");
+    refused(&revoked, &server.ca, "its certificate was revoked");
     let expired = CertificateOptions { expired: true, ..client_for("late") };
-    refused(&expired, &site.ca, "its certificate has expired");
+    refused(&expired, &server.ca, "its certificate has expired");
     let words = "its certificate is not signed by a CA in the trusted CA file";
-    refused(&client_for("stranger"), &stranger, words);
-    let (ok, said) = site.kvctl(&["put", "k", "v", &site.cacert()]);
-    assert!(!ok, "{said}");
-    site.wait_for_log("it presented no certificate, but one is required");
-    assert!(!site.node.log().contains("the revocation list of"), "{}", site.node.log_tail());
+    refused(&client_for("stranger"), &untrusted, words);
+    let (ok, output) = server.kvctl(&["put", "k", "v", &server.cacert()]);
+    assert!(!ok, "{output}");
+    server.wait_for_log("it presented no certificate, but one is required");
+    assert!(!server.node.log().contains("the revocation list of"), "{}", server.node.log_tail());
 }
 
 /// As in etcd, a CA file is enough to make client certificates mandatory.
 #[test]
 fn client_certificates_can_be_restricted_to_host_names() {
-    let site = TlsSite::start(|ca, _| {
+    let server = TlsServer::start(|ca, _| {
         vec![
             format!("--trusted-ca-file={}", ca.cert.display()),
             "--client-cert-allowed-hostname=here.example,there.example".to_owned(),
         ]
     });
-    for (hosts, may) in [(&["there.example"], true), (&["elsewhere.example"], false)] {
+    for (hosts, is_accepted) in [(&["there.example"], true), (&["elsewhere.example"], false)] {
         let pair =
-            site.ca.issue("client", &CertificateOptions { hosts, ..client_for("c") }).unwrap();
-        let (ok, said) = put_with(&site, &pair);
-        assert_eq!(ok, may, "{hosts:?}: {said}");
+            server.ca.issue("client", &CertificateOptions { hosts, ..client_for("c") }).unwrap();
+        let (ok, output) = put_with(&server, &pair);
+        assert_eq!(ok, is_accepted, "{hosts:?}: {output}");
     }
-    site.wait_for_log("its certificate has none of the allowed host names");
+    server.wait_for_log("its certificate has none of the allowed host names");
 }
 
 /// A changed revocation list applies to the next connection, also of a client that was connected
 /// before.
 #[test]
 fn a_certificate_can_be_revoked_at_run_time() {
-    let site = TlsSite::start(|ca, _| {
+    let server = TlsServer::start(|ca, _| {
         vec![
             "--client-cert-auth".to_owned(),
             format!("--trusted-ca-file={}", ca.cert.display()),
@@ -65,48 +65,49 @@ fn a_certificate_can_be_revoked_at_run_time() {
         ]
     });
     let issue = |name: &str, serial: u64| {
-        site.ca.issue(name, &CertificateOptions { serial, ..client_for(name) }).unwrap()
+        server.ca.issue(name, &CertificateOptions { serial, ..client_for(name) }).unwrap()
     };
     let (lost, kept) = (issue("lost", 21), issue("kept", 22));
-    let address = site.address();
+    let address = server.address();
     // A client that keeps its session could skip the certificate in the next handshake.
-    let tls = client_showing(&site.ca.cert, &lost);
-    let asks = || {
-        let ask = HttpRequest { tls: Some(tls.clone()), ..HttpRequest::get(&address, "/health") };
-        ask.send().is_ok_and(|answer| answer.status == 200)
+    let tls = client_with_certificate(&server.ca.cert, &lost);
+    let is_served = || {
+        let request =
+            HttpRequest { tls: Some(tls.clone()), ..HttpRequest::get(&address, "/health") };
+        request.send().is_ok_and(|answer| answer.status == 200)
     };
     for _ in 0..2 {
-        assert!(asks(), "{}", site.node.log_tail());
-        let (ok, said) = put_with(&site, &lost);
-        assert!(ok, "{said}");
+        assert!(is_served(), "{}", server.node.log_tail());
+        let (ok, output) = put_with(&server, &lost);
+        assert!(ok, "{output}");
     }
 
-    site.ca.revoke("list", &[13, 21]).unwrap();
-    assert!(!asks(), "the certificate is accepted as before");
-    let (ok, said) = put_with(&site, &lost);
-    assert!(!ok, "{said}");
-    site.wait_for_log("its certificate was revoked");
-    let (ok, said) = put_with(&site, &kept);
-    assert!(ok, "{said}");
+    server.ca.revoke("list", &[13, 21]).unwrap();
+    assert!(!is_served(), "the certificate is accepted as before");
+    let (ok, output) = put_with(&server, &lost);
+    assert!(!ok, "{output}");
+    server.wait_for_log("its certificate was revoked");
+    let (ok, output) = put_with(&server, &kept);
+    assert!(ok, "{output}");
 
     // An incomplete list is ignored, and the previous one stays in use.
-    if site.is_kvd() {
-        std::fs::write(site.dir.path().join("list.crl"), "half").unwrap();
-        assert!(!put_with(&site, &lost).0);
-        site.wait_for_log("the previous version stays in use");
-        let (ok, said) = put_with(&site, &kept);
-        assert!(ok, "{said}");
+    if server.is_kvd() {
+        std::fs::write(server.dir.path().join("list.crl"), "half").unwrap();
+        assert!(!put_with(&server, &lost).0);
+        server.wait_for_log("the previous version stays in use");
+        let (ok, output) = put_with(&server, &kept);
+        assert!(ok, "{output}");
     }
-    site.ca.revoke("list", &[]).unwrap();
-    let (ok, said) = put_with(&site, &lost);
-    assert!(ok, "{said}");
+    server.ca.revoke("list", &[]).unwrap();
+    let (ok, output) = put_with(&server, &lost);
+    assert!(ok, "{output}");
 }
 
 /// With separate listeners for HTTP pages, the revocation list also applies to those for gRPC.
 #[test]
 fn ghsa_3wh4_j44w_pg92_revocation_lists_apply_to_all_listeners() {
     let pages = format!("127.0.0.1:{}", free_port());
-    let site = TlsSite::start(|ca, _| {
+    let server = TlsServer::start(|ca, _| {
         vec![
             format!("--listen-client-http-urls=https://{pages}"),
             "--client-cert-auth".to_owned(),
@@ -114,13 +115,14 @@ fn ghsa_3wh4_j44w_pg92_revocation_lists_apply_to_all_listeners() {
             format!("--client-crl-file={}", ca.revoke("list", &[21]).unwrap().display()),
         ]
     });
-    for (name, serial, may) in [("kept", 22, true), ("lost", 21, false)] {
-        let pair = site.ca.issue(name, &CertificateOptions { serial, ..client_for(name) }).unwrap();
-        let (ok, said) = put_with(&site, &pair);
-        assert_eq!(ok, may, "{name}: {said}");
-        let tls = Some(client_showing(&site.ca.cert, &pair));
+    for (name, serial, is_accepted) in [("kept", 22, true), ("lost", 21, false)] {
+        let pair =
+            server.ca.issue(name, &CertificateOptions { serial, ..client_for(name) }).unwrap();
+        let (ok, output) = put_with(&server, &pair);
+        assert_eq!(ok, is_accepted, "{name}: {output}");
+        let tls = Some(client_with_certificate(&server.ca.cert, &pair));
         let answer = HttpRequest { tls, ..HttpRequest::get(&pages, "/health") }.send();
-        assert_eq!(answer.is_ok_and(|answer| answer.status == 200), may, "{name}");
+        assert_eq!(answer.is_ok_and(|answer| answer.status == 200), is_accepted, "{name}");
     }
 }
 
@@ -130,45 +132,48 @@ fn client_certificates_can_be_restricted_to_common_names() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let site = TlsSite::start(|ca, _| {
+    let server = TlsServer::start(|ca, _| {
         vec![
             format!("--trusted-ca-file={}", ca.cert.display()),
             "--client-cert-allowed-cn=reader,writer".to_owned(),
         ]
     });
-    for (name, may) in [("reader", true), ("writer", true), ("Writer", false), ("read", false)] {
-        let (ok, said) = put_with(&site, &site.ca.issue("client", &client_for(name)).unwrap());
-        assert_eq!(ok, may, "{name}: {said}");
-        if !may {
+    for (name, is_accepted) in
+        [("reader", true), ("writer", true), ("Writer", false), ("read", false)]
+    {
+        let (ok, output) =
+            put_with(&server, &server.ca.issue("client", &client_for(name)).unwrap());
+        assert_eq!(ok, is_accepted, "{name}: {output}");
+        if !is_accepted {
             let cause =
                 format!("its certificate's common name \"{name}\" is not among the allowed ones");
-            site.wait_for_log(&cause);
+            server.wait_for_log(&cause);
         }
     }
     // A certificate for a host of that name is not enough.
     let subject = CertificateOptions { hosts: &["reader"], ..client_for("") };
-    assert!(!put_with(&site, &site.ca.issue("client", &subject).unwrap()).0);
-    site.wait_for_log("its certificate's common name \"\" is not among the allowed ones");
+    assert!(!put_with(&server, &server.ca.issue("client", &subject).unwrap()).0);
+    server.wait_for_log("its certificate's common name \"\" is not among the allowed ones");
 }
 
 /// The list may be meant for an intermediate authority, or be the wrong file.
 #[test]
 fn a_revocation_list_of_an_unknown_authority_is_reported() {
-    let site = TlsSite::start(|ca, dir| {
-        let stranger = CertificateAuthority::new(dir, "stranger").unwrap();
+    let server = TlsServer::start(|ca, dir| {
+        let untrusted = CertificateAuthority::new(dir, "stranger").unwrap();
         vec![
             format!("--trusted-ca-file={}", ca.cert.display()),
-            format!("--client-crl-file={}", stranger.revoke("list", &[13]).unwrap().display()),
+            format!("--client-crl-file={}", untrusted.revoke("list", &[13]).unwrap().display()),
         ]
     });
-    site.wait_for_log("list.crl: the revocation list of CN=stranger has no effect");
-    let good = site.ca.issue("good", &client_for("good")).unwrap();
-    assert!(put_with(&site, &good).0);
+    server.wait_for_log("list.crl: the revocation list of CN=stranger has no effect");
+    let good = server.ca.issue("good", &client_for("good")).unwrap();
+    assert!(put_with(&server, &good).0);
 }
 
 /// Creates a certificate of X.509 version 1, as plain `openssl x509 -req` does.
-pub(super) fn of_version_1(site: &TlsSite, name: &str) -> CertificatePaths {
-    let dir = site.dir.path();
+pub(super) fn of_version_1(server: &TlsServer, name: &str) -> CertificatePaths {
+    let dir = server.dir.path();
     let pair = CertificatePaths {
         cert: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}-key.pem")),
@@ -190,16 +195,16 @@ pub(super) fn of_version_1(site: &TlsSite, name: &str) -> CertificatePaths {
 }
 
 /// Makes the server trust the certificates in `more` in addition to its own CA.
-fn trust(site: &TlsSite, more: &Path) {
-    let trusted = site.dir.path().join("trusted.pem");
-    let all = [&site.ca.cert, more].map(|path| std::fs::read(path).unwrap());
+fn trust(server: &TlsServer, more: &Path) {
+    let trusted = server.dir.path().join("trusted.pem");
+    let all = [&server.ca.cert, more].map(|path| std::fs::read(path).unwrap());
     std::fs::write(trusted, all.concat()).unwrap();
 }
 
 /// As with Go's TLS library, a client may present a CA certificate or one of version 1.
 #[test]
 fn clients_can_present_ca_and_version_1_certificates() {
-    let mut site = TlsSite::start(|ca, dir| {
+    let mut server = TlsServer::start(|ca, dir| {
         let trusted = dir.join("trusted.pem");
         std::fs::copy(&ca.cert, &trusted).unwrap();
         vec![
@@ -207,13 +212,13 @@ fn clients_can_present_ca_and_version_1_certificates() {
             format!("--client-crl-file={}", ca.revoke("list", &[13]).unwrap().display()),
         ]
     });
-    let own = CertificateAuthority::issue_self_signed(site.dir.path(), "own", &client_for("own"))
+    let own = CertificateAuthority::issue_self_signed(server.dir.path(), "own", &client_for("own"))
         .unwrap();
     let late = CertificateOptions { expired: true, ..client_for("late") };
-    let late = CertificateAuthority::issue_self_signed(site.dir.path(), "late", &late).unwrap();
-    let old = of_version_1(&site, "old");
-    let address = site.address();
-    let asks = |pair: &CertificatePaths, versions: &[&'static SupportedProtocolVersion]| {
+    let late = CertificateAuthority::issue_self_signed(server.dir.path(), "late", &late).unwrap();
+    let old = of_version_1(&server, "old");
+    let address = server.address();
+    let is_served = |pair: &CertificatePaths, versions: &[&'static SupportedProtocolVersion]| {
         let key = PrivateKeyDer::from_pem_file(&pair.key).unwrap();
         let key = provider().key_provider.load_private_key(key).unwrap();
         // Presented without a check, because the TLS library would reject a certificate of version
@@ -221,40 +226,50 @@ fn clients_can_present_ca_and_version_1_certificates() {
         let shown = rustls::sign::CertifiedKey::new(certificates(&pair.cert), key);
         let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(shown));
         let tls =
-            client_config_builder(&site.ca.cert, versions).with_client_cert_resolver(resolver);
-        let ask = HttpRequest { tls: Some(Arc::new(tls)), ..HttpRequest::get(&address, "/health") };
-        ask.send().is_ok_and(|answer| answer.status == 200)
+            client_config_builder(&server.ca.cert, versions).with_client_cert_resolver(resolver);
+        let request =
+            HttpRequest { tls: Some(Arc::new(tls)), ..HttpRequest::get(&address, "/health") };
+        request.send().is_ok_and(|answer| answer.status == 200)
     };
     for pair in [&own, &old] {
-        assert!(!asks(pair, rustls::ALL_VERSIONS), "it is not signed: {}", pair.cert.display());
+        assert!(
+            !is_served(pair, rustls::ALL_VERSIONS),
+            "it is not signed: {}",
+            pair.cert.display()
+        );
     }
     let words = "its certificate is not signed by a CA in the trusted CA file";
-    site.wait_for_log(words);
+    server.wait_for_log(words);
 
-    let all = ["own.pem", "late.pem", "old-ca.pem"].map(|name| site.dir.path().join(name));
-    let bundle = site.dir.path().join("all.pem");
+    let all = ["own.pem", "late.pem", "old-ca.pem"].map(|name| server.dir.path().join(name));
+    let bundle = server.dir.path().join("all.pem");
     std::fs::write(&bundle, all.map(|path| std::fs::read(path).unwrap()).concat()).unwrap();
-    trust(&site, &bundle);
-    site.node.stop().unwrap();
-    site.node.start_again().unwrap_or_else(|error| panic!("{error:#}"));
+    trust(&server, &bundle);
+    server.node.stop().unwrap();
+    server.node.start_again().unwrap_or_else(|error| panic!("{error:#}"));
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for pair in [&own, &old] {
-            assert!(asks(pair, &[version]), "{}: {}", pair.cert.display(), site.node.log_tail());
+            assert!(
+                is_served(pair, &[version]),
+                "{}: {}",
+                pair.cert.display(),
+                server.node.log_tail()
+            );
         }
     }
-    assert!(!asks(&late, rustls::ALL_VERSIONS));
-    site.wait_for_log("its certificate has expired");
-    let (ok, said) = put_with(&site, &own);
-    assert!(ok, "{said}");
+    assert!(!is_served(&late, rustls::ALL_VERSIONS));
+    server.wait_for_log("its certificate has expired");
+    let (ok, output) = put_with(&server, &own);
+    assert!(ok, "{output}");
 }
 
 /// The error of a connection is logged, and affects no other connection.
 #[test]
 fn a_failed_handshake_affects_no_other_connection() {
-    let site = TlsSite::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
-    let good = site.ca.issue("good", &client_for("good")).unwrap();
-    let address = site.address();
-    let tls = Some(client_showing(&site.ca.cert, &good));
+    let server = TlsServer::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
+    let good = server.ca.issue("good", &client_for("good")).unwrap();
+    let address = server.address();
+    let tls = Some(client_with_certificate(&server.ca.cert, &good));
     let create = r#"{"create_request":{"key":"aw=="}}"#;
     let mut watch =
         HttpRequest { tls, ..HttpRequest::post(&address, "/v3/watch", create) }.send().unwrap();
@@ -266,19 +281,19 @@ fn a_failed_handshake_affects_no_other_connection() {
         stream
     };
     let _plain = begin(b"GET /health HTTP/1.1\r\n\r\n");
-    site.wait_for_log("it uses plain text, but TLS is required");
+    server.wait_for_log("it uses plain text, but TLS is required");
     let handshake = begin(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03");
-    let stranger = CertificateAuthority::new(site.dir.path(), "stranger").unwrap();
-    assert!(!put_with(&site, &stranger.issue("bad", &client_for("bad")).unwrap()).0);
-    site.wait_for_log("its certificate is not signed by a CA in the trusted CA file");
+    let untrusted = CertificateAuthority::new(server.dir.path(), "stranger").unwrap();
+    assert!(!put_with(&server, &untrusted.issue("bad", &client_for("bad")).unwrap()).0);
+    server.wait_for_log("its certificate is not signed by a CA in the trusted CA file");
     let [cert, key] = certificate_flags(&good);
-    let cacert = format!("--cacert={}", stranger.cert.display());
-    assert!(!site.kvctl(&["put", "k", "v", &cacert, &cert, &key]).0);
-    site.wait_for_log("it does not trust the CA of this member's certificate");
+    let cacert = format!("--cacert={}", untrusted.cert.display());
+    assert!(!server.kvctl(&["put", "k", "v", &cacert, &cert, &key]).0);
+    server.wait_for_log("it does not trust the CA of this member's certificate");
 
-    let (ok, said) = put_with(&site, &good);
-    assert!(ok, "{said}");
+    let (ok, output) = put_with(&server, &good);
+    assert!(ok, "{output}");
     assert!(watch.line().unwrap().contains("\"kv\""), "existing connections are served");
     drop(handshake);
-    site.wait_for_log("the other side closed the connection during the handshake");
+    server.wait_for_log("the other side closed the connection during the handshake");
 }

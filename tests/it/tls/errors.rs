@@ -9,32 +9,33 @@ use harness::http::HttpRequest;
 use super::*;
 
 /// Runs kvctl, which must fail with one line that contains these words.
-fn fails(site: &TlsSite, endpoint: &str, args: &[&str], words: &[&str]) {
+fn fails(server: &TlsServer, endpoint: &str, args: &[&str], words: &[&str]) {
     let output = Command::new(kvctl())
         .arg(format!("--endpoints={endpoint}"))
         .args(["get", "k"])
         .args(args)
         .output()
         .unwrap();
-    let (ok, said) = status_and_text(&output);
-    assert!(!ok, "{said}");
+    let (ok, text) = status_and_text(&output);
+    assert!(!ok, "{text}");
     for words in words {
-        assert!(said.contains(words), "no {words:?} in {said:?}\n{}", site.node.log_tail());
+        assert!(text.contains(words), "no {words:?} in {text:?}\n{}", server.node.log_tail());
     }
-    assert_eq!(said.lines().count(), 1, "{said}");
+    assert_eq!(text.lines().count(), 1, "{text}");
 }
 
 #[test]
 fn an_unexpected_server_is_reported() {
-    let site = TlsSite::start(|_, _| Vec::new());
-    let address = site.address();
-    let (secure, plain) = (format!("https://{address}"), site.node.endpoint());
-    let stranger = CertificateAuthority::new(site.dir.path(), "stranger").unwrap();
-    let other_ca = format!("--cacert={}", stranger.cert.display());
-    let cacert = site.cacert();
+    let server = TlsServer::start(|_, _| Vec::new());
+    let address = server.address();
+    let (secure, plain) = (format!("https://{address}"), server.node.endpoint());
+    let untrusted = CertificateAuthority::new(server.dir.path(), "stranger").unwrap();
+    let other_ca = format!("--cacert={}", untrusted.cert.display());
+    let cacert = server.cacert();
     let not_signed = "the server's certificate is not signed by a trusted CA";
-    let who = ": it was signed by CN=ca, and --cacert contains CN=stranger; pass the certificate";
-    fails(&site, &secure, &[&other_ca], &[not_signed, who]);
+    let issuer =
+        ": it was signed by CN=ca, and --cacert contains CN=stranger; pass the certificate";
+    fails(&server, &secure, &[&other_ca], &[not_signed, issuer]);
     // A new authority with the same name, and another key.
     let twins = tempfile::tempdir().unwrap();
     let twin = format!(
@@ -42,7 +43,7 @@ fn an_unexpected_server_is_reported() {
         CertificateAuthority::new(twins.path(), "ca").unwrap().cert.display()
     );
     fails(
-        &site,
+        &server,
         &secure,
         &[&twin],
         &[
@@ -53,18 +54,18 @@ fn an_unexpected_server_is_reported() {
     );
 
     // Plain text to the TLS port, and TLS to the plain port.
-    let spoken_to =
+    let needs_tls =
         "it requires TLS, and the connection did not use it; write https:// before the address";
-    fails(&site, &format!("http://{address}"), &[], &[spoken_to]);
-    site.wait_for_log("it uses plain text, but TLS is required");
-    fails(&site, &plain.replace("http", "https"), &[&cacert], &["http://"]);
+    fails(&server, &format!("http://{address}"), &[], &[needs_tls]);
+    server.wait_for_log("it uses plain text, but TLS is required");
+    fails(&server, &plain.replace("http", "https"), &[&cacert], &["http://"]);
     // etcd distinguishes HTTP/1 and HTTP/2 before it detects TLS.
-    if !site.is_kvd() {
+    if !server.is_kvd() {
         return;
     }
-    let mut told = HttpRequest::get(&address, "/health").send().unwrap();
-    assert_eq!(told.status, 400);
-    assert_eq!(told.text().unwrap(), "Client sent an HTTP request to an HTTPS server.\n");
+    let mut response = HttpRequest::get(&address, "/health").send().unwrap();
+    assert_eq!(response.status, 400);
+    assert_eq!(response.text().unwrap(), "Client sent an HTTP request to an HTTPS server.\n");
     // After an answer that is not HTTP/2, a gRPC client would report a broken server instead of
     // trying again.
     let mut stream = TcpStream::connect(&address).unwrap();
@@ -77,62 +78,62 @@ fn an_unexpected_server_is_reported() {
 /// Probes do this all the time.
 #[test]
 fn port_probes_are_logged_at_debug_level() {
-    let site = TlsSite::start(|_, _| vec!["--log-level=debug".to_owned()]);
-    drop(TcpStream::connect(site.address()).unwrap());
-    site.wait_for_log("closed its connection before the TLS handshake");
-    assert!(!site.node.log().contains("it uses plain text"), "{}", site.node.log_tail());
+    let server = TlsServer::start(|_, _| vec!["--log-level=debug".to_owned()]);
+    drop(TcpStream::connect(server.address()).unwrap());
+    server.wait_for_log("closed its connection before the TLS handshake");
+    assert!(!server.node.log().contains("it uses plain text"), "{}", server.node.log_tail());
 }
 
 #[test]
 fn an_expired_server_certificate_is_reported() {
-    let site = TlsSite::start_with(
+    let server = TlsServer::start_with(
         &CertificateOptions { expired: true, ..CertificateOptions::default() },
         |_, _| Vec::new(),
     );
-    let secure = format!("https://{}", site.address());
+    let secure = format!("https://{}", server.address());
     let words =
         ["the server's certificate has expired (on 20", "issue a new certificate for the server"];
-    fails(&site, &secure, &[&site.cacert()], &words);
-    site.wait_for_log("it reports that this member's certificate has expired");
+    fails(&server, &secure, &[&server.cacert()], &words);
+    server.wait_for_log("it reports that this member's certificate has expired");
 }
 
 #[test]
 fn a_server_certificate_for_another_host_is_reported() {
-    let site = TlsSite::start_with(
+    let server = TlsServer::start_with(
         &CertificateOptions { hosts: &["pi.example"], ..CertificateOptions::default() },
         |_, _| Vec::new(),
     );
-    let secure = format!("https://{}", site.address());
+    let secure = format!("https://{}", server.address());
     let words = ["the server's certificate is for another host", "pi.example"];
-    fails(&site, &secure, &[&site.cacert()], &words);
+    fails(&server, &secure, &[&server.cacert()], &words);
 }
 
 #[test]
 fn a_refused_client_gets_the_reason() {
-    let site = TlsSite::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
+    let server = TlsServer::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
     // etcd closes the connection before its error arrives.
-    if !site.is_kvd() {
+    if !server.is_kvd() {
         return;
     }
-    let secure = format!("https://{}", site.address());
-    let cacert = site.cacert();
+    let secure = format!("https://{}", server.address());
+    let cacert = server.cacert();
     let words = "the server requires a client certificate; pass --cert and --key";
-    fails(&site, &secure, &[&cacert], &[words]);
-    site.wait_for_log("it presented no certificate, but one is required");
-    let stranger = CertificateAuthority::new(site.dir.path(), "stranger").unwrap();
+    fails(&server, &secure, &[&cacert], &[words]);
+    server.wait_for_log("it presented no certificate, but one is required");
+    let untrusted = CertificateAuthority::new(server.dir.path(), "stranger").unwrap();
     let refused = |pair: &CertificatePaths, words: &str, logged: &str| {
         let [cert, key] = certificate_flags(pair);
-        fails(&site, &secure, &[&cacert, &cert, &key], &[words]);
-        site.wait_for_log(logged);
+        fails(&server, &secure, &[&cacert, &cert, &key], &[words]);
+        server.wait_for_log(logged);
     };
     refused(
-        &stranger.issue("client", &client_for("c")).unwrap(),
+        &untrusted.issue("client", &client_for("c")).unwrap(),
         "the server does not trust the CA that signed --cert",
         "its certificate is not signed by a CA in the trusted CA file",
     );
     let expired = CertificateOptions { expired: true, ..client_for("c") };
     refused(
-        &site.ca.issue("client", &expired).unwrap(),
+        &server.ca.issue("client", &expired).unwrap(),
         "the certificate of --cert has expired",
         "its certificate has expired",
     );
@@ -162,8 +163,8 @@ fn unusable_certificate_files_are_reported() {
         (&one.key, &one.key, "holds no certificate (PEM)"),
         (&one.cert, &one.cert, "holds no private key (PEM)"),
     ] {
-        let said = refusal(cert, key);
-        assert!(said.contains(words), "no {words:?} in {said}");
+        let log = refusal(cert, key);
+        assert!(log.contains(words), "no {words:?} in {log}");
     }
 }
 
@@ -171,8 +172,8 @@ fn unusable_certificate_files_are_reported() {
 /// Clients that check names refuse it, and the server's log gives the reason.
 #[test]
 fn a_server_certificate_of_version_1_is_reported() {
-    let site = TlsSite::start(|_, _| Vec::new());
-    let old = clients::of_version_1(&site, "old");
+    let server = TlsServer::start(|_, _| Vec::new());
+    let old = clients::of_version_1(&server, "old");
     let mut options = NodeOptions::new(Target::from_env().unwrap());
     let (plain, secure) = (options.client_port, free_port());
     options.args = vec![
@@ -189,8 +190,8 @@ fn a_server_certificate_of_version_1_is_reported() {
     assert_eq!(status_and_text(&output), (true, "OK\n".to_owned()));
     let words = "the server's certificate is of X.509 version 1, which cannot name a host; create \
                  it with";
-    fails(&site, &secure, &[&format!("--cacert={}", old.cert.display())], &[words]);
-    if site.is_kvd() {
+    fails(&server, &secure, &[&format!("--cacert={}", old.cert.display())], &[words]);
+    if server.is_kvd() {
         assert!(node.log().contains("is an X.509 version 1 certificate"), "{}", node.log_tail());
         assert!(node.log().contains("openssl x509 -req -extfile"), "{}", node.log_tail());
     }
@@ -199,8 +200,8 @@ fn a_server_certificate_of_version_1_is_reported() {
 /// kvd and kvctl report this before they connect.
 #[test]
 fn unsupported_keys_are_reported() {
-    let site = TlsSite::start(|_, _| Vec::new());
-    let dir = site.dir.path();
+    let server = TlsServer::start(|_, _| Vec::new());
+    let dir = server.dir.path();
     let made = |name: &str, kind: &[&str]| {
         let pair = CertificatePaths {
             cert: dir.join(format!("{name}.pem")),
@@ -212,8 +213,8 @@ fn unsupported_keys_are_reported() {
         assert!(openssl.output().expect("openssl makes the keys").status.success());
         pair
     };
-    let good = site.ca.issue("good", &CertificateOptions::default()).unwrap();
-    let mixed = CertificatePaths { cert: site.server.cert.clone(), key: good.key };
+    let good = server.ca.issue("good", &CertificateOptions::default()).unwrap();
+    let mixed = CertificatePaths { cert: server.certificate.cert.clone(), key: good.key };
     for (pair, words) in [
         (mixed, "DIR/good-key.pem is not the key of DIR/server.pem"),
         (
@@ -223,10 +224,10 @@ fn unsupported_keys_are_reported() {
         ),
     ] {
         let words = words.replace("DIR", &dir.display().to_string());
-        let said = refusal(&pair.cert, &pair.key);
-        assert!(said.contains(&words), "no {words:?} in {said}");
+        let log = refusal(&pair.cert, &pair.key);
+        assert!(log.contains(&words), "no {words:?} in {log}");
         let [cert, key] = certificate_flags(&pair);
-        let secure = format!("https://{}", site.address());
-        fails(&site, &secure, &[&site.cacert(), &cert, &key], &[&words]);
+        let secure = format!("https://{}", server.address());
+        fails(&server, &secure, &[&server.cacert(), &cert, &key], &[&words]);
     }
 }

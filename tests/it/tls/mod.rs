@@ -26,28 +26,28 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SupportedProtocolVersio
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server with a TLS listener in addition to the plain one, and its certificate authority.
-struct TlsSite {
+struct TlsServer {
     dir: tempfile::TempDir,
     ca: CertificateAuthority,
-    server: CertificatePaths,
+    certificate: CertificatePaths,
     node: Node,
     secure_port: u16,
 }
 
-impl TlsSite {
+impl TlsServer {
     /// Starts a server with a certificate for this machine. `more` gets the directory, and returns
     /// further flags.
-    fn start(more: impl Fn(&CertificateAuthority, &Path) -> Vec<String>) -> TlsSite {
+    fn start(more: impl Fn(&CertificateAuthority, &Path) -> Vec<String>) -> TlsServer {
         Self::start_with(&CertificateOptions::default(), more)
     }
 
     fn start_with(
         subject: &CertificateOptions<'_>,
         more: impl Fn(&CertificateAuthority, &Path) -> Vec<String>,
-    ) -> TlsSite {
+    ) -> TlsServer {
         let dir = tempfile::tempdir().unwrap();
         let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
-        let server = ca.issue("server", subject).unwrap();
+        let certificate = ca.issue("server", subject).unwrap();
         let secure_port = free_port();
         let mut options = NodeOptions::new(Target::from_env().unwrap());
         let plain = options.client_port;
@@ -55,12 +55,12 @@ impl TlsSite {
             format!(
                 "--listen-client-urls=http://127.0.0.1:{plain},https://127.0.0.1:{secure_port}"
             ),
-            format!("--cert-file={}", server.cert.display()),
-            format!("--key-file={}", server.key.display()),
+            format!("--cert-file={}", certificate.cert.display()),
+            format!("--key-file={}", certificate.key.display()),
         ];
         options.args.extend(more(&ca, dir.path()));
         let node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
-        TlsSite { dir, ca, server, node, secure_port }
+        TlsServer { dir, ca, certificate, node, secure_port }
     }
 
     fn address(&self) -> String {
@@ -90,11 +90,11 @@ impl TlsSite {
     fn wait_for_put(&self, args: &[&str]) {
         let deadline = Instant::now() + RELOAD_TIMEOUT;
         loop {
-            let (ok, said) = self.kvctl(&[&["put", "k", "v"], args].concat());
+            let (ok, output) = self.kvctl(&[&["put", "k", "v"], args].concat());
             if ok {
                 return;
             }
-            assert!(Instant::now() < deadline, "{said}\n{}", self.node.log_tail());
+            assert!(Instant::now() < deadline, "{output}\n{}", self.node.log_tail());
         }
     }
 
@@ -158,7 +158,7 @@ fn client(ca: &Path, versions: &[&'static SupportedProtocolVersion]) -> Arc<Clie
 }
 
 /// Returns the configuration of a client with a certificate.
-fn client_showing(ca: &Path, pair: &CertificatePaths) -> Arc<ClientConfig> {
+fn client_with_certificate(ca: &Path, pair: &CertificatePaths) -> Arc<ClientConfig> {
     let key = PrivateKeyDer::from_pem_file(&pair.key).unwrap();
     let config = client_config_builder(ca, rustls::ALL_VERSIONS);
     Arc::new(config.with_client_auth_cert(certificates(&pair.cert), key).unwrap())
@@ -170,17 +170,17 @@ fn client_for(name: &str) -> CertificateOptions<'_> {
 
 #[test]
 fn kvctl_and_etcdctl_connect_over_tls() {
-    let site = TlsSite::start(|_, _| Vec::new());
+    let server = TlsServer::start(|_, _| Vec::new());
     let etcdctl = go_binary("etcdctl").ok();
     assert!(etcdctl.is_some() || !etcd_is_required(), "there is no etcdctl");
     for program in [Some(kvctl()), etcdctl].into_iter().flatten() {
-        let cacert = site.cacert();
+        let cacert = server.cacert();
         for trust in [cacert.as_str(), "--insecure-skip-tls-verify"] {
-            assert_eq!(site.ctl(&program, &["put", "k", "v", trust]), (true, "OK\n".to_owned()));
+            assert_eq!(server.ctl(&program, &["put", "k", "v", trust]), (true, "OK\n".to_owned()));
         }
         // For an address without a scheme, the flags decide about TLS.
         let output = Command::new(&program)
-            .args([&format!("--endpoints={}", site.address()), "get", "k", &cacert])
+            .args([&format!("--endpoints={}", server.address()), "get", "k", &cacert])
             .output()
             .unwrap();
         assert_eq!(status_and_text(&output), (true, "k\nv\n".to_owned()));
@@ -211,18 +211,18 @@ fn one_port_can_serve_clients_with_and_without_tls() {
 /// As in Go, the authorities of the machine are trusted if no other ones are given.
 #[test]
 fn system_ca_certificates_are_trusted_by_default() {
-    let site = TlsSite::start(|_, _| Vec::new());
+    let server = TlsServer::start(|_, _| Vec::new());
     let put = |trusted: &Path, flags: &[&str]| {
         let mut command = Command::new(kvctl());
-        command.arg(format!("--endpoints=https://{}", site.address())).args(["put", "k", "v"]);
+        command.arg(format!("--endpoints=https://{}", server.address())).args(["put", "k", "v"]);
         command.args(flags).env_remove("SSL_CERT_DIR").env("SSL_CERT_FILE", trusted);
         status_and_text(&command.env("KVCTL_INSECURE_SKIP_TLS_VERIFY", "true").output().unwrap())
     };
-    let stranger = CertificateAuthority::new(site.dir.path(), "stranger").unwrap();
+    let untrusted = CertificateAuthority::new(server.dir.path(), "stranger").unwrap();
     let checked = ["--insecure-skip-tls-verify=false"];
-    assert_eq!(put(&site.ca.cert, &checked), (true, "OK\n".to_owned()));
-    assert!(!put(&stranger.cert, &checked).0, "the flag wins over the variable");
-    assert!(put(&stranger.cert, &[]).0);
+    assert_eq!(put(&server.ca.cert, &checked), (true, "OK\n".to_owned()));
+    assert!(!put(&untrusted.cert, &checked).0, "the flag wins over the variable");
+    assert!(put(&untrusted.cert, &[]).0);
 }
 
 /// A self-signed certificate can also be an authority. Its name and its dates are checked
@@ -230,27 +230,27 @@ fn system_ca_certificates_are_trusted_by_default() {
 #[test]
 fn a_self_signed_certificate_can_be_its_own_ca() {
     let started = |subject: &CertificateOptions<'_>, trusted: &str| {
-        let site = TlsSite::start_with(subject, |_, dir| {
+        let server = TlsServer::start_with(subject, |_, dir| {
             let own = CertificateAuthority::issue_self_signed(dir, "own", subject).unwrap();
             vec![
                 format!("--cert-file={}", own.cert.display()),
                 format!("--key-file={}", own.key.display()),
             ]
         });
-        let cacert = format!("--cacert={}", site.dir.path().join(trusted).display());
-        site.kvctl(&["put", "k", "v", &cacert])
+        let cacert = format!("--cacert={}", server.dir.path().join(trusted).display());
+        server.kvctl(&["put", "k", "v", &cacert])
     };
     assert_eq!(started(&CertificateOptions::default(), "own.pem"), (true, "OK\n".to_owned()));
-    let (ok, said) = started(&CertificateOptions::default(), "ca.pem");
-    assert!(!ok && said.contains("it is self-signed, and --cacert contains CN=ca"), "{said}");
-    let (ok, said) = started(
+    let (ok, output) = started(&CertificateOptions::default(), "ca.pem");
+    assert!(!ok && output.contains("it is self-signed, and --cacert contains CN=ca"), "{output}");
+    let (ok, output) = started(
         &CertificateOptions { hosts: &["pi.example"], ..CertificateOptions::default() },
         "own.pem",
     );
-    assert!(!ok && said.contains("is for another host"), "{said}");
-    let (ok, said) =
+    assert!(!ok && output.contains("is for another host"), "{output}");
+    let (ok, output) =
         started(&CertificateOptions { expired: true, ..CertificateOptions::default() }, "own.pem");
-    assert!(!ok && said.contains("has expired (on 20"), "{said}");
+    assert!(!ok && output.contains("has expired (on 20"), "{output}");
 }
 
 #[test]
@@ -283,58 +283,58 @@ fn unix_sockets_can_use_tls() {
 
 #[test]
 fn pages_are_served_over_tls() {
-    let site = TlsSite::start(|_, _| Vec::new());
-    let address = site.address();
-    let tls = Some(client(&site.ca.cert, rustls::ALL_VERSIONS));
+    let server = TlsServer::start(|_, _| Vec::new());
+    let address = server.address();
+    let tls = Some(client(&server.ca.cert, rustls::ALL_VERSIONS));
     let mut answer = HttpRequest { tls, ..HttpRequest::get(&address, "/health") }.send().unwrap();
     assert_eq!(answer.text().unwrap(), r#"{"health":"true","reason":""}"#);
 }
 
-fn put_with(site: &TlsSite, pair: &CertificatePaths) -> (bool, String) {
+fn put_with(server: &TlsServer, pair: &CertificatePaths) -> (bool, String) {
     let [cert, key] = certificate_flags(pair);
-    site.kvctl(&["put", "k", "v", &site.cacert(), &cert, &key])
+    server.kvctl(&["put", "k", "v", &server.cacert(), &cert, &key])
 }
 
 #[test]
 fn changed_certificate_files_are_reloaded() {
-    let site = TlsSite::start(|ca, dir| {
+    let server = TlsServer::start(|ca, dir| {
         let trusted = dir.join("trusted.pem");
         std::fs::copy(&ca.cert, &trusted).unwrap();
         vec![format!("--trusted-ca-file={}", trusted.display())]
     });
-    let old = site.ca.issue("old", &client_for("old")).unwrap();
-    assert!(put_with(&site, &old).0);
+    let old = server.ca.issue("old", &client_for("old")).unwrap();
+    assert!(put_with(&server, &old).0);
 
     // Another authority signs the server's certificate, with the same file names.
-    let next = CertificateAuthority::new(site.dir.path(), "next").unwrap();
+    let next = CertificateAuthority::new(server.dir.path(), "next").unwrap();
     next.issue("server", &CertificateOptions::default()).unwrap();
-    assert!(!put_with(&site, &old).0, "the old CA no longer verifies the server");
+    assert!(!put_with(&server, &old).0, "the old CA no longer verifies the server");
     let cacert = format!("--cacert={}", next.cert.display());
     let [cert, key] = certificate_flags(&old);
-    site.wait_for_put(&[&cacert, &cert, &key]);
+    server.wait_for_put(&[&cacert, &cert, &key]);
 
     // etcd reads the authorities at its start only.
-    if !site.is_kvd() {
+    if !server.is_kvd() {
         return;
     }
     let new = next.issue("new", &client_for("new")).unwrap();
     let [new_cert, new_key] = certificate_flags(&new);
-    assert!(!site.kvctl(&["put", "k", "v", &cacert, &new_cert, &new_key]).0);
-    std::fs::copy(&next.cert, site.dir.path().join("trusted.pem")).unwrap();
-    site.wait_for_put(&[&cacert, &new_cert, &new_key]);
-    assert!(!site.kvctl(&["put", "k", "v", &cacert, &cert, &key]).0, "no longer trusted");
+    assert!(!server.kvctl(&["put", "k", "v", &cacert, &new_cert, &new_key]).0);
+    std::fs::copy(&next.cert, server.dir.path().join("trusted.pem")).unwrap();
+    server.wait_for_put(&[&cacert, &new_cert, &new_key]);
+    assert!(!server.kvctl(&["put", "k", "v", &cacert, &cert, &key]).0, "no longer trusted");
 
     // An invalid file changes nothing.
-    std::fs::write(&site.server.cert, "not a certificate").unwrap();
-    site.wait_for_put(&[&cacert, &new_cert, &new_key]);
-    site.wait_for_log("the previous version stays in use");
+    std::fs::write(&server.certificate.cert, "not a certificate").unwrap();
+    server.wait_for_put(&[&cacert, &new_cert, &new_key]);
+    server.wait_for_log("the previous version stays in use");
 }
 
 /// The certificates that etcd creates use this curve. Servers and clients may present them.
 #[test]
 fn keys_can_use_the_curve_p_521() {
     let files = |dir: &Path| ["curve.pem", "curve-key.pem"].map(|name| dir.join(name));
-    let site = TlsSite::start(|_, dir| {
+    let server = TlsServer::start(|_, dir| {
         let [cert, key] = files(dir);
         let mut openssl = Command::new("openssl");
         openssl.args(["req", "-x509", "-nodes", "-subj=/CN=etcd", "-newkey=ec"]);
@@ -349,10 +349,10 @@ fn keys_can_use_the_curve_p_521() {
             format!("--trusted-ca-file={cert}"),
         ]
     });
-    let [cert, key] = files(site.dir.path());
+    let [cert, key] = files(server.dir.path());
     let cacert = format!("--cacert={}", cert.display());
     let [cert, key] = certificate_flags(&CertificatePaths { cert, key });
-    assert_eq!(site.kvctl(&["put", "k", "v", &cacert, &cert, &key]), (true, "OK\n".to_owned()));
+    assert_eq!(server.kvctl(&["put", "k", "v", &cacert, &cert, &key]), (true, "OK\n".to_owned()));
 }
 
 /// PowerShell writes UTF-16, and other programs on Windows write a byte order mark.
@@ -361,46 +361,46 @@ fn certificate_files_can_be_encoded_in_utf_16() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let saved = |path: &Path, units: bool| {
+    let saved = |path: &Path, is_utf_16: bool| {
         let text = std::fs::read_to_string(path).unwrap().replace('\n', "\r\n");
         let text = format!("\u{feff}{text}");
-        let bytes = match units {
+        let bytes = match is_utf_16 {
             true => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             false => text.into_bytes(),
         };
         std::fs::write(path, bytes).unwrap();
     };
-    let site = TlsSite::start(|ca, dir| {
+    let server = TlsServer::start(|ca, dir| {
         let trusted = dir.join("trusted.pem");
         std::fs::copy(&ca.cert, &trusted).unwrap();
-        for (name, units) in [("trusted", true), ("server", true), ("server-key", false)] {
-            saved(&dir.join(name).with_extension("pem"), units);
+        for (name, is_utf_16) in [("trusted", true), ("server", true), ("server-key", false)] {
+            saved(&dir.join(name).with_extension("pem"), is_utf_16);
         }
         vec![format!("--trusted-ca-file={}", trusted.display())]
     });
-    let client = site.ca.issue("client", &client_for("client")).unwrap();
-    let (ok, said) = put_with(&site, &client);
-    assert!(ok, "{said}");
+    let client = server.ca.issue("client", &client_for("client")).unwrap();
+    let (ok, output) = put_with(&server, &client);
+    assert!(ok, "{output}");
 }
 
 #[test]
 fn tls_versions_and_cipher_suites_can_be_limited() {
     use rustls::version::{TLS12, TLS13};
-    let ask = |site: &TlsSite, versions: &[&'static SupportedProtocolVersion]| {
-        let address = site.address();
-        let tls = Some(client(&site.ca.cert, versions));
+    let connects = |server: &TlsServer, versions: &[&'static SupportedProtocolVersion]| {
+        let address = server.address();
+        let tls = Some(client(&server.ca.cert, versions));
         HttpRequest { tls, ..HttpRequest::get(&address, "/version") }.send().is_ok()
     };
-    let newest = TlsSite::start(|_, _| vec!["--tls-min-version=TLS1.3".to_owned()]);
-    assert!(ask(&newest, &[&TLS13]));
-    assert!(!ask(&newest, &[&TLS12]));
+    let newest = TlsServer::start(|_, _| vec!["--tls-min-version=TLS1.3".to_owned()]);
+    assert!(connects(&newest, &[&TLS13]));
+    assert!(!connects(&newest, &[&TLS12]));
     newest.wait_for_log("it supports no TLS version that is allowed here");
 
     let suite = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
     let older =
-        TlsSite::start(|_, _| vec!["--tls-max-version=TLS1.2".to_owned(), suite.to_owned()]);
-    assert!(ask(&older, &[&TLS12]));
-    assert!(!ask(&older, &[&TLS13]));
+        TlsServer::start(|_, _| vec!["--tls-max-version=TLS1.2".to_owned(), suite.to_owned()]);
+    assert!(connects(&older, &[&TLS12]));
+    assert!(!connects(&older, &[&TLS13]));
     let mut provider = provider();
     provider.cipher_suites.retain(|suite| {
         suite.suite() != rustls::CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
