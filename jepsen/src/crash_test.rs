@@ -24,8 +24,8 @@ use crate::common::{round_rng, runtime};
 
 pub(crate) use harness::history::cluster_trial::Violation;
 
-pub(crate) fn violation(what: impl Into<String>) -> anyhow::Error {
-    Violation(vec![what.into()]).into()
+pub(crate) fn violation(message: impl Into<String>) -> anyhow::Error {
+    Violation(vec![message.into()]).into()
 }
 
 /// Returns the violation of a member that does not start again, without its log, which is printed
@@ -72,9 +72,9 @@ impl CrashTest {
 
     /// Waits until a client has seen this revision.
     pub(crate) fn wait_revision(&self, revision: i64, within: Duration) -> Result<()> {
-        let told = self.shared_state.wait_revision(revision);
-        let told = self.runtime.block_on(async { tokio::time::timeout(within, told).await });
-        told.map_err(|_| violation(format!("revision {revision} was not reached in {within:?}")))
+        let reached = self.shared_state.wait_revision(revision);
+        let reached = self.runtime.block_on(async { tokio::time::timeout(within, reached).await });
+        reached.map_err(|_| violation(format!("revision {revision} was not reached in {within:?}")))
     }
 
     /// Sends a single write. Returns it with its refusal, if it was refused; any other failure is a
@@ -145,8 +145,8 @@ impl CrashTest {
         let round = &mut history.round;
         round.compacted = 0;
         round.replayed.clear();
-        let asked = self.runtime.block_on(inspect(&endpoint, round, &self.shared_state, rng));
-        if let Err(error) = asked {
+        let inspected = self.runtime.block_on(inspect(&endpoint, round, &self.shared_state, rng));
+        if let Err(error) = inspected {
             return Err(violation(format!("the member does not answer correctly: {error:#}")));
         }
         self.checker.check_round(round).map_err(|problems| Violation(problems).into())

@@ -59,8 +59,8 @@ const SNAPSHOT_DAMAGES: [Damage; 3] =
 
 /// Draws one damage that a member of a cluster can recover from.
 pub(crate) fn draw_one(rng: &mut StdRng) -> Damage {
-    let either: &[Damage] = if rng.random_bool(0.7) { &DB_DAMAGES } else { &SNAPSHOT_DAMAGES };
-    *either.choose(rng).expect("there are some")
+    let choices: &[Damage] = if rng.random_bool(0.7) { &DB_DAMAGES } else { &SNAPSHOT_DAMAGES };
+    *choices.choose(rng).expect("there are some")
 }
 
 /// Draws the damage of a round: often none, otherwise to the engine, the newest snapshot, or both.
@@ -117,22 +117,23 @@ impl FileCorruptor {
         damages: &[Damage],
         rng: &mut StdRng,
     ) -> Result<DamageReport> {
-        let mut done = DamageReport::default();
+        let mut report = DamageReport::default();
         let snapshots = self.snapshots(member_dir)?;
         for damage in damages {
             match DB_DAMAGES.contains(damage) {
                 true if self.lost_snapshot.is_some() => {}
                 true => {
-                    let spoilt = damage_file(*damage, &files(&member_dir.join("db"))?, rng)?;
-                    self.engine_is_suspect |= spoilt.is_some();
-                    done.descriptions.extend(spoilt);
+                    let description = damage_file(*damage, &files(&member_dir.join("db"))?, rng)?;
+                    self.engine_is_suspect |= description.is_some();
+                    report.descriptions.extend(description);
                 }
                 false => {
                     // Names begin with the log index, so the last one is the newest.
                     let Some((newest, older)) = snapshots.split_last() else { continue };
-                    let is_left = older.iter().any(|file| !self.damaged_snapshots.contains(file));
-                    if is_left || !self.may_be_purged {
-                        done.descriptions.extend(damage_file(
+                    let has_intact_older =
+                        older.iter().any(|file| !self.damaged_snapshots.contains(file));
+                    if has_intact_older || !self.may_be_purged {
+                        report.descriptions.extend(damage_file(
                             *damage,
                             std::slice::from_ref(newest),
                             rng,
@@ -146,14 +147,14 @@ impl FileCorruptor {
             if may_delete && member_dir.join("db").exists() {
                 fs::remove_dir_all(member_dir.join("db"))?;
                 self.engine_is_suspect = false;
-                done.descriptions.push("db/ deleted".to_owned());
+                report.descriptions.push("db/ deleted".to_owned());
                 // With the whole log and no snapshot, the data directory looks like that of a new
                 // member.
-                done.must_warn =
+                report.must_warn =
                     snapshots.iter().any(|file| !self.damaged_snapshots.contains(file));
             }
         }
-        Ok(done)
+        Ok(report)
     }
 
     /// Returns the snapshot files, oldest first.
@@ -252,7 +253,7 @@ mod tests {
         dir
     }
 
-    fn is_sound(dir: &Path, name: &str) -> bool {
+    fn is_intact(dir: &Path, name: &str) -> bool {
         fs::read(dir.join(name)).is_ok_and(|bytes| bytes == [7; 5000])
     }
 
@@ -262,12 +263,13 @@ mod tests {
             let dir = member(&["db/a", "db/b", "snap/1.db", "snap/2.db", "wal/1.wal"]);
             let mut rng = StdRng::seed_from_u64(5);
             let both = [Damage::SnapshotFlipped, Damage::DbTruncated];
-            let done = FileCorruptor::default().damage_files(dir.path(), &both, &mut rng).unwrap();
-            assert!(is_sound(dir.path(), "wal/1.wal"));
-            assert!(is_sound(dir.path(), "snap/1.db"));
-            assert!(!is_sound(dir.path(), "snap/2.db"));
-            assert_eq!(done.descriptions.len(), 2);
-            done.descriptions
+            let report =
+                FileCorruptor::default().damage_files(dir.path(), &both, &mut rng).unwrap();
+            assert!(is_intact(dir.path(), "wal/1.wal"));
+            assert!(is_intact(dir.path(), "snap/1.db"));
+            assert!(!is_intact(dir.path(), "snap/2.db"));
+            assert_eq!(report.descriptions.len(), 2);
+            report.descriptions
         };
         assert_eq!(once(), once());
     }
@@ -283,8 +285,8 @@ mod tests {
                 corruptor.damage_files(dir.path(), &[damage], &mut rng).unwrap();
                 let is_gone = damage == Damage::SnapshotDeleted;
                 assert_eq!(corruptor.has_no_damage(dir.path()).unwrap(), is_gone);
-                assert!(is_sound(dir.path(), "snap/1.db"));
-                assert!(!is_sound(dir.path(), "snap/2.db"));
+                assert!(is_intact(dir.path(), "snap/1.db"));
+                assert!(!is_intact(dir.path(), "snap/2.db"));
             }
         }
     }
@@ -300,13 +302,13 @@ mod tests {
                 1
             );
             assert!(!corruptor.has_no_damage(dir.path()).unwrap());
-            for of_db in DB_DAMAGES {
-                corruptor.damage_files(dir.path(), &[of_db], &mut rng).unwrap();
-                assert!(is_sound(dir.path(), "db/a"), "{damage:?}, then {of_db:?}");
+            for db_damage in DB_DAMAGES {
+                corruptor.damage_files(dir.path(), &[db_damage], &mut rng).unwrap();
+                assert!(is_intact(dir.path(), "db/a"), "{damage:?}, then {db_damage:?}");
             }
             fs::write(dir.path().join("snap/3.db"), [7; 5000]).unwrap();
             corruptor.damage_files(dir.path(), &[Damage::DbFlipped], &mut rng).unwrap();
-            assert!(!is_sound(dir.path(), "db/a"), "{damage:?}, and a newer file");
+            assert!(!is_intact(dir.path(), "db/a"), "{damage:?}, and a newer file");
         }
     }
 

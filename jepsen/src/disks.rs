@@ -56,7 +56,7 @@ impl MemberDisks {
         Ok(Self { images, power_cuts: 0, dir })
     }
 
-    /// Stops the members `hit`, all before the first copy is made, and replaces the disk of each by
+    /// Stops the given members, all before the first copy is made, and replaces the disk of each by
     /// a copy of what has reached it. Removes their disk faults from `disk_faults`, which ends
     /// them.
     pub(crate) fn cut_power(

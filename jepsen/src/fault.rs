@@ -158,8 +158,8 @@ impl ClusterCapabilities {
 }
 
 impl Fault {
-    fn draw(rng: &mut StdRng, setting: ClusterCapabilities) -> Self {
-        let mut places: Vec<usize> = (0..setting.members).collect();
+    fn draw(rng: &mut StdRng, capabilities: ClusterCapabilities) -> Self {
+        let mut places: Vec<usize> = (0..capabilities.members).collect();
         places.shuffle(rng);
         let (one, other) = (places[0], places[1]);
         let hours = *[-9000, -3, 1, 700].choose(rng).expect("there are some");
@@ -210,7 +210,7 @@ impl Fault {
             (5, Self::Maintain(one)),
         ];
         let weight =
-            |(weight, fault): &(u32, Self)| if setting.allows(*fault) { *weight } else { 0 };
+            |(weight, fault): &(u32, Self)| if capabilities.allows(*fault) { *weight } else { 0 };
         faults.choose_weighted(rng, weight).expect("some weigh something").1
     }
 
@@ -282,14 +282,14 @@ impl ScheduledFault {
 /// Draws the schedule of a round, with faults of these kinds.
 pub(crate) fn draw_steps(
     rng: &mut StdRng,
-    setting: ClusterCapabilities,
+    capabilities: ClusterCapabilities,
     kinds: &FaultKinds,
 ) -> Vec<ScheduledFault> {
     let count = rng.random_range(1..=STEPS_MAX);
     let mut steps = Vec::new();
     for _ in 0..count {
         let after_ms = rng.random_range(0..2000);
-        let drawn = (0..DRAWS_MAX).map(|_| Fault::draw(rng, setting));
+        let drawn = (0..DRAWS_MAX).map(|_| Fault::draw(rng, capabilities));
         let wanted = drawn.into_iter().find(|fault| kinds.include(*fault));
         steps.extend(wanted.map(|fault| ScheduledFault { after_ms, fault }));
     }
@@ -305,14 +305,17 @@ pub(crate) fn save_steps(path: &Path, steps: &[ScheduledFault]) -> Result<()> {
 
 /// Reads a schedule that [`save_steps`] wrote. Fails if the cluster does not allow one of its
 /// faults.
-pub(crate) fn load_steps(path: &Path, setting: ClusterCapabilities) -> Result<Vec<ScheduledFault>> {
+pub(crate) fn load_steps(
+    path: &Path,
+    capabilities: ClusterCapabilities,
+) -> Result<Vec<ScheduledFault>> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     let parse = |(number, line)| {
         let place = format!("line {number} of {}", path.display());
         let step: ScheduledFault = serde_json::from_str(line)
             .with_context(|| format!("{place} is not that of a schedule"))?;
         ensure!(
-            setting.allows(step.fault),
+            capabilities.allows(step.fault),
             "{place}: this run does not support the fault {:?}",
             step.fault
         );
@@ -327,10 +330,10 @@ mod tests {
 
     use super::*;
 
-    fn steps(seed: u64, setting: ClusterCapabilities) -> Vec<ScheduledFault> {
+    fn steps(seed: u64, capabilities: ClusterCapabilities) -> Vec<ScheduledFault> {
         let kinds = FaultKinds::default();
         let mut rng = StdRng::seed_from_u64(seed);
-        (0..500).flat_map(|_| draw_steps(&mut rng, setting, &kinds)).collect()
+        (0..500).flat_map(|_| draw_steps(&mut rng, capabilities, &kinds)).collect()
     }
 
     const PLAIN: ClusterCapabilities = ClusterCapabilities {
@@ -345,9 +348,9 @@ mod tests {
 
     #[test]
     fn only_possible_faults_are_drawn() {
-        let kinds = |setting| {
+        let kinds = |capabilities| {
             let mut kinds: Vec<String> =
-                steps(7, setting).iter().map(|step| step.fault.kind()).collect();
+                steps(7, capabilities).iter().map(|step| step.fault.kind()).collect();
             kinds.sort();
             kinds.dedup();
             kinds
@@ -374,8 +377,8 @@ mod tests {
         let steps = steps(3, PLAIN);
         save_steps(&path, &steps).unwrap();
         assert_eq!(load_steps(&path, PLAIN).unwrap(), steps);
-        for wrong in ["{}", r#"{"after_ms":5,"fault":{"Loss":0}}"#] {
-            let text = format!("{{\"after_ms\":5,\"fault\":{{\"Kill\":0}}}}\n{wrong}\n");
+        for invalid in ["{}", r#"{"after_ms":5,"fault":{"Loss":0}}"#] {
+            let text = format!("{{\"after_ms\":5,\"fault\":{{\"Kill\":0}}}}\n{invalid}\n");
             fs::write(&path, text).unwrap();
             let error = format!("{:#}", load_steps(&path, PLAIN).unwrap_err());
             assert!(error.contains("line 2"), "{error}");

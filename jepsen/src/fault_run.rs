@@ -84,7 +84,7 @@ impl FaultKinds {
         let is_missing = |kind: &&String| !fault_counts.kinds.contains_key(*kind);
         let missing: Vec<_> = self.only.iter().filter(is_missing).collect();
         let is_any = self.only.is_empty();
-        let are_enough = |kinds, due| !is_any || rounds < due || kinds >= KINDS_MIN;
+        let are_enough = |kinds, rounds_min| !is_any || rounds < rounds_min || kinds >= KINDS_MIN;
         ensure!(
             missing.is_empty()
                 && are_enough(fault_counts.kinds.len(), ROUNDS_FOR_KINDS)
@@ -131,10 +131,10 @@ impl FaultRun {
         nemesis: &Nemesis,
         rng: &mut StdRng,
     ) -> Result<Vec<ScheduledFault>> {
-        let setting = nemesis.capabilities(cluster);
+        let capabilities = nemesis.capabilities(cluster);
         match &self.schedule {
-            Some(path) => load_steps(path, setting),
-            None => Ok(draw_steps(rng, setting, &self.kinds)),
+            Some(path) => load_steps(path, capabilities),
+            None => Ok(draw_steps(rng, capabilities, &self.kinds)),
         }
     }
 
@@ -147,15 +147,15 @@ impl FaultRun {
         let mut cluster = Cluster::prepare(self.common.cluster_options(options))?;
         let loses_power = [Fault::PowerCut(0), Fault::PowerCutAll];
         let loses_power = loses_power.into_iter().any(|fault| self.kinds.include(fault));
-        let power = match loses_power && !self.proxies && image::check_support().is_ok() {
+        let member_disks = match loses_power && !self.proxies && image::check_support().is_ok() {
             true => Some(MemberDisks::create_all(&cluster)?),
             false => None,
         };
-        let nemesis = Nemesis::new(&mut cluster, self.other_program.as_ref(), power)?;
+        let nemesis = Nemesis::new(&mut cluster, self.other_program.as_ref(), member_disks)?;
         cluster.places().try_for_each(|place| cluster.spawn(place))?;
         cluster.finish_joins().await.map_err(|error| violation(format!("{error:#}")))?;
-        let led = cluster.leader().await;
-        led.map_err(|error| violation(format!("a new cluster elects no leader: {error:#}")))?;
+        let elected = cluster.leader().await;
+        elected.map_err(|error| violation(format!("a new cluster elects no leader: {error:#}")))?;
         Ok((cluster, nemesis))
     }
 
@@ -185,10 +185,10 @@ impl FaultCounts {
             *self.kinds.entry(kind(fault).to_owned()).or_default() += 1;
         }
         let at_once = faults.iter().map(|latest| {
-            let lasts = |fault: &&data::Fault| {
+            let is_active = |fault: &&data::Fault| {
                 fault.from <= latest.from && fault.until.is_none_or(|until| until > latest.from)
             };
-            faults.iter().filter(lasts).map(kind).collect::<BTreeSet<_>>().len()
+            faults.iter().filter(is_active).map(kind).collect::<BTreeSet<_>>().len()
         });
         self.concurrent_kinds = self.concurrent_kinds.max(at_once.max().unwrap_or(0));
     }

@@ -65,8 +65,8 @@ impl Crash {
         let mut total = Total::default();
         for round in 1..=self.rounds {
             if let Err(error) = self.round(&mut crash_test, round, &mut total) {
-                let behind = crash_test.keep_files();
-                progress(&behind);
+                let kept_files = crash_test.keep_files();
+                progress(&kept_files);
                 let flag = if self.last_copy { " --last-copy" } else { "" };
                 let replay = format!("kvjepsen crash --rounds {round} --seed {seed}{flag}");
                 return Err(error.context(format!("round {round} (again: {replay})")));
@@ -91,13 +91,13 @@ impl Crash {
         let mut rng = crash_test.rng(round);
         let log_before = crash_test.node.log().len();
         let load = start_load(crash_test, round, total)?;
-        let busy = Duration::from_millis(rng.random_range(100..1400));
+        let load_time = Duration::from_millis(rng.random_range(100..1400));
         let crash_point = CrashPoint::draw(&mut rng);
-        sleep(busy);
-        let gave_up =
+        sleep(load_time);
+        let has_exited =
             total.corruptor.engine_is_suspect() && exited_on_damage(crash_test, log_before);
         let mut disk = None;
-        if !gave_up {
+        if !has_exited {
             expect_running(&mut crash_test.node, "under load")?;
             load.announce_fault();
             disk = crash_point.prepare(&crash_test.node)?;
@@ -109,20 +109,20 @@ impl Crash {
         }
         crash_test.node.kill()?;
         let mut history = crash_test.runtime.block_on(load.collect_after_crash());
-        if !gave_up {
+        if !has_exited {
             crash_test.check_failures(&history)?;
         }
         check_files(&crash_test.node, total.corruptor.file_state(&crash_test.node.member_dir())?)?;
 
-        let mut done = DamageReport::default();
+        let mut damage_report = DamageReport::default();
         if self.damages() {
             let damages = damage::draw(&mut rng);
-            done =
+            damage_report =
                 total.corruptor.damage_files(&crash_test.node.member_dir(), &damages, &mut rng)?;
         }
-        let kill = (!gave_up).then_some(&crash_point);
-        progress(&format!("round {round}: {}", describe_round(kill, busy, &done)));
-        if self.last_copy && self.damages() && done.descriptions.is_empty() {
+        let kill = (!has_exited).then_some(&crash_point);
+        progress(&format!("round {round}: {}", describe_round(kill, load_time, &damage_report)));
+        if self.last_copy && self.damages() && damage_report.descriptions.is_empty() {
             total.refusals +=
                 u64::from(damage_log_only(crash_test, &mut total.corruptor, &mut rng)?);
         }
@@ -130,7 +130,7 @@ impl Crash {
         let log_before = crash_test.node.log().len();
         total.log_start = log_before;
         if let CrashPoint::Starting(after) = crash_point {
-            kill_at_start(crash_test, after, &mut total.corruptor, &done)?;
+            kill_at_start(crash_test, after, &mut total.corruptor, &damage_report)?;
         }
         let suspect = total.corruptor.engine_is_suspect();
         let (summary, restarts) = restart(crash_test, suspect, &mut history, &mut rng)?;
@@ -140,18 +140,18 @@ impl Crash {
         // A member that is killed at its start may not have finished the rebuild. Then the next
         // start warns, too.
         let warnings_max = if matches!(crash_point, CrashPoint::Starting(_)) { 2 } else { 1 };
-        if done.must_warn && !(1..=warnings_max).contains(&warnings.len()) {
-            let what =
+        if damage_report.must_warn && !(1..=warnings_max).contains(&warnings.len()) {
+            let message =
                 format!("{} warnings of a rebuild, one is due: {warnings:?}", warnings.len());
-            return Err(violation(what));
+            return Err(violation(message));
         }
         if !warnings.is_empty() {
             total.corruptor.engine_was_rebuilt();
         }
         total.summary.add(&summary);
-        total.damaged += u64::from(!done.descriptions.is_empty());
+        total.damaged += u64::from(!damage_report.descriptions.is_empty());
         total.rebuilt += u64::from(!warnings.is_empty());
-        total.restarts += restarts + u64::from(gave_up);
+        total.restarts += restarts + u64::from(has_exited);
         progress(&format!(
             "  up and checked in {took:.0?}{}; {} writes acknowledged, {} open, {} reads, {} \
              revisions: ok",
@@ -166,13 +166,13 @@ impl Crash {
 }
 
 /// Describes how the process ended, after how much time under load, and which files were damaged.
-fn describe_round(kill: Option<&CrashPoint>, busy: Duration, damage: &DamageReport) -> String {
+fn describe_round(kill: Option<&CrashPoint>, load_time: Duration, damage: &DamageReport) -> String {
     let end = kill.map_or("ended by itself".into(), |point| format!("killed {point:?}"));
     let files = match damage.descriptions.is_empty() {
         true => "files unchanged".into(),
         false => damage.descriptions.join(", "),
     };
-    format!("{end} after {busy:?}; {files}")
+    format!("{end} after {load_time:?}; {files}")
 }
 
 fn start_load(crash_test: &mut CrashTest, round: u64, total: &mut Total) -> Result<ClientPool> {
@@ -213,9 +213,9 @@ impl Total {
             writes >= rounds * WRITES_PER_ROUND_MIN,
             "only {writes} writes were acknowledged in {rounds} rounds: too few for a result"
         );
-        let due = if damages { rounds / 5 } else { 0 };
+        let damaged_min = if damages { rounds / 5 } else { 0 };
         let damaged = self.damaged;
-        ensure!(damaged >= due, "files were damaged in {damaged} of {rounds} rounds only");
+        ensure!(damaged >= damaged_min, "files were damaged in {damaged} of {rounds} rounds only");
         Ok(())
     }
 }
@@ -232,26 +232,26 @@ fn damage_log_only(
     if !corruptor.has_no_damage(&crash_test.node.member_dir())? {
         return Ok(false);
     }
-    let whole = data.with_extension("whole");
-    image::run(Command::new("cp").arg("-a").args([&data, &whole]))?;
+    let backup = data.with_extension("whole");
+    image::run(Command::new("cp").arg("-a").args([&data, &backup]))?;
     let damage = damage::damage_log(&crash_test.node.member_dir(), rng)?;
     let is_refused = crash_test.node.start_again().is_err();
-    let said = crash_test.node.log_tail();
+    let output = crash_test.node.log_tail();
     progress(&format!("  {damage}: {}", if is_refused { "refused" } else { "not needed" }));
     if !is_refused {
         crash_test.node.kill()?;
         check_files(&crash_test.node, ExpectedFiles::Undamaged)?;
-        fs::remove_dir_all(whole)?;
+        fs::remove_dir_all(backup)?;
         return Ok(false);
     }
-    if crash_test.node.pid().is_some() || !said.contains(" is damaged at offset ") {
-        bail!(violation(format!("{damage}, which the member does not report:\n{said}")));
+    if crash_test.node.pid().is_some() || !output.contains(" is damaged at offset ") {
+        bail!(violation(format!("{damage}, which the member does not report:\n{output}")));
     }
     if findings(&crash_test.node)?.iter().all(|finding| finding.is_lossless) {
         bail!(violation(format!("{damage}, and kvutl check finds that nothing is lost")));
     }
     fs::remove_dir_all(&data)?;
-    fs::rename(whole, data)?;
+    fs::rename(backup, data)?;
     Ok(true)
 }
 
@@ -260,13 +260,13 @@ fn kill_at_start(
     crash_test: &mut CrashTest,
     after: Duration,
     corruptor: &mut FileCorruptor,
-    done: &DamageReport,
+    damage_report: &DamageReport,
 ) -> Result<()> {
     crash_test.node.spawn()?;
     sleep(after);
     crash_test.node.kill()?;
     // The member may have been killed while it rebuilt deleted files.
-    let files = match done.descriptions.is_empty() {
+    let files = match damage_report.descriptions.is_empty() {
         true => corruptor.file_state(&crash_test.node.member_dir())?,
         false => ExpectedFiles::Recoverable,
     };
@@ -305,8 +305,8 @@ fn restart(
 
 /// True if the member has exited because of damage in its engine.
 fn exited_on_damage(crash_test: &mut CrashTest, log_before: usize) -> bool {
-    let said = crash_test.node.log().split_off(log_before);
-    let found = said.lines().any(|line| line.contains("ERROR") && line.contains("engine"));
+    let output = crash_test.node.log().split_off(log_before);
+    let found = output.lines().any(|line| line.contains("ERROR") && line.contains("engine"));
     // The error is logged before the process exits.
     found && (!crash_test.node.is_running() || crash_test.node.wait_exit(END_WITHIN).is_ok())
 }

@@ -73,29 +73,29 @@ impl Failover {
         options.links = false;
         let cluster = Cluster::start_with(self.common.cluster_options(options))?;
         let mut trial = ClusterTrial::new(cluster, seed);
-        let (mut total, mut losses) = (Summary::default(), Vec::new());
+        let (mut total, mut results) = (Summary::default(), Vec::new());
         for round in 1..=self.times {
-            let loss = self.round(&mut trial).await;
-            let checked = match loss {
-                Ok(loss) => trial.check().await.map(|summary| (loss, summary)),
+            let result = self.round(&mut trial).await;
+            let checked = match result {
+                Ok(result) => trial.check().await.map(|summary| (result, summary)),
                 Err(error) => Err(error),
             };
-            let (loss, summary) = checked.inspect_err(|_| {
+            let (result, summary) = checked.inspect_err(|_| {
                 progress(&trial.cluster.log_tails());
                 progress(&format!("logs and data are kept in {:?}", trial.cluster.keep_dirs()));
             })?;
             total.add(&summary);
             progress(&format!(
                 "round {round}: first write after {} ms, none for {} ms, term +{}",
-                loss.first_write.as_millis(),
-                loss.gap.as_millis(),
-                loss.terms
+                result.first_write.as_millis(),
+                result.gap.as_millis(),
+                result.terms
             ));
-            losses.push(loss);
+            results.push(result);
         }
-        let terms: u64 = losses.iter().map(|loss| loss.terms).sum();
-        let first = Spread::of(losses.iter().map(|loss| loss.first_write));
-        let gap = Spread::of(losses.iter().map(|loss| loss.gap));
+        let terms: u64 = results.iter().map(|result| result.terms).sum();
+        let first = Spread::of(results.iter().map(|result| result.first_write));
+        let gap = Spread::of(results.iter().map(|result| result.gap));
         Ok(format!(
             "{} x {:?} of the leader: first write after {first}; no write for {gap}; {terms} \
              terms, {} writes acknowledged; seed {seed}",
@@ -108,16 +108,16 @@ impl Failover {
         wait_for_writes(trial, Instant::now()).await?;
         let leader = trial.cluster.leader().await?;
         let term = trial.cluster.term(leader).await?;
-        let gone = Instant::now();
+        let stopped_at = Instant::now();
         match self.how {
             StopMethod::Kill => trial.cluster.kill(leader)?,
             StopMethod::Stop => drop(trial.cluster.stop(leader)?),
         }
-        let first_write = wait_for_writes(trial, gone).await?;
+        let first_write = wait_for_writes(trial, stopped_at).await?;
         check_files(trial.cluster.node(leader), ExpectedFiles::Undamaged)?;
         trial.cluster.start_again(leader)?;
         wait_for_writes(trial, Instant::now()).await?;
-        let (_, gap) = trial.client_pool().longest_gap(gone);
+        let (_, gap) = trial.client_pool().longest_gap(stopped_at);
         let leader = trial.cluster.leader().await?;
         let terms = trial.cluster.term(leader).await?.saturating_sub(term);
         Ok(RoundTimes { first_write, gap, terms })

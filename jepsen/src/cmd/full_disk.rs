@@ -97,8 +97,8 @@ impl FullDisk {
         }
         if self.part != Some(Part::Disk) {
             for fault in FAULTS {
-                let what = format!("{} fails with {}", fault.call, fault.error);
-                total.add(&self.log(seed, fault).context(what)?);
+                let message = format!("{} fails with {}", fault.call, fault.error);
+                total.add(&self.log(seed, fault).context(message)?);
             }
         }
         let Summary { acknowledged, refused, unknown, .. } = total;
@@ -169,18 +169,18 @@ impl FullDisk {
         let status =
             status.map_err(|_| violation("the member continues although its log fails"))?;
         let mut history = crash_test.runtime.block_on(load.collect_after_crash());
-        let said = crash_test.node.log().split_off(log_before);
-        if status.success() || !said.lines().any(|line| line.contains(text)) {
+        let output = crash_test.node.log().split_off(log_before);
+        if status.success() || !output.lines().any(|line| line.contains(text)) {
             let tail = crash_test.node.log_tail();
             bail!(violation(format!("it ended with {status} and did not log '{text}'\n{tail}")));
         }
-        let reason = said.lines().find(|line| line.contains(text)).unwrap_or_default();
+        let reason = output.lines().find(|line| line.contains(text)).unwrap_or_default();
         progress(&format!("log: ended with {status}: {reason}"));
 
         check_files(&crash_test.node, ExpectedFiles::Recoverable)?;
         crash_test.node.options_mut().wrapper.clear();
-        let again = crash_test.node.start_again();
-        again.map_err(|error| start_failure(&error))?;
+        let restarted = crash_test.node.start_again();
+        restarted.map_err(|error| start_failure(&error))?;
         let summary = crash_test.check(&mut history, &mut rng)?;
         progress(&format!(
             "log: {} acknowledged, {} unanswered, started again: ok",
@@ -203,8 +203,8 @@ struct FullDiskTest<'a> {
 
 impl FullDiskTest<'_> {
     fn run(&mut self) -> Result<()> {
-        let usual = self.run_clients(ClientOptions::default(), Duration::from_millis(500))?;
-        self.check("with room", usual)?;
+        let history = self.run_clients(ClientOptions::default(), Duration::from_millis(500))?;
+        self.check("with room", history)?;
         let pid = self.crash_test.node.pid();
 
         let ballast = self.ballast(LEFT_BYTES)?;
@@ -221,8 +221,8 @@ impl FullDiskTest<'_> {
 
         drop(ballast);
         self.wait_writable(WRITABLE_WITHIN, "the disk has room")?;
-        let usual = self.run_clients(ClientOptions::default(), Duration::from_millis(500))?;
-        self.check("writing again", usual)?;
+        let history = self.run_clients(ClientOptions::default(), Duration::from_millis(500))?;
+        self.check("writing again", history)?;
         // The member may exit if the disk becomes full during a checkpoint, so this waits until
         // none runs.
         self.wait_idle()?;
@@ -237,8 +237,8 @@ impl FullDiskTest<'_> {
         if let Err(failure) = self.crash_test.snapshot()? {
             bail!(violation(format!("no snapshot though there is room: {failure}")));
         }
-        let usual = self.run_clients(ClientOptions::default(), Duration::from_millis(500))?;
-        self.check("room from outside", usual)?;
+        let history = self.run_clients(ClientOptions::default(), Duration::from_millis(500))?;
+        self.check("room from outside", history)?;
         if self.crash_test.node.pid() != pid {
             bail!(violation("the member's process was replaced during the test"));
         }
@@ -314,15 +314,15 @@ impl FullDiskTest<'_> {
             ("a deletion", vec![delete(0, 20)], true),
             ("a transaction that deletes", vec![delete(30, 30), delete(31, 31)], true),
         ];
-        for (name, operations, may) in calls {
+        for (name, operations, must_succeed) in calls {
             let (write, refusal) = self.crash_test.write(operations)?;
             let outcome = write.outcome.clone();
             history.round.writes.push(write);
-            let fits = match refusal {
-                None => may,
-                Some(refusal) => !may && refusal.is_no_space(),
+            let is_expected = match refusal {
+                None => must_succeed,
+                Some(refusal) => !must_succeed && refusal.is_no_space(),
             };
-            if !fits {
+            if !is_expected {
                 bail!(violation(format!("{when}: {name} has the outcome {outcome:?}")));
             }
         }
@@ -375,8 +375,8 @@ impl FullDiskTest<'_> {
                 None => break,
                 Some(refusal) if started.elapsed() > within => {
                     let free = self.image.free_bytes()? >> 20;
-                    let what = format!("{why} {within:?} ago, {free} MiB are free: {refusal}");
-                    bail!(violation(what));
+                    let message = format!("{why} {within:?} ago, {free} MiB are free: {refusal}");
+                    bail!(violation(message));
                 }
                 Some(_) => sleep(Duration::from_millis(100)),
             }

@@ -46,9 +46,9 @@ impl History {
             let (took, revisions) = (begun.elapsed(), summary.revisions);
             return Ok(format!("{calls} calls, {revisions} revisions, checked in {took:.1?}"));
         }
-        let is_shown = self.html.is_some() || self.edn.is_some();
-        ensure!(!is_shown || self.files.len() == 1, "--html and --edn take one file at a time");
-        let (mut total, mut found) = (Summary::default(), Vec::new());
+        let is_export = self.html.is_some() || self.edn.is_some();
+        ensure!(!is_export || self.files.len() == 1, "--html and --edn take one file at a time");
+        let (mut total, mut violations) = (Summary::default(), Vec::new());
         for path in &self.files {
             let (before, round) = record::load(path)?;
             let checked = before.clone().check_round(&round);
@@ -65,12 +65,12 @@ impl History {
                 Ok(summary) => total.add(&summary),
                 Err(problems) => {
                     let name = |problem| format!("{}: {problem}", path.display());
-                    found.extend(problems.into_iter().map(name));
+                    violations.extend(problems.into_iter().map(name));
                 }
             }
         }
-        if !found.is_empty() {
-            return Err(Violation(found).into());
+        if !violations.is_empty() {
+            return Err(Violation(violations).into());
         }
         Ok(format!(
             "{} rounds, {} writes acknowledged, {} unanswered ({} of them happened), {} reads, {} \

@@ -33,7 +33,7 @@ Examples:
 Take a release build (cargo build --release): others use more memory.";
 
 /// Number of keys that one transaction writes; etcd's limit is 128.
-const KEYS_AT_ONCE: u64 = 100;
+const KEYS_PER_TXN: u64 = 100;
 /// Size of the value that is overwritten to fill the logs. It is compacted after every
 /// [`PADDING_PUTS`] puts.
 const PADDING_BYTES: usize = 512 << 10;
@@ -112,30 +112,32 @@ impl Join {
 
         let peaks = cluster.places().map(|place| memory_mb(cluster.node(place), "VmHWM:"));
         let peaks = peaks.collect::<Result<Vec<_>>>()?;
-        let what = format!(
+        let summary = format!(
             "{} keys by snapshot in {took:.1?}, {} puts meanwhile, the slowest {} ms; memory in MB: \
              {before:?} before, {peaks:?} at most; seed {seed}",
             self.keys,
             counters.acknowledged.load(Ordering::Relaxed),
             counters.slowest_ms.load(Ordering::Relaxed),
         );
-        let usual = before.iter().max().copied().unwrap_or_default();
-        let allowed = before.iter().chain([&usual]).map(|before| before + self.growth_max_mb);
+        let largest = before.iter().max().copied().unwrap_or_default();
+        let allowed = before.iter().chain([&largest]).map(|before| before + self.growth_max_mb);
         match allowed.zip(&peaks).all(|(allowed, peak)| *peak <= allowed) {
-            true => Ok(what),
-            false => bail!(violation(format!("{what}; allowed are {} more", self.growth_max_mb))),
+            true => Ok(summary),
+            false => {
+                bail!(violation(format!("{summary}; allowed are {} more", self.growth_max_mb)))
+            }
         }
     }
 
     async fn fill(&self, mut client: Client) -> Result<()> {
         let value = vec![b'v'; usize::try_from(self.value_bytes)?];
-        for first in (0..self.keys).step_by(usize::try_from(KEYS_AT_ONCE)?) {
+        for first in (0..self.keys).step_by(usize::try_from(KEYS_PER_TXN)?) {
             let put = |number| {
                 let put =
                     PutRequest { key: key(number), value: value.clone(), ..Default::default() };
                 RequestOp { request: Some(Request::RequestPut(put)) }
             };
-            let success = (first..self.keys.min(first + KEYS_AT_ONCE)).map(put).collect();
+            let success = (first..self.keys.min(first + KEYS_PER_TXN)).map(put).collect();
             client.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
         }
         Ok(())
@@ -200,11 +202,11 @@ async fn write(
     keys: u64,
     value_bytes: u64,
     pause: Duration,
-    tally: Arc<WriteCounters>,
+    counters: Arc<WriteCounters>,
 ) -> Result<()> {
-    let mut turns = tokio::time::interval(pause);
-    while !tally.done.load(Ordering::Relaxed) {
-        turns.tick().await;
+    let mut ticks = tokio::time::interval(pause);
+    while !counters.done.load(Ordering::Relaxed) {
+        ticks.tick().await;
         let (key, value) =
             (key(rng.random_range(0..keys)), vec![b'w'; usize::try_from(value_bytes)?]);
         let began = Instant::now();
@@ -214,9 +216,9 @@ async fn write(
             .put(put)
             .await
             .map_err(|status| violation(format!("a put failed: {}", Failure::from(status))))?;
-        tally.acknowledged.fetch_add(1, Ordering::Relaxed);
+        counters.acknowledged.fetch_add(1, Ordering::Relaxed);
         let took = u64::try_from(began.elapsed().as_millis())?;
-        tally.slowest_ms.fetch_max(took, Ordering::Relaxed);
+        counters.slowest_ms.fetch_max(took, Ordering::Relaxed);
     }
     Ok(())
 }

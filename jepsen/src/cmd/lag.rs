@@ -34,7 +34,7 @@ impl Lag {
         let seed = self.common.seed("lag");
         let runtime = runtime()?;
         let report = runtime.block_on(self.rounds(seed))?;
-        let Report { rounds, written, installed, counts: happened } = report;
+        let Report { rounds, written, installed, counts } = report;
         // A member that still finds the missing entries in a log needs no snapshot, and proves
         // nothing.
         ensure!(
@@ -42,7 +42,7 @@ impl Lag {
             "only {installed} snapshots were installed in {rounds} rounds: too few for a result"
         );
         Ok(format!(
-            "{installed} snapshots installed in {rounds} rounds, {happened:?}, {} writes \
+            "{installed} snapshots installed in {rounds} rounds, {counts:?}, {} writes \
              acknowledged, {} unanswered; seed {seed}",
             written.acknowledged, written.unanswered
         ))

@@ -83,23 +83,23 @@ impl Memory {
         if result.is_err() {
             progress(&node.log_tail());
         }
-        let (tally, typical_mb) = result?;
+        let (state, median_mb) = result?;
         let took = started.elapsed();
         let peak_mb = memory_mb(&node, "VmHWM:")?;
         node.stop()?;
-        let gigabytes = tally.written_bytes.load(Ordering::Relaxed) as f64 / 1e9;
-        let compactions = tally.compactions.load(Ordering::Relaxed);
-        let what = format!(
+        let gigabytes = state.written_bytes.load(Ordering::Relaxed) as f64 / 1e9;
+        let compactions = state.compactions.load(Ordering::Relaxed);
+        let summary = format!(
             "{gigabytes:.2} GB written into {} MB in {took:.0?}, {compactions} compactions, {} \
-             puts had to wait; memory: median {typical_mb} MB, peak {peak_mb} MB; seed {seed}",
+             puts had to wait; memory: median {median_mb} MB, peak {peak_mb} MB; seed {seed}",
             self.working_set_mb,
-            tally.busy.load(Ordering::Relaxed),
+            state.busy.load(Ordering::Relaxed),
         );
-        ensure!(compactions >= COMPACTIONS_MIN, "{what}: too few compactions for a result");
+        ensure!(compactions >= COMPACTIONS_MIN, "{summary}: too few compactions for a result");
         if peak_mb >= self.rss_max_mb {
-            bail!(violation(format!("{what}; allowed are {} MB", self.rss_max_mb)));
+            bail!(violation(format!("{summary}; allowed are {} MB", self.rss_max_mb)));
         }
-        Ok(what)
+        Ok(summary)
     }
 
     /// Writes all data. Returns the counters, and the median of the memory in use in MB.
@@ -111,12 +111,12 @@ impl Memory {
         for number in 0..self.clients {
             let client = Client::connect(&node.endpoint()).await?;
             let rng = StdRng::seed_from_u64(seed ^ number);
-            let job = WriterOptions { keys, puts, value_bytes: self.value_bytes as usize };
-            writers.spawn(write(client, rng, job, state.clone()));
+            let options = WriterOptions { keys, puts, value_bytes: self.value_bytes as usize };
+            writers.spawn(write(client, rng, options, state.clone()));
         }
         let client = Client::connect(&node.endpoint()).await?;
-        let every = Duration::from_secs(self.compact_every_s);
-        let compactor = tokio::spawn(compact(client, every, state.clone()));
+        let interval = Duration::from_secs(self.compact_every_s);
+        let compactor = tokio::spawn(compact(client, interval, state.clone()));
         let (mut samples, mut reported) = (Vec::new(), Instant::now());
         while !writers.is_empty() {
             tokio::select! {
@@ -155,17 +155,17 @@ struct WriterOptions {
 async fn write(
     mut client: Client,
     mut rng: StdRng,
-    job: WriterOptions,
-    tally: Arc<RunState>,
+    options: WriterOptions,
+    state: Arc<RunState>,
 ) -> Result<()> {
-    let mut value = vec![0; job.value_bytes];
+    let mut value = vec![0; options.value_bytes];
     rng.fill(&mut value[..]);
     loop {
-        let number = tally.started.fetch_add(1, Ordering::Relaxed);
-        if number >= job.puts {
+        let number = state.started.fetch_add(1, Ordering::Relaxed);
+        if number >= options.puts {
             return Ok(());
         }
-        let key = if number < job.keys { number } else { rng.random_range(0..job.keys) };
+        let key = if number < options.keys { number } else { rng.random_range(0..options.keys) };
         value[..8].copy_from_slice(&number.to_le_bytes());
         let request = PutRequest {
             key: format!("/registry/things/{key:08}").into(),
@@ -176,33 +176,33 @@ async fn write(
             match client.kv.put(request.clone()).await.map_err(Failure::from) {
                 Ok(answer) => {
                     let header = answer.into_inner().header.context("an answer has a header")?;
-                    tally.revision.fetch_max(header.revision, Ordering::Relaxed);
+                    state.revision.fetch_max(header.revision, Ordering::Relaxed);
                     break;
                 }
                 Err(refusal) if refusal.is_busy() => {
-                    tally.busy.fetch_add(1, Ordering::Relaxed);
+                    state.busy.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
                 Err(failure) => return Err(violation(format!("a put failed: {failure}"))),
             }
         }
-        tally.written_bytes.fetch_add(job.value_bytes as u64, Ordering::Relaxed);
+        state.written_bytes.fetch_add(options.value_bytes as u64, Ordering::Relaxed);
     }
 }
 
-async fn compact(mut client: Client, every: Duration, tally: Arc<RunState>) -> Result<()> {
-    let (mut revision, mut turn) = (0, Instant::now());
-    while !tally.done.load(Ordering::Relaxed) {
+async fn compact(mut client: Client, interval: Duration, state: Arc<RunState>) -> Result<()> {
+    let (mut revision, mut last_compaction) = (0, Instant::now());
+    while !state.done.load(Ordering::Relaxed) {
         tokio::time::sleep(SAMPLE_EVERY).await;
-        if turn.elapsed() < every {
+        if last_compaction.elapsed() < interval {
             continue;
         }
-        turn = Instant::now();
-        let before = std::mem::replace(&mut revision, tally.revision.load(Ordering::Relaxed));
+        last_compaction = Instant::now();
+        let before = std::mem::replace(&mut revision, state.revision.load(Ordering::Relaxed));
         if before > 0 {
             let request = CompactionRequest { revision: before, physical: false };
             match client.kv.compact(request).await.map_err(Failure::from) {
-                Ok(_) => _ = tally.compactions.fetch_add(1, Ordering::Relaxed),
+                Ok(_) => _ = state.compactions.fetch_add(1, Ordering::Relaxed),
                 Err(refusal) if refusal.is_busy() || refusal.is_compacted() => {}
                 Err(failure) => return Err(violation(format!("a compaction failed: {failure}"))),
             }

@@ -104,8 +104,7 @@ impl Mixed {
             0 => String::new(),
             count => format!(", {count} certificates signed by members"),
         };
-        let Total { rounds, summary: s, fault_counts, damages, longest_recovery: slowest, .. } =
-            total;
+        let Total { rounds, summary: s, fault_counts, damages, longest_recovery, .. } = total;
         ensure!(
             s.acknowledged >= rounds * WRITES_PER_ROUND_MIN,
             "only {} writes were acknowledged in {rounds} rounds: too few for a result",
@@ -115,7 +114,7 @@ impl Mixed {
         Ok(format!(
             "{rounds} rounds, {} writes acknowledged, {} unanswered ({} of them happened), {} \
              revisions; {:?}; {fault_counts}, files damaged {damages}, {snapshots} snapshots sent{renewals}; \
-             first write at most {slowest:.1?} after all faults ended; seed {seed}",
+             first write at most {longest_recovery:.1?} after all faults ended; seed {seed}",
             s.acknowledged, s.unknown, s.unknown_found, s.revisions, trial.tally
         ))
     }
@@ -138,12 +137,12 @@ impl Mixed {
     ) -> Result<()> {
         let rng = &mut rng;
         let deletions = self.deletions;
-        let faithful = (rng.random_range(trial.cluster.places()), 2);
+        let bound_readers = (rng.random_range(trial.cluster.places()), 2);
         let pause = Duration::from_millis(self.pause);
         trial.start_clients(ClientOptions {
             keys: 200,
             readers: 4,
-            bound_readers: faithful,
+            bound_readers,
             deletions,
             pause,
             ..ClientOptions::default()
@@ -151,21 +150,21 @@ impl Mixed {
         total.steps = self.fault_run.round_schedule(&trial.cluster, nemesis, rng)?;
         let faults = nemesis.run_schedule(&mut trial.cluster, &total.steps, rng).await?;
         total.fault_counts.add(&faults);
-        let mut done: Vec<String> = faults.iter().map(|fault| fault.what.clone()).collect();
+        let mut descriptions: Vec<String> = faults.iter().map(|fault| fault.what.clone()).collect();
         trial.add_faults(faults);
         progress("  mend");
         let damaged = nemesis.heal(&mut trial.cluster, rng).await?;
         trial.end_faults();
         total.damages += damaged.len() as u64;
-        done.extend(damaged);
-        let mended = Instant::now();
-        let writes = trial.client_pool().wait_writes(WRITES_AFTER_HEAL, mended);
+        descriptions.extend(damaged);
+        let healed_at = Instant::now();
+        let writes = trial.client_pool().wait_writes(WRITES_AFTER_HEAL, healed_at);
         let Ok(first) = tokio::time::timeout(WAIT_TIMEOUT, writes).await else {
-            let what = format!("no client can write {WAIT_TIMEOUT:?} after all faults ended");
-            return Err(violation(what));
+            let message = format!("no client can write {WAIT_TIMEOUT:?} after all faults ended");
+            return Err(violation(message));
         };
         total.longest_recovery = total.longest_recovery.max(first);
-        let checking = Instant::now();
+        let check_started = Instant::now();
         let summary = trial.check().await?;
         for place in trial.cluster.places() {
             nemesis.expect_alive(&mut trial.cluster, place)?;
@@ -175,8 +174,8 @@ impl Mixed {
             "round {}: {}\n  writes {first:.1?} later, checked in {:.1?}; {} acknowledged, {} open, \
              {} reads, {} revisions: ok",
             total.rounds,
-            done.join(", "),
-            checking.elapsed(),
+            descriptions.join(", "),
+            check_started.elapsed(),
             summary.acknowledged,
             summary.unknown,
             summary.reads,

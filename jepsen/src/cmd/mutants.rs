@@ -105,23 +105,25 @@ impl Mutants {
         for (name, fault_run) in &bugs {
             // The same run must pass without a bug first, or its findings would prove nothing.
             if tested.insert(fault_run)
-                && let RunOutcome::Found(what) = run_once(&self.program, NO_BUG, fault_run, 1)?
+                && let RunOutcome::Found(message) = run_once(&self.program, NO_BUG, fault_run, 1)?
             {
-                return Err(violation(format!("{fault_run} fails without a planted bug: {what}")));
+                return Err(violation(format!(
+                    "{fault_run} fails without a planted bug: {message}"
+                )));
             }
             let begun = Instant::now();
             let found = (1..=self.seeds).find_map(|seed| {
                 match run_once(&self.program, name, fault_run, seed) {
                     Ok(RunOutcome::Passed) => None,
-                    Ok(RunOutcome::Found(what)) => Some(Ok((seed, what))),
+                    Ok(RunOutcome::Found(message)) => Some(Ok((seed, message))),
                     Err(error) => Some(Err(error)),
                 }
             });
             let took = begun.elapsed().as_secs();
             match found.transpose()? {
-                Some((seed, what)) => {
+                Some((seed, message)) => {
                     verdict(&format!(
-                        "{name:30} found by {fault_run} --seed {seed} in {took} s: {what}"
+                        "{name:30} found by {fault_run} --seed {seed} in {took} s: {message}"
                     ));
                 }
                 None => {
@@ -140,12 +142,12 @@ impl Mutants {
     }
 }
 
-fn run_once(program: &Path, name: &str, hunt: &str, seed: u64) -> Result<RunOutcome> {
-    progress(&format!("{name}: {hunt} --seed {seed}"));
+fn run_once(program: &Path, name: &str, fault_run: &str, seed: u64) -> Result<RunOutcome> {
+    progress(&format!("{name}: {fault_run} --seed {seed}"));
     // The files that the run leaves are deleted: the cause of a violation is known.
     let scratch = tempfile::tempdir()?;
     let Output { status, stdout, stderr } = Command::new(env::current_exe()?)
-        .args(hunt.split(' '))
+        .args(fault_run.split(' '))
         .args(["--seed", &seed.to_string()])
         .arg("--program")
         .arg(program)
@@ -157,12 +159,12 @@ fn run_once(program: &Path, name: &str, hunt: &str, seed: u64) -> Result<RunOutc
     match status.code() {
         Some(0) => Ok(RunOutcome::Passed),
         Some(1) => Ok(RunOutcome::Found(finding(&text(&stdout)))),
-        _ => bail!("{hunt} could not be run ({status}):\n{}", text(&stderr)),
+        _ => bail!("{fault_run} could not be run ({status}):\n{}", text(&stderr)),
     }
 }
 
 /// Returns the first violation, in one line.
 fn finding(verdict: &str) -> String {
-    let what = verdict.split_once("): ").map_or(verdict, |(_, what)| what);
-    what.trim().lines().next().unwrap_or_default().chars().take(FINDING_CHARS).collect()
+    let message = verdict.split_once("): ").map_or(verdict, |(_, message)| message);
+    message.trim().lines().next().unwrap_or_default().chars().take(FINDING_CHARS).collect()
 }

@@ -128,9 +128,9 @@ impl PowerCutTest {
     fn round(&mut self, round: u64) -> Result<Summary> {
         let mut rng = self.crash_test.rng(round);
         let load = self.crash_test.load(round, ClientOptions::default())?;
-        let busy = Duration::from_millis(rng.random_range(100..1400));
+        let load_time = Duration::from_millis(rng.random_range(100..1400));
         let crash_point = CrashPoint::draw(&mut rng);
-        sleep(busy);
+        sleep(load_time);
         expect_running(&mut self.crash_test.node, "under load")?;
         load.announce_fault();
         let disk = crash_point.prepare(&self.crash_test.node)?;
@@ -148,7 +148,7 @@ impl PowerCutTest {
         let took = started.elapsed();
         let summary = self.crash_test.check(&mut history, &mut rng)?;
         progress(&format!(
-            "round {round}: cut {crash_point:?} after {busy:?}, copied at attempt {copies}; up in \
+            "round {round}: cut {crash_point:?} after {load_time:?}, copied at attempt {copies}; up in \
              {took:.0?}; {} writes acknowledged, {} open, {} reads, {} revisions: ok",
             summary.acknowledged, summary.unknown, summary.reads, summary.revisions,
         ));
@@ -241,8 +241,8 @@ impl ClusterPowerCutTest {
     async fn round(&mut self, round: u64, seed: u64) -> Result<Summary> {
         let mut rng = StdRng::seed_from_u64(seed.wrapping_add(round));
         self.trial.start_clients(ClientOptions { keys: 200, ..ClientOptions::default() });
-        let busy = Duration::from_millis(rng.random_range(300..3000));
-        tokio::time::sleep(busy).await;
+        let load_time = Duration::from_millis(rng.random_range(300..3000));
+        tokio::time::sleep(load_time).await;
         let mut cut_members: Vec<usize> = self.trial.cluster.places().collect();
         if rng.random_bool(0.3) {
             cut_members = vec![rng.random_range(0..cut_members.len())];
@@ -264,13 +264,13 @@ impl ClusterPowerCutTest {
             return Err(violation(format!("no client can write {WAIT_TIMEOUT:?} after the start")));
         }
         let summary = self.trial.check().await?;
-        let who = if cut_members.len() > 1 {
+        let targets = if cut_members.len() > 1 {
             "all".to_owned()
         } else {
             format!("member {}", cut_members[0] + 1)
         };
         progress(&format!(
-            "round {round}: cut {who} after {busy:?}, up in {took:.0?}; {} writes acknowledged, {} \
+            "round {round}: cut {targets} after {load_time:?}, up in {took:.0?}; {} writes acknowledged, {} \
              open, {} reads, {} revisions: ok",
             summary.acknowledged, summary.unknown, summary.reads, summary.revisions,
         ));

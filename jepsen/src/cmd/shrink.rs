@@ -43,9 +43,9 @@ impl Shrink {
         let before = steps.len();
         let small = PathBuf::from(format!("{}.small", self.schedule.display()));
         save_steps(&small, &steps)?;
-        let whole = self.finds_violation(&small)?;
+        let reproduces = self.finds_violation(&small)?;
         ensure!(
-            whole,
+            reproduces,
             "{} causes no failure: try again with more --tries",
             self.schedule.display()
         );

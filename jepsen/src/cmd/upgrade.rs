@@ -71,7 +71,7 @@ impl Upgrade {
         let mut cluster = Cluster::prepare(self.common.cluster_options(options))?;
         let mut order: Vec<usize> = cluster.places().collect();
         order.shuffle(&mut round_rng(seed, time));
-        let current = cluster.node(0).options().program.clone();
+        let new_program = cluster.node(0).options().program.clone();
         for place in cluster.places() {
             cluster.node_mut(place).options_mut().program = Some(self.from.clone());
         }
@@ -79,7 +79,7 @@ impl Upgrade {
         let mut trial = ClusterTrial::new(cluster, seed.wrapping_add(time));
         let mut pause = Duration::ZERO;
         for next in order.into_iter().map(Some).chain([None]) {
-            let passed = match upgrade_member(&mut trial, next, current.as_ref()).await {
+            let passed = match upgrade_member(&mut trial, next, new_program.as_ref()).await {
                 Ok(gap) => trial.check().await.map(|summary| (gap, summary)),
                 Err(error) => Err(error),
             };
@@ -87,11 +87,11 @@ impl Upgrade {
                 progress(&trial.cluster.log_tails());
                 progress(&format!("logs and data are kept in {:?}", trial.cluster.keep_dirs()));
             })?;
-            let done = next.map_or("all are upgraded".to_owned(), |next| {
+            let description = next.map_or("all are upgraded".to_owned(), |next| {
                 format!("member {} is upgraded", next + 1)
             });
             progress(&format!(
-                "{done}: {} writes acknowledged, none for at most {} ms",
+                "{description}: {} writes acknowledged, none for at most {} ms",
                 summary.acknowledged,
                 gap.as_millis()
             ));
@@ -107,7 +107,7 @@ impl Upgrade {
 async fn upgrade_member(
     trial: &mut ClusterTrial,
     next: Option<usize>,
-    current: Option<&PathBuf>,
+    new_program: Option<&PathBuf>,
 ) -> Result<Duration> {
     let begun = Instant::now();
     trial.start_clients(ClientOptions::default());
@@ -121,7 +121,7 @@ async fn upgrade_member(
         ensure!(status.success(), violation(format!("a member ended with {status}")));
         write_some(trial).await?;
         check_files(trial.cluster.node(place), ExpectedFiles::Undamaged)?;
-        trial.cluster.node_mut(place).options_mut().program = current.cloned();
+        trial.cluster.node_mut(place).options_mut().program = new_program.cloned();
         trial.cluster.start_again(place).map_err(Violation::of)?;
         write_some(trial).await?;
     }
@@ -130,13 +130,13 @@ async fn upgrade_member(
 
 /// Transfers leadership to a member, unless it is the leader.
 async fn transfer_leadership(cluster: &Cluster, place: usize) -> Result<()> {
-    let led = cluster.wait("it leads", async || {
+    let transferred = cluster.wait("it leads", async || {
         if cluster.leader().await.ok()? != place {
             cluster.move_leader(place).await.ok()?;
         }
         (cluster.leader().await.ok()? == place).then_some(())
     });
-    led.await.map_err(Violation::of).with_context(|| format!("member {}", place + 1))
+    transferred.await.map_err(Violation::of).with_context(|| format!("member {}", place + 1))
 }
 
 /// Waits for writes that are sent after this call.

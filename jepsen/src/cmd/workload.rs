@@ -99,8 +99,8 @@ impl WorkloadRun {
             save_history::<W>(&history, path)?;
         }
         let history = history.lock().unwrap_or_else(PoisonError::into_inner);
-        let done = W::summarize(&history, rounds)?;
-        Ok(format!("{rounds} rounds, {done}; {fault_counts}; seed {seed}"))
+        let summary = W::summarize(&history, rounds)?;
+        Ok(format!("{rounds} rounds, {summary}; {fault_counts}; seed {seed}"))
     }
 }
 

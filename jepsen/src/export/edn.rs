@@ -111,10 +111,10 @@ impl<'a> History<'a> {
 
     fn register(&self, key: Key) -> Vec<Call> {
         let writes = self.writes.iter().filter_map(|write| self.write_of(write, key));
-        let holds = |read: &&&Read| (read.range.0..=read.range.1).contains(&key);
-        let reads = self.reads.iter().filter(holds).map(|read| {
-            let answered = self.found(read, key).unwrap_or_else(|| "0".to_owned());
-            call_of_read(read, "read", "nil".to_owned(), answered)
+        let covers_key = |read: &&&Read| (read.range.0..=read.range.1).contains(&key);
+        let reads = self.reads.iter().filter(covers_key).map(|read| {
+            let completed_value = self.found(read, key).unwrap_or_else(|| "0".to_owned());
+            call_of_read(read, "read", "nil".to_owned(), completed_value)
         });
         let first = self.before.get(&key).copied().unwrap_or(0).to_string();
         with_initial_write("write", first, writes.chain(reads).collect())
@@ -161,17 +161,19 @@ impl<'a> History<'a> {
         });
         let reads = self.reads.iter().filter_map(|read| {
             let keys = kept.iter().filter(|key| (read.range.0..=read.range.1).contains(key));
-            let (asked, answered): (Vec<String>, Vec<String>) = keys
+            let (invoked_value, completed_value): (Vec<String>, Vec<String>) = keys
                 .map(|key| {
                     let value = self.found(read, *key).unwrap_or_else(|| "nil".to_owned());
                     (format!("[:r {key} nil]"), format!("[:r {key} {value}]"))
                 })
                 .unzip();
-            let (asked, answered) = (!asked.is_empty()).then(|| (list(&asked), list(&answered)))?;
-            Some(call_of_read(read, "txn", asked, answered))
+            let (invoked_value, completed_value) = (!invoked_value.is_empty())
+                .then(|| (list(&invoked_value), list(&completed_value)))?;
+            Some(call_of_read(read, "txn", invoked_value, completed_value))
         });
-        let held = self.before.iter().filter(|(key, _)| is_kept(key));
-        let first: Vec<String> = held.map(|(key, value)| format!("[:w {key} {value}]")).collect();
+        let initial = self.before.iter().filter(|(key, _)| is_kept(key));
+        let first: Vec<String> =
+            initial.map(|(key, value)| format!("[:w {key} {value}]")).collect();
         with_initial_write("txn", list(&first), writes.chain(reads).collect())
     }
 }
@@ -184,8 +186,8 @@ fn list(items: &[String]) -> String {
     format!("[{}]", items.join(" "))
 }
 
-fn call_of_write(write: &Write, what: &'static str, value: String) -> Call {
-    let end = match write.outcome {
+fn call_of_write(write: &Write, function: &'static str, value: String) -> Call {
+    let completion = match write.outcome {
         Outcome::Applied(_) => "ok",
         // A deletion that found no key was applied, too.
         Outcome::Nothing(_) if write.guard.is_none() => "ok",
@@ -193,36 +195,34 @@ fn call_of_write(write: &Write, what: &'static str, value: String) -> Call {
         Outcome::Unknown => "info",
     };
     let (sent, ended) = (write.sent, write.ended);
-    Call {
-        sent,
-        ended,
-        completion: end,
-        function: what,
-        invoked_value: value.clone(),
-        completed_value: value,
-    }
+    Call { sent, ended, completion, function, invoked_value: value.clone(), completed_value: value }
 }
 
-fn call_of_read(read: &Read, what: &'static str, asked: String, answered: String) -> Call {
+fn call_of_read(
+    read: &Read,
+    function: &'static str,
+    invoked_value: String,
+    completed_value: String,
+) -> Call {
     Call {
         sent: read.sent,
         ended: Some(read.answered),
         completion: "ok",
-        function: what,
-        invoked_value: asked,
-        completed_value: answered,
+        function,
+        invoked_value,
+        completed_value,
     }
 }
 
 /// Sorts the calls by invocation, after a first one that writes the state before the round.
-fn with_initial_write(what: &'static str, value: String, mut calls: Vec<Call>) -> Vec<Call> {
+fn with_initial_write(function: &'static str, value: String, mut calls: Vec<Call>) -> Vec<Call> {
     calls.sort_by_key(|call| call.sent);
     let (sent, ended) = (Moment(0), Some(Moment(0)));
     let first = Call {
         sent,
         ended,
         completion: "ok",
-        function: what,
+        function,
         invoked_value: value.clone(),
         completed_value: value,
     };
@@ -237,10 +237,10 @@ pub(crate) fn render(calls: &[Call]) -> String {
     let mut events = Vec::new();
     for (call, process) in calls.iter().zip(assign_lanes(spans)) {
         let mut event = |time: Moment, kind: &str, value: &str| {
-            let Call { function: what, .. } = call;
+            let Call { function, .. } = call;
             let (process, time) = (format!(":process {process}"), time.0);
             let text =
-                format!("{{{process}, :type :{kind}, :f :{what}, :value {value}, :time {time}");
+                format!("{{{process}, :type :{kind}, :f :{function}, :value {value}, :time {time}");
             events.push((time, text));
         };
         event(call.sent, "invoke", &call.invoked_value);
@@ -318,10 +318,14 @@ mod tests {
         let history = History::new(&before, &round);
         let calls: Vec<Call> =
             history.written.iter().flat_map(|key| history.register(*key)).collect();
-        for (what, end) in [("cas", "ok"), ("cas", "fail"), ("write", "info"), ("read", "ok")] {
-            let count =
-                calls.iter().filter(|call| (call.function, call.completion) == (what, end)).count();
-            assert!(count > 0, "no {what} that ended with {end}");
+        for (function, completion) in
+            [("cas", "ok"), ("cas", "fail"), ("write", "info"), ("read", "ok")]
+        {
+            let count = calls
+                .iter()
+                .filter(|call| (call.function, call.completion) == (function, completion))
+                .count();
+            assert!(count > 0, "no {function} that ended with {completion}");
         }
         let first = history.register(*history.before.keys().next().unwrap());
         assert_eq!((first[0].function, first[0].sent), ("write", Moment(0)));

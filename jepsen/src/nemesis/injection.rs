@@ -132,9 +132,9 @@ impl Nemesis {
         copy_folder(&data_dir.canonicalize()?, &old)?;
         cluster.start_again(place).map_err(Violation::of)?;
         tokio::time::sleep(Duration::from_millis(rng.random_range(RUN_AFTER_COPY_MS))).await;
-        let leads = cluster.leader().await.map_err(Violation::of)? == place;
+        let is_leader = cluster.leader().await.map_err(Violation::of)? == place;
         self.kill_and_check(cluster, place)?;
-        if leads {
+        if is_leader {
             return Ok(false);
         }
         // The data directory may be a link to a disk of its own.

@@ -65,7 +65,7 @@ impl Nemesis {
     pub(crate) fn new(
         cluster: &mut Cluster,
         other_version: Option<&PathBuf>,
-        power: Option<MemberDisks>,
+        member_disks: Option<MemberDisks>,
     ) -> Result<Self> {
         let mut clocks = Vec::new();
         for place in cluster.places() {
@@ -78,18 +78,18 @@ impl Nemesis {
             node.options_mut().env.extend(clock.iter().flat_map(WallClock::env));
             clocks.push(clock);
         }
-        let vandals = cluster.places().map(|_| FileCorruptor::for_cluster_member()).collect();
-        let programs = cluster.places().map(|_| other_version.cloned()).collect();
-        let (disks, failed) = (BTreeMap::new(), BTreeMap::new());
+        let corruptors = cluster.places().map(|_| FileCorruptor::for_cluster_member()).collect();
+        let other_programs = cluster.places().map(|_| other_version.cloned()).collect();
+        let (disk_faults, failing_disks) = (BTreeMap::new(), BTreeMap::new());
         let has_versions = other_version.is_some();
         Ok(Self {
-            corruptors: vandals,
+            corruptors,
             clocks,
-            disk_faults: disks,
-            failing_disks: failed,
-            other_programs: programs,
+            disk_faults,
+            failing_disks,
+            other_programs,
             has_versions,
-            member_disks: power,
+            member_disks,
         })
     }
 
@@ -173,8 +173,8 @@ impl Nemesis {
             Fault::Replace(place) | Fault::Relearn(place) => {
                 self.heal_before_replacement(cluster, place, rng).await?;
                 self.kill_and_check(cluster, place)?;
-                let votes_at_once = matches!(fault, Fault::Replace(_));
-                self.replace(cluster, place, votes_at_once).await?;
+                let as_voter = matches!(fault, Fault::Replace(_));
+                self.replace(cluster, place, as_voter).await?;
             }
             Fault::Rejoin(place) => return self.begin_rejoin(cluster, place).await,
             // While members are down or cut off, these may be refused or fail.
@@ -198,7 +198,7 @@ impl Nemesis {
         steps: &[ScheduledFault],
         rng: &mut StdRng,
     ) -> Result<Vec<data::Fault>> {
-        let mut done: Vec<data::Fault> = Vec::new();
+        let mut injected: Vec<data::Fault> = Vec::new();
         tokio::time::sleep(FIRST_FAULT_AFTER).await;
         for step in steps {
             tokio::time::sleep(step.after()).await;
@@ -206,25 +206,25 @@ impl Nemesis {
             progress(&format!("  {what}"));
             if self.inject(cluster, step.fault, rng).await? {
                 if step.fault.heals_first() {
-                    done.iter_mut().for_each(|fault| fault.until = fault.until.or(Some(from)));
+                    injected.iter_mut().for_each(|fault| fault.until = fault.until.or(Some(from)));
                 }
                 let until = step.fault.is_transient().then(Moment::now);
-                done.push(data::Fault { what, from, until });
+                injected.push(data::Fault { what, from, until });
             }
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(500..4000))).await;
-        Ok(done)
+        Ok(injected)
     }
 
-    fn cut_power(&mut self, cluster: &mut Cluster, hit: &[usize]) -> Result<bool> {
-        for place in hit {
+    fn cut_power(&mut self, cluster: &mut Cluster, members: &[usize]) -> Result<bool> {
+        for place in members {
             if cluster.node(*place).pid().is_none() {
                 self.check_files(cluster, *place)?;
             }
         }
-        let is_on = hit.iter().any(|place| cluster.node(*place).pid().is_some());
+        let is_on = members.iter().any(|place| cluster.node(*place).pid().is_some());
         let Some(disks) = self.member_disks.as_mut().filter(|_| is_on) else { return Ok(false) };
-        disks.cut_power(cluster, hit, &mut self.disk_faults)?;
+        disks.cut_power(cluster, members, &mut self.disk_faults)?;
         Ok(true)
     }
 
@@ -291,14 +291,9 @@ impl Nemesis {
         self.replace(cluster, place, true).await
     }
 
-    async fn replace(
-        &mut self,
-        cluster: &mut Cluster,
-        place: usize,
-        votes_at_once: bool,
-    ) -> Result<()> {
+    async fn replace(&mut self, cluster: &mut Cluster, place: usize, as_voter: bool) -> Result<()> {
         let by = next_member(place, cluster);
-        let replaced = match votes_at_once {
+        let replaced = match as_voter {
             true => cluster.replace(place, by).await,
             false => cluster.replace_by_learner(place, by).await,
         };
@@ -312,15 +307,15 @@ impl Nemesis {
         &mut self,
         cluster: &Cluster,
         place: usize,
-        sickness: DiskFault,
+        fault: DiskFault,
     ) -> Result<bool> {
         if !FaultyDisk::is_possible() || self.disk_faults.contains_key(&place) {
             return Ok(false);
         }
-        let said = cluster.node(place).log().len();
-        self.disk_faults.insert(place, FaultyDisk::of(cluster.node(place), sickness)?);
-        if let DiskFault::FailsToWrite(_) | DiskFault::FailsToSync(_) = sickness {
-            self.failing_disks.insert(place, said);
+        let log_length = cluster.node(place).log().len();
+        self.disk_faults.insert(place, FaultyDisk::of(cluster.node(place), fault)?);
+        if let DiskFault::FailsToWrite(_) | DiskFault::FailsToSync(_) = fault {
+            self.failing_disks.insert(place, log_length);
         }
         Ok(true)
     }
@@ -334,12 +329,12 @@ impl Nemesis {
         rng: &mut StdRng,
     ) -> Result<()> {
         self.heal(cluster, rng).await?;
-        let trouble = match rng.random_bool(0.5) {
+        let network_fault = match rng.random_bool(0.5) {
             true => NetworkFault::Loss(NOISE_PER_MILLE),
             false => NetworkFault::Delay(SLOW_NETWORK),
         };
         let other = next_member(next_member(place, cluster), cluster);
-        cluster.add_fault(other, trouble);
+        cluster.add_fault(other, network_fault);
         Ok(())
     }
 
@@ -353,7 +348,7 @@ impl Nemesis {
         cluster.heal();
         self.disk_faults.clear();
         self.clocks.iter().flatten().try_for_each(|clock| clock.set("+0"))?;
-        let mut done = Vec::new();
+        let mut descriptions = Vec::new();
         for place in cluster.places() {
             self.expect_alive(cluster, place)?;
             if cluster.node(place).pid().is_some() {
@@ -370,7 +365,7 @@ impl Nemesis {
                 let damages = [damage::draw_one(rng)];
                 let damage =
                     self.corruptors[place].damage_files(&node.member_dir(), &damages, rng)?;
-                done.extend(
+                descriptions.extend(
                     damage.descriptions.iter().map(|what| format!("{what} of {}", place + 1)),
                 );
             }
@@ -395,7 +390,7 @@ impl Nemesis {
             .await
             .map_err(Violation::of)?;
         self.failing_disks.clear();
-        Ok(done)
+        Ok(descriptions)
     }
 
     /// Starts all members that do not run. If the engine of one may be damaged, the member reads
@@ -440,12 +435,12 @@ impl Nemesis {
         self.check_exit(cluster, place, ended)
     }
 
-    /// True if a member has logged one of `words` since its disk began to fail.
-    fn has_logged(&self, cluster: &Cluster, place: usize, words: &[&str]) -> bool {
+    /// True if a member has logged one of `texts` since its disk began to fail.
+    fn has_logged(&self, cluster: &Cluster, place: usize, texts: &[&str]) -> bool {
         self.failing_disks.get(&place).is_some_and(|since| {
             let log = cluster.node(place).log();
-            let said = log.get(*since..).unwrap_or_default();
-            words.iter().any(|word| said.contains(word))
+            let output = log.get(*since..).unwrap_or_default();
+            texts.iter().any(|text| output.contains(text))
         })
     }
 

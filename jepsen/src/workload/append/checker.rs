@@ -13,8 +13,8 @@ pub(super) fn check(history: &str) -> Vec<String> {
         Ok(parsed) => parsed,
         Err(error) => return vec![format!("the history cannot be read: {error}")],
     };
-    if let Some(what) = never_appended(&parsed) {
-        return vec![what];
+    if let Some(problem) = never_appended(&parsed) {
+        return vec![problem];
     }
     let report = adya::check(&parsed, Workload::ListAppend, &Opts::default());
     let found = report.anomalies.iter().flat_map(|(kind, found)| {
@@ -63,16 +63,16 @@ mod tests {
 
     /// Returns the anomalies in a history of transactions that ran one after the other.
     fn problems(transactions: &[(&'static str, &str)]) -> Vec<String> {
-        let call = |(number, (end, steps)): (u64, &(&'static str, &str))| {
+        let call = |(number, (completion, steps)): (u64, &(&'static str, &str))| {
             let (sent, ended) = (Moment(10 * number), Some(Moment(10 * number + 5)));
-            let answered = (*steps).to_owned();
+            let value = (*steps).to_owned();
             Call {
                 sent,
                 ended,
-                completion: end,
+                completion,
                 function: "txn",
-                invoked_value: answered.clone(),
-                completed_value: answered,
+                invoked_value: value.clone(),
+                completed_value: value,
             }
         };
         check(&edn::render(&(1..).zip(transactions).map(call).collect::<Vec<_>>()))

@@ -153,22 +153,22 @@ impl WorkloadClient for Writer {
         let request = request(&steps, &before);
         let sent = Moment::now();
         let answer = with_timeout(client.kv.txn(request)).await;
-        let asked = render(&steps, &[]);
-        let (end, answered) = match &answer {
+        let invoked_value = render(&steps, &[]);
+        let (completion, completed_value) = match &answer {
             Ok(answer) if answer.get_ref().succeeded => {
                 ("ok", render(&steps, &answer.get_ref().responses))
             }
-            Ok(_) => ("fail", asked.clone()),
-            Err(_) => ("info", asked.clone()),
+            Ok(_) => ("fail", invoked_value.clone()),
+            Err(_) => ("info", invoked_value.clone()),
         };
         let ended = Some(Moment::now());
         self.context.history().record_call(Call {
             sent,
             ended,
-            completion: end,
+            completion,
             function: "txn",
-            invoked_value: asked,
-            completed_value: answered,
+            invoked_value,
+            completed_value,
         });
         answer.map(drop)
     }
@@ -283,16 +283,17 @@ async fn read_all(client: &mut Client, lists: std::ops::Range<u64>) -> Result<Ca
         texts.insert(name.parse()?, std::str::from_utf8(&kv.value)?.to_owned());
     }
     let read = |list: u64, text: &str| format!("[:r {list} {text}]");
-    let asked: Vec<String> = lists.clone().map(|list| read(list, "nil")).collect();
+    let invoked_value: Vec<String> = lists.clone().map(|list| read(list, "nil")).collect();
     let text = |list| format!("[{}]", texts.get(&list).map_or("", String::as_str));
     let found: Vec<String> = lists.map(|list| read(list, &text(list))).collect();
-    let [asked, answered] = [asked, found].map(|steps| format!("[{}]", steps.join(" ")));
+    let [invoked_value, completed_value] =
+        [invoked_value, found].map(|steps| format!("[{}]", steps.join(" ")));
     Ok(Call {
         sent,
         ended: Some(Moment::now()),
         completion: "ok",
         function: "txn",
-        invoked_value: asked,
-        completed_value: answered,
+        invoked_value,
+        completed_value,
     })
 }

@@ -45,16 +45,16 @@ impl RoleHistory {
             let what = &attempt.what;
             Some(format!("{what} of role {number} has revision {at}: that was revoked at {since}"))
         });
-        let wrong = self.attempts.iter().filter_map(move |attempt| {
+        let mismatches = self.attempts.iter().filter_map(move |attempt| {
             let is_within =
                 |span: &Interval| span.from < attempt.at.from && attempt.at.until < span.until;
             let (span, _) = self
                 .permission_intervals
                 .iter()
-                .find(|(span, is_there)| *is_there != attempt.is_allowed && is_within(span))?;
+                .find(|(span, is_granted)| *is_granted != attempt.is_allowed && is_within(span))?;
             Some((attempt, attempt.at.from.since(span.from)))
         });
-        let wrong = wrong.map(move |(attempt, after)| match attempt.is_allowed {
+        let mismatches = mismatches.map(move |(attempt, after)| match attempt.is_allowed {
             true => format!(
                 "{} of role {number} was allowed {after:?} after that was revoked",
                 attempt.what
@@ -64,7 +64,7 @@ impl RoleHistory {
                 attempt.what
             ),
         });
-        wrong.chain(late)
+        mismatches.chain(late)
     }
 }
 
@@ -122,19 +122,21 @@ mod tests {
     /// revoked.
     fn attempt_in_interval(
         role: &mut RoleHistory,
-        is_there: bool,
+        is_granted: bool,
         n: usize,
     ) -> Option<&mut Attempt> {
-        let spells: Vec<Interval> = role
+        let intervals: Vec<Interval> = role
             .permission_intervals
             .iter()
-            .filter(|spell| spell.1 == is_there)
-            .map(|spell| spell.0)
+            .filter(|interval| interval.1 == is_granted)
+            .map(|interval| interval.0)
             .collect();
-        let is_sure = |attempt: &&mut Attempt| {
-            spells.iter().any(|span| span.from < attempt.at.from && attempt.at.until < span.until)
+        let is_within_interval = |attempt: &&mut Attempt| {
+            intervals
+                .iter()
+                .any(|span| span.from < attempt.at.from && attempt.at.until < span.until)
         };
-        role.attempts.iter_mut().filter(is_sure).nth(n)
+        role.attempts.iter_mut().filter(is_within_interval).nth(n)
     }
 
     /// `kvjepsen auth --target etcd --record tests/histories/auth.json` records it. This file has
@@ -157,12 +159,12 @@ mod tests {
         for (what, damage) in DAMAGES {
             let mut places = 0;
             for place in (0..).step_by(STEP) {
-                let mut book = recorded();
-                if book.roles.values_mut().find_map(|role| damage(role, place)).is_none() {
+                let mut history = recorded();
+                if history.roles.values_mut().find_map(|role| damage(role, place)).is_none() {
                     break;
                 }
                 places += 1;
-                assert!(!book.problems().is_empty(), "place {place}: {what}");
+                assert!(!history.problems().is_empty(), "place {place}: {what}");
             }
             assert!(places > 0, "the history has no place for this: {what}");
             damaged += places;
@@ -179,8 +181,8 @@ mod tests {
         let problems = |from, until, is_allowed| {
             let (what, at, revision) = ("a put".into(), span(from, until), None);
             let attempts = vec![Attempt { what, at, is_allowed, revision }];
-            let spells = vec![(span(10, 20), false), (span(30, 40), true)];
-            RoleHistory { permission_intervals: spells, attempts, closed: Vec::new() }
+            let intervals = vec![(span(10, 20), false), (span(30, 40), true)];
+            RoleHistory { permission_intervals: intervals, attempts, closed: Vec::new() }
                 .problems(1)
                 .count()
         };

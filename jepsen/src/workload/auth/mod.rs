@@ -63,10 +63,10 @@ pub(crate) async fn enable_auth(cluster: &mut impl Members) -> Result<()> {
     client.auth.role_add(AuthRoleAddRequest { name: OWN_KEY.into() }).await?;
     let perm =
         Some(Permission { perm_type: Type::Write.into(), key: OWN_KEY.into(), range_end: vec![] });
-    let home = AuthRoleGrantPermissionRequest { name: OWN_KEY.into(), perm };
-    client.auth.role_grant_permission(home).await?;
-    let owner = AuthUserGrantRoleRequest { user: USER.into(), role: OWN_KEY.into() };
-    client.auth.user_grant_role(owner).await?;
+    let grant_permission = AuthRoleGrantPermissionRequest { name: OWN_KEY.into(), perm };
+    client.auth.role_grant_permission(grant_permission).await?;
+    let grant_role = AuthUserGrantRoleRequest { user: USER.into(), role: OWN_KEY.into() };
+    client.auth.user_grant_role(grant_role).await?;
     client.auth.auth_enable(AuthEnableRequest {}).await?;
     cluster.log_in(ROOT, ROOT);
     Ok(())
@@ -95,9 +95,9 @@ impl Workload for AuthWorkload {
             history.roles.clear();
             history.next_role
         };
-        let (present_role, role) = watch::channel(first);
+        let (current_role, role) = watch::channel(first);
         let (context, rng) = (clients.context().clone(), client_rng(seed, 0));
-        let root = RootClient { context, rng, next_role: first, present_role };
+        let root = RootClient { context, rng, next_role: first, current_role };
         clients.start(1, Reconnect::ToNextMember, root);
         for number in 1..=CLIENTS {
             let (context, rng) = (clients.context().clone(), client_rng(seed, number));
@@ -131,7 +131,7 @@ struct RootClient {
     rng: StdRng,
     next_role: u64,
     /// The role that the user's requests are about.
-    present_role: watch::Sender<u64>,
+    current_role: watch::Sender<u64>,
 }
 
 impl WorkloadClient for RootClient {
@@ -143,7 +143,7 @@ impl WorkloadClient for RootClient {
         let number = self.next_role;
         self.next_role += 1;
         self.context.history().roles.entry(number).or_default();
-        self.present_role.send_replace(number);
+        self.current_role.send_replace(number);
         self.change_role(client, number).await
     }
 }
@@ -153,16 +153,16 @@ impl RootClient {
     /// no answer.
     async fn change_role(&mut self, client: &mut Client, number: u64) -> Result<()> {
         let (role, key) = (format!("role-{number}"), prefix(number));
-        let range_end = end(number);
+        let range_end = range_end_of(number);
         with_timeout(client.auth.role_add(AuthRoleAddRequest { name: role.clone() })).await?;
-        let joins = AuthUserGrantRoleRequest { user: USER.into(), role: role.clone() };
-        with_timeout(client.auth.user_grant_role(joins)).await?;
-        let (mut since, mut is_there) = (Moment::now(), false);
-        let mut closed = write_marker(client).await?;
+        let grant_role = AuthUserGrantRoleRequest { user: USER.into(), role: role.clone() };
+        with_timeout(client.auth.user_grant_role(grant_role)).await?;
+        let (mut since, mut is_granted) = (Moment::now(), false);
+        let mut first_marker = write_marker(client).await?;
         while self.context.is_running() {
             sleep(Duration::from_millis(self.rng.random_range(20..300))).await;
             let until = Moment::now();
-            let interval = (Interval { from: since, until }, is_there);
+            let interval = (Interval { from: since, until }, is_granted);
             self.context
                 .history()
                 .roles
@@ -170,20 +170,20 @@ impl RootClient {
                 .or_default()
                 .permission_intervals
                 .push(interval);
-            if is_there {
+            if is_granted {
                 let (role, key, range_end) = (role.clone(), key.clone(), range_end.clone());
                 let revoke = AuthRoleRevokePermissionRequest { role, key, range_end };
                 with_timeout(client.auth.role_revoke_permission(revoke)).await?;
-                closed = write_marker(client).await?;
+                first_marker = write_marker(client).await?;
             } else {
-                let span = (closed, write_marker(client).await?);
+                let span = (first_marker, write_marker(client).await?);
                 self.context.history().roles.entry(number).or_default().closed.push(span);
                 let (key, range_end) = (key.clone(), range_end.clone());
                 let perm = Some(Permission { perm_type: Type::Readwrite.into(), key, range_end });
                 let grant = AuthRoleGrantPermissionRequest { name: role.clone(), perm };
                 with_timeout(client.auth.role_grant_permission(grant)).await?;
             }
-            (since, is_there) = (Moment::now(), !is_there);
+            (since, is_granted) = (Moment::now(), !is_granted);
             self.context.history().changes += 1;
         }
         Ok(())
@@ -237,7 +237,7 @@ fn prefix(number: u64) -> Vec<u8> {
 }
 
 /// Returns the end of the range of all keys with that prefix.
-fn end(number: u64) -> Vec<u8> {
+fn range_end_of(number: u64) -> Vec<u8> {
     format!("{number:08}0").into()
 }
 
@@ -285,7 +285,7 @@ fn draw(number: u64, rng: &mut StdRng) -> (&'static str, UserRequest) {
     match rng.random_range(0..11) {
         0 => ("a range", UserRequest::Range(range)),
         1 => {
-            let (key, range_end) = (prefix(number), end(number));
+            let (key, range_end) = (prefix(number), range_end_of(number));
             ("a range of all", UserRequest::Range(RangeRequest { key, range_end, ..range }))
         }
         2 => ("a put", UserRequest::Put(put)),

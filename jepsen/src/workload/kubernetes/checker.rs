@@ -4,46 +4,48 @@ use std::collections::{BTreeMap, HashMap};
 
 use anyhow::{Result, bail, ensure};
 
-use super::registry::{Change, KubernetesHistory, Object, Objects, Observation, Watcher};
+use super::history::{Change, KubernetesHistory, Object, Objects, Observation, Watcher};
 
 /// Returns a line for each violation.
-pub(super) fn problems(registry: &KubernetesHistory) -> Vec<String> {
-    let (known, contradictions) = KnownChanges::gather(registry);
-    let told = registry.watchers.iter().filter_map(|watcher| first_problem(watcher, &known));
-    let counts = registry.left.iter().filter_map(|object| wrong_update_count(registry, *object));
-    contradictions.into_iter().chain(told).chain(counts).collect()
+pub(super) fn problems(history: &KubernetesHistory) -> Vec<String> {
+    let (known, contradictions) = KnownChanges::gather(history);
+    let watch_problems =
+        history.watchers.iter().filter_map(|watcher| first_problem(watcher, &known));
+    let counts = history.left.iter().filter_map(|object| wrong_update_count(history, *object));
+    contradictions.into_iter().chain(watch_problems).chain(counts).collect()
 }
 
 /// Reports an object whose counter does not match the number of its updates.
-fn wrong_update_count(registry: &KubernetesHistory, object: Object) -> Option<String> {
+fn wrong_update_count(history: &KubernetesHistory, object: Object) -> Option<String> {
     let Object { identity, updates, .. } = object;
-    let (surely, perhaps) = registry.updated.get(&identity).copied()?;
-    let is_right = (surely..=surely + perhaps).contains(&updates);
+    let (acknowledged, unanswered) = history.updated.get(&identity).copied()?;
+    let is_right = (acknowledged..=acknowledged + unanswered).contains(&updates);
     (!is_right).then(|| {
         format!(
-            "object {identity} was updated {surely} times, perhaps {perhaps} more, and counts {updates}"
+            "object {identity} was updated {acknowledged} times, perhaps {unanswered} more, and counts {updates}"
         )
     })
 }
 
 fn first_problem(watcher: &Watcher, known: &KnownChanges) -> Option<String> {
-    let mut mirror = WatcherState { kind: &watcher.kind, ..WatcherState::default() };
-    let finding = watcher.told.iter().find_map(|told| mirror.check(told, known).err())?;
+    let mut state = WatcherState { kind: &watcher.kind, ..WatcherState::default() };
+    let finding =
+        watcher.told.iter().find_map(|observation| state.check(observation, known).err())?;
     Some(format!("{} at member {}: {finding:#}", watcher.kind, watcher.member + 1))
 }
 
 /// All changes that were acknowledged in a round, or that a client received in an event or a list.
 struct KnownChanges<'a> {
-    registry: &'a KubernetesHistory,
+    history: &'a KubernetesHistory,
     changes: BTreeMap<i64, Change>,
 }
 
 impl<'a> KnownChanges<'a> {
     /// Collects the changes. Also returns contradictions: revisions that are different changes for
     /// different clients.
-    fn gather(registry: &'a KubernetesHistory) -> (Self, Vec<String>) {
-        let told = registry.watchers.iter().flat_map(|watcher| &watcher.told);
-        let told = told.flat_map(|told| match told {
+    fn gather(history: &'a KubernetesHistory) -> (Self, Vec<String>) {
+        let observations = history.watchers.iter().flat_map(|watcher| &watcher.told);
+        let observed = observations.flat_map(|observation| match observation {
             Observation::Event { change, .. } => vec![change.clone()],
             Observation::List { objects, .. } | Observation::Proof(objects) => {
                 objects.iter().map(|(key, object)| Change::to(key.clone(), *object)).collect()
@@ -51,13 +53,13 @@ impl<'a> KnownChanges<'a> {
             _ => vec![],
         });
         let (mut changes, mut contradictions) = (BTreeMap::new(), Vec::new());
-        for change in registry.acknowledged.iter().cloned().chain(told) {
+        for change in history.acknowledged.iter().cloned().chain(observed) {
             let first = changes.entry(change.at).or_insert_with(|| change.clone());
             if *first != change {
                 contradictions.push(format!("one revision is {first:?}, and {change:?}"));
             }
         }
-        (Self { registry, changes }, contradictions)
+        (Self { history, changes }, contradictions)
     }
 
     /// Returns the first change of this kind of objects between two revisions, both excluded.
@@ -72,17 +74,17 @@ impl<'a> KnownChanges<'a> {
         let latest: HashMap<_, _> = latest.filter(|(key, _)| key.starts_with(kind)).collect();
         for (key, change) in latest {
             let found = objects.get(key);
-            let may_be = match (found, change.now) {
+            let is_possible = match (found, change.now) {
                 (Some(found), _) if found.modified > change.at => true,
                 (None, Some(object)) => {
                     // The deletion may have come after an update that no client received, so later
                     // revisions of the object count as well.
                     let since = (object.identity, change.at)..=(object.identity, i64::MAX);
-                    self.registry.perhaps_deleted.range(since).next().is_some()
+                    self.history.perhaps_deleted.range(since).next().is_some()
                 }
                 (found, now) => found.copied() == now,
             };
-            ensure!(may_be, "a list as of {at} has {found:?} after {change:?}");
+            ensure!(is_possible, "a list as of {at} has {found:?} after {change:?}");
         }
         let early = objects.values().find(|object| object.modified > at);
         ensure!(early.is_none(), "a list as of {at} has {early:?}");
@@ -101,8 +103,8 @@ struct WatcherState<'a> {
 }
 
 impl WatcherState<'_> {
-    fn check(&mut self, told: &Observation, known: &KnownChanges) -> Result<()> {
-        match told {
+    fn check(&mut self, observation: &Observation, known: &KnownChanges) -> Result<()> {
+        match observation {
             Observation::List { at, least, objects } => {
                 ensure!(at >= least, "a list is as of {at}, but {least} was reported before");
                 known.expect_objects(self.kind, *at, objects)?;
@@ -123,12 +125,12 @@ impl WatcherState<'_> {
             }
             Observation::Garbled(what) => bail!("{what}"),
             Observation::Proof(objects) => {
-                let (at, mirror) = (self.revision, &self.objects);
+                let (at, cached) = (self.revision, &self.objects);
                 known.expect_objects(self.kind, at, objects)?;
-                ensure!(objects == mirror, "at {at} it has {mirror:?}, and a list {objects:?}");
+                ensure!(objects == cached, "at {at} it has {cached:?}, and a list {objects:?}");
             }
         }
-        self.revision = told.revision_after(self.revision);
+        self.revision = observation.revision_after(self.revision);
         Ok(())
     }
 
@@ -148,12 +150,19 @@ impl WatcherState<'_> {
         Ok(())
     }
 
-    fn change(&mut self, change: &Change, told: Option<Object>, asked: i64) -> Result<()> {
+    fn change(
+        &mut self,
+        change: &Change,
+        reported_before: Option<Object>,
+        asked: i64,
+    ) -> Result<()> {
         let Change { at, key, now } = change;
         ensure!(*at > self.revision, "revision {at} comes after {}", self.revision);
         let before = self.objects.get(key).copied();
-        if told != before && !(told.is_none() && *at <= asked) {
-            bail!("before revision {at} there was {before:?}, but the event has {told:?}");
+        if reported_before != before && !(reported_before.is_none() && *at <= asked) {
+            bail!(
+                "before revision {at} there was {before:?}, but the event has {reported_before:?}"
+            );
         }
         let Some(object) = *now else {
             ensure!(before.is_some(), "revision {at} deletes what is not there");
@@ -190,41 +199,44 @@ mod tests {
     type Damage = fn(&mut Vec<Observation>, usize) -> bool;
 
     const DAMAGES: &[(&str, Damage)] = &[
-        ("an event is missing", |told, place| {
-            told.remove(place);
+        ("an event is missing", |observations, place| {
+            observations.remove(place);
             // The last event before a watch ends may be missing in a valid history, too.
-            matches!(told[place], Observation::Event { .. })
+            matches!(observations[place], Observation::Event { .. })
         }),
-        ("an event comes twice", |told, place| {
-            told.insert(place, told[place].clone());
+        ("an event comes twice", |observations, place| {
+            observations.insert(place, observations[place].clone());
             true
         }),
-        ("an event comes before the one before it", |told, place| {
-            told.swap(place - 1, place);
-            matches!(told[place], Observation::Event { .. })
+        ("an event comes before the one before it", |observations, place| {
+            observations.swap(place - 1, place);
+            matches!(observations[place], Observation::Event { .. })
         }),
-        ("what was there before is something else", |told, place| {
-            let Observation::Event { before, asked, .. } = &mut told[place] else { return false };
+        ("what was there before is something else", |observations, place| {
+            let Observation::Event { before, asked, .. } = &mut observations[place] else {
+                return false;
+            };
             (*before, *asked) = (before.is_none().then_some(OTHER), 0);
             true
         }),
-        ("an object is another", |told, place| {
-            let Observation::Event { change, .. } = &mut told[place] else { return false };
+        ("an object is another", |observations, place| {
+            let Observation::Event { change, .. } = &mut observations[place] else { return false };
             change.now = Some(OTHER);
             true
         }),
-        ("an event follows the progress notification that covers it", |told, place| {
-            told.insert(place, Observation::Progress(told[place].revision_after(0)));
+        ("an event follows the progress notification that covers it", |observations, place| {
+            observations
+                .insert(place, Observation::Progress(observations[place].revision_after(0)));
             true
         }),
-        ("a compaction that no client requested", |told, place| {
-            let at = told[place].revision_after(0) + 1;
-            told.insert(place, Observation::Compacted { at, asked: at - 1 });
+        ("a compaction that no client requested", |observations, place| {
+            let at = observations[place].revision_after(0) + 1;
+            observations.insert(place, Observation::Compacted { at, asked: at - 1 });
             true
         }),
-        ("a watch is canceled, although no event is missing", |told, place| {
-            let at = told[place].revision_after(0) + 1;
-            told.insert(place + 1, Observation::Compacted { at, asked: at });
+        ("a watch is canceled, although no event is missing", |observations, place| {
+            let at = observations[place].revision_after(0) + 1;
+            observations.insert(place + 1, Observation::Compacted { at, asked: at });
             true
         }),
     ];
@@ -236,40 +248,45 @@ mod tests {
     }
 
     fn places(
-        registry: &KubernetesHistory,
-        is_one: fn(&Observation) -> bool,
+        history: &KubernetesHistory,
+        is_match: fn(&Observation) -> bool,
     ) -> Vec<(usize, usize)> {
-        let told = registry.watchers.iter().map(|watcher| watcher.told.iter().enumerate());
-        let places = told.enumerate().flat_map(|(watcher, told)| {
-            told.filter(move |(_, told)| is_one(told)).map(move |(place, _)| (watcher, place))
+        let per_watcher = history.watchers.iter().map(|watcher| watcher.told.iter().enumerate());
+        let places = per_watcher.enumerate().flat_map(|(watcher, observations)| {
+            observations
+                .filter(move |(_, observation)| is_match(observation))
+                .map(move |(place, _)| (watcher, place))
         });
         places.collect()
     }
 
-    fn is_event(told: &Observation) -> bool {
-        matches!(told, Observation::Event { .. })
+    fn is_event(observation: &Observation) -> bool {
+        matches!(observation, Observation::Event { .. })
     }
 
     #[test]
     fn a_history_of_etcd_is_accepted() {
-        let registry = recorded();
-        assert!(problems(&registry).is_empty(), "{:?}", problems(&registry));
-        let count = |is_one| places(&registry, is_one).len();
-        assert!(registry.acknowledged.len() > 100 && count(is_event) > 300);
-        assert!(count(|told| matches!(told, Observation::Progress(_))) > 20);
-        assert!(count(|told| matches!(told, Observation::Compacted { .. })) > 0);
-        assert_eq!(count(|told| matches!(told, Observation::Proof(_))), registry.watchers.len());
+        let history = recorded();
+        assert!(problems(&history).is_empty(), "{:?}", problems(&history));
+        let count = |is_match| places(&history, is_match).len();
+        assert!(history.acknowledged.len() > 100 && count(is_event) > 300);
+        assert!(count(|observation| matches!(observation, Observation::Progress(_))) > 20);
+        assert!(count(|observation| matches!(observation, Observation::Compacted { .. })) > 0);
+        assert_eq!(
+            count(|observation| matches!(observation, Observation::Proof(_))),
+            history.watchers.len()
+        );
     }
 
     #[test]
     fn every_damaged_event_is_detected() {
-        let registry = recorded();
+        let history = recorded();
         let mut damaged = 0;
-        for (watcher, place) in places(&registry, is_event).into_iter().step_by(STEP) {
+        for (watcher, place) in places(&history, is_event).into_iter().step_by(STEP) {
             for (what, damage) in DAMAGES {
-                let mut registry = registry.clone();
-                if damage(&mut registry.watchers[watcher].told, place) {
-                    assert!(!problems(&registry).is_empty(), "watcher {watcher}, {place}: {what}");
+                let mut history = history.clone();
+                if damage(&mut history.watchers[watcher].told, place) {
+                    assert!(!problems(&history).is_empty(), "watcher {watcher}, {place}: {what}");
                     damaged += 1;
                 }
             }
@@ -282,54 +299,58 @@ mod tests {
 
     #[test]
     fn compacted_previous_versions_may_be_missing() {
-        let mut registry = recorded();
-        let told = registry.watchers.iter_mut().flat_map(|watcher| &mut watcher.told);
-        for told in told {
-            if let Observation::Event { change, before, asked } = told {
+        let mut history = recorded();
+        let observations = history.watchers.iter_mut().flat_map(|watcher| &mut watcher.told);
+        for observation in observations {
+            if let Observation::Event { change, before, asked } = observation {
                 (*before, *asked) = (None, change.at);
             }
         }
-        assert!(problems(&registry).is_empty());
+        assert!(problems(&history).is_empty());
     }
 
     #[test]
     fn lost_acknowledged_changes_are_detected() {
-        let registry = recorded();
+        let history = recorded();
         // The last changes are the fences.
-        let last = registry.acknowledged.len() - KINDS.len();
-        for lost in registry.acknowledged[..last].iter().step_by(STEP) {
-            let mut registry = registry.clone();
-            for watcher in &mut registry.watchers {
-                let is_lost = |told: &Observation| matches!(told, Observation::Event { change, .. } if change == lost);
-                watcher.told.retain(|told| !is_lost(told));
+        let last = history.acknowledged.len() - KINDS.len();
+        for lost in history.acknowledged[..last].iter().step_by(STEP) {
+            let mut history = history.clone();
+            for watcher in &mut history.watchers {
+                let is_lost = |observation: &Observation| matches!(observation, Observation::Event { change, .. } if change == lost);
+                watcher.told.retain(|observation| !is_lost(observation));
             }
-            assert!(!problems(&registry).is_empty(), "{lost:?} is lost");
+            assert!(!problems(&history).is_empty(), "{lost:?} is lost");
         }
     }
 
     #[test]
     fn damaged_lists_are_detected() {
-        let registry = recorded();
-        for (watcher, place) in places(&registry, |told| matches!(told, Observation::List { .. })) {
-            let mut registry = registry.clone();
-            let Observation::List { at, least, .. } = &mut registry.watchers[watcher].told[place]
+        let history = recorded();
+        for (watcher, place) in
+            places(&history, |observation| matches!(observation, Observation::List { .. }))
+        {
+            let mut history = history.clone();
+            let Observation::List { at, least, .. } = &mut history.watchers[watcher].told[place]
             else {
                 unreachable!()
             };
             *least = *at + 1;
-            assert!(!problems(&registry).is_empty(), "watcher {watcher}: list {place} is old");
+            assert!(!problems(&history).is_empty(), "watcher {watcher}: list {place} is old");
         }
-        for (watcher, place) in places(&registry, |told| matches!(told, Observation::Proof(_))) {
-            let Observation::Proof(objects) = &registry.watchers[watcher].told[place] else {
+        for (watcher, place) in
+            places(&history, |observation| matches!(observation, Observation::Proof(_)))
+        {
+            let Observation::Proof(objects) = &history.watchers[watcher].told[place] else {
                 unreachable!()
             };
             assert!(!objects.is_empty());
             for key in objects.keys() {
-                let mut registry = registry.clone();
+                let mut history = history.clone();
                 let mut objects = objects.clone();
                 objects.remove(key);
-                registry.watchers[watcher].told[place] = Observation::Proof(objects);
-                assert!(!problems(&registry).is_empty(), "a list without {key}");
+                history.watchers[watcher].told[place] = Observation::Proof(objects);
+                assert!(!problems(&history).is_empty(), "a list without {key}");
             }
         }
     }
@@ -337,9 +358,9 @@ mod tests {
     #[test]
     fn objects_missing_after_all_watchers_relist_are_detected() {
         for is_lost in [false, true] {
-            let mut registry = recorded();
-            registry.acknowledged.clear();
-            for watcher in &mut registry.watchers {
+            let mut history = recorded();
+            history.acknowledged.clear();
+            for watcher in &mut history.watchers {
                 watcher.told.truncate(1);
                 let [Observation::List { at, objects, .. }] = &watcher.told[..] else {
                     panic!("a list")
@@ -355,10 +376,7 @@ mod tests {
                     Observation::Proof(objects),
                 ]);
             }
-            assert_eq!(
-                problems(&registry).len(),
-                if is_lost { registry.watchers.len() } else { 0 }
-            );
+            assert_eq!(problems(&history).len(), if is_lost { history.watchers.len() } else { 0 });
         }
     }
 
@@ -367,9 +385,9 @@ mod tests {
         let KubernetesHistory { left, .. } = recorded();
         assert!(!left.is_empty());
         for Object { identity, updates, .. } in left {
-            let mut registry = recorded();
-            registry.updated.insert(identity, (updates + 1, 0));
-            assert!(!problems(&registry).is_empty(), "object {identity} lacks an update");
+            let mut history = recorded();
+            history.updated.insert(identity, (updates + 1, 0));
+            assert!(!problems(&history).is_empty(), "object {identity} lacks an update");
         }
     }
 }

@@ -9,9 +9,9 @@
 //! - has the same objects as a list of the same revision.
 
 mod checker;
+mod history;
 mod object_writer;
 mod reflector;
-mod registry;
 
 use anyhow::{Context, Result, ensure};
 use harness::workload::{ClientPool, Reconnect, client_rng, with_timeout};
@@ -21,10 +21,10 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use tokio::sync::watch;
 
 use super::Workload;
+pub use history::KubernetesHistory;
+use history::{ChangeOutcome, Object, Objects, Observation, Watcher};
 use object_writer::{Compactor, ObjectWriter};
 use reflector::Reflector;
-pub use registry::KubernetesHistory;
-use registry::{ChangeOutcome, Object, Objects, Observation, Watcher};
 
 /// Required average; a run with fewer proves too little, and fails.
 const CHANGES_PER_ROUND_MIN: u64 = 50;
@@ -107,7 +107,7 @@ impl Workload for KubernetesWorkload {
     }
 
     fn start(clients: &mut ClientPool<KubernetesHistory>, seed: u64) -> Self {
-        let (fences, wanted) = watch::channel([i64::MAX; KINDS.len()]);
+        let (fences, fence_receiver) = watch::channel([i64::MAX; KINDS.len()]);
         let context = clients.context().clone();
         context.history().begin_round();
         for number in 0..WRITERS {
@@ -122,7 +122,7 @@ impl Workload for KubernetesWorkload {
             for (kind, name) in KINDS.iter().enumerate() {
                 let watcher = context.history().add_watcher(member, prefix(name));
                 let context = reflectors.context().clone();
-                let reflector = Reflector::new(context, wanted.clone(), watcher, kind);
+                let reflector = Reflector::new(context, fence_receiver.clone(), watcher, kind);
                 reflectors.start(member, Reconnect::ToSameMember, reflector);
             }
         }
@@ -185,7 +185,7 @@ async fn write_fence(
     let put = PutRequest { key: key.clone().into(), value: object.value(), ..Default::default() };
     let answer = with_timeout(cluster.any_client().await?.kv.put(put)).await?.into_inner();
     let revision = answer.header.context("an answer has a header")?.revision;
-    context.history().record_change(key, object, false, ChangeOutcome::Done(revision));
+    context.history().record_change(key, object, false, ChangeOutcome::Applied(revision));
     Ok(revision)
 }
 

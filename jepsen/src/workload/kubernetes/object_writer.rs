@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
 
-use super::registry::{ChangeOutcome, Object};
+use super::history::{ChangeOutcome, Object};
 use super::{KINDS, KubernetesContext, prefix, read};
 
 /// Number of objects of each kind.
@@ -69,18 +69,18 @@ impl WorkloadClient for ObjectWriter {
         let request =
             compare_and_change(key.clone().into(), CompareTarget::Mod, is_as_read, change);
         let answer = with_timeout(client.kv.txn(request)).await;
-        let end = match &answer {
+        let outcome = match &answer {
             Ok(answer) => {
                 match (record_revision(&self.context, answer.get_ref().header.as_ref())?, answer) {
                     (revision, answer) if answer.get_ref().succeeded => {
-                        ChangeOutcome::Done(revision)
+                        ChangeOutcome::Applied(revision)
                     }
-                    _ => ChangeOutcome::TooLate,
+                    _ => ChangeOutcome::Conflict,
                 }
             }
             Err(_) => ChangeOutcome::Unknown,
         };
-        self.context.history().record_change(key, object, deletes, end);
+        self.context.history().record_change(key, object, deletes, outcome);
         answer.map(drop)
     }
 }
@@ -106,13 +106,13 @@ impl WorkloadClient for Compactor {
         sleep(Duration::from_millis(self.rng.random_range(COMPACT_EVERY))).await;
         let (version, revision) = (self.version, self.revision);
         let value = revision.to_string().into();
-        let raise = PutRequest { key: COMPACT_KEY.into(), value, ..PutRequest::default() };
+        let put = PutRequest { key: COMPACT_KEY.into(), value, ..PutRequest::default() };
         let is_next = TargetUnion::Version(version);
         let request = compare_and_change(
             COMPACT_KEY.into(),
             CompareTarget::Version,
             is_next,
-            Request::RequestPut(raise),
+            Request::RequestPut(put),
         );
         let answer = with_timeout(client.kv.txn(request)).await?.into_inner();
         self.revision = record_revision(&self.context, answer.header.as_ref())?;
@@ -122,7 +122,7 @@ impl WorkloadClient for Compactor {
         }
         self.version = version + 1;
         if revision > 0 {
-            self.context.history().will_compact(revision);
+            self.context.history().record_compaction_request(revision);
             let request = CompactionRequest { revision, physical: false };
             let is_done = with_timeout(client.kv.compact(request)).await.is_ok();
             self.context.history().compactions += u64::from(is_done);
@@ -142,7 +142,7 @@ fn record_revision(context: &KubernetesContext, header: Option<&ResponseHeader>)
 fn compare_and_change(
     key: Vec<u8>,
     target: CompareTarget,
-    is: TargetUnion,
+    expected: TargetUnion,
     change: Request,
 ) -> TxnRequest {
     let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
@@ -151,7 +151,7 @@ fn compare_and_change(
         result: CompareResult::Equal.into(),
         target: target.into(),
         key,
-        target_union: Some(is),
+        target_union: Some(expected),
         ..Compare::default()
     };
     TxnRequest {

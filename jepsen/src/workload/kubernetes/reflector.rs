@@ -9,7 +9,7 @@ use proto::mvccpb::event::EventType;
 use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 
-use super::registry::{Change, Object, Observation};
+use super::history::{Change, Object, Observation};
 use super::{Fences, KINDS, KubernetesContext, list, prefix, range_end_of, read};
 
 pub(super) struct Reflector {
@@ -28,7 +28,7 @@ pub(super) struct Reflector {
 impl WorkloadClient for Reflector {
     async fn invoke(&mut self, client: &mut Connection) -> Result<()> {
         if let Err(error) = self.follow(client).await {
-            self.note(Observation::Garbled(format!("{error:#}")));
+            self.record(Observation::Garbled(format!("{error:#}")));
             self.has_failed = true;
         }
         bail!("the stream ended")
@@ -49,9 +49,9 @@ impl Reflector {
         Self { context, fences, watcher_index, kind, revision: 0, has_failed: false }
     }
 
-    fn note(&mut self, told: Observation) {
-        self.revision = told.revision_after(self.revision);
-        self.context.history().record_observation(self.watcher_index, told);
+    fn record(&mut self, observation: Observation) {
+        self.revision = observation.revision_after(self.revision);
+        self.context.history().record_observation(self.watcher_index, observation);
     }
 
     /// Lists the objects if the copy must start again, then watches until the stream ends.
@@ -64,7 +64,7 @@ impl Reflector {
             let Some((at, objects)) = list(client, KINDS[self.kind], 0).await? else {
                 return Ok(());
             };
-            self.note(Observation::List { at, least, objects });
+            self.record(Observation::List { at, least, objects });
         }
         let kind = KINDS[self.kind];
         let create = WatchCreateRequest {
@@ -99,18 +99,18 @@ impl Reflector {
     fn record_response(&mut self, answer: &WatchResponse) -> Result<()> {
         let asked = self.context.history().asked;
         if answer.compact_revision > 0 {
-            self.note(Observation::Compacted { at: answer.compact_revision, asked });
+            self.record(Observation::Compacted { at: answer.compact_revision, asked });
             return Ok(());
         }
         for event in &answer.events {
-            self.note(parse(event, asked)?);
+            self.record(parse(event, asked)?);
             if self.is_done() {
                 return Ok(());
             }
         }
         if answer.events.is_empty() && !answer.created && !answer.canceled {
             let header = answer.header.as_ref().context("an answer has a header")?;
-            self.note(Observation::Progress(header.revision));
+            self.record(Observation::Progress(header.revision));
         }
         Ok(())
     }

@@ -99,8 +99,9 @@ fn held_twice(lock: u64, holdings: &[HeldInterval]) -> Vec<String> {
     let pairs = holdings.windows(2).filter(|pair| pair[0].until > pair[1].from);
     pairs
         .map(|pair| {
-            let (who, other, both) = (pair[0].who, pair[1].who, pair[0].until.since(pair[1].from));
-            format!("lock {lock} was held by {who} and, for {both:?} of that, by {other}")
+            let (first, second, overlap) =
+                (pair[0].who, pair[1].who, pair[0].until.since(pair[1].from));
+            format!("lock {lock} was held by {first} and, for {overlap:?} of that, by {second}")
         })
         .collect()
 }
@@ -113,9 +114,9 @@ fn miscounted(lock: u64, count: &CounterHistory) -> Option<String> {
 
 fn repeated_leader(observed: &ObservedElection) -> Option<String> {
     let pair = observed.leaders.windows(2).find(|pair| pair[1] < pair[0])?;
-    let (member, office) = (observed.member + 1, observed.office);
+    let (member, election) = (observed.member + 1, observed.office);
     Some(format!(
-        "member {member} reports leader {:?} of election {office} after {:?}",
+        "member {member} reports leader {:?} of election {election} after {:?}",
         pair[1], pair[0]
     ))
 }
@@ -133,36 +134,36 @@ mod tests {
 
     /// Errors that a broken server could cause.
     const DAMAGES: &[(&str, Damage)] = &[
-        ("a lease expires too early", |ledger, n| {
-            let lease = ledger.leases.get_mut(n)?;
+        ("a lease expires too early", |history, n| {
+            let lease = history.leases.get_mut(n)?;
             let before = Moment(lease.until.0 - 1_000_000);
             lease.ended = Some((before, "it is gone".to_owned()));
             Some(())
         }),
-        ("a client gets a lock that another one still holds", |ledger, n| {
+        ("a client gets a lock that another one still holds", |history, n| {
             let others = |holdings| {
                 let holdings: &mut Vec<HeldInterval> = holdings;
                 holdings.sort_by_key(|holding| holding.from);
                 holdings.iter_mut().rev().skip(1)
             };
-            let holding = ledger.holdings.values_mut().flat_map(others).nth(n)?;
+            let holding = history.holdings.values_mut().flat_map(others).nth(n)?;
             holding.until = holding.until.after(Duration::from_secs(3600));
             Some(())
         }),
-        ("something that was counted is lost", |ledger, n| {
-            let counts = ledger.counts.iter_mut().filter(|(_, count)| count.surely > 0);
+        ("something that was counted is lost", |history, n| {
+            let counts = history.counts.iter_mut().filter(|(_, count)| count.surely > 0);
             let count = &mut counts.map(|(_, count)| count).nth(n)?;
             count.after = count.before + count.surely - 1;
             Some(())
         }),
-        ("something was counted twice", |ledger, n| {
-            let count = &mut ledger.counts.get_mut(n)?.1;
+        ("something was counted twice", |history, n| {
+            let count = &mut history.counts.get_mut(n)?.1;
             count.after = count.before + count.surely + count.perhaps + 1;
             Some(())
         }),
-        ("an observer receives an earlier leader", |ledger, n| {
-            let told = ledger.observed.iter_mut().map(|observed| &mut observed.leaders);
-            let leaders = told.filter(|leaders| leaders.first() < leaders.last()).nth(n)?;
+        ("an observer receives an earlier leader", |history, n| {
+            let per_observer = history.observed.iter_mut().map(|observed| &mut observed.leaders);
+            let leaders = per_observer.filter(|leaders| leaders.first() < leaders.last()).nth(n)?;
             leaders.push(leaders[0]);
             Some(())
         }),
@@ -176,9 +177,9 @@ mod tests {
 
     #[test]
     fn a_history_of_etcd_is_accepted() {
-        let ledger = recorded();
-        assert!(ledger.problems().is_empty(), "{:?}", ledger.problems());
-        let HistorySize { leases, renewals, held, elected, counted } = ledger.size();
+        let history = recorded();
+        assert!(history.problems().is_empty(), "{:?}", history.problems());
+        let HistorySize { leases, renewals, held, elected, counted } = history.size();
         assert!(leases.min(renewals).min(held).min(elected).min(counted) > 20);
     }
 
@@ -188,12 +189,12 @@ mod tests {
         for (what, damage) in DAMAGES {
             let mut places = 0;
             for place in 0.. {
-                let mut ledger = recorded();
-                if damage(&mut ledger, place).is_none() {
+                let mut history = recorded();
+                if damage(&mut history, place).is_none() {
                     break;
                 }
                 places += 1;
-                assert!(!ledger.problems().is_empty(), "place {place}: {what}");
+                assert!(!history.problems().is_empty(), "place {place}: {what}");
             }
             assert!(places > 0, "the history has no place for this: {what}");
             damaged += places;

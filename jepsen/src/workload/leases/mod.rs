@@ -67,11 +67,15 @@ impl Workload for LockWorkload {
     fn start(clients: &mut ClientPool<LockHistory>, seed: u64) -> Self {
         let context = clients.context().clone();
         for member in clients.members() {
-            for office in ELECTIONS {
+            for election in ELECTIONS {
                 let mut history = context.history();
-                history.observed.push(ObservedElection { member, office, leaders: Vec::new() });
+                history.observed.push(ObservedElection {
+                    member,
+                    office: election,
+                    leaders: Vec::new(),
+                });
                 let index = history.observed.len() - 1;
-                let observer = Observer { context: context.clone(), office, index };
+                let observer = Observer { context: context.clone(), election, index };
                 clients.start(member, Reconnect::ToSameMember, observer);
             }
         }
@@ -88,12 +92,12 @@ impl Workload for LockWorkload {
     }
 
     async fn check(self, cluster: &impl Members, context: &LockContext) -> Result<Vec<String>> {
-        let all_end = cluster.wait("leases that no client renews end", async || {
+        let all_expired = cluster.wait("leases that no client renews end", async || {
             let mut client = cluster.any_client().await.ok()?;
             let answer = client.lease.lease_leases(LeaseLeasesRequest {}).await.ok()?;
             answer.get_ref().leases.is_empty().then_some(())
         });
-        all_end.await?;
+        all_expired.await?;
         finish_counters(cluster, context).await?;
         Ok(context.history().problems())
     }
@@ -158,7 +162,7 @@ impl WorkloadClient for LogFiller {
 /// campaigned.
 struct Observer {
     context: LockContext,
-    office: u64,
+    election: u64,
     /// Index in [`LockHistory::observed`].
     index: usize,
 }
@@ -166,7 +170,7 @@ struct Observer {
 impl WorkloadClient for Observer {
     /// Records leaders until the stream ends or the clients are stopped.
     async fn invoke(&mut self, client: &mut Connection) -> Result<()> {
-        let request = LeaderRequest { name: name(self.office) };
+        let request = LeaderRequest { name: name(self.election) };
         let mut stream = with_timeout(client.election.observe(request)).await?.into_inner();
         loop {
             let answer = tokio::select! {
@@ -228,13 +232,12 @@ impl LockClient {
         if !lease.must_live() {
             bail!("it came too late");
         }
-        let stays = ttl.mul_f64(self.rng.random_range(0.1..2.0));
-        let worked = self.work(client, lease, lock, &owner_key, Instant::now() + stays).await;
+        let hold_time = ttl.mul_f64(self.rng.random_range(0.1..2.0));
+        let worked = self.work(client, lease, lock, &owner_key, Instant::now() + hold_time).await;
         // From the earliest expiry of the lease on, another client may hold the lock.
         let until = lease.until.min(Moment::now());
-        let who = self.client_id;
         self.context.history().holdings.entry(lock).or_default().push(HeldInterval {
-            who,
+            who: self.client_id,
             from,
             until,
         });
@@ -264,7 +267,7 @@ impl LockClient {
         ));
         loop {
             tokio::select! {
-                title = &mut waiting => return title?,
+                owner_key = &mut waiting => return owner_key?,
                 () = sleep(ttl / 4) => self.renew(client, lease).await?,
             }
         }
@@ -276,11 +279,11 @@ impl LockClient {
         client: &mut Client,
         lease: &mut Lease,
         lock: u64,
-        title: &OwnerKey,
+        owner_key: &OwnerKey,
         until: Instant,
     ) -> Result<()> {
         while Instant::now() < until && lease.must_live() && self.context.is_running() {
-            self.increment(client, lease, lock, title.key()).await?;
+            self.increment(client, lease, lock, owner_key.key()).await?;
             self.renew(client, lease).await?;
             sleep(Duration::from_millis(self.rng.random_range(10..200))).await;
         }
@@ -361,10 +364,10 @@ enum OwnerKey {
 }
 
 impl OwnerKey {
-    async fn acquire(mut client: Client, lock: u64, lease: i64, who: u64) -> Result<Self> {
+    async fn acquire(mut client: Client, lock: u64, lease: i64, client_id: u64) -> Result<Self> {
         let name = name(lock);
         if ELECTIONS.contains(&lock) {
-            let value = who.to_string().into();
+            let value = client_id.to_string().into();
             let request = CampaignRequest { name, lease, value };
             let elected = client.election.campaign(request).await?.into_inner();
             return Ok(Self::Election(elected.leader.context("an elected leader has a key")?));

@@ -51,9 +51,9 @@ impl Change {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ChangeOutcome {
     /// Applied at this revision.
-    Done(i64),
+    Applied(i64),
     /// Not applied: another client had changed the object first.
-    TooLate,
+    Conflict,
     Unknown,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct Watcher {
 impl Watcher {
     /// Returns the revision that the copy has reached.
     pub(super) fn revision(&self) -> i64 {
-        self.told.iter().fold(0, |revision, told| told.revision_after(revision))
+        self.told.iter().fold(0, |revision, observation| observation.revision_after(revision))
     }
 }
 
@@ -159,26 +159,26 @@ impl KubernetesHistory {
         key: String,
         object: Object,
         deletes: bool,
-        end: ChangeOutcome,
+        outcome: ChangeOutcome,
     ) {
         let Object { identity, updates, .. } = object;
         let is_update = updates > 0 && !deletes;
-        match end {
-            ChangeOutcome::Done(at) => {
+        match outcome {
+            ChangeOutcome::Applied(at) => {
                 let now = (!deletes).then_some(Object { modified: at, ..object });
                 self.acknowledged.push(Change { at, key, now });
                 self.changes += 1;
             }
-            ChangeOutcome::TooLate => self.conflicts += 1,
+            ChangeOutcome::Conflict => self.conflicts += 1,
             ChangeOutcome::Unknown if deletes => {
                 self.perhaps_deleted.insert((identity, object.modified));
             }
             ChangeOutcome::Unknown => {}
         }
         if is_update {
-            let (surely, perhaps) = self.updated.entry(identity).or_default();
-            *surely += u64::from(matches!(end, ChangeOutcome::Done(_)));
-            *perhaps += u64::from(matches!(end, ChangeOutcome::Unknown));
+            let (acknowledged, unanswered) = self.updated.entry(identity).or_default();
+            *acknowledged += u64::from(matches!(outcome, ChangeOutcome::Applied(_)));
+            *unanswered += u64::from(matches!(outcome, ChangeOutcome::Unknown));
         }
     }
 
@@ -187,7 +187,7 @@ impl KubernetesHistory {
         self.latest = self.latest.max(revision);
     }
 
-    pub(super) fn will_compact(&mut self, revision: i64) {
+    pub(super) fn record_compaction_request(&mut self, revision: i64) {
         self.asked = self.asked.max(revision);
     }
 
@@ -197,10 +197,10 @@ impl KubernetesHistory {
         self.watchers.len() - 1
     }
 
-    pub(super) fn record_observation(&mut self, watcher: usize, told: Observation) {
-        self.record_revision(told.revision_after(0));
-        self.events += u64::from(matches!(told, Observation::Event { .. }));
-        self.lists += u64::from(matches!(told, Observation::List { .. }));
-        self.watchers[watcher].told.push(told);
+    pub(super) fn record_observation(&mut self, watcher: usize, observation: Observation) {
+        self.record_revision(observation.revision_after(0));
+        self.events += u64::from(matches!(observation, Observation::Event { .. }));
+        self.lists += u64::from(matches!(observation, Observation::List { .. }));
+        self.watchers[watcher].told.push(observation);
     }
 }
