@@ -64,7 +64,7 @@ pub struct Settings {
 
 #[derive(Clone, Copy, Debug)]
 pub struct PlannedFault {
-    /// Index in the whole plan, by which `--only` names it.
+    /// Position in the whole plan, from 1, by which `--only` names it.
     pub number: usize,
     pub at: Duration,
     pub duration: Duration,

@@ -1,11 +1,11 @@
 //! A simulated Linux: machines with clocks and disks, a network between them, and their processes.
 //! All of it runs in one thread of the host, and one seed decides every choice.
 //!
-//! The code of a process is ordinary Rust, with threads, tokio, files and sockets. The seam is the
-//! system call:
+//! The code of a process is ordinary Rust, with threads, tokio, files and sockets. Only its system
+//! calls are simulated:
 //!
 //! ```text
-//!  test     api/       creates machines, starts processes, injects faults
+//!  test     api.rs     creates machines, starts processes, injects faults
 //!  process  host/      catches each system call; gives each process its statics, each thread its stack
 //!           calls/     decodes the call, and suspends the thread while the call blocks
 //!           kernel/    time, threads, processes, descriptors      disk/      network/

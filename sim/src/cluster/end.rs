@@ -30,7 +30,7 @@ impl End {
         Self { exit: process.exit().expect("the process has ended"), cause }
     }
 
-    pub fn says(&self, text: &str) -> bool {
+    pub fn cause_contains(&self, text: &str) -> bool {
         self.cause.contains(text)
     }
 
@@ -40,25 +40,25 @@ impl End {
 
     /// True if the member has an empty disk, and another one lists it as started.
     pub fn has_no_data(&self) -> bool {
-        self.exit == Exit::Code(1) && self.says("has already been bootstrapped")
+        self.exit == Exit::Code(1) && self.cause_contains("has already been bootstrapped")
     }
 
-    /// True after an error that a restart may mend. sled panics at some errors.
+    /// True after an error that a restart may resolve. sled panics at some errors.
     fn is_temporary(&self) -> bool {
         self.exit == Exit::Code(1) || (self.exit == Exit::Aborted && self.is_in_sled())
     }
 
     /// True if the log names a source file of sled.
     fn is_in_sled(&self) -> bool {
-        self.says("/sled-")
+        self.cause_contains("/sled-")
     }
 
     pub fn is_caused_by_full_disk(&self) -> bool {
-        self.is_temporary() && self.says(DISK_FULL)
+        self.is_temporary() && self.cause_contains(DISK_FULL)
     }
 
     pub fn is_caused_by(&self, damage: Damage) -> bool {
-        let names = |part| self.says(&format!("{DATA_DIR}/member/{part}"));
+        let names = |part| self.cause_contains(&format!("{DATA_DIR}/member/{part}"));
         match damage {
             Damage::None => false,
             Damage::Engine => self.is_temporary() && (names("db") || self.is_in_sled()),

@@ -65,7 +65,7 @@ impl Node {
             Exit::Killed => true,
             Exit::Code(0) => self.terminated.get() == Some(process),
             Exit::Code(1) if membership == Membership::Joining => {
-                end.says(NO_MEMBER_LIST) || end.has_no_data() || is_caused_by_disk
+                end.cause_contains(NO_MEMBER_LIST) || end.has_no_data() || is_caused_by_disk
             }
             // A removed member exits with this code after any error.
             _ if is_removed && end.is_permanent() => true,

@@ -16,8 +16,9 @@ fn seeds() -> Result<Vec<(u64, &'static str)>> {
         Some((seed.parse().ok()?, name.trim()))
     };
     let lines = SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let wrong = |line| format!("sim/seeds.txt: write a seed and its name in place of {line:?}");
-    lines.map(|line| parse(line).with_context(|| wrong(line))).collect()
+    let error_text =
+        |line| format!("sim/seeds.txt: write a seed and its name in place of {line:?}");
+    lines.map(|line| parse(line).with_context(|| error_text(line))).collect()
 }
 
 /// Returns true if no seed shows a fault.

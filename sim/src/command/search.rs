@@ -12,12 +12,12 @@ use super::child::{Case, Verdict};
 use super::{print, shrink};
 use crate::run::Trace;
 
-/// Runs the cases in their order, and gives each verdict to `take`. After it breaks, only the cases
-/// that have begun are finished.
+/// Runs the cases in their order, and gives each verdict to `on_verdict`. After it breaks, only the
+/// cases that have begun are finished.
 pub fn run_all(
     cases: impl Iterator<Item = Case> + Send,
     jobs: usize,
-    mut take: impl FnMut(Case, Verdict) -> ControlFlow<()>,
+    mut on_verdict: impl FnMut(Case, Verdict) -> ControlFlow<()>,
 ) -> Result<()> {
     let (cases, is_stopped) = (&Mutex::new(cases), &AtomicBool::new(false));
     let next = move || panics::lock(cases).next().filter(|_| !is_stopped.load(Relaxed));
@@ -31,7 +31,7 @@ pub fn run_all(
             });
         }
         for (verdict, case) in results {
-            is_stopped.fetch_or(take(case, verdict?).is_break(), Relaxed);
+            is_stopped.fetch_or(on_verdict(case, verdict?).is_break(), Relaxed);
         }
         Ok(())
     })

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use os::{Crash, LinkFault};
 use tokio::time::{sleep, timeout};
 
-use super::{Nemesis, RECOVERY_TIME, crash_after, last_for, until};
+use super::{Nemesis, RECOVERY_TIME, crash_after, sleep_during_fault, wait_until};
 use crate::cluster::{DATA_DIR, Damage, End, Membership, Node};
 use crate::plan::{DataLoss, FAULT_TIME};
 
@@ -34,20 +34,20 @@ pub fn damage_file(node: &Node, part: &str, damage: Damage) {
 
 impl Nemesis<'_> {
     pub async fn lose_data(&self, place: usize, loss: DataLoss, duration: Duration) {
-        let _unchanged = self.membership.lock().await;
+        let _membership_guard = self.membership.lock().await;
         let node = &self.cluster.nodes[place];
         let (machine, _down) = (node.machine, node.hold_down());
         node.add_damage(Damage::LostData);
         match loss {
             DataLoss::IgnoredSyncs => {
                 machine.ignore_syncs(true);
-                last_for(duration).await;
+                sleep_during_fault(duration).await;
                 machine.crash(Crash::PowerCut);
                 machine.ignore_syncs(false);
             }
             DataLoss::OldImage => {
                 let image = machine.disk_image();
-                last_for(duration).await;
+                sleep_during_fault(duration).await;
                 machine.crash(Crash::Kill);
                 machine.restore_disk(image);
             }
@@ -56,15 +56,15 @@ impl Nemesis<'_> {
             }
             DataLoss::DamagedByte => {
                 damage_file(node, if rand::random() { "wal" } else { "snap" }, Damage::LostData);
-                last_for(duration).await;
+                sleep_during_fault(duration).await;
                 machine.crash(Crash::Kill);
             }
         }
         self.catch_up(Some(place)).await;
     }
 
-    pub async fn put_back_image_of_follower(&self, place: usize) -> Result<()> {
-        let _unchanged = self.membership.lock().await;
+    pub async fn restore_old_follower_image(&self, place: usize) -> Result<()> {
+        let _membership_guard = self.membership.lock().await;
         let node = &self.cluster.nodes[place];
         self.catch_up(None).await;
         let (image, leader) = (node.machine.disk_image(), self.cluster.last_leader());
@@ -81,7 +81,7 @@ impl Nemesis<'_> {
         node.machine.restore_disk(image);
         self.catch_up(Some(place)).await;
         drop(down);
-        let has_failed = until(|| node.membership.get() == Membership::Failed);
+        let has_failed = wait_until(|| node.membership.get() == Membership::Failed);
         ensure!(
             timeout(DETECTION_TIME, has_failed).await.is_ok()
                 || self.cluster.last_leader() != leader,
@@ -94,7 +94,7 @@ impl Nemesis<'_> {
 
     /// The copy must stop, at the latest when the other faults have ended.
     pub async fn copy_disk(&self, place: usize, reaches_original: bool) -> Result<()> {
-        let unchanged = self.membership.lock().await;
+        let membership_guard = self.membership.lock().await;
         let original = &self.cluster.nodes[place];
         self.catch_up(None).await;
         let damage = original.damage.get();
@@ -102,14 +102,15 @@ impl Nemesis<'_> {
         self.catch_up(None).await;
         let _cut = (!reaches_original)
             .then(|| copy.machine.add_link_fault(original.machine, LinkFault::Cut));
-        drop(unchanged);
+        drop(membership_guard);
         let process = copy.start(&self.cluster.ledger);
         let limit = FAULT_TIME.saturating_sub(os::elapsed()) + 2 * RECOVERY_TIME;
-        let has_ended = timeout(limit, until(|| process.exit().is_some())).await.is_ok();
+        let has_ended = timeout(limit, wait_until(|| process.exit().is_some())).await.is_ok();
         ensure!(has_ended, "a copy of a member continues: {}", original.name);
         // The original may have been damaged before, or replaced meanwhile.
         let end = End::of(process);
-        let has_cause = end.is_permanent() && COPY_ERRORS.iter().any(|text| end.says(text));
+        let has_cause =
+            end.is_permanent() && COPY_ERRORS.iter().any(|text| end.cause_contains(text));
         ensure!(has_cause || end.is_caused_by(damage), "a copy ends for another cause: it {end}");
         Ok(())
     }

@@ -19,24 +19,24 @@ use crate::plan::{FAULT_TIME, Fault, Links, PlannedFault, REDUNDANT_MEMBERS, Tar
 
 /// Time in which a cluster with a majority and without other faults must commit a write.
 pub const RECOVERY_TIME: Duration = Duration::from_secs(30);
-/// Interval of the checks if something has happened.
+/// Interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Nemesis<'a> {
     cluster: &'a Cluster,
-    /// Faults share this lock. One that must be the only one holds it alone.
+    /// Each active fault holds a read lock. A fault that must run alone holds the write lock.
     active: RwLock<()>,
     /// Held while the membership changes, and while it must not.
     membership: Mutex<()>,
 }
 
-/// Sleeps for the duration of a fault.
-async fn last_for(duration: Duration) {
+/// Sleeps for the duration of a fault, at most until the end of [`FAULT_TIME`].
+async fn sleep_during_fault(duration: Duration) {
     sleep(duration.min(FAULT_TIME.saturating_sub(os::elapsed()))).await;
 }
 
 /// Returns when the condition holds.
-async fn until(condition: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
         sleep(POLL_INTERVAL).await;
     }
@@ -47,8 +47,8 @@ async fn crash_after(node: &Node, kind: Crash, operations: u32, latest: Duration
     let planned = node.machine.plan_crash(kind, operations);
     tokio::select! {
         biased;
-        () = until(|| planned.has_happened()) => {}
-        () = last_for(latest) => node.machine.crash(kind),
+        () = wait_until(|| planned.has_happened()) => {}
+        () = sleep_during_fault(latest) => node.machine.crash(kind),
     }
 }
 
@@ -69,15 +69,16 @@ impl<'a> Nemesis<'a> {
         sleep(planned.at.saturating_sub(os::elapsed())).await;
         // The test's process may just have continued after a pause. This lets its clients send.
         sleep(Duration::from_micros(rand::rng().random_range(0..3000))).await;
-        let is_alone = matches!(planned.fault, Fault::OldImageOfFollower | Fault::SlowElection(_));
-        let _guards = match is_alone {
+        let is_exclusive =
+            matches!(planned.fault, Fault::OldImageOfFollower | Fault::SlowElection(_));
+        let _guards = match is_exclusive {
             true => (None, Some(self.active.write().await)),
             false => (Some(self.active.read().await), None),
         };
-        if is_alone {
+        if is_exclusive {
             // A sync that began on a slow disk outlasts its fault.
             let busy = self.cluster.nodes.iter().map(|node| node.machine.disk_busy_for());
-            last_for(busy.max().unwrap_or_default()).await;
+            sleep_during_fault(busy.max().unwrap_or_default()).await;
         }
         if os::elapsed() >= FAULT_TIME {
             os::trace(&format!("== fault {} is skipped: its time has passed", planned.number));
@@ -105,22 +106,22 @@ impl<'a> Nemesis<'a> {
             Fault::Pause => pause(node, duration).await,
             Fault::Link(fault, links) => {
                 let _guards = self.add_link_faults(place, fault, links);
-                last_for(duration).await;
+                sleep_during_fault(duration).await;
             }
             Fault::ResetConnections => self.reset_connections(node, duration).await,
-            Fault::SlowDisk(most) => {
-                node.machine.set_sync_time(most / 4..=most);
-                last_for(duration).await;
+            Fault::SlowDisk(max) => {
+                node.machine.set_sync_time(max / 4..=max);
+                sleep_during_fault(duration).await;
                 node.reset_sync_time();
             }
             Fault::FullDisk(free) => {
                 node.machine.limit_free_space(Some(free));
-                last_for(duration).await;
+                sleep_during_fault(duration).await;
                 node.machine.limit_free_space(None);
             }
             Fault::DamageEngine => {
                 data_loss::damage_file(node, "db", Damage::Engine);
-                last_for(duration).await;
+                sleep_during_fault(duration).await;
                 node.machine.crash(Crash::Kill);
             }
             Fault::ClockJump(seconds) => {
@@ -132,7 +133,7 @@ impl<'a> Nemesis<'a> {
             Fault::Replace { as_learner } => self.replace(place, as_learner, duration).await,
             Fault::LoseData(loss) => self.lose_data(place, loss, duration).await,
             Fault::CopyDisk { reaches_original } => self.copy_disk(place, reaches_original).await?,
-            Fault::OldImageOfFollower => self.put_back_image_of_follower(place).await?,
+            Fault::OldImageOfFollower => self.restore_old_follower_image(place).await?,
             Fault::SlowElection(sync_time) => self.elect_on_slow_disks(sync_time).await?,
         }
         Ok(())
@@ -142,7 +143,7 @@ impl<'a> Nemesis<'a> {
         let (nodes, all) = (&self.cluster.nodes, self.cluster.places());
         let next = (place + 1) % nodes.len();
         let in_pair = |it| it == place || it == next;
-        let is_hit = |&(from, to): &(usize, usize)| {
+        let is_affected = |&(from, to): &(usize, usize)| {
             from != to
                 && match links {
                     Links::From => from == place,
@@ -156,7 +157,7 @@ impl<'a> Nemesis<'a> {
         let add = |(from, to): (usize, usize)| {
             nodes[from].machine.add_link_fault(nodes[to].machine, fault)
         };
-        pairs.filter(is_hit).map(add).collect()
+        pairs.filter(is_affected).map(add).collect()
     }
 
     async fn reset_connections(&self, node: &Node, duration: Duration) {
@@ -170,13 +171,13 @@ impl<'a> Nemesis<'a> {
         });
         tokio::select! {
             biased;
-            () = last_for(duration) => {}
+            () = sleep_during_fault(duration) => {}
             _ = join_all(resets) => {}
         }
     }
 
     async fn elect_on_slow_disks(&self, sync_time: Duration) -> Result<()> {
-        let _unchanged = self.membership.lock().await;
+        let _membership_guard = self.membership.lock().await;
         self.catch_up(None).await;
         let has_majority = self.cluster.present_places().len() >= REDUNDANT_MEMBERS;
         let Some((term, leader)) = self.cluster.last_leader().filter(|_| has_majority) else {
@@ -188,7 +189,7 @@ impl<'a> Nemesis<'a> {
         let _down = nodes[leader].hold_down();
         nodes[leader].machine.crash(Crash::Kill);
         // The clients may send more than such disks take, so no single write has a time limit.
-        let committed = until(|| self.cluster.ledger.last_applied().term > term);
+        let committed = wait_until(|| self.cluster.ledger.last_applied().term > term);
         ensure!(
             timeout(RECOVERY_TIME, committed).await.is_ok(),
             "no leader commits an entry within {RECOVERY_TIME:?}, with syncs of {sync_time:?}"
@@ -206,20 +207,20 @@ async fn crash(node: &Node, kind: Crash, operations: Option<u32>, duration: Dura
         None => node.machine.crash(kind),
     }
     let _down = node.hold_down();
-    last_for(duration).await;
+    sleep_during_fault(duration).await;
 }
 
 async fn stop(node: &Node, duration: Duration) {
     let _down = node.hold_down();
     node.terminate();
-    last_for(duration).await;
+    sleep_during_fault(duration).await;
 }
 
 async fn pause(node: &Node, duration: Duration) {
     let Some(process) = node.process() else { return };
     process.pause();
     node.is_paused.set(true);
-    last_for(duration).await;
+    sleep_during_fault(duration).await;
     process.resume();
     node.is_paused.set(false);
 }

@@ -9,7 +9,7 @@ use proto::etcdserverpb::LeaseGrantRequest;
 use rand::seq::IndexedRandom;
 use tokio::time::{sleep, timeout};
 
-use super::{Nemesis, POLL_INTERVAL, last_for};
+use super::{Nemesis, POLL_INTERVAL, sleep_during_fault};
 use crate::cluster::Membership;
 
 /// Time limit of one attempt of a write. A write takes two syncs of up to 700 ms.
@@ -78,14 +78,14 @@ impl Nemesis<'_> {
     /// Removes a member if the cluster has others, and adds a new one on its machine. The removed
     /// process may run for `absence`.
     pub async fn replace(&self, place: usize, as_learner: bool, absence: Duration) {
-        let _only_change = self.membership.lock().await;
+        let _membership_guard = self.membership.lock().await;
         let (cluster, node) = (self.cluster, &self.cluster.nodes[place]);
         if cluster.present_places() == [place] {
             return;
         }
         if node.membership.get() != Membership::Outside {
             self.remove(place).await;
-            last_for(absence).await;
+            sleep_during_fault(absence).await;
         }
         node.wipe();
         let id = self.repeat(None, async |by| cluster.add(by, place, as_learner).await).await;

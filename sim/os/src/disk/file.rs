@@ -13,7 +13,7 @@ static ZEROS: [u8; PAGE] = [0; PAGE];
 /// `None` is a page of zeros. Versions of a file share the pages in which they do not differ.
 type Page = Option<Rc<[u8; PAGE]>>;
 
-/// The bytes after the end of the last page are zeros.
+/// In the last page, the bytes after `length` are zeros.
 #[derive(Clone, Default)]
 struct Content {
     length: usize,

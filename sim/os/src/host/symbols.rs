@@ -17,9 +17,9 @@ use crate::kernel::Exit;
 ///
 /// # Safety
 /// The arguments must be valid for the call.
-unsafe fn call(number: c_long, given: &[usize]) -> isize {
+unsafe fn call(number: c_long, values: &[usize]) -> isize {
     let mut arguments = [0; 6];
-    arguments[..given.len()].copy_from_slice(given);
+    arguments[..values.len()].copy_from_slice(values);
     // SAFETY: the caller has promised it, and errno belongs to this thread.
     unsafe {
         match system_call(number, arguments) {

@@ -35,9 +35,9 @@ pub struct Polls {
 }
 
 impl Polls {
-    pub fn unregister(&mut self, source: Source, is_meant: impl Fn(&Registration) -> bool) {
+    pub fn unregister(&mut self, source: Source, should_remove: impl Fn(&Registration) -> bool) {
         let Some(registrations) = self.registrations.get_mut(&source) else { return };
-        for removed in registrations.extract_if(.., |registration| is_meant(registration)) {
+        for removed in registrations.extract_if(.., |registration| should_remove(registration)) {
             self.epolls[removed.epoll].changed.retain(|change| *change != (source, removed));
         }
         if registrations.is_empty() {

@@ -75,7 +75,7 @@ impl Network {
     fn delay(&self, link: (MachineId, MachineId), random: &mut StdRng) -> Duration {
         let usual = random.random_range(self.latency / 4..self.latency);
         let more = self.faults(link).map(|fault| match fault {
-            LinkFault::Delay(most) => random.random_range(Duration::ZERO..=most),
+            LinkFault::Delay(max) => random.random_range(Duration::ZERO..=max),
             LinkFault::Cut | LinkFault::Loss(_) => Duration::ZERO,
         });
         usual + more.sum::<Duration>()
