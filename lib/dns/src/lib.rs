@@ -58,15 +58,15 @@ fn servers(file: &str) -> Vec<SocketAddr> {
 }
 
 fn lookup_on(servers: &[SocketAddr], name: &str) -> Result<Vec<Target>, String> {
-    let mut why = "no name server configured".to_owned();
+    let mut last_error = "no name server configured".to_owned();
     for server in servers.iter().cycle().take(servers.len() * ATTEMPTS) {
-        why = match query_server(*server, name) {
+        last_error = match query_server(*server, name) {
             Ok(targets) if !targets.is_empty() => return Ok(targets),
             Ok(_) => return Err(format!("lookup {name} on {server}: no such host")),
             Err(reason) => format!("lookup {name} on {server}: {reason}"),
         };
     }
-    Err(why)
+    Err(last_error)
 }
 
 /// Returns no targets if the name does not exist, or has no SRV records.
@@ -74,22 +74,22 @@ fn query_server(server: SocketAddr, name: &str) -> Result<Vec<Target>, String> {
     let id = rand::random();
     let mut query = Packet::new_query(id);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
-    let wrong_name = |_| "invalid domain name".to_owned();
+    let invalid_name = |_| "invalid domain name".to_owned();
     let question = Question::new(
-        Name::new(name).map_err(wrong_name)?,
+        Name::new(name).map_err(invalid_name)?,
         TYPE::SRV.into(),
         CLASS::IN.into(),
         false,
     );
     query.questions.push(question);
-    let query = query.build_bytes_vec().map_err(wrong_name)?;
-    let failed = |error: io::Error| text::without_errno(&error);
-    let mut bytes = over_udp(server, &query).map_err(failed)?;
-    let unreadable = |_| "its response cannot be parsed".to_owned();
-    if Packet::parse(&bytes).map_err(unreadable)?.has_flags(PacketFlag::TRUNCATION) {
-        bytes = over_tcp(server, &query).map_err(failed)?;
+    let query = query.build_bytes_vec().map_err(invalid_name)?;
+    let io_error = |error: io::Error| text::without_errno(&error);
+    let mut bytes = exchange_udp(server, &query).map_err(io_error)?;
+    let parse_error = |_| "its response cannot be parsed".to_owned();
+    if Packet::parse(&bytes).map_err(parse_error)?.has_flags(PacketFlag::TRUNCATION) {
+        bytes = exchange_tcp(server, &query).map_err(io_error)?;
     }
-    let answer = Packet::parse(&bytes).map_err(unreadable)?;
+    let answer = Packet::parse(&bytes).map_err(parse_error)?;
     if answer.id() != id {
         return Err("its response does not match the query".to_owned());
     }
@@ -113,9 +113,9 @@ fn query_server(server: SocketAddr, name: &str) -> Result<Vec<Target>, String> {
     Ok(records.into_iter().map(|(.., host, port)| Target { host, port }).collect())
 }
 
-fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let here: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
-    let socket = UdpSocket::bind((here, 0))?;
+fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let local: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
+    let socket = UdpSocket::bind((local, 0))?;
     socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     // From here on, only datagrams from this server are received.
     socket.connect(server)?;
@@ -127,7 +127,7 @@ fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Over TCP, each message follows its length.
-fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&server, RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     /// Response of a DNS server for a domain with two members.
-    fn answer(query: &[u8], is_whole: bool) -> Vec<u8> {
+    fn answer(query: &[u8], is_truncated: bool) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
         let mut reply = Packet::new_reply(query.id());
         let name = query.questions[0].qname.clone();
@@ -160,7 +160,7 @@ mod tests {
         if targets.is_empty() {
             *reply.rcode_mut() = RCODE::NameError;
         }
-        if !is_whole {
+        if is_truncated {
             reply.set_flags(PacketFlag::TRUNCATION);
             return reply.build_bytes_vec().unwrap();
         }
@@ -175,21 +175,21 @@ mod tests {
 
     /// Starts a DNS server on UDP. If its responses are truncated, it sends them whole over TCP at
     /// the same port.
-    fn server(is_cut: bool) -> SocketAddr {
+    fn server(is_truncated: bool) -> SocketAddr {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = tcp.local_addr().unwrap();
         let udp = UdpSocket::bind(address).unwrap();
         std::thread::spawn(move || {
             let mut query = [0; 512];
             while let Ok((length, client)) = udp.recv_from(&mut query) {
-                udp.send_to(&answer(&query[..length], !is_cut), client).unwrap();
-                if is_cut {
+                udp.send_to(&answer(&query[..length], is_truncated), client).unwrap();
+                if is_truncated {
                     let (mut stream, _) = tcp.accept().unwrap();
                     let mut head = [0; 2];
                     stream.read_exact(&mut head).unwrap();
                     let mut query = vec![0; u16::from_be_bytes(head).into()];
                     stream.read_exact(&mut query).unwrap();
-                    let answer = answer(&query, true);
+                    let answer = answer(&query, false);
                     let length = u16::try_from(answer.len()).unwrap().to_be_bytes();
                     stream.write_all(&[&length, answer.as_slice()].concat()).unwrap();
                 }
@@ -200,16 +200,16 @@ mod tests {
 
     #[test]
     fn srv_records_are_found_by_name() {
-        for is_cut in [false, true] {
-            let servers = [server(is_cut)];
+        for is_truncated in [false, true] {
+            let servers = [server(is_truncated)];
             let name = record_name("etcd-server", "blue", "example.com.");
             let found = lookup_on(&servers, &name).unwrap();
             let found: Vec<String> = found.iter().map(ToString::to_string).collect();
             assert_eq!(found, ["a.example.com:2380", "b.example.com:2380"]);
             let none = lookup_on(&servers, &record_name("etcd-server", "", "example.com"));
             let server = servers[0];
-            let why = format!("lookup _etcd-server._tcp.example.com on {server}: no such host");
-            assert_eq!(none, Err(why));
+            let message = format!("lookup _etcd-server._tcp.example.com on {server}: no such host");
+            assert_eq!(none, Err(message));
         }
     }
 

@@ -40,8 +40,8 @@ impl DataDir {
         };
         let database = member.join("snap/db");
         if !database.is_file() {
-            let what = "it has no member/snap/db; pass the --data-dir of that etcd";
-            let message = format!("{} is not a data directory of etcd: {what}", path.display());
+            let reason = "it has no member/snap/db; pass the --data-dir of that etcd";
+            let message = format!("{} is not a data directory of etcd: {reason}", path.display());
             return Err(Error::Unusable(message));
         }
         let wal = wal.map_or_else(|| member.join("wal"), Path::to_owned);
@@ -56,20 +56,20 @@ impl DataDir {
         self.database.snapshot.members()
     }
 
-    /// Returns the cluster of this member, with its IDs, if it has no other members. `own` has the
-    /// name and the URLs if etcd was killed before it had written them.
+    /// Returns the cluster of this member, with its IDs, if it has no other members. `fallback`
+    /// supplies the name and the URLs if etcd was killed before it had written them.
     ///
     /// # Errors
     /// If the cluster has other members, or the log cannot be read.
-    pub fn cluster_of_one(&self, own: InitialMember) -> Result<InitialMembers, Error> {
-        let end = log::read_after(&self.wal, self.applied())?;
-        let Some(identity) = end.identity else {
-            let what = "has no record of its member; use a snapshot instead";
-            return Err(Error::Unusable(format!("the log {} {what}", self.wal.display())));
+    pub fn cluster_of_one(&self, fallback: InitialMember) -> Result<InitialMembers, Error> {
+        let tail = log::read_after(&self.wal, self.applied())?;
+        let Some(identity) = tail.identity else {
+            let reason = "has no record of its member; use a snapshot instead";
+            return Err(Error::Unusable(format!("the log {} {reason}", self.wal.display())));
         };
         let members = self.members();
         let mut ids: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
-        end.entries.iter().for_each(|entry| apply_change(&mut ids, entry));
+        tail.entries.iter().for_each(|entry| apply_conf_change(&mut ids, entry));
         ids.insert(identity.member);
         // After a restore by etcd 3.4, the database also has the members of the snapshot's cluster.
         if ids.len() > 1 && self.raft_members() != Some([identity.member].into()) {
@@ -82,7 +82,7 @@ impl DataDir {
             let is_complete = !peer_urls.is_empty() && !member.name.is_empty();
             is_complete.then(|| InitialMember { name: member.name.clone(), peer_urls })
         });
-        let members = [(identity.member, listed.unwrap_or(own))].into();
+        let members = [(identity.member, listed.unwrap_or(fallback))].into();
         Ok(InitialMembers { cluster_id: identity.cluster, members })
     }
 
@@ -90,7 +90,7 @@ impl DataDir {
     fn raft_members(&self) -> Option<BTreeSet<u64>> {
         let (index, mut ids) = raft_snapshot::newest_membership(&self.snap)?;
         let entries = log::read_after(&self.wal, index).ok()?.entries;
-        entries.iter().for_each(|entry| apply_change(&mut ids, entry));
+        entries.iter().for_each(|entry| apply_conf_change(&mut ids, entry));
         Some(ids)
     }
 
@@ -124,24 +124,24 @@ impl DataDir {
 
 /// A change of the membership in the log.
 #[derive(Clone, PartialEq, Message)]
-struct MemberChange {
+struct ConfChange {
     #[prost(int32, tag = "2")]
     kind: i32,
     #[prost(uint64, tag = "3")]
     member: u64,
 }
 
-/// Kind of the entries with a [`MemberChange`].
-const MEMBER_CHANGE: i32 = 1;
+/// Kind of the entries with a [`ConfChange`].
+const ENTRY_CONF_CHANGE: i32 = 1;
 const ADD_VOTER: i32 = 0;
 const REMOVE: i32 = 1;
 const ADD_LEARNER: i32 = 3;
 
-fn apply_change(members: &mut BTreeSet<u64>, entry: &Entry) {
-    if entry.kind != MEMBER_CHANGE {
+fn apply_conf_change(members: &mut BTreeSet<u64>, entry: &Entry) {
+    if entry.kind != ENTRY_CONF_CHANGE {
         return;
     }
-    let Ok(change) = MemberChange::decode(entry.data.clone()) else { return };
+    let Ok(change) = ConfChange::decode(entry.data.clone()) else { return };
     match change.kind {
         ADD_VOTER | ADD_LEARNER => drop(members.insert(change.member)),
         REMOVE => drop(members.remove(&change.member)),

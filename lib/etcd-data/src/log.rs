@@ -23,7 +23,7 @@ use crate::Error;
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 const CRC: i64 = 4;
-const HEAD_BYTES: usize = 8;
+const LENGTH_FIELD_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone, PartialEq, Message)]
@@ -59,52 +59,53 @@ struct Metadata {
     cluster: u64,
 }
 
-/// The end of a log.
+/// The entries of a log after a given index, and the member that wrote them.
 #[derive(Debug)]
-pub(crate) struct LogEnd {
+pub(crate) struct LogTail {
     pub(crate) entries: Vec<Entry>,
     pub(crate) identity: Option<Identity>,
 }
 
 /// Returns all entries after `applied`, also those that the log has not recorded as committed:
 /// clients may have been answered before that.
-pub(crate) fn read_after(dir: &Path, applied: u64) -> Result<LogEnd, Error> {
+pub(crate) fn read_after(dir: &Path, applied: u64) -> Result<LogTail, Error> {
     let files = files(dir)?;
-    // An entry that replaced another one may be in a later file than its index suggests.
+    // All later files are read, too: an entry that replaced another one may be in a later file than
+    // its index suggests.
     let first = files.iter().rposition(|(_, first, _)| *first <= applied + 1);
     let Some(first) = first else {
-        let what = match files.first() {
+        let reason = match files.first() {
             Some((_, first, _)) => format!("begins with entry {first}, its database ends before"),
             None => "has no .wal file".to_owned(),
         };
         let message = format!(
-            "the log {} {what}; if that etcd was started with --wal-dir, pass the same here",
+            "the log {} {reason}; if that etcd was started with --wal-dir, pass the same here",
             dir.display()
         );
         return Err(Error::Unusable(message));
     };
-    let mut found = EntryReader { after: applied, entries: Vec::new(), identity: None, crc: None };
-    for (at, (_, _, path)) in files.iter().enumerate().skip(first) {
+    let mut reader = EntryReader { after: applied, entries: Vec::new(), identity: None, crc: None };
+    for (position, (_, _, path)) in files.iter().enumerate().skip(first) {
         let bytes = fs::read(path).map_err(|error| Fatal::io("read", path, error))?;
-        let ends = found.read(Bytes::from(bytes), at + 1 == files.len());
-        ends.map_err(|(offset, what)| {
+        let result = reader.read(Bytes::from(bytes), position + 1 == files.len());
+        result.map_err(|(offset, reason)| {
             let message = format!(
-                "{} is damaged at offset {offset}: {what}; use the data directory of another \
+                "{} is damaged at offset {offset}: {reason}; use the data directory of another \
                  member, or a snapshot",
                 path.display()
             );
             Error::Unusable(message)
         })?;
     }
-    Ok(LogEnd { entries: found.entries, identity: found.identity })
+    Ok(LogTail { entries: reader.entries, identity: reader.identity })
 }
 
 /// Returns the sequence number, first index and path of each file, in order.
 fn files(dir: &Path) -> Result<Vec<(u64, u64, PathBuf)>, Error> {
-    let failed = |error| Fatal::io("read", dir, error);
+    let io_error = |error| Fatal::io("read", dir, error);
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
+    for entry in fs::read_dir(dir).map_err(io_error)? {
+        let entry = entry.map_err(io_error)?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let numbers = name.strip_suffix(".wal").and_then(|name| name.split_once('-'));
         let parse = |digits| u64::from_str_radix(digits, 16).ok();
@@ -127,35 +128,42 @@ struct EntryReader {
 impl EntryReader {
     /// Reads the records of a file. The last file may end with a torn write.
     fn read(&mut self, file: Bytes, is_last: bool) -> Result<(), (usize, String)> {
-        let mut at = 0;
-        while let Some(head) = file.get(at..).and_then(|rest| rest.first_chunk::<HEAD_BYTES>()) {
-            let head = u64::from_le_bytes(*head);
-            if head == 0 {
+        let mut offset = 0;
+        while let Some(length_field) =
+            file.get(offset..).and_then(|rest| rest.first_chunk::<LENGTH_FIELD_BYTES>())
+        {
+            let length_field = u64::from_le_bytes(*length_field);
+            if length_field == 0 {
                 break;
             }
-            let message = (head & (u64::MAX >> 8)) as usize;
-            let padding = if head >> 63 == 1 { ((head >> 56) & 0x7) as usize } else { 0 };
-            let start = at + HEAD_BYTES;
-            let body = start.checked_add(message + padding).filter(|end| *end <= file.len());
+            let length = (length_field & (u64::MAX >> 8)) as usize;
+            let padding =
+                if length_field >> 63 == 1 { ((length_field >> 56) & 0x7) as usize } else { 0 };
+            let start = offset + LENGTH_FIELD_BYTES;
+            let body = start.checked_add(length + padding).filter(|end| *end <= file.len());
             let Some(end) = body else {
-                return if is_last { Ok(()) } else { Err((at, "a record is truncated".into())) };
+                return if is_last {
+                    Ok(())
+                } else {
+                    Err((offset, "a record is truncated".into()))
+                };
             };
-            let record = Record::decode(file.slice(start..start + message)).ok();
-            match record.map(|record| self.take(record)) {
-                Some(Ok(())) => at = end,
+            let record = Record::decode(file.slice(start..start + length)).ok();
+            match record.map(|record| self.add_record(record)) {
+                Some(Ok(())) => offset = end,
                 _ if is_last && is_torn(&file[start..end], start) => return Ok(()),
-                Some(Err(what)) => return Err((at, what)),
-                None => return Err((at, "a record is malformed".into())),
+                Some(Err(reason)) => return Err((offset, reason)),
+                None => return Err((offset, "a record is malformed".into())),
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, record: Record) -> Result<(), String> {
+    fn add_record(&mut self, record: Record) -> Result<(), String> {
         let crc = match (record.kind, self.crc) {
             (CRC, None) => record.crc,
-            (CRC, Some(before)) => before,
-            (_, Some(before)) => crc32c::crc32c_append(before, &record.data),
+            (CRC, Some(previous)) => previous,
+            (_, Some(previous)) => crc32c::crc32c_append(previous, &record.data),
             (_, None) => return Err("it does not begin with a checksum".into()),
         };
         if crc != record.crc {
@@ -173,12 +181,12 @@ impl EntryReader {
         }
         let entry = Entry::decode(record.data).map_err(|_| "an entry is malformed".to_owned())?;
         // An entry replaces the one with the same index, and all after it.
-        let Some(at) = entry.index.checked_sub(self.after + 1) else {
+        let Some(position) = entry.index.checked_sub(self.after + 1) else {
             self.entries.clear();
             return Ok(());
         };
-        self.entries.truncate(usize::try_from(at).unwrap_or(usize::MAX));
-        if self.entries.len() as u64 != at {
+        self.entries.truncate(usize::try_from(position).unwrap_or(usize::MAX));
+        if self.entries.len() as u64 != position {
             return Err(format!("entry {} follows a gap", entry.index));
         }
         self.entries.push(entry);
@@ -230,9 +238,9 @@ mod tests {
     }
 
     fn read(dir: &Path, applied: u64) -> Result<Vec<(u64, u64)>, String> {
-        let end = read_after(dir, applied).map_err(|error| error.to_string())?;
-        assert_eq!(end.identity, Some(Identity { cluster: 0xc1, member: 0x3e }));
-        Ok(end.entries.iter().map(|entry| (entry.term, entry.index)).collect())
+        let tail = read_after(dir, applied).map_err(|error| error.to_string())?;
+        assert_eq!(tail.identity, Some(Identity { cluster: 0xc1, member: 0x3e }));
+        Ok(tail.entries.iter().map(|entry| (entry.term, entry.index)).collect())
     }
 
     #[test]
@@ -266,8 +274,11 @@ mod tests {
         let mut flipped = second.clone();
         flipped[1000] ^= 1;
         fs::write(&last, &flipped).unwrap();
-        let said = read(dir.path(), 2).unwrap_err();
-        assert!(said.contains("damaged at offset ") && said.contains("checksum"), "{said}");
+        let error_text = read(dir.path(), 2).unwrap_err();
+        assert!(
+            error_text.contains("damaged at offset ") && error_text.contains("checksum"),
+            "{error_text}"
+        );
 
         fs::remove_file(path("0000000000000000-0000000000000000.wal")).unwrap();
         assert!(read(dir.path(), 2).unwrap_err().contains("begins with entry 5"));

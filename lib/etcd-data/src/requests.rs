@@ -20,9 +20,9 @@ use crate::log::Entry;
 /// Data of an entry. Requests that change no stored data are left out: reads, logins, members,
 /// versions.
 #[derive(Clone, PartialEq, Message)]
-struct Request {
+struct InternalRaftRequest {
     #[prost(message, optional, tag = "100")]
-    header: Option<Header>,
+    header: Option<RequestHeader>,
     #[prost(message, optional, tag = "4")]
     put: Option<PutRequest>,
     #[prost(message, optional, tag = "5")]
@@ -65,7 +65,7 @@ struct Request {
 
 /// User of a request.
 #[derive(Clone, PartialEq, Message)]
-struct Header {
+struct RequestHeader {
     #[prost(string, tag = "2")]
     user: String,
     #[prost(uint64, tag = "3")]
@@ -75,39 +75,39 @@ struct Header {
 /// Request in the format of the API before v3. Members of an etcd before 3.5 use it to publish
 /// their attributes and the version of the cluster.
 #[derive(Clone, PartialEq, Message)]
-struct OldRequest {
+struct V2Request {
     #[prost(string, tag = "3")]
     path: String,
 }
 
-fn is_old(data: &[u8]) -> bool {
-    OldRequest::decode(data).is_ok_and(|request| request.path.starts_with('/'))
+fn is_v2_request(data: &[u8]) -> bool {
+    V2Request::decode(data).is_ok_and(|request| request.path.starts_with('/'))
 }
 
 /// Returns the command of an entry, or `None` if the entry changes no stored data.
 pub(crate) fn command_of(entry: &Entry) -> Result<Option<Command>, Error> {
-    if entry.kind != 0 || entry.data.is_empty() || is_old(&entry.data) {
+    if entry.kind != 0 || entry.data.is_empty() || is_v2_request(&entry.data) {
         return Ok(None);
     }
-    let failed = |what: &str| {
-        Error::Unusable(format!("cannot apply entry {} of etcd's log: {what}", entry.index))
+    let unusable = |reason: &str| {
+        Error::Unusable(format!("cannot apply entry {} of etcd's log: {reason}", entry.index))
     };
-    let request = Request::decode(entry.data.clone())
-        .map_err(|_| failed("it is malformed; use a snapshot instead"))?;
+    let request = InternalRaftRequest::decode(entry.data.clone())
+        .map_err(|_| unusable("it is malformed; use a snapshot instead"))?;
     let header = request.header.clone().unwrap_or_default();
     let caller = Some(Caller { user: header.user, auth_revision: header.auth_revision });
     // In etcd 3.4, each member hashes a password when it applies the entry, so the log has the
     // password itself.
     let no_hash = "it contains a password that only that etcd can hash; start that etcd once \
          more, and stop it with SIGTERM";
-    let op = operation(request).map_err(|PlainTextPassword| failed(no_hash))?;
+    let op = operation(request).map_err(|PlainTextPassword| unusable(no_hash))?;
     Ok(op.map(|op| Command { op: Some(op), caller, ..Command::default() }))
 }
 
 /// The entry has a password in plain text, without a hash.
 struct PlainTextPassword;
 
-fn operation(request: Request) -> Result<Option<Op>, PlainTextPassword> {
+fn operation(request: InternalRaftRequest) -> Result<Option<Op>, PlainTextPassword> {
     let op = None
         .or(request.put.map(Op::Put))
         .or(request.delete_range.map(Op::DeleteRange))

@@ -13,31 +13,33 @@ const PAGE_UNITS_MAX: u8 = 16;
 const PAGE_BYTES: usize = 4096;
 
 /// Position of a meta in its page, after the page header.
-const META_AT: usize = 16;
+const META_OFFSET: usize = 16;
 const META_BYTES: usize = 64;
-const SUM_AT: usize = META_BYTES - 8;
+const CHECKSUM_OFFSET: usize = META_BYTES - 8;
 
 /// Corrects the checksums of both metas. The page size in the first one gives the position of the
 /// second.
 pub fn reseal_metas(file: &mut [u8]) {
-    let page_bytes = file.get(META_AT + 8..).and_then(<[u8]>::first_chunk);
+    let page_bytes = file.get(META_OFFSET + 8..).and_then(<[u8]>::first_chunk);
     let second = page_bytes.map(|bytes| u32::from_le_bytes(*bytes) as usize).unwrap_or_default();
     for page in [0, second] {
-        let Some(meta) = page.checked_add(META_AT).and_then(|at| file.get_mut(at..)) else {
+        let Some(meta) = page.checked_add(META_OFFSET).and_then(|offset| file.get_mut(offset..))
+        else {
             return;
         };
         let Some(meta) = meta.get_mut(..META_BYTES) else { return };
-        let sum = meta[..SUM_AT].iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-        });
-        meta[SUM_AT..].copy_from_slice(&sum.to_le_bytes());
+        let checksum =
+            meta[..CHECKSUM_OFFSET].iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+                (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+            });
+        meta[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_le_bytes());
     }
 }
 
 /// Appends the SHA-256 of the file to the file.
 pub fn append_sha(file: &mut Vec<u8>) {
-    let sum = Sha256::digest(&file[..]);
-    file.extend_from_slice(&sum);
+    let checksum = Sha256::digest(&file[..]);
+    file.extend_from_slice(&checksum);
 }
 
 /// Converts an input to a snapshot file.

@@ -48,7 +48,7 @@ fn open(engine: &MemoryEngine) -> Arc<Store> {
     Store::open(engine, StoreOptions::default()).expect("what a store wrote can be opened")
 }
 
-/// Runs an operation that is done in steps to its end. Returns None if it is refused, and panics if
+/// Calls `step` until the operation is done. Returns None if it is refused, and panics if
 /// the store is damaged.
 fn run<T>(mut step: impl FnMut() -> Result<Step<T>, ReadError>) -> Option<T> {
     loop {
@@ -105,8 +105,8 @@ impl Machine {
             && check(&request)
         {
             let command = Command::from(op(request));
-            let logged = command.encode_to_vec();
-            let read = Command::decode(&logged[..]).expect("what is logged can be read");
+            let encoded = command.encode_to_vec();
+            let read = Command::decode(&encoded[..]).expect("what is logged can be read");
             assert_eq!(read, command);
             self.apply(&command);
         }
@@ -171,21 +171,21 @@ impl Machine {
         self.apply(&Command::from(Op::Put(put(b"last", b"", 0))));
         let (revision, sizes, hash) = (self.store.revision(), self.store.sizes(), self.hash());
         let limits = HistoryLimits { revisions: 100, bytes: 1 << 20 };
-        let everything = KeySpan::Range { start: b"", end: None };
+        let all_keys = KeySpan::Range { start: b"", end: None };
         let from = self.store.compacted().max(0) + 1;
-        let _ = self.store.history(from, limits, everything, Blocking::Allowed);
+        let _ = self.store.history(from, limits, all_keys, Blocking::Allowed);
         self.run_maintenance();
         assert_eq!(self.hash(), hash);
         self.store = open(&self.engine);
         assert_eq!(self.store.revision(), revision);
         assert_eq!(self.hash(), hash);
-        let found = self.store.sizes();
-        assert_eq!((found.live_bytes, found.keys), (sizes.live_bytes, sizes.keys));
+        let reopened = self.store.sizes();
+        assert_eq!((reopened.live_bytes, reopened.keys), (sizes.live_bytes, sizes.keys));
     }
 }
 
 /// Returns a request for all keys, for seeds.
-pub fn everything() -> RangeRequest {
+pub fn all_keys() -> RangeRequest {
     RangeRequest { key: vec![0], range_end: vec![0], ..Default::default() }
 }
 

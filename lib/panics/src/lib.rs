@@ -9,9 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Sets a panic hook that prints the message and then aborts the process, whatever thread panics.
 pub fn abort_on_panic() {
-    let print = take_hook();
+    let default_hook = take_hook();
     set_hook(Box::new(move |panic| {
-        print(panic);
+        default_hook(panic);
         std::process::abort()
     }));
 }
@@ -33,8 +33,8 @@ mod tests {
     fn a_panic_in_another_thread_aborts_the_process() {
         if env::var_os(IS_CHILD).is_some() {
             super::abort_on_panic();
-            let ended = std::thread::spawn(|| panic!("as tested")).join();
-            unreachable!("the thread unwound: {ended:?}");
+            let result = std::thread::spawn(|| panic!("as tested")).join();
+            unreachable!("the thread unwound: {result:?}");
         }
         let test = "tests::a_panic_in_another_thread_aborts_the_process";
         let mut child = Command::new(env::current_exe().unwrap());

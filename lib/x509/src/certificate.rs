@@ -39,7 +39,7 @@ pub fn names(certificate: &CertificateDer<'_>) -> Result<CertificateNames, Unrea
         name.clone_into(&mut names.common_name);
     }
     let alternatives = certificate.subject_alternative_name().map_err(|_| UnreadableNames)?;
-    for alternative in alternatives.iter().flat_map(|found| &found.value.general_names) {
+    for alternative in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
         match alternative {
             GeneralName::DNSName(host) => names.hosts.push((*host).to_owned()),
             GeneralName::IPAddress(bytes) => {
@@ -105,16 +105,16 @@ mod tests {
 
     #[test]
     fn one_invalid_name_makes_all_names_unreadable() {
-        let good = names_of(b"\x30\x0a\x82\x02ab\x87\x04\x01\x02\x03\x04").unwrap();
-        assert_eq!(good.hosts, ["ab"]);
-        assert_eq!(good.addresses, [IpAddr::from([1, 2, 3, 4])]);
-        for wrong in [
+        let valid = names_of(b"\x30\x0a\x82\x02ab\x87\x04\x01\x02\x03\x04").unwrap();
+        assert_eq!(valid.hosts, ["ab"]);
+        assert_eq!(valid.addresses, [IpAddr::from([1, 2, 3, 4])]);
+        for invalid in [
             &b"?"[..],
             b"\x30\x0a\x82\x02ab",
             b"\x30\x04\x82\x02\xff\xfe",
             b"\x30\x05\x87\x03\x01\x02\x03",
         ] {
-            assert_eq!(names_of(wrong), Err(UnreadableNames), "{wrong:x?}");
+            assert_eq!(names_of(invalid), Err(UnreadableNames), "{invalid:x?}");
         }
         assert_eq!(names(&CertificateDer::from(b"?".to_vec())), Err(UnreadableNames));
     }

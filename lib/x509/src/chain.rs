@@ -53,8 +53,8 @@ pub enum Usage {
 /// authority: it is of X.509 version 1, or a CA certificate.
 fn is_refused_for_form(error: &Error) -> bool {
     // rustls has no variants for these errors of webpki.
-    matches!(error, Error::InvalidCertificate(CertificateError::Other(why))
-        if ["UnsupportedCertVersion", "CaUsedAsEndEntity"].contains(&why.to_string().as_str()))
+    matches!(error, Error::InvalidCertificate(CertificateError::Other(cause))
+        if ["UnsupportedCertVersion", "CaUsedAsEndEntity"].contains(&cause.to_string().as_str()))
 }
 
 /// Settings for the verification of one certificate.
@@ -71,37 +71,37 @@ impl ChainCheck<'_> {
     /// If the certificate is not valid. The error gives the reason.
     pub fn verify(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
     ) -> Result<(), CertificateError> {
         let trusted = parse_all(&self.authorities.certificates);
-        let between = parse_all(between);
-        let certificate = parse(shown).ok_or(CertificateError::BadEncoding)?;
-        self.is_usable(&certificate)?;
+        let intermediates = parse_all(intermediates);
+        let certificate = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
+        self.check_usable(&certificate)?;
         // A trusted certificate needs no other authority.
-        if self.authorities.certificates.iter().any(|trusted| trusted == shown) {
-            return self.is_revoked(&certificate, certificate.public_key());
+        if self.authorities.certificates.iter().any(|trusted| trusted == end_entity) {
+            return self.check_revocation(&certificate, certificate.public_key());
         }
-        let search =
-            ChainSearch { check: self, trusted, intermediates: between, signatures: Cell::new(0) };
-        search.leads_to_trusted(&certificate, 0)
+        let search = ChainSearch { check: self, trusted, intermediates, signatures: Cell::new(0) };
+        search.find_chain(&certificate, 0)
     }
 
     /// Checks the validity period and the extended key usage, and refuses unknown critical
     /// extensions.
-    fn is_usable(&self, certificate: &X509Certificate<'_>) -> Result<(), CertificateError> {
+    fn check_usable(&self, certificate: &X509Certificate<'_>) -> Result<(), CertificateError> {
         let validity = certificate.validity();
         let now = ASN1Time::from_timestamp(self.now.as_secs().cast_signed())
             .map_err(|_| CertificateError::BadEncoding)?;
-        let (time, at) = (self.now, |time: ASN1Time| {
+        let time = self.now;
+        let unix_time = |time: ASN1Time| {
             UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().max(0).cast_unsigned()))
-        });
+        };
         if now < validity.not_before {
-            let not_before = at(validity.not_before);
+            let not_before = unix_time(validity.not_before);
             return Err(CertificateError::NotValidYetContext { time, not_before });
         }
         if now > validity.not_after {
-            let not_after = at(validity.not_after);
+            let not_after = unix_time(validity.not_after);
             return Err(CertificateError::ExpiredContext { time, not_after });
         }
         let usage = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
@@ -131,7 +131,7 @@ impl ChainCheck<'_> {
 
     /// Returns an error if the authority has revoked the certificate. `authority` is the key of the
     /// authority. A revocation list that this key did not sign is an error, as in webpki.
-    fn is_revoked(
+    fn check_revocation(
         &self,
         certificate: &X509Certificate<'_>,
         authority: &SubjectPublicKeyInfo<'_>,
@@ -146,7 +146,7 @@ impl ChainCheck<'_> {
                 algorithm: &list.signature_algorithm,
                 signature: &list.signature_value,
             };
-            if !signed.is_by(authority, &self.algorithms) {
+            if !signed.is_signed_with(authority, &self.algorithms) {
                 return Err(CertificateError::BadSignature);
             }
             let serial = certificate.raw_serial();
@@ -167,16 +167,16 @@ struct ChainSearch<'a> {
 }
 
 impl ChainSearch<'_> {
-    /// Checks that a chain leads from this certificate to a trusted one. `below` is the number of
+    /// Checks that a chain leads from this certificate to a trusted one. `depth` is the number of
     /// intermediate certificates in the chain so far.
-    fn leads_to_trusted(
+    fn find_chain(
         &self,
         certificate: &X509Certificate<'_>,
         depth: usize,
     ) -> Result<(), CertificateError> {
         let mut failure = CertificateError::UnknownIssuer;
         for authority in self.trusted.iter().filter(|it| may_sign(it, certificate, depth)) {
-            match self.is_signed_by(certificate, authority) {
+            match self.check_issuer(certificate, authority) {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = error,
             }
@@ -190,11 +190,11 @@ impl ChainSearch<'_> {
             if !is_ca {
                 continue;
             }
-            let leads = self
-                .is_signed_by(certificate, authority)
-                .and_then(|()| self.check.is_usable(authority))
-                .and_then(|()| self.leads_to_trusted(authority, depth + 1));
-            match leads {
+            let result = self
+                .check_issuer(certificate, authority)
+                .and_then(|()| self.check.check_usable(authority))
+                .and_then(|()| self.find_chain(authority, depth + 1));
+            match result {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = error,
             }
@@ -202,7 +202,7 @@ impl ChainSearch<'_> {
         Err(failure)
     }
 
-    fn is_signed_by(
+    fn check_issuer(
         &self,
         certificate: &X509Certificate<'_>,
         authority: &X509Certificate<'_>,
@@ -216,32 +216,33 @@ impl ChainSearch<'_> {
             algorithm: &certificate.signature_algorithm,
             signature: &certificate.signature_value,
         };
-        match signed.is_by(authority.public_key(), &self.check.algorithms) {
-            true => self.check.is_revoked(certificate, authority.public_key()),
+        match signed.is_signed_with(authority.public_key(), &self.check.algorithms) {
+            true => self.check.check_revocation(certificate, authority.public_key()),
             false => Err(CertificateError::BadSignature),
         }
     }
 }
 
 /// True if the authority has the name of the certificate's issuer, and its extensions allow it to
-/// sign the certificate.
+/// sign the certificate. `depth` is the number of intermediate certificates below the authority.
 fn may_sign(
     authority: &X509Certificate<'_>,
     certificate: &X509Certificate<'_>,
-    below: usize,
+    depth: usize,
 ) -> bool {
     let constraints = authority.basic_constraints();
-    let is_long_enough = match constraints {
+    let is_within_constraints = match constraints {
         Ok(Some(constraints)) => {
-            let longest = constraints.value.path_len_constraint;
-            constraints.value.ca && longest.is_none_or(|longest| below <= longest as usize)
+            let path_len_max = constraints.value.path_len_constraint;
+            constraints.value.ca
+                && path_len_max.is_none_or(|path_len_max| depth <= path_len_max as usize)
         }
         Ok(None) => true,
         Err(_) => false,
     };
     let usage = authority.key_usage();
     authority.subject().as_raw() == certificate.issuer().as_raw()
-        && is_long_enough
+        && is_within_constraints
         && usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
         && matches!(authority.name_constraints(), Ok(None))
 }
@@ -254,12 +255,12 @@ struct SignedData<'a> {
 }
 
 impl SignedData<'_> {
-    fn is_by(
+    fn is_signed_with(
         &self,
         key: &SubjectPublicKeyInfo<'_>,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> bool {
-        let named = algorithms.all.iter().filter(|algorithm| {
+        let candidates = algorithms.all.iter().filter(|algorithm| {
             // The identifier of an algorithm begins with a tag, a length of one byte, and the
             // object identifier.
             let id = algorithm.signature_alg_id();
@@ -268,7 +269,7 @@ impl SignedData<'_> {
         let key = &key.subject_public_key.data;
         // Several algorithms share an object identifier and differ in the curve of the key, or in
         // parameters.
-        named.into_iter().any(|algorithm| {
+        candidates.into_iter().any(|algorithm| {
             algorithm.verify_signature(key, self.data, &self.signature.data).is_ok()
         })
     }

@@ -49,8 +49,8 @@ pub fn read_pem(path: &Path) -> Result<Vec<u8>, FileError> {
             ErrorKind::InvalidData => "save it as UTF-8",
             _ => "name a PEM file",
         };
-        let why = text::without_errno(&error);
-        FileError::new(format!("cannot read {}: {why}", path.display()), remedy)
+        let cause = text::without_errno(&error);
+        FileError::new(format!("cannot read {}: {cause}", path.display()), remedy)
     })
 }
 
@@ -61,9 +61,9 @@ pub fn read_pem(path: &Path) -> Result<Vec<u8>, FileError> {
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     const REMEDY: &str = "name a PEM file with certificates, which begin with -----BEGIN \
          CERTIFICATE-----";
-    let found = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
+    let parsed = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
+    match parsed {
+        Ok(parsed) if !parsed.is_empty() => Ok(parsed),
         Ok(_) => {
             Err(FileError::new(format!("{} holds no certificate (PEM)", path.display()), REMEDY))
         }
@@ -99,10 +99,10 @@ pub fn key_pair(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, FileEr
         ),
     })?;
     // Checked here, because the library cannot read certificates of X.509 version 1.
-    let certified = public_key(&chain[0]).ok_or_else(|| {
+    let certified_public_key = public_key(&chain[0]).ok_or_else(|| {
         FileError::new(format!("{cert} contains an invalid certificate"), "issue a new one")
     })?;
-    if key.public_key().is_some_and(|public| public.as_ref() != certified) {
+    if key.public_key().is_some_and(|public| public.as_ref() != certified_public_key) {
         let reason = format!("{key_file} is not the key of {cert}");
         return Err(FileError::new(reason, "name a certificate and its own key"));
     }

@@ -30,9 +30,9 @@ fn with_p521_algorithm(known: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgor
     static ALL: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     *ALL.get_or_init(|| {
         // Leaked, because rustls needs references that are valid as long as the process runs.
-        let ours: &[_] = Vec::leak(vec![P521]);
+        let p521_only: &[_] = Vec::leak(vec![P521]);
         let all = known.all.iter().copied().chain([P521]).collect();
-        let mapping = known.mapping.iter().copied().chain([(SCHEME, ours)]).collect();
+        let mapping = known.mapping.iter().copied().chain([(SCHEME, p521_only)]).collect();
         WebPkiSupportedAlgorithms { all: Vec::leak(all), mapping: Vec::leak(mapping) }
     })
 }

@@ -69,13 +69,14 @@ mod tests {
         server: CryptoProvider,
         version: &'static SupportedProtocolVersion,
     ) -> (NamedGroup, HandshakeKind) {
-        let own = rcgen::generate_simple_self_signed(["kvd".to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        let self_signed = rcgen::generate_simple_self_signed(["kvd".to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(self_signed.signing_key.serialize_der());
         let mut roots = RootCertStore::empty();
-        roots.add(own.cert.der().clone()).unwrap();
+        roots.add(self_signed.cert.der().clone()).unwrap();
         let server = ServerConfig::builder_with_provider(Arc::new(server));
         let server = server.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
-        let server = server.with_single_cert(vec![own.cert.der().clone()], key.into()).unwrap();
+        let server =
+            server.with_single_cert(vec![self_signed.cert.der().clone()], key.into()).unwrap();
         let client = ClientConfig::builder_with_provider(Arc::new(client));
         let client = client.with_safe_default_protocol_versions().unwrap();
         let client = Arc::new(client.with_root_certificates(roots).with_no_client_auth());
@@ -91,8 +92,8 @@ mod tests {
 
     #[test]
     fn the_key_exchange_is_post_quantum_and_takes_one_round_trip() {
-        let agreed = handshake(provider(), provider(), &version::TLS13);
-        assert_eq!(agreed, (NamedGroup::X25519MLKEM768, HandshakeKind::Full));
+        let negotiated = handshake(provider(), provider(), &version::TLS13);
+        assert_eq!(negotiated, (NamedGroup::X25519MLKEM768, HandshakeKind::Full));
     }
 
     #[test]

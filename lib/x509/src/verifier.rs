@@ -36,12 +36,12 @@ impl ServerVerifier {
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
         let algorithms = provider.signature_verification_algorithms;
-        let with_library = |authorities: Authorities| {
+        let with_webpki = |authorities: Authorities| {
             let roots = authorities.roots.clone();
-            let library = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
-            Ok::<_, VerifierBuilderError>((library, authorities))
+            let webpki = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
+            Ok::<_, VerifierBuilderError>((webpki, authorities))
         };
-        Ok(Self { trusted: authorities.map(with_library).transpose()?, algorithms })
+        Ok(Self { trusted: authorities.map(with_webpki).transpose()?, algorithms })
     }
 }
 
@@ -54,11 +54,11 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some((library, authorities)) = &self.trusted else {
+        let Some((webpki, authorities)) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
         let verified =
-            library.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+            webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         match verified {
             // A certificate of X.509 version 1 contains no host name, so it is rejected here, as in
             // Go.
@@ -117,8 +117,8 @@ pub fn verify_tls12_signature(
     let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| bad_encoding())?;
     let key = &parsed.public_key().subject_public_key.data;
     let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-    let mut possible = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
-    match possible.any(|it| it.verify_signature(key, message, signed.signature()).is_ok()) {
+    let mut candidates = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
+    match candidates.any(|it| it.verify_signature(key, message, signed.signature()).is_ok()) {
         true => Ok(HandshakeSignatureValid::assertion()),
         false => Err(Error::InvalidCertificate(CertificateError::BadSignature)),
     }

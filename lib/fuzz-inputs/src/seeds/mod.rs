@@ -1,7 +1,7 @@
 //! Initial inputs for each fuzz target.
 
-mod core;
-mod outside;
+mod server_inputs;
+mod store_inputs;
 
 use std::error::Error;
 
@@ -10,13 +10,13 @@ pub type Seeds = Vec<(&'static str, Vec<Vec<u8>>)>;
 
 pub fn all() -> Result<Seeds, Box<dyn Error>> {
     Ok(vec![
-        ("wal", core::wal()?),
-        ("snapshot", core::snapshot()?),
-        ("requests", core::requests()),
-        ("commands", core::commands()),
-        ("peer", outside::peer()),
-        ("gateway", outside::gateway()),
-        ("config", outside::config()),
-        ("connection", outside::connection()),
+        ("wal", store_inputs::wal()?),
+        ("snapshot", store_inputs::snapshot()?),
+        ("requests", store_inputs::requests()),
+        ("commands", store_inputs::commands()),
+        ("peer", server_inputs::peer()),
+        ("gateway", server_inputs::gateway()),
+        ("config", server_inputs::config()),
+        ("connection", server_inputs::connection()),
     ])
 }

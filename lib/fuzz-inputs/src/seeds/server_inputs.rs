@@ -5,7 +5,7 @@ use prost::Message;
 use proto::internal::{LogId, MemberNode, Membership, Vote, VoterSet};
 use proto::peer;
 
-use super::core::all_commands;
+use super::store_inputs::all_commands;
 
 fn vote() -> Option<Vote> {
     Some(Vote { term: 3, member_id: 5, committed: true })
@@ -56,16 +56,16 @@ pub(super) fn peer() -> Vec<Vec<u8>> {
         committed: id(7),
         acknowledged: id(6),
     };
-    let campaign =
+    let vote_request =
         peer::VoteRequest { identity, vote: vote(), last: id(8), leadership_transfer: true };
-    let voted = peer::VoteResponse { vote: vote(), granted: true, last: id(8) };
+    let vote_response = peer::VoteResponse { vote: vote(), granted: true, last: id(8) };
     let transfer =
         peer::TransferLeaderRequest { identity, from_leader: vote(), to_member: 5, last: id(8) };
-    let appended = peer::AppendResponse {
+    let append_response = peer::AppendResponse {
         result: Some(peer::append_response::Result::Partly(LogId { term: 3, index: 9 })),
         incarnation: 6,
     };
-    let replicated = peer::ReplicateResponse {
+    let replicate_response = peer::ReplicateResponse {
         result: Some(peer::replicate_response::Result::Conflict(LogId { term: 3, index: 9 })),
     };
     let head = peer::SnapshotHead { identity, vote: vote(), applied: id(8), bytes: 100 };
@@ -74,11 +74,11 @@ pub(super) fn peer() -> Vec<Vec<u8>> {
     let propose = peer::ProposeRequest { identity, term: 3, proposals };
     let messages = [
         append.encode_to_vec(),
-        campaign.encode_to_vec(),
-        voted.encode_to_vec(),
+        vote_request.encode_to_vec(),
+        vote_response.encode_to_vec(),
         transfer.encode_to_vec(),
-        appended.encode_to_vec(),
-        replicated.encode_to_vec(),
+        append_response.encode_to_vec(),
+        replicate_response.encode_to_vec(),
         piece.encode_to_vec(),
         propose.encode_to_vec(),
         vote().unwrap_or_default().encode_to_vec(),
@@ -137,7 +137,7 @@ pub(super) fn connection() -> Vec<Vec<u8>> {
     let authority = |value: &[u8]| {
         [&[0x83, 0x86, 0x44, 6][..], b"/unary", &[0x41, value.len() as u8], value].concat()
     };
-    let with = |value: &[u8]| {
+    let frames = |value: &[u8]| {
         [
             frame(4, 0, 0, &[0, 4, 0, 0, 0, 9]),
             frame(1, 4, 1, &authority(value)),
@@ -150,7 +150,7 @@ pub(super) fn connection() -> Vec<Vec<u8>> {
         .concat()
     };
     let huffman = [0x9d, 0x29, 0xae, 0xe3, 0x0c, 0x01];
-    [with(b"a:1"), with(b"unix://socket"), with(&huffman)]
+    [frames(b"a:1"), frames(b"unix://socket"), frames(&huffman)]
         .into_iter()
         .flat_map(|bytes| [1, 7, 255].map(|piece| [&[piece][..], &bytes].concat()))
         .collect()

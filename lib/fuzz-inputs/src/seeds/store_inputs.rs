@@ -20,16 +20,16 @@ use store::snapshot::save;
 use store::wal::{Wal, WalOptions};
 
 use crate::image;
-use crate::machine::{self, Machine, everything, put};
+use crate::machine::{self, Machine, all_keys, put};
 use crate::pieces;
 
 const SEGMENT_BYTES: usize = 4096;
 
-type Failed = Box<dyn Error>;
+type BoxError = Box<dyn Error>;
 
 /// Returns logs of one and several segments, with votes, truncations and purges, each with and
 /// without the correction of checksums.
-pub(super) fn wal() -> Result<Vec<Vec<u8>>, Failed> {
+pub(super) fn wal() -> Result<Vec<Vec<u8>>, BoxError> {
     let dir = Path::new("/wal");
     let mut seeds = Vec::new();
     for entries in [0_u64, 1, 9, 40] {
@@ -43,10 +43,10 @@ pub(super) fn wal() -> Result<Vec<Vec<u8>>, Failed> {
                 Box::new(|_| {}),
             );
             if index % 5 == 0 {
-                let (tell, told) = mpsc::channel();
-                let done = move |result: std::io::Result<()>| drop(tell.send(result));
+                let (sender, receiver) = mpsc::channel();
+                let done = move |result: std::io::Result<()>| drop(sender.send(result));
                 wal.save_vote(Bytes::from_static(b"a vote"), Box::new(done));
-                told.recv()??;
+                receiver.recv()??;
             }
             if index == 20 {
                 wal.save_committed(LogId { term: 2, index: 12 });
@@ -62,8 +62,8 @@ pub(super) fn wal() -> Result<Vec<Vec<u8>>, Failed> {
     Ok(seeds)
 }
 
-fn segments(disk: &SimulatedDisk, dir: &Path, how: u8) -> Result<Vec<u8>, Failed> {
-    let mut input = vec![how];
+fn segments(disk: &SimulatedDisk, dir: &Path, mode: u8) -> Result<Vec<u8>, BoxError> {
+    let mut input = vec![mode];
     let mut names = disk.list(dir)?;
     names.retain(|name| name.ends_with(".wal"));
     names.sort();
@@ -76,7 +76,7 @@ fn segments(disk: &SimulatedDisk, dir: &Path, how: u8) -> Result<Vec<u8>, Failed
 }
 
 /// Returns snapshot files of an empty store and of one with all kinds of data.
-pub(super) fn snapshot() -> Result<Vec<Vec<u8>>, Failed> {
+pub(super) fn snapshot() -> Result<Vec<Vec<u8>>, BoxError> {
     let mut full = Machine::default();
     for command in all_commands() {
         full.command(&command.encode_to_vec());
@@ -88,7 +88,7 @@ pub(super) fn snapshot() -> Result<Vec<Vec<u8>>, Failed> {
         let source = machine.store().snapshot_source();
         save(&source, &path, &mut |_| ControlFlow::Continue(()))?;
         let pages = image::to_pages(&std::fs::read(&path)?);
-        seeds.extend([0, 1, 3].map(|how| [&[how][..], &pages].concat()));
+        seeds.extend([0, 1, 3].map(|mode| [&[mode][..], &pages].concat()));
     }
     Ok(seeds)
 }
@@ -104,12 +104,12 @@ fn delete(key: &[u8], range_end: &[u8]) -> DeleteRangeRequest {
 /// Returns a transaction that compares by each target, has reads and writes in its branches, and
 /// contains another transaction.
 fn txn() -> TxnRequest {
-    let compare = |target: CompareTarget, against| Compare {
+    let compare = |target: CompareTarget, expected| Compare {
         result: CompareResult::Equal as i32,
         target: target as i32,
         key: b"a".into(),
         range_end: Vec::new(),
-        target_union: Some(against),
+        target_union: Some(expected),
     };
     let inner = TxnRequest {
         success: vec![op(Request::RequestPut(put(b"c", b"3", 0)))],
@@ -125,7 +125,7 @@ fn txn() -> TxnRequest {
         ],
         success: vec![
             op(Request::RequestPut(put(b"b", b"2", 7))),
-            op(Request::RequestRange(everything())),
+            op(Request::RequestRange(all_keys())),
             op(Request::RequestTxn(inner)),
         ],
         failure: vec![op(Request::RequestDeleteRange(delete(b"a", b"z")))],
@@ -133,31 +133,26 @@ fn txn() -> TxnRequest {
 }
 
 fn read_only() -> TxnRequest {
-    let success = vec![op(Request::RequestRange(everything()))];
+    let success = vec![op(Request::RequestRange(all_keys()))];
     TxnRequest { success, ..TxnRequest::default() }
 }
 
 pub(super) fn requests() -> Vec<Vec<u8>> {
-    let sorted = RangeRequest {
-        limit: 2,
-        sort_order: 2,
-        sort_target: 4,
-        min_mod_revision: 2,
-        ..everything()
-    };
-    let past = RangeRequest { revision: 2, keys_only: true, count_only: true, ..everything() };
+    let sorted =
+        RangeRequest { limit: 2, sort_order: 2, sort_target: 4, min_mod_revision: 2, ..all_keys() };
+    let past = RangeRequest { revision: 2, keys_only: true, count_only: true, ..all_keys() };
     let compaction = CompactionRequest { revision: 4, physical: true };
     let all: Vec<(u8, Vec<u8>)> = vec![
         (machine::PUT, put(b"a", b"1", 0).encode_to_vec()),
         (machine::GRANT, LeaseGrantRequest { id: 7, ttl: 60 }.encode_to_vec()),
         (machine::TXN, txn().encode_to_vec()),
-        (machine::RANGE, everything().encode_to_vec()),
+        (machine::RANGE, all_keys().encode_to_vec()),
         (machine::RANGE, sorted.encode_to_vec()),
         (machine::PUT, put(b"a", &[b'v'; 2000], 7).encode_to_vec()),
         (machine::RUN_MAINTENANCE, Vec::new()),
         (machine::RANGE, past.encode_to_vec()),
         (machine::TXN, read_only().encode_to_vec()),
-        (machine::STREAM, everything().encode_to_vec()),
+        (machine::STREAM, all_keys().encode_to_vec()),
         (machine::COMPACT, compaction.encode_to_vec()),
         (machine::DELETE, delete(b"a", b"c").encode_to_vec()),
         (machine::REVOKE, LeaseRevokeRequest { id: 7 }.encode_to_vec()),
@@ -196,14 +191,14 @@ pub(super) fn all_commands() -> Vec<Command> {
 }
 
 pub(super) fn commands() -> Vec<Vec<u8>> {
-    let mut together = Vec::new();
+    let mut sequence = Vec::new();
     let mut seeds = Vec::new();
     for command in all_commands() {
-        pieces::add(&mut together, machine::COMMAND, &command.encode_to_vec());
-        seeds.push(together.clone());
+        pieces::add(&mut sequence, machine::COMMAND, &command.encode_to_vec());
+        seeds.push(sequence.clone());
     }
     let revoke = Command::from(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
-    pieces::add(&mut together, machine::COMMAND, &revoke.encode_to_vec());
-    seeds.push(together);
+    pieces::add(&mut sequence, machine::COMMAND, &revoke.encode_to_vec());
+    seeds.push(sequence);
     seeds
 }
