@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
     RangeRequest,
 };
 
-const RETRY_EVERY: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const REVOKE_ATTEMPTS: u32 = 20;
 
 /// Returns the version of a server's program. kvd reports that of etcd's API, and its own beside it.
@@ -24,8 +24,8 @@ pub(crate) fn version(endpoint: &str) -> Result<String> {
 }
 
 /// Waits until a linearizable read succeeds.
-pub(crate) fn first_read(endpoint: &str, within: Duration) -> Result<()> {
-    let deadline = Instant::now() + within;
+pub(crate) fn first_read(endpoint: &str, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
     block_on(async {
         loop {
             let request = RangeRequest { key: b"kvbench".to_vec(), ..RangeRequest::default() };
@@ -39,7 +39,7 @@ pub(crate) fn first_read(endpoint: &str, within: Duration) -> Result<()> {
             if Instant::now() > deadline {
                 return Err(error).context("the server does not answer reads");
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     })
 }
@@ -121,14 +121,14 @@ pub(crate) fn delete(endpoint: &str, prefix: &str) -> Result<()> {
 
 /// Returns the error of a read or a write, to explain why calls of a run failed.
 pub(crate) fn failure_reason(endpoint: &str) -> String {
-    let tried = block_on(async {
+    let result = block_on(async {
         let mut client = Client::connect(endpoint).await?;
         let key = b"kvbench".to_vec();
         client.kv.range(RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
         client.kv.put(PutRequest { key, ..PutRequest::default() }).await?;
         bail!("a read and a write by themselves succeed")
     });
-    match tried {
+    match result {
         Ok(()) => String::new(),
         Err(error) => format!("{error:#}"),
     }

@@ -27,18 +27,18 @@ pub(crate) struct TlsFiles<'a> {
 impl Endpoint {
     /// Parses `HOST:PORT` or a URL, and resolves the address.
     pub(crate) fn parse(text: &str, tls: Option<&TlsFiles<'_>>) -> Result<Self> {
-        let (bare, is_secure) = match text.strip_prefix("https://") {
-            Some(bare) => (bare, true),
+        let (host_port, is_secure) = match text.strip_prefix("https://") {
+            Some(host_port) => (host_port, true),
             None => (text.strip_prefix("http://").unwrap_or(text), false),
         };
         ensure!(
             is_secure == tls.is_some(),
             "'{text}': https:// needs the certificate of its authority, and http:// has none; see --cacert"
         );
-        let mut found = bare
+        let mut addresses = host_port
             .to_socket_addrs()
             .with_context(|| format!("'{text}' is not HOST:PORT or a URL with both"))?;
-        let address = found.next().with_context(|| format!("'{bare}' has no address"))?;
+        let address = addresses.next().with_context(|| format!("'{host_port}' has no address"))?;
         Ok(Self { address, tls: tls.map(client_config).transpose()? })
     }
 }
@@ -79,9 +79,9 @@ mod tests {
 
     #[test]
     fn endpoints_are_parsed() {
-        let wanted = SocketAddr::from(([127, 0, 0, 1], 2379));
+        let expected = SocketAddr::from(([127, 0, 0, 1], 2379));
         for text in ["127.0.0.1:2379", "http://127.0.0.1:2379"] {
-            assert_eq!(Endpoint::parse(text, None).unwrap().address, wanted);
+            assert_eq!(Endpoint::parse(text, None).unwrap().address, expected);
         }
         assert!(Endpoint::parse("https://127.0.0.1:2379", None).is_err());
         assert!(Endpoint::parse("127.0.0.1", None).is_err());

@@ -74,7 +74,7 @@ pub(crate) fn run(options: &cli::Growth) -> Result<()> {
     if let Some(etcd) = &options.etcd {
         programs.push(ServerProgram::new(Target::Etcd, etcd, &options.dir)?);
     }
-    let (machine, others) = (Machine::describe(&options.dir)?, OtherProcesses::watch()?);
+    let (machine, other_processes) = (Machine::describe(&options.dir)?, OtherProcesses::start()?);
     let measured = Duration::from_millis(if options.quick { 500 } else { 3000 });
     let size = RunSize { measured, warm_up: measured / 5, ..RunSize::new(options.quick) };
     let dimensions =
@@ -97,7 +97,7 @@ pub(crate) fn run(options: &cli::Growth) -> Result<()> {
     let quick =
         if options.quick { ", quick: short runs, watchers 10,000 revisions back" } else { "" };
     let command = std::env::args().collect::<Vec<_>>().join(" ");
-    let (summary, date) = (machine.summary(others.cores()?), &machine.date);
+    let (summary, date) = (machine.summary(other_processes.cores()?), &machine.date);
     print::result(&format!("{summary}\n\nCommand: `{command}`, {date} UTC{quick}\n"))?;
     ensure!(failures.is_empty(), "not finished: {}", failures.join("; "));
     Ok(())
@@ -112,11 +112,11 @@ impl Series<'_> {
     }
 
     fn keys(&mut self) -> Result<()> {
-        let most =
+        let largest =
             self.options.max_keys.unwrap_or(if self.options.quick { 100_000 } else { 10_000_000 });
         self.program.run(self.server_options(1), |servers| {
             let mut existing = 0;
-            for keys in tenfold(10_000, most) {
+            for keys in tenfold(10_000, largest) {
                 print::progress(&format!("{keys} keys"));
                 self.lines.push((keys, with_keys(existing, keys, servers, &self.size)?));
                 existing = keys;
@@ -126,9 +126,9 @@ impl Series<'_> {
     }
 
     fn watchers(&mut self) -> Result<()> {
-        let most =
+        let largest =
             self.options.max_watchers.unwrap_or(if self.options.quick { 100 } else { 10_000 });
-        for watchers in tenfold(10, most) {
+        for watchers in tenfold(10, largest) {
             print::progress(&format!("{watchers} watchers"));
             let measure = |servers: &mut Servers<'_>| with_watchers(watchers, servers, &self.size);
             self.lines.push((watchers, self.program.run(self.server_options(1), measure)?));
@@ -219,11 +219,11 @@ fn with_members(servers: &Servers<'_>, size: &RunSize) -> Result<Cells> {
     let single = at_leader(&puts.clone().clients(1, 1), servers, size)?;
     let put = at_leader(&puts, servers, size)?;
     Ok(vec![
-        ("puts", put.tally.per_second(), PerSecond),
+        ("puts", put.stats.per_second(), PerSecond),
         ("CPU per put", put.cpu, Micros),
-        ("reads", read.tally.per_second(), PerSecond),
+        ("reads", read.stats.per_second(), PerSecond),
         ("CPU per read", read.cpu, Micros),
-        ("put of 1 client, p50", single.tally.latencies().p50, Micros),
+        ("put of 1 client, p50", single.stats.latencies().p50, Micros),
         ("RSS at the start", idle_rss, Megabytes),
         ("after the puts", servers.resident_mb()?, Megabytes),
     ])
@@ -231,8 +231,9 @@ fn with_members(servers: &Servers<'_>, size: &RunSize) -> Result<Cells> {
 
 fn table(title: &str, lines: &[(u32, Cells)]) -> Table {
     let names = lines.iter().take(1).flat_map(|(_, cells)| cells).map(|cell| cell.0);
-    let head: Vec<_> = [title].into_iter().chain(names).map(|name| (name, Align::Right)).collect();
-    let mut table = Table::new(&head);
+    let header: Vec<_> =
+        [title].into_iter().chain(names).map(|name| (name, Align::Right)).collect();
+    let mut table = Table::new(&header);
     for (size, cells) in lines {
         let figures = cells.iter().map(|(_, figure, unit)| format_figure(*figure, *unit));
         table.row([with_commas(*size)].into_iter().chain(figures));

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use crate::endpoint::Endpoint;
-use crate::load::{Engine, GroupSpec, Latencies, Limit, Pace, Tally};
+use crate::load::{Engine, GroupSpec, GroupStats, Latencies, Limit, Pace};
 use crate::measure::{CounterSnapshot, Probe, Process};
 use crate::workload::{
     BatchedPuts, KeySpace, List, Mixed, Order, Page, Put, Range, Txn, Values, Watchers, Workload,
@@ -222,11 +222,11 @@ fn fill(server: &Endpoint, writers: GroupSpec, calls: u32) -> Result<()> {
 
 impl Load {
     /// Runs for `time`. Operations are the events received if there are watchers, else the calls.
-    pub(crate) fn run(&mut self, time: Duration) -> Result<Tally> {
-        let mut tallies = self.engine.run(Limit::Time(time))?;
-        let Some((group, watchers)) = self.watchers else { return Ok(tallies.swap_remove(0)) };
-        let mut events = tallies.swap_remove(group);
-        let puts = &tallies[0];
+    pub(crate) fn run(&mut self, time: Duration) -> Result<GroupStats> {
+        let mut all_stats = self.engine.run(Limit::Time(time))?;
+        let Some((group, watchers)) = self.watchers else { return Ok(all_stats.swap_remove(0)) };
+        let mut events = all_stats.swap_remove(group);
+        let puts = &all_stats[0];
         self.engine.wait_for_operations(group, puts.operations * watchers, &mut events)?;
         events.failed += puts.failed;
         events.unsent += puts.unsent;
@@ -235,29 +235,29 @@ impl Load {
 
     /// Runs for `time`, and measures the costs of the server if there is a probe.
     pub(crate) fn measure(&mut self, time: Duration, probe: Option<&Probe>) -> Result<Measured> {
-        let mark = probe.map(Probe::mark).transpose()?;
+        let before = probe.map(Probe::counters).transpose()?;
         let generator = Process::this();
         let generator_before = generator.cpu()?;
-        let tally = self.run(time)?;
+        let stats = self.run(time)?;
         let generator_cpu = generator.cpu()? - generator_before;
-        let mut measured = Measured::new(&tally, generator_cpu);
-        if let Some((probe, mark)) = probe.zip(mark) {
-            measured.add_costs(probe, &mark)?;
+        let mut measured = Measured::new(&stats, generator_cpu);
+        if let Some((probe, before)) = probe.zip(before) {
+            measured.add_costs(probe, &before)?;
         }
         Ok(measured)
     }
 }
 
 impl Measured {
-    fn new(tally: &Tally, generator_cpu: Duration) -> Self {
-        let operations = tally.operations.max(1) as f64;
+    fn new(stats: &GroupStats, generator_cpu: Duration) -> Self {
+        let operations = stats.operations.max(1) as f64;
         Self {
-            operations: tally.operations,
-            per_second: tally.per_second(),
-            latency_us: tally.latencies(),
-            failed: tally.failed,
-            unsent: tally.unsent,
-            reply_bytes: tally.bytes as f64 / operations,
+            operations: stats.operations,
+            per_second: stats.per_second(),
+            latency_us: stats.latencies(),
+            failed: stats.failed,
+            unsent: stats.unsent,
+            reply_bytes: stats.bytes as f64 / operations,
             generator_cpu_us: generator_cpu.as_secs_f64() * 1e6 / operations,
             server_cpu_us: None,
             resident_mb: None,
@@ -267,14 +267,14 @@ impl Measured {
         }
     }
 
-    fn add_costs(&mut self, probe: &Probe, mark: &CounterSnapshot) -> Result<()> {
+    fn add_costs(&mut self, probe: &Probe, before: &CounterSnapshot) -> Result<()> {
         let operations = self.operations.max(1) as f64;
-        let cpu = probe.cpu_since(mark)?;
+        let cpu = probe.cpu_since(before)?;
         self.server_cpu_us = Some(cpu.as_secs_f64() * 1e6 / operations);
         let memory = probe.memory()?;
         self.resident_mb = Some(memory.resident as f64 / 1e6);
         self.resident_peak_mb = Some(memory.peak as f64 / 1e6);
-        let written = probe.written_since(mark)?;
+        let written = probe.written_since(before)?;
         self.device_bytes = written.map(|written| written.bytes as f64 / operations);
         self.flushes = written.map(|written| written.flushes as f64 / operations);
         Ok(())
@@ -287,11 +287,11 @@ mod tests {
 
     #[test]
     fn costs_are_per_operation() {
-        let mut tally = Tally::new();
-        tally.operations = 200;
-        tally.bytes = 1000;
-        tally.elapsed = Duration::from_secs(2);
-        let measured = Measured::new(&tally, Duration::from_millis(1));
+        let mut stats = GroupStats::new();
+        stats.operations = 200;
+        stats.bytes = 1000;
+        stats.elapsed = Duration::from_secs(2);
+        let measured = Measured::new(&stats, Duration::from_millis(1));
         assert_eq!(measured.per_second, 100.0);
         assert_eq!(measured.reply_bytes, 5.0);
         assert_eq!(measured.generator_cpu_us, 5.0);

@@ -29,10 +29,10 @@ const SLOW_DISK: [&str; 11] = [
 ];
 /// 1M keys with 1 KiB need about as much as the default quota of 2 GiB.
 const LARGE_QUOTA: &str = "--quota-backend-bytes=8589934592";
-const RESTART_WITHIN: Duration = Duration::from_secs(600);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 /// The members are idle if they use at most a tenth of a core for this time.
-const IDLE_FOR: Duration = Duration::from_millis(300);
-const IDLE_WITHIN: Duration = Duration::from_secs(60);
+const IDLE_PERIOD: Duration = Duration::from_millis(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program of kvd or etcd. It is started anew for each measurement.
 #[derive(Clone, Copy)]
@@ -128,9 +128,9 @@ impl Servers<'_> {
         self.endpoint((self.leader + 1) % self.cluster.places().len())
     }
 
-    fn endpoint(&self, place: usize) -> Result<Endpoint> {
-        let Some(tls) = self.cluster.client_tls(place) else {
-            return Endpoint::parse(&self.cluster.node(place).endpoint(), None);
+    fn endpoint(&self, index: usize) -> Result<Endpoint> {
+        let Some(tls) = self.cluster.client_tls(index) else {
+            return Endpoint::parse(&self.cluster.node(index).endpoint(), None);
         };
         let client = Some((&*tls.client.cert, &*tls.client.key));
         Endpoint::parse(&tls.endpoint, Some(&TlsFiles { ca: &tls.ca, client }))
@@ -143,7 +143,7 @@ impl Servers<'_> {
 
     /// Returns the process IDs, that of the leader first.
     fn pids(&self) -> Result<Vec<u32>> {
-        let pid = |place| self.cluster.node(place).pid().context("a member has ended");
+        let pid = |index| self.cluster.node(index).pid().context("a member has ended");
         let mut pids = self.cluster.places().map(pid).collect::<Result<Vec<_>>>()?;
         pids.swap(0, self.leader);
         Ok(pids)
@@ -176,13 +176,13 @@ impl Servers<'_> {
         Ok((result, cpu.as_secs_f64() * 1e6 / operations.max(1) as f64))
     }
 
-    /// Waits until the work that earlier writes have deferred is done, for [`IDLE_WITHIN`] at most.
+    /// Waits until the work that earlier writes have deferred is done, up to [`IDLE_TIMEOUT`].
     pub(crate) fn wait_until_idle(&self) -> Result<()> {
         let (probe, start) = (self.probe()?, Instant::now());
-        while start.elapsed() < IDLE_WITHIN {
+        while start.elapsed() < IDLE_TIMEOUT {
             let before = probe.cpu()?;
-            std::thread::sleep(IDLE_FOR);
-            if probe.cpu()? - before <= IDLE_FOR / 10 {
+            std::thread::sleep(IDLE_PERIOD);
+            if probe.cpu()? - before <= IDLE_PERIOD / 10 {
                 return Ok(());
             }
         }
@@ -201,12 +201,12 @@ impl Servers<'_> {
         self.for_data_files(evict)
     }
 
-    fn for_data_files(&self, act: impl Fn(&Path) -> io::Result<()>) -> Result<()> {
+    fn for_data_files(&self, action: impl Fn(&Path) -> io::Result<()>) -> Result<()> {
         let member = self.cluster.node(self.leader).member_dir();
         // The values of kvd, and the database of etcd.
         let values = std::fs::read_dir(member.join("db/values")).into_iter().flatten().flatten();
         for path in values.map(|file| file.path()).chain([member.join("snap/db")]) {
-            match act(&path) {
+            match action(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
             }
@@ -230,7 +230,7 @@ impl Servers<'_> {
         member.pause()?;
         self.cpu_per("restart", || {
             member.resume()?;
-            Ok((admin::first_read(&self.url(), RESTART_WITHIN)?, 1))
+            Ok((admin::first_read(&self.url(), RESTART_TIMEOUT)?, 1))
         })?;
         Ok(start.elapsed().as_secs_f64())
     }
@@ -243,6 +243,6 @@ impl Servers<'_> {
 
     /// Stops all members with SIGTERM.
     pub(crate) fn stop(&mut self) -> Result<()> {
-        self.cluster.places().try_for_each(|place| self.cluster.stop(place).map(drop))
+        self.cluster.places().try_for_each(|index| self.cluster.stop(index).map(drop))
     }
 }

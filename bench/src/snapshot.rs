@@ -14,7 +14,7 @@ use crate::endpoint::Endpoint;
 use crate::h2::{Call, CallResult, Connection, Method, Sink};
 
 /// A server may write the whole file before it sends the first byte.
-const SILENCE_MAX: Timespec = Timespec { tv_sec: 600, tv_nsec: 0 };
+const RESPONSE_TIMEOUT: Timespec = Timespec { tv_sec: 600, tv_nsec: 0 };
 /// Length of the last message's blob, which is the SHA-256 of the file.
 const HASH_BYTES: usize = 32;
 
@@ -40,7 +40,7 @@ impl Sink for Download {
         }
     }
 
-    fn end(&mut self, _end: CallResult) {
+    fn end(&mut self, _result: CallResult) {
         self.has_ended = true;
     }
 }
@@ -57,17 +57,17 @@ pub(crate) fn save(server: &Endpoint, dir: &Path) -> Result<Duration> {
         started,
         method,
         message: &[],
-        collects: true,
+        keeps_messages: true,
         reply_bytes_min: 1,
     });
     while !download.has_ended {
         let events =
             if connection.flush()? { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
-        let ready = poll(&mut [PollFd::new(connection.socket(), events)], Some(&SILENCE_MAX))?;
+        let ready = poll(&mut [PollFd::new(connection.socket(), events)], Some(&RESPONSE_TIMEOUT))?;
         ensure!(
             ready > 0,
             "the server has sent no part of the snapshot for {} s",
-            SILENCE_MAX.tv_sec
+            RESPONSE_TIMEOUT.tv_sec
         );
         connection.receive(&mut download)?;
     }

@@ -50,9 +50,9 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    pub(crate) fn new(head: &[(&str, Align)]) -> Self {
-        let align = head.iter().map(|(_, align)| *align).collect();
-        Self { align, rows: vec![head.iter().map(|(name, _)| (*name).to_owned()).collect()] }
+    pub(crate) fn new(header: &[(&str, Align)]) -> Self {
+        let align = header.iter().map(|(_, align)| *align).collect();
+        Self { align, rows: vec![header.iter().map(|(name, _)| (*name).to_owned()).collect()] }
     }
 
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -67,7 +67,7 @@ impl Table {
         };
         let widths: Vec<_> = (0..self.align.len()).map(width).collect();
         let mut text = String::new();
-        for (place, row) in self.rows.iter().enumerate() {
+        for (index, row) in self.rows.iter().enumerate() {
             for ((cell, width), align) in row.iter().zip(&widths).zip(&self.align) {
                 let _ = match align {
                     Align::Left => write!(text, "| {cell:<width$} "),
@@ -75,7 +75,7 @@ impl Table {
                 };
             }
             text.push_str("|\n");
-            if place == 0 {
+            if index == 0 {
                 for (width, align) in widths.iter().zip(&self.align) {
                     let colon = if *align == Align::Right { ":" } else { "-" };
                     let _ = write!(text, "|{}{colon}", "-".repeat(width + 1));
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn figures_are_rounded_and_have_a_unit() {
-        let check = |figure, unit, wanted| assert_eq!(format_figure(figure, unit), wanted);
+        let check = |figure, unit, expected| assert_eq!(format_figure(figure, unit), expected);
         check(45_678.0, Unit::PerSecond, "45.7 k/s");
         check(2987.4, Unit::PerSecond, "2987/s");
         check(13.26, Unit::Micros, "13.3 us");

@@ -48,9 +48,9 @@ pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
     let dir = options.dir.canonicalize().with_context(|| options.dir.display().to_string())?;
     let kvd = ServerProgram::new(Target::Kvd, &options.kvd, &dir)?;
     let etcd = ServerProgram::new(Target::Etcd, &options.etcd, &dir)?;
-    let server = |contender: &ServerProgram<'_>| -> Result<Server> {
-        let path = contender.program.display().to_string();
-        Ok(Server { path, version: contender.version()? })
+    let server = |program: &ServerProgram<'_>| -> Result<Server> {
+        let path = program.program.display().to_string();
+        Ok(Server { path, version: program.version()? })
     };
     let mut report = Report {
         command: std::env::args().collect::<Vec<_>>().join(" "),
@@ -66,13 +66,13 @@ pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
         verdicts: Vec::new(),
         failures: Vec::new(),
     };
-    let others = OtherProcesses::watch()?;
-    let mut turns = Vec::new();
+    let other_processes = OtherProcesses::start()?;
+    let mut results = Vec::new();
     for &row in &rows {
         for (target, figures) in run_row(row, &etcd, &kvd, options) {
             let name = format!("{} {}", row.name(), target.name());
             match figures {
-                Ok(figures) => turns.push(RunResult { row, target, figures }),
+                Ok(figures) => results.push(RunResult { row, target, figures }),
                 Err(error) => {
                     print::progress(&format!("{name}: {error:#}"));
                     report.failures.push(format!("{name}: {error:#}"));
@@ -80,20 +80,20 @@ pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
             }
         }
     }
-    report.other_cores = others.cores()?;
-    report.verdicts = verdicts(&rows, &turns, options.quick);
+    report.other_cores = other_processes.cores()?;
+    report.verdicts = verdicts(&rows, &results, options.quick);
     Ok(report)
 }
 
 fn selected_rows(options: &cli::Compare) -> Result<Vec<Row>> {
-    let of_cluster = options.members > 1;
+    let is_cluster = options.members > 1;
     let mut rows = options.only.clone();
     if rows.is_empty() {
         let all = Row::value_variants().iter().copied();
-        rows = all.filter(|row| row.is_of_cluster() == of_cluster).collect();
+        rows = all.filter(|row| row.needs_cluster() == is_cluster).collect();
         rows.retain(|row| *row != Row::Wear || options.kubernetes.is_some());
     }
-    if let Some(row) = rows.iter().find(|row| row.is_of_cluster() != of_cluster) {
+    if let Some(row) = rows.iter().find(|row| row.needs_cluster() != is_cluster) {
         bail!("{} and --members {} do not go together", row.name(), options.members);
     }
     Ok(rows)
@@ -117,8 +117,8 @@ fn run_row(
     if row == Row::Wear {
         // Each server has its own device and little work, so that both run at the same time.
         return std::thread::scope(|scope| {
-            let of_etcd = scope.spawn(|| run(etcd));
-            vec![run(kvd), of_etcd.join().expect("a panic ends the process")]
+            let etcd_run = scope.spawn(|| run(etcd));
+            vec![run(kvd), etcd_run.join().expect("a panic ends the process")]
         });
     }
     order(row, quick).map(|is_etcd| run(if is_etcd { etcd } else { kvd })).collect()
@@ -130,19 +130,20 @@ fn order(row: Row, quick: bool) -> impl Iterator<Item = bool> {
     [true, false, false, true].into_iter().take(if once { 2 } else { 4 })
 }
 
-fn verdicts(rows: &[Row], turns: &[RunResult], quick: bool) -> Vec<Verdict> {
-    let of_rows = METRICS.iter().filter(|metric| rows.contains(&metric.row));
+fn verdicts(rows: &[Row], results: &[RunResult], quick: bool) -> Vec<Verdict> {
+    let metrics = METRICS.iter().filter(|metric| rows.contains(&metric.row));
     let judge = |metric: &Metric| {
         let figures = |target| {
-            let turns = turns.iter().filter(|turn| turn.row == metric.row && turn.target == target);
-            let all = turns.flat_map(|turn| &turn.figures);
+            let results =
+                results.iter().filter(|result| result.row == metric.row && result.target == target);
+            let all = results.flat_map(|result| &result.figures);
             all.filter(|(id, _)| *id == metric.id).map(|(_, figure)| *figure).collect()
         };
         let smaller = quick && metric.row.is_large() && metric.row != Row::Bulk;
         let metric = if smaller { metric.without_limits() } else { *metric };
         Verdict::new(metric, figures(Target::Etcd), figures(Target::Kvd))
     };
-    of_rows.map(judge).collect()
+    metrics.map(judge).collect()
 }
 
 #[cfg(test)]
@@ -151,13 +152,14 @@ mod tests {
 
     #[test]
     fn results_are_grouped_by_row_target_and_metric() {
-        let turn = |row, target, figure| RunResult { row, target, figures: vec![("rss", figure)] };
-        let turns = [
-            turn(Row::Idle, Target::Etcd, 28.0),
-            turn(Row::Idle, Target::Kvd, 7.0),
-            turn(Row::Keys, Target::Kvd, 200.0),
+        let result =
+            |row, target, figure| RunResult { row, target, figures: vec![("rss", figure)] };
+        let results = [
+            result(Row::Idle, Target::Etcd, 28.0),
+            result(Row::Idle, Target::Kvd, 7.0),
+            result(Row::Keys, Target::Kvd, 200.0),
         ];
-        let verdicts = verdicts(&[Row::Idle], &turns, true);
+        let verdicts = verdicts(&[Row::Idle], &results, true);
         assert_eq!(verdicts.len(), 1);
         assert_eq!(verdicts[0].ratio, Some(0.25));
         assert_eq!(verdicts[0].floor_met, Some(true));
@@ -165,8 +167,9 @@ mod tests {
 
     #[test]
     fn the_order_of_the_targets_is_balanced() {
-        let places = |etcd| order(Row::Range, false).enumerate().filter(move |turn| turn.1 == etcd);
-        let sum = |etcd| places(etcd).map(|(place, _)| place).sum::<usize>();
+        let positions =
+            |etcd| order(Row::Range, false).enumerate().filter(move |run| run.1 == etcd);
+        let sum = |etcd| positions(etcd).map(|(position, _)| position).sum::<usize>();
         assert_eq!(sum(true), sum(false));
         assert_eq!(order(Row::Range, true).count(), 2);
     }

@@ -44,7 +44,7 @@ impl Report {
     }
 
     pub(crate) fn markdown(&self) -> String {
-        let mut text = self.head();
+        let mut text = self.header();
         text.push_str(&self.table().markdown());
         let missed = |verdict: &&Verdict| verdict.floor_met == Some(false);
         let judged = self.verdicts.iter().filter(|verdict| verdict.floor_met.is_some()).count();
@@ -56,7 +56,7 @@ impl Report {
         text
     }
 
-    fn head(&self) -> String {
+    fn header(&self) -> String {
         let quick = match self.quick {
             true => ", quick: short runs, with 100k keys instead of 1M",
             false => "",
@@ -112,11 +112,11 @@ impl Report {
                     Some(Floor::Value(floor)) => format!("{bound} {}", figure(Some(floor))),
                     None => String::new(),
                 },
-                judgement(metric.floor.is_some(), verdict.floor_met, "pass", "FAIL"),
+                limit_label(metric.floor.is_some(), verdict.floor_met, "pass", "FAIL"),
                 metric
                     .budget
                     .map_or_else(String::new, |budget| format!("{bound} {}", figure(Some(budget)))),
-                judgement(metric.budget.is_some(), verdict.budget_met, "met", "not met"),
+                limit_label(metric.budget.is_some(), verdict.budget_met, "met", "not met"),
                 verdict
                     .spread
                     .map_or_else(String::new, |spread| format!("{:.0} %", spread * 100.0)),
@@ -126,8 +126,8 @@ impl Report {
     }
 }
 
-fn judgement(judged: bool, holds: Option<bool>, yes: &str, no: &str) -> String {
-    match (judged, holds) {
+fn limit_label(has_limit: bool, holds: Option<bool>, yes: &str, no: &str) -> String {
+    match (has_limit, holds) {
         (true, Some(true)) => yes.into(),
         (true, Some(false)) => no.into(),
         (true, None) => "?".into(),
@@ -183,9 +183,9 @@ fn mean(figures: &[f64]) -> Option<f64> {
 
 fn spread(figures: &[f64]) -> Option<f64> {
     let mean = mean(figures).filter(|mean| figures.len() > 1 && *mean > 0.0)?;
-    let least = figures.iter().copied().reduce(f64::min)?;
-    let most = figures.iter().copied().reduce(f64::max)?;
-    Some((most - least) / mean)
+    let min_figure = figures.iter().copied().reduce(f64::min)?;
+    let max_figure = figures.iter().copied().reduce(f64::max)?;
+    Some((max_figure - min_figure) / mean)
 }
 
 #[cfg(test)]
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn a_missing_result_is_judged_as_unknown() {
-        assert_eq!(judgement(true, Some(true), "pass", "FAIL"), "pass");
-        assert_eq!(judgement(true, None, "pass", "FAIL"), "?");
-        assert_eq!(judgement(false, None, "pass", "FAIL"), "");
+        assert_eq!(limit_label(true, Some(true), "pass", "FAIL"), "pass");
+        assert_eq!(limit_label(true, None, "pass", "FAIL"), "?");
+        assert_eq!(limit_label(false, None, "pass", "FAIL"), "");
     }
 
     fn metric(row: Row, id: &str) -> Metric {

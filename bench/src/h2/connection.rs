@@ -30,7 +30,7 @@ pub(crate) struct Call<'a> {
     pub(crate) method: Method,
     pub(crate) message: &'a [u8],
     /// True if each response message is passed to the sink, not only counted.
-    pub(crate) collects: bool,
+    pub(crate) keeps_messages: bool,
     /// Minimum length of a correct response. A shorter one counts as a failure.
     pub(crate) reply_bytes_min: u64,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Call<'a> {
 /// Receiver of responses.
 pub(crate) trait Sink {
     fn message(&mut self, client: u32, message: &[u8]);
-    fn end(&mut self, end: CallResult);
+    fn end(&mut self, result: CallResult);
 }
 
 pub(crate) struct Connection {
@@ -63,7 +63,7 @@ struct Body {
     window: i64,
     bytes: Vec<u8>,
     sent: usize,
-    last: bool,
+    ends_stream: bool,
 }
 
 impl Connection {
@@ -79,8 +79,8 @@ impl Connection {
             settings.extend_from_slice(&u32::to_be_bytes(value));
         }
         frame::write(&mut output, kind::SETTINGS, 0, 0, &settings);
-        let grant = RECEIVE_WINDOW - WINDOW_DEFAULT;
-        frame::write(&mut output, kind::WINDOW_UPDATE, 0, 0, &grant.to_be_bytes());
+        let increment = RECEIVE_WINDOW - WINDOW_DEFAULT;
+        frame::write(&mut output, kind::WINDOW_UPDATE, 0, 0, &increment.to_be_bytes());
         Ok(Self {
             socket,
             input: vec![0; INPUT_BYTES],
@@ -103,13 +103,13 @@ impl Connection {
 
     /// Adds a call to the output buffer. `flush` sends it.
     pub(crate) fn call(&mut self, call: &Call<'_>) {
-        let end = CallResult {
+        let result = CallResult {
             client: call.client,
             started: call.started,
             bytes: 0,
             bytes_min: call.reply_bytes_min,
         };
-        let stream = self.streams.insert(Stream::new(end, call.collects));
+        let stream = self.streams.insert(Stream::new(result, call.keeps_messages));
         let start = self.output.len();
         let header = Header { length: 0, kind: kind::HEADERS, flags: flag::END_HEADERS, stream };
         header.write(&mut self.output);
@@ -118,14 +118,14 @@ impl Connection {
         let length = u32::try_from(length).expect("a header block is short");
         self.output[start..start + 3].copy_from_slice(&length.to_be_bytes()[1..]);
 
-        let last = !call.method.is_streaming();
+        let ends_stream = !call.method.is_streaming();
         let length = call.message.len() + MESSAGE_PREFIX_BYTES;
         let prefix = message_prefix(call.message);
         let window = self.send_window.min(self.stream_window);
         let fits = length <= frame::PAYLOAD_BYTES_MAX && length as i64 <= window;
         if fits && self.waiting.is_empty() {
             self.send_window -= length as i64;
-            let flags = if last { flag::END_STREAM } else { 0 };
+            let flags = if ends_stream { flag::END_STREAM } else { 0 };
             Header { length, kind: kind::DATA, flags, stream }.write(&mut self.output);
             self.output.extend_from_slice(&prefix);
             self.output.extend_from_slice(call.message);
@@ -136,7 +136,7 @@ impl Connection {
                 window: self.stream_window,
                 bytes,
                 sent: 0,
-                last,
+                ends_stream,
             });
             self.send_waiting();
         }
@@ -148,7 +148,7 @@ impl Connection {
         for stream in self.streams.ids() {
             let bytes = [&message_prefix(message)[..], message].concat();
             let window = self.stream_window;
-            self.waiting.push_back(Body { stream, window, bytes, sent: 0, last: false });
+            self.waiting.push_back(Body { stream, window, bytes, sent: 0, ends_stream: false });
         }
         self.send_waiting();
     }
@@ -204,7 +204,7 @@ impl Connection {
             if end > self.filled {
                 break;
             }
-            self.frame(header, &input[start..end], sink)?;
+            self.handle_frame(header, &input[start..end], sink)?;
             at = end;
         }
         input.copy_within(at..self.filled, 0);
@@ -213,16 +213,18 @@ impl Connection {
         Ok(())
     }
 
-    fn frame(&mut self, header: Header, payload: &[u8], sink: &mut impl Sink) -> Result<()> {
+    fn handle_frame(&mut self, header: Header, payload: &[u8], sink: &mut impl Sink) -> Result<()> {
         match header.kind {
-            kind::DATA => self.data(header, payload, sink)?,
-            kind::HEADERS if header.flags & flag::END_STREAM != 0 => self.end(header.stream, sink),
-            kind::RST_STREAM => self.end(header.stream, sink),
-            kind::SETTINGS if header.flags & flag::ACK == 0 => self.settings(payload)?,
+            kind::DATA => self.handle_data(header, payload, sink)?,
+            kind::HEADERS if header.flags & flag::END_STREAM != 0 => {
+                self.end_stream(header.stream, sink)
+            }
+            kind::RST_STREAM => self.end_stream(header.stream, sink),
+            kind::SETTINGS if header.flags & flag::ACK == 0 => self.handle_settings(payload)?,
             kind::PING if header.flags & flag::ACK == 0 => {
                 frame::write(&mut self.output, kind::PING, flag::ACK, 0, payload);
             }
-            kind::WINDOW_UPDATE => self.window(header.stream, payload)?,
+            kind::WINDOW_UPDATE => self.handle_window_update(header.stream, payload)?,
             kind::GOAWAY => {
                 let reason = String::from_utf8_lossy(payload.get(8..).unwrap_or_default());
                 bail!("the server closes this connection (GOAWAY): {reason:?}");
@@ -234,38 +236,40 @@ impl Connection {
         Ok(())
     }
 
-    fn data(&mut self, header: Header, payload: &[u8], sink: &mut impl Sink) -> Result<()> {
+    fn handle_data(&mut self, header: Header, payload: &[u8], sink: &mut impl Sink) -> Result<()> {
         ensure!(header.flags & flag::PADDED == 0, "padded frames are not supported");
         let size = u32::try_from(payload.len()).expect("a frame is short");
         self.received_since_update += size;
         if self.received_since_update >= WINDOW_UPDATE_BYTES {
-            let grant = std::mem::take(&mut self.received_since_update);
-            frame::write(&mut self.output, kind::WINDOW_UPDATE, 0, 0, &grant.to_be_bytes());
+            let increment = std::mem::take(&mut self.received_since_update);
+            frame::write(&mut self.output, kind::WINDOW_UPDATE, 0, 0, &increment.to_be_bytes());
         }
         let Some(stream) = self.streams.get(header.stream) else { return Ok(()) };
         stream.received_since_update += size;
         if stream.received_since_update >= WINDOW_UPDATE_BYTES {
-            let grant = std::mem::take(&mut stream.received_since_update).to_be_bytes();
-            frame::write(&mut self.output, kind::WINDOW_UPDATE, 0, header.stream, &grant);
+            let increment = std::mem::take(&mut stream.received_since_update).to_be_bytes();
+            frame::write(&mut self.output, kind::WINDOW_UPDATE, 0, header.stream, &increment);
         }
-        let client = stream.end.client;
+        let client = stream.result.client;
         stream.data(payload, |message| sink.message(client, message))?;
         if header.flags & flag::END_STREAM != 0 {
-            self.end(header.stream, sink);
+            self.end_stream(header.stream, sink);
         }
         Ok(())
     }
 
-    fn end(&mut self, stream: u32, sink: &mut impl Sink) {
-        let Some(Stream { end, collects, .. }) = self.streams.remove(stream) else { return };
+    fn end_stream(&mut self, stream: u32, sink: &mut impl Sink) {
+        let Some(Stream { result, keeps_messages, .. }) = self.streams.remove(stream) else {
+            return;
+        };
         // A unary call with a response was sent completely, which saves the search for most calls.
-        if end.bytes == 0 || collects {
+        if result.bytes == 0 || keeps_messages {
             self.waiting.retain(|body| body.stream != stream);
         }
-        sink.end(end);
+        sink.end(result);
     }
 
-    fn settings(&mut self, payload: &[u8]) -> Result<()> {
+    fn handle_settings(&mut self, payload: &[u8]) -> Result<()> {
         for pair in payload.as_chunks::<6>().0 {
             let id = u16::from_be_bytes([pair[0], pair[1]]);
             let value = u32::from_be_bytes([pair[2], pair[3], pair[4], pair[5]]);
@@ -293,13 +297,13 @@ impl Connection {
         Ok(())
     }
 
-    fn window(&mut self, stream: u32, payload: &[u8]) -> Result<()> {
-        let grant = payload.first_chunk::<4>().context("a short WINDOW_UPDATE")?;
-        let grant = i64::from(u32::from_be_bytes(*grant));
+    fn handle_window_update(&mut self, stream: u32, payload: &[u8]) -> Result<()> {
+        let increment = payload.first_chunk::<4>().context("a short WINDOW_UPDATE")?;
+        let increment = i64::from(u32::from_be_bytes(*increment));
         if stream == 0 {
-            self.send_window += grant;
+            self.send_window += increment;
         } else if let Some(body) = self.waiting.iter_mut().find(|body| body.stream == stream) {
-            body.window += grant;
+            body.window += increment;
         }
         self.send_waiting();
         Ok(())
@@ -319,7 +323,7 @@ impl Connection {
             body.window -= length as i64;
             self.send_window -= length as i64;
             let done = body.sent == body.bytes.len();
-            let flags = if done && body.last { flag::END_STREAM } else { 0 };
+            let flags = if done && body.ends_stream { flag::END_STREAM } else { 0 };
             frame::write(&mut self.output, kind::DATA, flags, body.stream, rest);
             if done {
                 self.waiting.pop_front();

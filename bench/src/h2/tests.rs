@@ -9,18 +9,18 @@ use super::{Call, CallResult, Connection, Method, Sink};
 use crate::endpoint::Endpoint;
 
 #[derive(Default)]
-struct Heard {
+struct RecordingSink {
     messages: Vec<Vec<u8>>,
-    ends: Vec<CallResult>,
+    results: Vec<CallResult>,
 }
 
-impl Sink for Heard {
+impl Sink for RecordingSink {
     fn message(&mut self, _client: u32, message: &[u8]) {
         self.messages.push(message.to_vec());
     }
 
-    fn end(&mut self, end: CallResult) {
-        self.ends.push(end);
+    fn end(&mut self, result: CallResult) {
+        self.results.push(result);
     }
 }
 
@@ -67,7 +67,7 @@ fn put(client: u32, message: &[u8]) -> Call<'_> {
         started: Instant::now(),
         method: Method::Put,
         message,
-        collects: true,
+        keeps_messages: true,
         reply_bytes_min: 1,
     }
 }
@@ -75,7 +75,7 @@ fn put(client: u32, message: &[u8]) -> Call<'_> {
 #[test]
 fn a_call_receives_its_response() {
     let (mut connection, mut peer) = Peer::connected();
-    let mut heard = Heard::default();
+    let mut sink = RecordingSink::default();
     connection.call(&put(7, b"request"));
     connection.flush().unwrap();
     assert_eq!(peer.read().0.kind, kind::HEADERS);
@@ -86,37 +86,37 @@ fn a_call_receives_its_response() {
     peer.write(kind::HEADERS, flag::END_HEADERS, 1, &[0x88]);
     peer.write(kind::DATA, 0, 1, b"\0\0\0\0\x02ok");
     peer.write(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &[]);
-    while heard.ends.is_empty() {
-        connection.receive(&mut heard).unwrap();
+    while sink.results.is_empty() {
+        connection.receive(&mut sink).unwrap();
     }
-    assert_eq!(heard.messages, [b"ok"]);
-    assert_eq!((heard.ends[0].client, heard.ends[0].bytes), (7, 7));
+    assert_eq!(sink.messages, [b"ok"]);
+    assert_eq!((sink.results[0].client, sink.results[0].bytes), (7, 7));
 }
 
 #[test]
 fn a_refused_call_has_no_response_bytes() {
     let (mut connection, mut peer) = Peer::connected();
-    let mut heard = Heard::default();
+    let mut sink = RecordingSink::default();
     connection.call(&put(0, b"a"));
     connection.call(&put(1, b"b"));
     connection.flush().unwrap();
     peer.write(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 3, &[0x88]);
     peer.write(kind::RST_STREAM, 0, 1, &[0, 0, 0, 7]);
-    while heard.ends.len() < 2 {
-        connection.receive(&mut heard).unwrap();
+    while sink.results.len() < 2 {
+        connection.receive(&mut sink).unwrap();
     }
-    let ends: Vec<_> = heard.ends.iter().map(|end| (end.client, end.bytes)).collect();
-    assert_eq!(ends, [(1, 0), (0, 0)]);
+    let results: Vec<_> = sink.results.iter().map(|result| (result.client, result.bytes)).collect();
+    assert_eq!(results, [(1, 0), (0, 0)]);
 }
 
 #[test]
 fn a_body_waits_for_the_flow_control_window() {
     let (mut connection, mut peer) = Peer::connected();
-    let mut heard = Heard::default();
+    let mut sink = RecordingSink::default();
     // Ten bytes for each stream, until the server extends the window.
     let setting = [&setting::INITIAL_WINDOW_SIZE.to_be_bytes()[..], &[0, 0, 0, 10]].concat();
     peer.write(kind::SETTINGS, 0, 0, &setting);
-    connection.receive(&mut heard).unwrap();
+    connection.receive(&mut sink).unwrap();
     connection.call(&put(0, b"0123456789"));
     connection.flush().unwrap();
     assert_eq!(peer.read().0.flags, flag::ACK);
@@ -125,7 +125,7 @@ fn a_body_waits_for_the_flow_control_window() {
     assert_eq!((header.flags, payload.as_slice()), (0, &b"\0\0\0\0\x0a01234"[..]));
 
     peer.write(kind::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 100]);
-    connection.receive(&mut heard).unwrap();
+    connection.receive(&mut sink).unwrap();
     connection.flush().unwrap();
     let (header, payload) = peer.read();
     assert_eq!((header.flags, payload.as_slice()), (flag::END_STREAM, &b"56789"[..]));
@@ -134,14 +134,14 @@ fn a_body_waits_for_the_flow_control_window() {
 #[test]
 fn pings_are_answered_and_goaway_is_an_error() {
     let (mut connection, mut peer) = Peer::connected();
-    let mut heard = Heard::default();
+    let mut sink = RecordingSink::default();
     peer.write(kind::PING, 0, 0, b"12345678");
-    connection.receive(&mut heard).unwrap();
+    connection.receive(&mut sink).unwrap();
     connection.flush().unwrap();
     let (header, payload) = peer.read();
     assert_eq!((header.kind, header.flags, payload.as_slice()), (kind::PING, 1, &b"12345678"[..]));
 
     peer.write(kind::GOAWAY, 0, 0, b"\0\0\0\0\0\0\0\x0benough");
-    let error = connection.receive(&mut heard).unwrap_err();
+    let error = connection.receive(&mut sink).unwrap_err();
     assert!(error.to_string().contains("enough"), "{error}");
 }

@@ -9,15 +9,15 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::group::Group;
-use super::{GroupSpec, Pace, Tally};
+use super::{GroupSpec, GroupStats, Pace};
 use crate::endpoint::Endpoint;
 use crate::h2::Connection;
 
 /// Epoll data of the timer. Connections have their numbers, from 0.
 const TIMER: u64 = u64::MAX;
 /// Time without any response after which the run fails, because the server has lost the calls.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Maximum duration of one wait, so that [`SILENCE_MAX`] is checked in time.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum duration of one wait, so that [`RESPONSE_TIMEOUT`] is checked in time.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Number of failed calls at which a run is aborted, if fewer have succeeded.
 const FAILURES_MAX: u64 = 1000;
@@ -69,13 +69,13 @@ impl Engine {
     pub(crate) fn add(&mut self, spec: GroupSpec) -> Result<usize> {
         ensure!(spec.clients > 0 && spec.connections > 0, "a group needs clients and connections");
         let first = self.connections.len();
-        for place in first..first + spec.connections as usize {
+        for index in first..first + spec.connections as usize {
             let connection = Connection::open(&self.server)?;
-            let data = EventData::new_u64(place as u64);
+            let data = EventData::new_u64(index as u64);
             epoll::add(&self.poll, connection.socket(), data, EventFlags::IN)?;
             self.connections.push(connection);
             self.connection_states.push((self.groups.len(), false));
-            self.dirty.push(place);
+            self.dirty.push(index);
         }
         // At a low rate, some connections get no call. Servers close those that have sent no preface.
         self.flush()?;
@@ -99,32 +99,33 @@ impl Engine {
         }
         self.flush()?;
         let opening =
-            |group: &Group| group.pace == Pace::Once && group.tally.opened < group.in_flight as u64;
+            |group: &Group| group.pace == Pace::Once && group.stats.opened < group.in_flight as u64;
         while self.groups.iter().any(opening) {
             self.poll_events(None)?;
         }
         Ok(())
     }
 
-    /// Runs every group until `limit`, then waits for the calls in flight. Returns one tally for
-    /// each group.
-    pub(crate) fn run(&mut self, limit: Limit<'_>) -> Result<Vec<Tally>> {
+    /// Runs every group until `limit`, then waits for the calls in flight. Returns the
+    /// statistics of each group.
+    pub(crate) fn run(&mut self, limit: Limit<'_>) -> Result<Vec<GroupStats>> {
         let start = Instant::now();
-        let (deadline, budget) = match limit {
+        let (deadline, calls_max) = match limit {
             Limit::Time(time) => (Some(start + time), u64::MAX),
             Limit::Calls(calls) => (None, calls),
             Limit::Flag(_) => (None, u64::MAX),
         };
         self.last_received_at = start;
         for group in &mut self.groups {
-            group.begin(start, budget);
+            group.begin(start, calls_max);
             group.issue(start, &mut self.connections, &mut self.dirty);
         }
         self.flush()?;
         while deadline.is_none_or(|deadline| Instant::now() < deadline) {
-            let called_out = |group: &Group| group.pace == Pace::Once || group.budget == 0;
+            let has_no_calls_left =
+                |group: &Group| group.pace == Pace::Once || group.calls_left == 0;
             let is_stopped = matches!(limit, Limit::Flag(flag) if flag.load(Ordering::Relaxed));
-            if is_stopped || self.groups.iter().all(called_out) {
+            if is_stopped || self.groups.iter().all(has_no_calls_left) {
                 break;
             }
             self.poll_events(deadline)?;
@@ -138,36 +139,36 @@ impl Engine {
         while self.groups.iter().any(Group::is_busy) {
             self.poll_events(None)?;
         }
-        Ok(self.tallies(start))
+        Ok(self.take_stats(start))
     }
 
-    /// Waits until `tally` and the later results of `group` have `operations` operations together,
-    /// and adds the later results to `tally`.
+    /// Waits until `stats` and the later results of `group` have `operations` operations together,
+    /// and adds the later results to `stats`.
     pub(crate) fn wait_for_operations(
         &mut self,
         group: usize,
         operations: u64,
-        tally: &mut Tally,
+        stats: &mut GroupStats,
     ) -> Result<()> {
         let start = Instant::now();
         self.last_received_at = start;
-        while tally.operations + self.groups[group].tally.operations < operations {
+        while stats.operations + self.groups[group].stats.operations < operations {
             self.poll_events(None)?;
         }
-        tally.absorb(&self.groups[group].tally);
-        tally.elapsed += start.elapsed();
-        self.groups[group].tally = Tally::new();
+        stats.merge(&self.groups[group].stats);
+        stats.elapsed += start.elapsed();
+        self.groups[group].stats = GroupStats::new();
         Ok(())
     }
 
-    fn tallies(&mut self, start: Instant) -> Vec<Tally> {
+    fn take_stats(&mut self, start: Instant) -> Vec<GroupStats> {
         let take = |group: &mut Group| {
-            let mut tally = std::mem::replace(&mut group.tally, Tally::new());
-            tally.elapsed = match group.pace {
+            let mut stats = std::mem::replace(&mut group.stats, GroupStats::new());
+            stats.elapsed = match group.pace {
                 Pace::Once => start.elapsed(),
                 Pace::Closed | Pace::Rate(_) => group.last_answered_at - start,
             };
-            tally
+            stats
         };
         self.groups.iter_mut().map(take).collect()
     }
@@ -186,12 +187,12 @@ impl Engine {
                     group.issue(now, &mut self.connections, &mut self.dirty);
                 }
             } else {
-                let place = usize::try_from(data).expect("we numbered it");
-                let group = &mut self.groups[self.connection_states[place].0];
-                self.connections[place].receive(group)?;
+                let index = usize::try_from(data).expect("we numbered it");
+                let group = &mut self.groups[self.connection_states[index].0];
+                self.connections[index].receive(group)?;
                 self.last_received_at = Instant::now();
                 group.issue(self.last_received_at, &mut self.connections, &mut self.dirty);
-                self.dirty.push(place);
+                self.dirty.push(index);
             }
             self.flush()?;
         }
@@ -204,8 +205,9 @@ impl Engine {
         let now = Instant::now();
         // A timer is used because the timeout of epoll has a resolution of milliseconds. If all
         // clients are busy, the next response starts the next call, not the clock.
-        let rated = |group: &&Group| matches!(group.pace, Pace::Rate(_)) && group.budget > 0;
-        let due = self.groups.iter().filter(rated).map(|group| group.due);
+        let has_fixed_rate =
+            |group: &&Group| matches!(group.pace, Pace::Rate(_)) && group.calls_left > 0;
+        let due = self.groups.iter().filter(has_fixed_rate).map(|group| group.due);
         if let Some(next) = due.filter(|due| *due > now).min() {
             let after = Itimerspec {
                 it_interval: Timespec::default(),
@@ -213,42 +215,42 @@ impl Engine {
             };
             rustix::time::timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &after)?;
         }
-        let patience = deadline.map_or(WAIT_MAX, |deadline| WAIT_MAX.min(deadline - now));
-        let patience = Timespec::try_from(patience)?;
+        let timeout = deadline.map_or(WAIT_MAX, |deadline| WAIT_MAX.min(deadline - now));
+        let timeout = Timespec::try_from(timeout)?;
         self.events.clear();
         let spare = rustix::buffer::spare_capacity(&mut self.events);
-        match epoll::wait(&self.poll, spare, Some(&patience)) {
+        match epoll::wait(&self.poll, spare, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
     fn flush(&mut self) -> Result<()> {
-        while let Some(place) = self.dirty.pop() {
-            let drained = self.connections[place].flush()?;
-            let (_, blocked) = &mut self.connection_states[place];
+        while let Some(index) = self.dirty.pop() {
+            let drained = self.connections[index].flush()?;
+            let (_, blocked) = &mut self.connection_states[index];
             if *blocked == drained {
                 *blocked = !drained;
                 let flags = if drained { EventFlags::IN } else { EventFlags::IN | EventFlags::OUT };
-                let data = EventData::new_u64(place as u64);
-                epoll::modify(&self.poll, self.connections[place].socket(), data, flags)?;
+                let data = EventData::new_u64(index as u64);
+                epoll::modify(&self.poll, self.connections[index].socket(), data, flags)?;
             }
         }
         Ok(())
     }
 
     fn check(&self) -> Result<()> {
-        if self.last_received_at.elapsed() > SILENCE_MAX {
-            bail!("the server has not answered for {} s", SILENCE_MAX.as_secs());
+        if self.last_received_at.elapsed() > RESPONSE_TIMEOUT {
+            bail!("the server has not answered for {} s", RESPONSE_TIMEOUT.as_secs());
         }
-        if self.groups.iter().any(|group| group.pace == Pace::Once && group.tally.failed > 0) {
+        if self.groups.iter().any(|group| group.pace == Pace::Once && group.stats.failed > 0) {
             bail!("the server ended a stream that should stay open");
         }
         let failing = |group: &&Group| {
-            group.tally.failed >= FAILURES_MAX && group.tally.failed > group.tally.operations
+            group.stats.failed >= FAILURES_MAX && group.stats.failed > group.stats.operations
         };
         if let Some(group) = self.groups.iter().find(failing) {
-            let Tally { failed, operations, .. } = group.tally;
+            let GroupStats { failed, operations, .. } = group.stats;
             bail!("{failed} calls failed, {operations} succeeded");
         }
         Ok(())

@@ -10,9 +10,11 @@ use crate::workload::Workload;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Pace {
+    /// Closed loop: each client sends its next call when it has a response.
     Closed,
     /// Calls per second of all clients together.
     Rate(f64),
+    /// Each client opens one stream, which stays open.
     Once,
 }
 
@@ -33,11 +35,11 @@ pub(super) struct Group {
     idle: Vec<u32>,
     pub(super) in_flight: usize,
     /// Number of calls that the run may still start.
-    pub(super) budget: u64,
+    pub(super) calls_left: u64,
     /// Time at which the next call is due, for a fixed rate, or the next periodic message.
     pub(super) due: Instant,
     pub(super) last_answered_at: Instant,
-    pub(super) tally: Tally,
+    pub(super) stats: GroupStats,
     /// Buffer for encoded requests, reused to avoid allocations.
     message: Vec<u8>,
 }
@@ -54,18 +56,18 @@ impl Group {
             // connections in turn.
             idle: (0..spec.clients).rev().collect(),
             in_flight: 0,
-            budget: 0,
+            calls_left: 0,
             due: now,
             last_answered_at: now,
-            tally: Tally::new(),
+            stats: GroupStats::new(),
             message: Vec::new(),
         }
     }
 
-    /// Starts a run in which this group may make `budget` calls.
-    pub(super) fn begin(&mut self, now: Instant, budget: u64) {
-        self.tally = Tally::new();
-        self.budget = budget;
+    /// Starts a run in which this group may make `calls_max` calls.
+    pub(super) fn begin(&mut self, now: Instant, calls_max: u64) {
+        self.stats = GroupStats::new();
+        self.calls_left = calls_max;
         self.due = now;
         self.last_answered_at = now;
     }
@@ -87,25 +89,25 @@ impl Group {
             Pace::Rate(rate) => Some(Duration::from_secs_f64(1.0 / rate)),
             Pace::Closed | Pace::Once => None,
         };
-        while self.budget > 0 && (interval.is_none() || self.due <= now) {
+        while self.calls_left > 0 && (interval.is_none() || self.due <= now) {
             let Some(client) = self.idle.pop() else { return };
             let started = if interval.is_some() { self.due } else { now };
             self.due += interval.unwrap_or_default();
-            self.budget -= 1;
+            self.calls_left -= 1;
             self.in_flight += 1;
             self.message.clear();
             let request = self.workload.request(client, &mut self.message);
-            let place = self.first_connection + client as usize % self.connections;
-            connections[place].call(&Call {
+            let index = self.first_connection + client as usize % self.connections;
+            connections[index].call(&Call {
                 client,
                 started,
                 method: request.method,
                 message: &self.message,
-                collects: request.collects,
+                keeps_messages: request.keeps_messages,
                 reply_bytes_min: request.reply_bytes_min,
             });
-            if dirty.last() != Some(&place) {
-                dirty.push(place);
+            if dirty.last() != Some(&index) {
+                dirty.push(index);
             }
         }
     }
@@ -120,11 +122,11 @@ impl Group {
         let Some((interval, message)) = self.workload.periodic_message() else { return };
         if self.due <= now {
             self.due = now + interval;
-            let places = self.first_connection..self.first_connection + self.connections;
-            for connection in &mut connections[places.clone()] {
+            let indexes = self.first_connection..self.first_connection + self.connections;
+            for connection in &mut connections[indexes.clone()] {
                 connection.send_to_streams(message);
             }
-            dirty.extend(places);
+            dirty.extend(indexes);
         }
     }
 
@@ -132,31 +134,31 @@ impl Group {
     /// their waiting time so far.
     pub(super) fn finish(&mut self, end: Instant) {
         if let Pace::Rate(rate) = self.pace {
-            while self.budget > 0 && self.due < end {
-                self.tally.record(end - self.due);
-                self.tally.unsent += 1;
+            while self.calls_left > 0 && self.due < end {
+                self.stats.record(end - self.due);
+                self.stats.unsent += 1;
                 self.due += Duration::from_secs_f64(1.0 / rate);
             }
         }
-        self.budget = 0;
+        self.calls_left = 0;
     }
 }
 
 impl Sink for Group {
     fn message(&mut self, client: u32, message: &[u8]) {
-        self.workload.reply(client, message, &mut self.tally);
+        self.workload.reply(client, message, &mut self.stats);
     }
 
-    fn end(&mut self, end: CallResult) {
+    fn end(&mut self, result: CallResult) {
         self.in_flight -= 1;
-        self.idle.push(end.client);
-        self.tally.bytes += end.bytes;
+        self.idle.push(result.client);
+        self.stats.bytes += result.bytes;
         self.last_answered_at = Instant::now();
-        if end.bytes >= end.bytes_min.max(1) {
-            self.tally.operations += 1;
-            self.tally.record(self.last_answered_at - end.started);
+        if result.bytes >= result.bytes_min.max(1) {
+            self.stats.operations += 1;
+            self.stats.record(self.last_answered_at - result.started);
         } else {
-            self.tally.failed += 1;
+            self.stats.failed += 1;
         }
     }
 }
@@ -164,7 +166,8 @@ impl Sink for Group {
 /// Longest latency that the histogram can record. Longer ones are recorded as this one.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 
-pub(crate) struct Tally {
+/// Counters and latencies of one group in one run.
+pub(crate) struct GroupStats {
     /// Calls that were answered, or events that watchers received.
     pub(crate) operations: u64,
     /// Calls that failed, or whose response was shorter than a correct one.
@@ -190,7 +193,7 @@ pub(crate) struct Latencies {
     pub(crate) max: f64,
 }
 
-impl Tally {
+impl GroupStats {
     pub(crate) fn new() -> Self {
         let latency = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3)
             .expect("the bounds and the precision are valid");
@@ -211,7 +214,7 @@ impl Tally {
     }
 
     /// Adds the results of a later part of the same run, without its duration.
-    pub(crate) fn absorb(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.operations += other.operations;
         self.failed += other.failed;
         self.unsent += other.unsent;
@@ -253,18 +256,18 @@ mod tests {
         group.idle.clear();
         group.issue(start + Duration::from_millis(50), &mut [], &mut Vec::new());
         group.finish(start + Duration::from_millis(100));
-        assert_eq!(group.tally.unsent, 100);
-        let latencies = group.tally.latencies();
+        assert_eq!(group.stats.unsent, 100);
+        let latencies = group.stats.latencies();
         assert!((latencies.max - 100_000.0).abs() < 1000.0, "{latencies:?}");
         assert!((latencies.p50 - 50_000.0).abs() < 2000.0, "{latencies:?}");
     }
 
     #[test]
     fn percentiles_are_within_a_thousandth() {
-        let mut tally = Tally::new();
-        (1..=10_000).for_each(|micros| tally.record(Duration::from_micros(micros)));
-        let near = |value: f64, wanted: f64| (value / wanted - 1.0).abs() < 0.001;
-        let latencies = tally.latencies();
+        let mut stats = GroupStats::new();
+        (1..=10_000).for_each(|micros| stats.record(Duration::from_micros(micros)));
+        let near = |value: f64, expected: f64| (value / expected - 1.0).abs() < 0.001;
+        let latencies = stats.latencies();
         assert!(near(latencies.p50, 5_000.0), "{latencies:?}");
         assert!(near(latencies.p99, 9_900.0), "{latencies:?}");
         assert!(near(latencies.p999, 9_990.0), "{latencies:?}");
@@ -273,18 +276,18 @@ mod tests {
 
     #[test]
     fn extreme_latencies_are_clamped() {
-        let mut tally = Tally::new();
-        tally.record(Duration::ZERO);
-        tally.record(Duration::from_secs(1_000_000));
-        assert!(tally.latencies().max >= LATENCY_NS_MAX as f64 / 1e3);
+        let mut stats = GroupStats::new();
+        stats.record(Duration::ZERO);
+        stats.record(Duration::from_secs(1_000_000));
+        assert!(stats.latencies().max >= LATENCY_NS_MAX as f64 / 1e3);
     }
 
     #[test]
     fn the_rate_is_zero_without_elapsed_time() {
-        let mut tally = Tally::new();
-        tally.operations = 500;
-        assert_eq!(tally.per_second(), 0.0);
-        tally.elapsed = Duration::from_millis(250);
-        assert_eq!(tally.per_second(), 2000.0);
+        let mut stats = GroupStats::new();
+        stats.operations = 500;
+        assert_eq!(stats.per_second(), 0.0);
+        stats.elapsed = Duration::from_millis(250);
+        assert_eq!(stats.per_second(), 2000.0);
     }
 }

@@ -13,7 +13,7 @@
 //! - **once**: each client calls once, and its stream stays open. Watchers use this.
 //!
 //! ```text
-//! epoll -> Connection::receive -> Group (Sink): tally, client is idle again
+//! epoll -> Connection::receive -> Group (Sink): statistics, client is idle again
 //!            Connection::flush <- Group::issue: Workload::request, Connection::call
 //! ```
 
@@ -21,4 +21,4 @@ mod engine;
 mod group;
 
 pub(crate) use engine::{Engine, Limit};
-pub(crate) use group::{GroupSpec, Latencies, Pace, Tally};
+pub(crate) use group::{GroupSpec, GroupStats, Latencies, Pace};

@@ -44,7 +44,7 @@ impl Machine {
             cores: std::thread::available_parallelism()?.get(),
             memory_mb: kib * 1024 / 1_000_000,
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-            device: Device::below(dir)?.map(|device| device.name),
+            device: Device::containing(dir)?.map(|device| device.name),
             fdatasync_us: fdatasync_us(dir)?,
             date: date(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs()),
         })
@@ -65,22 +65,22 @@ impl Machine {
 /// Measures the CPU time of all other processes on the machine.
 pub(crate) struct OtherProcesses {
     start: Instant,
-    all: Duration,
-    ours: Duration,
+    total_cpu: Duration,
+    own_cpu: Duration,
 }
 
 impl OtherProcesses {
-    pub(crate) fn watch() -> Result<Self> {
-        let ours = Process::this().cpu_with_children()?;
-        Ok(Self { start: Instant::now(), all: cpu_of_all()?, ours })
+    pub(crate) fn start() -> Result<Self> {
+        let own_cpu = Process::this().cpu_with_children()?;
+        Ok(Self { start: Instant::now(), total_cpu: cpu_of_all()?, own_cpu })
     }
 
     /// Returns the average number of cores that were used by processes other than kvbench and the
     /// servers that it has started and stopped.
     pub(crate) fn cores(&self) -> Result<f64> {
-        let all = cpu_of_all()? - self.all;
-        let ours = Process::this().cpu_with_children()? - self.ours;
-        Ok(all.saturating_sub(ours).as_secs_f64() / self.start.elapsed().as_secs_f64())
+        let total_cpu = cpu_of_all()? - self.total_cpu;
+        let own_cpu = Process::this().cpu_with_children()? - self.own_cpu;
+        Ok(total_cpu.saturating_sub(own_cpu).as_secs_f64() / self.start.elapsed().as_secs_f64())
     }
 }
 

@@ -35,16 +35,16 @@ pub(crate) struct CounterSnapshot {
 
 impl Probe {
     pub(crate) fn new(processes: Vec<Process>, data_dir: Option<&Path>) -> Result<Self> {
-        Ok(Self { processes, device: data_dir.map(Device::below).transpose()?.flatten() })
+        Ok(Self { processes, device: data_dir.map(Device::containing).transpose()?.flatten() })
     }
 
-    pub(crate) fn mark(&self) -> Result<CounterSnapshot> {
+    pub(crate) fn counters(&self) -> Result<CounterSnapshot> {
         let device = self.device.as_ref().map(Device::counters).transpose()?.unwrap_or_default();
         Ok(CounterSnapshot { cpu: self.cpu()?, device })
     }
 
-    pub(crate) fn cpu_since(&self, mark: &CounterSnapshot) -> Result<Duration> {
-        Ok(self.cpu()? - mark.cpu)
+    pub(crate) fn cpu_since(&self, before: &CounterSnapshot) -> Result<Duration> {
+        Ok(self.cpu()? - before.cpu)
     }
 
     pub(crate) fn cpu(&self) -> Result<Duration> {
@@ -61,9 +61,9 @@ impl Probe {
         Ok(sum)
     }
 
-    /// Returns the bytes and flushes of the device since `mark`. The process may have ended.
-    pub(crate) fn written_since(&self, mark: &CounterSnapshot) -> Result<Option<DeviceWrites>> {
-        let since = |device: &Device| Ok(device.counters()?.since(&mark.device));
+    /// Returns the bytes and flushes of the device since `before`. The process may have ended.
+    pub(crate) fn written_since(&self, before: &CounterSnapshot) -> Result<Option<DeviceWrites>> {
+        let since = |device: &Device| Ok(device.counters()?.since(&before.device));
         self.device.as_ref().map(since).transpose()
     }
 }
@@ -188,7 +188,7 @@ impl Counters {
 impl Device {
     /// Returns the whole disk that holds `path`, because flushes are not counted per partition.
     /// None if there is no block device.
-    pub(crate) fn below(path: &Path) -> Result<Option<Self>> {
+    pub(crate) fn containing(path: &Path) -> Result<Option<Self>> {
         let stat = rustix::fs::stat(path).with_context(|| format!("stat {}", path.display()))?;
         let (major, minor) = (rustix::fs::major(stat.st_dev), rustix::fs::minor(stat.st_dev));
         let Ok(node) = fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")) else {
@@ -220,7 +220,7 @@ fn parse(stats: &str, major: u32, minor: u32) -> Option<Counters> {
         numbers.next() == Some(Ok(major)) && numbers.next() == Some(Ok(minor))
     };
     let fields: Vec<_> = stats.lines().find(of_device)?.split_whitespace().collect();
-    let number = |place: usize| fields.get(place)?.parse().ok();
+    let number = |index: usize| fields.get(index)?.parse().ok();
     Some(Counters { sectors_written: number(9)?, flushes: number(18)? })
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn run(options: &cli::Profile) -> Result<()> {
     let row = options.row;
     let kvd = ServerProgram::new(Target::Kvd, &options.kvd, &options.dir)?;
     let profiler = Profiler::new(options.frame_pointers)?;
-    let members = options.members.unwrap_or(if row.is_of_cluster() { 3 } else { 1 });
+    let members = options.members.unwrap_or(if row.needs_cluster() { 3 } else { 1 });
     let servers =
         ServerOptions { profiler: Some(&profiler), ..ServerOptions::new(members, options.tls) };
     let mut size = RunSize::new(options.quick);

@@ -8,12 +8,12 @@ use anyhow::Result;
 
 use super::{Figures, RunSize};
 use crate::admin;
-use crate::load::{Engine, Limit, Tally};
+use crate::load::{Engine, GroupStats, Limit};
 use crate::scenario::{Kind, Scenario};
 use crate::servers::Servers;
 
 /// Time for which the other clients run before an operation.
-const CALLS_BEFORE: Duration = Duration::from_millis(200);
+const BACKGROUND_LEAD_TIME: Duration = Duration::from_millis(200);
 /// Number of versions of each key before a compaction.
 const VERSIONS: u32 = 10;
 
@@ -30,7 +30,7 @@ pub(crate) struct BulkResult {
     pub(crate) seconds: f64,
     /// CPU time of the servers in these seconds, with that for the other clients.
     pub(crate) cpu_seconds: f64,
-    pub(crate) other_clients: Tally,
+    pub(crate) other_clients: GroupStats,
 }
 
 impl BulkResult {
@@ -46,7 +46,7 @@ impl BulkResult {
 
 /// Calls `work` while other clients send 200 small puts and 50 reads a second. They go on for the
 /// time `after`, so that they also meet the work that the servers have deferred.
-pub(super) fn beside_small_calls(
+pub(super) fn with_background_load(
     servers: &Servers<'_>,
     operation: &str,
     after: Duration,
@@ -63,7 +63,7 @@ pub(super) fn beside_small_calls(
     };
     thread::scope(|scope| {
         let clients = scope.spawn(small_calls);
-        thread::sleep(CALLS_BEFORE);
+        thread::sleep(BACKGROUND_LEAD_TIME);
         let measured = servers.cpu_per(operation, || {
             let start = Instant::now();
             work()?;
@@ -71,10 +71,10 @@ pub(super) fn beside_small_calls(
         });
         thread::sleep(after);
         stop.store(true, Ordering::Relaxed);
-        let tallies = clients.join().expect("a panic ends the process");
+        let all_stats = clients.join().expect("a panic ends the process");
         let (time, cpu) = measured?;
-        let mut other_clients = Tally::new();
-        tallies?.iter().for_each(|tally| other_clients.absorb(tally));
+        let mut other_clients = GroupStats::new();
+        all_stats?.iter().for_each(|stats| other_clients.merge(stats));
         Ok(BulkResult { seconds: time.as_secs_f64(), cpu_seconds: cpu / 1e6, other_clients })
     })
 }
@@ -99,20 +99,20 @@ pub(super) fn overwrite_and_delete(servers: &Servers<'_>, size: &RunSize) -> Res
     engine.add(small_puts().group())?;
     engine.add(many.group())?;
     let (overwriting, _) = servers.cpu_per("put", || {
-        let tallies = engine.run(Limit::Time(2 * size.measured))?;
-        let puts = tallies.iter().map(|tally| tally.operations).sum();
-        Ok((tallies, puts))
+        let all_stats = engine.run(Limit::Time(2 * size.measured))?;
+        let puts = all_stats.iter().map(|stats| stats.operations).sum();
+        Ok((all_stats, puts))
     })?;
 
     let mut engine = Engine::new(&leader)?;
     engine.add(small_puts().group())?;
     let (deleting, _) = servers.cpu_per("deletion of all keys", || {
         let deletion = thread::spawn(move || admin::delete(&url, &many.prefix));
-        let tallies = engine.run(Limit::Time(2 * size.measured))?;
+        let all_stats = engine.run(Limit::Time(2 * size.measured))?;
         deletion.join().expect("a panic ends the process")?;
-        Ok((tallies, 1))
+        Ok((all_stats, 1))
     })?;
-    servers.check(overwriting.iter().chain(&deleting).map(|tally| tally.failed).sum())?;
+    servers.check(overwriting.iter().chain(&deleting).map(|stats| stats.failed).sum())?;
     let latencies = overwriting[0].latencies();
     Ok(vec![
         ("overwrite-p99", latencies.p99),
@@ -126,7 +126,7 @@ pub(super) fn compaction(servers: &Servers<'_>, size: &RunSize) -> Result<Figure
         many_puts(size.keys / VERSIONS).fill_in_batches(&servers.leader()?, 0, 0)?;
     }
     let compact = || admin::compact(&servers.url());
-    Ok(beside_small_calls(servers, "compaction", size.settle_time, compact)?.figures())
+    Ok(with_background_load(servers, "compaction", size.settle_time, compact)?.figures())
 }
 
 /// Revokes a lease, which is also what a leader does when a lease expires.
@@ -137,5 +137,5 @@ pub(super) fn lease_end(servers: &Servers<'_>, size: &RunSize) -> Result<Figures
         admin::revoke(&servers.url(), lease)?;
         admin::check_deleted(&servers.url(), &many_puts(size.keys).prefix)
     };
-    Ok(beside_small_calls(servers, "revoked lease", size.settle_time, revoke)?.figures())
+    Ok(with_background_load(servers, "revoked lease", size.settle_time, revoke)?.figures())
 }

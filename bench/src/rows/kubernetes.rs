@@ -36,10 +36,10 @@ pub(super) fn mix(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
         engine.set_pace(calls, pace);
         let warm = engine.run(Limit::Time(size.warm_up))?;
         servers.cpu_per(operation, || {
-            let tallies = engine.run(Limit::Time(2 * size.measured))?;
-            servers.check(warm.iter().chain(&tallies).map(|tally| tally.failed).sum())?;
-            let operations = tallies[calls].operations;
-            Ok((tallies, operations))
+            let all_stats = engine.run(Limit::Time(2 * size.measured))?;
+            servers.check(warm.iter().chain(&all_stats).map(|stats| stats.failed).sum())?;
+            let operations = all_stats[calls].operations;
+            Ok((all_stats, operations))
         })
     };
     let (paced, paced_cpu) = measure(Pace::Rate(CALLS_PER_SECOND), "request at 200/s")?;

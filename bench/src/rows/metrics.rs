@@ -231,9 +231,9 @@ mod tests {
         for row in Row::value_variants() {
             assert!(METRICS.iter().any(|metric| metric.row == *row), "{row:?}");
         }
-        for (place, metric) in METRICS.iter().enumerate() {
-            let twin = |other: &Metric| other.row == metric.row && other.id == metric.id;
-            assert!(!METRICS[place + 1..].iter().any(twin), "{metric:?}");
+        for (index, metric) in METRICS.iter().enumerate() {
+            let is_duplicate = |other: &Metric| other.row == metric.row && other.id == metric.id;
+            assert!(!METRICS[index + 1..].iter().any(is_duplicate), "{metric:?}");
         }
     }
 }

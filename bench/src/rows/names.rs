@@ -89,7 +89,7 @@ impl Row {
     }
 
     /// True if the row needs several members.
-    pub(crate) fn is_of_cluster(self) -> bool {
+    pub(crate) fn needs_cluster(self) -> bool {
         let name = self.name();
         name.starts_with("cluster-") || name.starts_with("follower-")
     }

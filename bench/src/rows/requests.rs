@@ -3,13 +3,13 @@
 use anyhow::Result;
 
 use super::{Figures, Row, RunSize};
-use crate::load::{Engine, Limit, Tally};
+use crate::load::{Engine, GroupStats, Limit};
 use crate::scenario::{Kind, Load, Scenario};
 use crate::servers::Servers;
 
 /// Result of one workload.
 pub(crate) struct LoadResult {
-    pub(crate) tally: Tally,
+    pub(crate) stats: GroupStats,
     /// CPU time of all members per operation, in microseconds.
     pub(crate) cpu: f64,
     warm_up_operations: u64,
@@ -23,13 +23,13 @@ pub(crate) fn measure(
     size: &RunSize,
 ) -> Result<LoadResult> {
     let warm = load.run(size.warm_up)?;
-    let (tally, cpu) = servers.cpu_per(operation, || {
-        let tally = load.run(size.measured)?;
-        let operations = tally.operations;
-        Ok((tally, operations))
+    let (stats, cpu) = servers.cpu_per(operation, || {
+        let stats = load.run(size.measured)?;
+        let operations = stats.operations;
+        Ok((stats, operations))
     })?;
-    servers.check(warm.failed + tally.failed)?;
-    Ok(LoadResult { tally, cpu, warm_up_operations: warm.operations })
+    servers.check(warm.failed + stats.failed)?;
+    Ok(LoadResult { stats, cpu, warm_up_operations: warm.operations })
 }
 
 /// Measures a scenario at the leader. The keys to read must exist.
@@ -58,14 +58,14 @@ pub(super) fn one_workload(
         servers.wait_until_idle()?;
     }
     let probe = servers.probe()?;
-    let mark = probe.mark()?;
+    let before = probe.counters()?;
     let mut load = scenario.connect(&server)?;
-    let LoadResult { tally, cpu, warm_up_operations } =
+    let LoadResult { stats, cpu, warm_up_operations } =
         measure(&mut load, scenario.kind.operation(), servers, size)?;
     let mut figures = vec![
-        ("rate", tally.per_second()),
-        ("p50", tally.latencies().p50),
-        ("p99", tally.latencies().p99),
+        ("rate", stats.per_second()),
+        ("p50", stats.latencies().p50),
+        ("p99", stats.latencies().p99),
         ("cpu", cpu),
         ("rss", servers.resident_mb()?),
     ];
@@ -76,8 +76,8 @@ pub(super) fn one_workload(
     }
     if row.has_metric("bytes") {
         servers.stop()?;
-        if let Some(written) = probe.written_since(&mark)? {
-            let operations = (warm_up_operations + tally.operations) as f64;
+        if let Some(written) = probe.written_since(&before)? {
+            let operations = (warm_up_operations + stats.operations) as f64;
             figures.push(("bytes", written.bytes as f64 / operations));
             figures.push(("flushes", written.flushes as f64 / operations));
         }
@@ -94,9 +94,9 @@ pub(super) fn large_reads(servers: &Servers<'_>, size: &RunSize) -> Result<Figur
     servers.load_into_page_cache()?;
     let list = at_leader(&Scenario { kind: Kind::Page, ..reads }.clients(10, 10), servers, size)?;
     Ok(vec![
-        ("rate", read.tally.per_second()),
+        ("rate", read.stats.per_second()),
         ("cpu", read.cpu),
-        ("list-rate", list.tally.per_second()),
+        ("list-rate", list.stats.per_second()),
         ("list-cpu", list.cpu),
     ])
 }
@@ -111,11 +111,11 @@ pub(super) fn slow_disk(servers: &Servers<'_>, size: &RunSize) -> Result<Figures
     let puts = engine.add(Scenario::new(Kind::Put).group())?;
     let reads = engine.add(reads.group())?;
     engine.run(Limit::Time(size.warm_up))?;
-    let tallies = engine.run(Limit::Time(size.measured))?;
-    servers.check(tallies.iter().map(|tally| tally.failed).sum())?;
+    let all_stats = engine.run(Limit::Time(size.measured))?;
+    servers.check(all_stats.iter().map(|stats| stats.failed).sum())?;
     Ok(vec![
-        ("rate-1", one.tally.per_second()),
-        ("rate-100", tallies[puts].per_second()),
-        ("read-p99", tallies[reads].latencies().p99),
+        ("rate-1", one.stats.per_second()),
+        ("rate-100", all_stats[puts].per_second()),
+        ("read-p99", all_stats[reads].latencies().p99),
     ])
 }

@@ -2,11 +2,11 @@
 
 use anyhow::{Result, ensure};
 
-use super::bulk::{BulkResult, beside_small_calls};
+use super::bulk::{BulkResult, with_background_load};
 use super::requests::{at_leader, measure};
 use super::{Figures, RunSize};
 use crate::admin;
-use crate::load::{Engine, Tally};
+use crate::load::{Engine, GroupStats};
 use crate::scenario::{Kind, Scenario};
 use crate::servers::Servers;
 use crate::workload::{KeySpace, Order, Watchers};
@@ -25,10 +25,10 @@ pub(super) fn fan_out(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> 
     let mut paced = watched_puts().rate(500.0).connect(&servers.leader()?)?;
     let paced = measure(&mut paced, "event at 500 puts/s", servers, size)?;
     Ok(vec![
-        ("rate", fast.tally.per_second()),
+        ("rate", fast.stats.per_second()),
         ("cpu", fast.cpu),
-        ("p50", paced.tally.latencies().p50),
-        ("p99", paced.tally.latencies().p99),
+        ("p50", paced.stats.latencies().p50),
+        ("p99", paced.stats.latencies().p99),
         ("paced-cpu", paced.cpu),
     ])
 }
@@ -84,8 +84,8 @@ impl History {
         let expected = u64::from(watchers * keys_each * self.versions);
         let mut engine = Engine::new(&servers.leader()?)?;
         let group = engine.add(workload.starting_at(self.first_revision).group(watchers))?;
-        let mut events = Tally::new();
-        let result = beside_small_calls(servers, operation, size.warm_up, || {
+        let mut events = GroupStats::new();
+        let result = with_background_load(servers, operation, size.warm_up, || {
             engine.open_streams()?;
             engine.wait_for_operations(group, expected, &mut events)
         })?;

@@ -20,7 +20,7 @@ use crate::endpoint::{TlsFiles, client_config};
 const API_SERVER: &str = "kube-apiserver";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
-const READY_WITHIN: Duration = Duration::from_secs(180);
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Paths in flags are relative to the working directory, which has the credentials.
 const API_SERVER_FLAGS: &[&str] = &[
@@ -166,7 +166,7 @@ impl ControlPlane {
         let start = Instant::now();
         while let Err(error) = self.api.send("GET", path, None) {
             self.check_running()?;
-            ensure!(start.elapsed() < READY_WITHIN, "the control plane is not ready: {error:#}");
+            ensure!(start.elapsed() < READY_TIMEOUT, "the control plane is not ready: {error:#}");
             std::thread::sleep(Duration::from_millis(500));
         }
         Ok(())

@@ -51,9 +51,10 @@ pub(crate) fn run(
     let (url, pid) =
         (store.node(0).endpoint(), store.node(0).pid().context("the server has ended")?);
     let probe = Probe::new(vec![Process::new(pid)], Some(&data_dir))?;
-    let (mark, first_revision, start) = (probe.mark()?, admin::revision(&url)?, Instant::now());
+    let (before, first_revision, start) =
+        (probe.counters()?, admin::revision(&url)?, Instant::now());
     nodes.run(measured)?;
-    let written = probe.written_since(&mark)?.context("/sys/dev/block lacks the loop device")?;
+    let written = probe.written_since(&before)?.context("/sys/dev/block lacks the loop device")?;
     let seconds = start.elapsed().as_secs_f64();
     let writes = (admin::revision(&url)? - first_revision) as f64;
     control_plane.check_running()?;
@@ -63,7 +64,7 @@ pub(crate) fn run(
         ("day-flushes", written.flushes as f64 * per_day),
         ("writes", writes / seconds),
         ("write-bytes", written.bytes as f64 / writes),
-        ("cpu", probe.cpu_since(&mark)?.as_secs_f64() * 1e6 / seconds),
+        ("cpu", probe.cpu_since(&before)?.as_secs_f64() * 1e6 / seconds),
         ("rss", probe.memory()?.resident as f64 / 1e6),
     ])
 }

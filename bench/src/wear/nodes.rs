@@ -10,7 +10,7 @@ use super::control_plane::ApiClient;
 use crate::measure::date;
 
 const NODES: u32 = 3;
-const RENEW_EVERY: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const RENEWALS_PER_STATUS: u32 = 30;
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
@@ -47,7 +47,7 @@ impl<'a> Nodes<'a> {
     pub(super) fn run(&mut self, time: Duration) -> Result<()> {
         let end = Instant::now() + time;
         loop {
-            let due = self.registered_at + RENEW_EVERY * self.renewals / NODES;
+            let due = self.registered_at + RENEW_INTERVAL * self.renewals / NODES;
             std::thread::sleep(due.min(end).saturating_duration_since(Instant::now()));
             if due >= end {
                 return Ok(());

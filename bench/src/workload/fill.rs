@@ -8,7 +8,7 @@ use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::{KeySpace, Order, Request, Values, Workload};
 use crate::h2::Method;
-use crate::load::Tally;
+use crate::load::GroupStats;
 
 /// Puts in one transaction. etcd admits 128 by default.
 const PUTS: u32 = 125;
@@ -54,7 +54,7 @@ impl Workload for BatchedPuts {
         Request::counted(Method::Txn)
     }
 
-    fn reply(&mut self, _client: u32, _message: &[u8], _tally: &mut Tally) {}
+    fn reply(&mut self, _client: u32, _message: &[u8], _stats: &mut GroupStats) {}
 }
 
 #[cfg(test)]

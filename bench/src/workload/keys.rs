@@ -19,7 +19,7 @@ pub(crate) enum Order {
     Scattered,
 }
 
-/// Distance between two scattered keys. It is prime, so that every key has its turn.
+/// Distance between two scattered keys. It is prime, so that the steps reach every key.
 const SCATTER_STEP: u64 = 15_485_863;
 
 /// Space of `size` keys, from `<prefix>00000000` upwards. `order` determines the next one.
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn scattered_keys_each_have_their_turn() {
+    fn scattered_order_draws_every_key_once() {
         let mut keys = KeySpace::new("k", 100_000, Order::Scattered);
         let seen: std::collections::BTreeSet<u32> = (0..100_000).map(|_| keys.draw()).collect();
         assert_eq!(seen.len(), 100_000);

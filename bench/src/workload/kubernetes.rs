@@ -19,7 +19,7 @@ use super::keys::prefix_end;
 use super::kv::{if_unchanged, mod_revision, revision_after, update};
 use super::{Request, Workload, watch};
 use crate::h2::Method;
-use crate::load::Tally;
+use crate::load::GroupStats;
 
 /// Kinds that are updated: name, number of objects, and bytes of an object.
 const UPDATED: [(&str, usize, RangeInclusive<usize>); 5] = [
@@ -151,7 +151,7 @@ impl KubernetesMix {
             })
         };
         if_unchanged(key, kind.revisions[write.number], change).encode_raw(message);
-        Request { method: Method::Txn, collects: true, reply_bytes_min: 1 }
+        Request { method: Method::Txn, keeps_messages: true, reply_bytes_min: 1 }
     }
 
     fn read(&mut self, message: &mut Vec<u8>) -> Request {
@@ -181,14 +181,14 @@ impl Workload for KubernetesMix {
         self.write(write, message)
     }
 
-    fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally) {
+    fn reply(&mut self, client: u32, message: &[u8], stats: &mut GroupStats) {
         let write = self.writing[client as usize];
         let response = TxnResponse::decode(message).unwrap_or_default();
         let is_deleted = write.deletes && response.succeeded;
         let revision = if is_deleted { Some(0) } else { revision_after(response) };
         match revision {
             Some(revision) => self.kinds[write.kind].revisions[write.number] = revision,
-            None => tally.failed += 1,
+            None => stats.failed += 1,
         }
     }
 }
@@ -211,13 +211,13 @@ impl Workload for Compactor {
         }
         let value = self.updated_at.to_string().into_bytes();
         update(b"compact_rev_key".to_vec(), value, self.updated_at).encode_raw(message);
-        Request { method: Method::Txn, collects: true, reply_bytes_min: 1 }
+        Request { method: Method::Txn, keeps_messages: true, reply_bytes_min: 1 }
     }
 
-    fn reply(&mut self, _client: u32, message: &[u8], tally: &mut Tally) {
+    fn reply(&mut self, _client: u32, message: &[u8], stats: &mut GroupStats) {
         match mod_revision(message) {
             Some(revision) => self.compact_to = std::mem::replace(&mut self.updated_at, revision),
-            None => tally.failed += 1,
+            None => stats.failed += 1,
         }
     }
 }
@@ -236,11 +236,11 @@ mod tests {
     #[test]
     fn half_of_the_calls_write_and_the_number_of_objects_is_stable() {
         let mut mix = KubernetesMix::new(1, 7);
-        let (initial, mut writes, mut tally) = (mix.initial_calls(), 0_u64, Tally::new());
+        let (initial, mut writes, mut stats) = (mix.initial_calls(), 0_u64, GroupStats::new());
         for _ in 0..initial + 10_000 {
             if mix.request(0, &mut Vec::new()).method == Method::Txn {
                 writes += 1;
-                mix.reply(0, &success(2), &mut tally);
+                mix.reply(0, &success(2), &mut stats);
             }
         }
         assert!(writes.abs_diff(initial + 5000) < 250, "{writes}");
@@ -254,7 +254,7 @@ mod tests {
         let mut compactor = Compactor::default();
         for revision in [10, 20] {
             assert_eq!(compactor.request(0, &mut Vec::new()).method, Method::Txn);
-            compactor.reply(0, &success(revision), &mut Tally::new());
+            compactor.reply(0, &success(revision), &mut GroupStats::new());
         }
         let mut message = Vec::new();
         assert_eq!(compactor.request(0, &mut message).method, Method::Compact);

@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 use super::keys::prefix_end;
 use super::{KeySpace, Order, Request, Values, Workload};
 use crate::h2::Method;
-use crate::load::Tally;
+use crate::load::GroupStats;
 
 const PREFIX: &str = "/registry/mixed/";
 
@@ -61,18 +61,18 @@ impl Mixed {
 
     fn write(&mut self, client: u32, lease: bool, message: &mut Vec<u8>) -> Request {
         let leases = self.keys_per_client.div_ceil(10);
-        let turn = match lease {
+        let slot = match lease {
             true => self.rng.random_range(0..leases),
             false => self.rng.random_range(leases..self.keys_per_client),
         };
-        let number = turn * self.clients + client;
+        let number = slot * self.clients + client;
         self.writing[client as usize] = Some(number);
         let (mut key, mut value) = (Vec::new(), Vec::new());
         self.keys.write(number, &mut key);
         let values = if lease { &mut self.leases } else { &mut self.objects };
         values.write(&mut value);
         update(key, value, self.revisions[number as usize]).encode_raw(message);
-        Request { method: Method::Txn, collects: true, reply_bytes_min: 1 }
+        Request { method: Method::Txn, keeps_messages: true, reply_bytes_min: 1 }
     }
 
     fn read(&mut self, limit: i64, message: &mut Vec<u8>) -> Request {
@@ -90,18 +90,18 @@ impl Mixed {
 impl Workload for Mixed {
     fn request(&mut self, client: u32, message: &mut Vec<u8>) -> Request {
         match self.rng.random_range(0..100) {
-            dice if dice < LEASES => self.write(client, true, message),
-            dice if dice < LEASES + OBJECTS => self.write(client, false, message),
-            dice if dice < LEASES + OBJECTS + READS => self.read(0, message),
+            percentile if percentile < LEASES => self.write(client, true, message),
+            percentile if percentile < LEASES + OBJECTS => self.write(client, false, message),
+            percentile if percentile < LEASES + OBJECTS + READS => self.read(0, message),
             _ => self.read(PAGE, message),
         }
     }
 
-    fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally) {
+    fn reply(&mut self, client: u32, message: &[u8], stats: &mut GroupStats) {
         let Some(number) = self.writing[client as usize].take() else { return };
         match mod_revision(message) {
             Some(revision) => self.revisions[number as usize] = revision,
-            None => tally.failed += 1,
+            None => stats.failed += 1,
         }
     }
 }
@@ -126,10 +126,10 @@ impl Workload for Range {
         self.keys.write(number, &mut self.request.key);
         self.request.encode_raw(message);
         let reply_bytes_min = self.reply_bytes_min;
-        Request { method: Method::Range, collects: false, reply_bytes_min }
+        Request { method: Method::Range, keeps_messages: false, reply_bytes_min }
     }
 
-    fn reply(&mut self, _client: u32, _message: &[u8], _tally: &mut Tally) {}
+    fn reply(&mut self, _client: u32, _message: &[u8], _stats: &mut GroupStats) {}
 }
 
 pub(crate) struct List {
@@ -156,10 +156,10 @@ impl Workload for List {
     fn request(&mut self, _client: u32, message: &mut Vec<u8>) -> Request {
         message.extend_from_slice(&self.message);
         let reply_bytes_min = self.reply_bytes_min;
-        Request { method: Method::Range, collects: false, reply_bytes_min }
+        Request { method: Method::Range, keeps_messages: false, reply_bytes_min }
     }
 
-    fn reply(&mut self, _client: u32, _message: &[u8], _tally: &mut Tally) {}
+    fn reply(&mut self, _client: u32, _message: &[u8], _stats: &mut GroupStats) {}
 }
 
 /// Number of keys that `Page` reads at once.
@@ -189,10 +189,10 @@ impl Workload for Page {
         self.first.write(number + PAGE_KEYS, &mut self.request.range_end);
         self.request.encode_raw(message);
         let reply_bytes_min = self.reply_bytes_min;
-        Request { method: Method::Range, collects: false, reply_bytes_min }
+        Request { method: Method::Range, keeps_messages: false, reply_bytes_min }
     }
 
-    fn reply(&mut self, _client: u32, _message: &[u8], _tally: &mut Tally) {}
+    fn reply(&mut self, _client: u32, _message: &[u8], _stats: &mut GroupStats) {}
 }
 
 pub(crate) struct Put {
@@ -226,7 +226,7 @@ impl Workload for Put {
         Request::counted(Method::Put)
     }
 
-    fn reply(&mut self, _client: u32, _message: &[u8], _tally: &mut Tally) {}
+    fn reply(&mut self, _client: u32, _message: &[u8], _stats: &mut GroupStats) {}
 }
 
 /// Updates of keys. Each key belongs to one client, so that every comparison can succeed.
@@ -260,23 +260,23 @@ impl Txn {
 impl Workload for Txn {
     fn request(&mut self, client: u32, message: &mut Vec<u8>) -> Request {
         // The key numbers of one client differ by multiples of `clients`.
-        let turn = self.keys.draw() % self.keys_per_client;
-        let number = turn * self.clients + client;
+        let slot = self.keys.draw() % self.keys_per_client;
+        let number = slot * self.clients + client;
         self.writing[client as usize] = number;
         let mut key = Vec::new();
         self.keys.write(number, &mut key);
         let mut value = Vec::new();
         self.values.write(&mut value);
         update(key, value, self.revisions[number as usize]).encode_raw(message);
-        Request { method: Method::Txn, collects: true, reply_bytes_min: 1 }
+        Request { method: Method::Txn, keeps_messages: true, reply_bytes_min: 1 }
     }
 
-    fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally) {
+    fn reply(&mut self, client: u32, message: &[u8], stats: &mut GroupStats) {
         match mod_revision(message) {
             Some(revision) => {
                 self.revisions[self.writing[client as usize] as usize] = revision;
             }
-            None => tally.failed += 1,
+            None => stats.failed += 1,
         }
     }
 }

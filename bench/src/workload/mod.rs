@@ -18,20 +18,20 @@ pub(crate) use kv::{List, Mixed, Page, Put, Range, Txn};
 pub(crate) use watch::Watchers;
 
 use crate::h2::Method;
-use crate::load::Tally;
+use crate::load::GroupStats;
 
 /// Method of an encoded request, and the expected response.
 pub(crate) struct Request {
     pub(crate) method: Method,
     /// True if the response is passed to `reply`.
-    pub(crate) collects: bool,
+    pub(crate) keeps_messages: bool,
     /// Minimum length of a correct response.
     pub(crate) reply_bytes_min: u64,
 }
 
 impl Request {
     fn counted(method: Method) -> Self {
-        Self { method, collects: false, reply_bytes_min: 1 }
+        Self { method, keeps_messages: false, reply_bytes_min: 1 }
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) trait Workload {
     fn request(&mut self, client: u32, message: &mut Vec<u8>) -> Request;
 
     /// Handles a response message of a call that collects its response.
-    fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally);
+    fn reply(&mut self, client: u32, message: &[u8], stats: &mut GroupStats);
 
     /// Returns an interval, and a message that each open stream sends at that interval.
     fn periodic_message(&self) -> Option<(Duration, &[u8])> {

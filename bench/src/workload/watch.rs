@@ -12,10 +12,10 @@ use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest
 use super::keys::prefix_end;
 use super::{Request, Workload};
 use crate::h2::Method;
-use crate::load::{GroupSpec, Pace, Tally};
+use crate::load::{GroupSpec, GroupStats, Pace};
 
 pub(super) const STAMP_BYTES: usize = 8;
-const PROGRESS_EVERY: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Field numbers of `WatchResponse`.
 const CREATED: u32 = 3;
@@ -89,26 +89,26 @@ impl Workload for Watchers {
         let create = self.creates[client as usize % self.creates.len()].clone();
         WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
             .encode_raw(message);
-        Request { method: Method::Watch, collects: true, reply_bytes_min: 1 }
+        Request { method: Method::Watch, keeps_messages: true, reply_bytes_min: 1 }
     }
 
     fn periodic_message(&self) -> Option<(Duration, &[u8])> {
-        Some((PROGRESS_EVERY, self.progress_request.as_deref()?))
+        Some((PROGRESS_INTERVAL, self.progress_request.as_deref()?))
     }
 
-    fn reply(&mut self, client: u32, message: &[u8], tally: &mut Tally) {
-        tally.bytes += message.len() as u64;
+    fn reply(&mut self, client: u32, message: &[u8], stats: &mut GroupStats) {
+        stats.bytes += message.len() as u64;
         match count(message) {
             Some(ResponseSummary { canceled: false, created, events }) => {
-                tally.opened += u64::from(created);
-                tally.operations += events;
+                stats.opened += u64::from(created);
+                stats.operations += events;
             }
-            Some(ResponseSummary { canceled: true, .. }) | None => tally.failed += 1,
+            Some(ResponseSummary { canceled: true, .. }) | None => stats.failed += 1,
         }
         if client == 0 {
             let response = WatchResponse::decode(message).unwrap_or_default();
             let kvs = response.events.iter().filter_map(|event| event.kv.as_ref()?.parse().ok());
-            kvs.filter_map(|kv| age(&kv.value)).for_each(|age| tally.record(age));
+            kvs.filter_map(|kv| age(&kv.value)).for_each(|age| stats.record(age));
         }
     }
 }
@@ -123,19 +123,21 @@ struct ResponseSummary {
 /// Counts the events of a `WatchResponse` without decoding them, and reads its flags. None if it is
 /// malformed.
 fn count(mut message: &[u8]) -> Option<ResponseSummary> {
-    let mut seen = ResponseSummary::default();
+    let mut summary = ResponseSummary::default();
     while !message.is_empty() {
         let (tag, wire_type) = decode_key(&mut message).ok()?;
         match (tag, wire_type) {
-            (CREATED, WireType::Varint) => seen.created = decode_varint(&mut message).ok()? != 0,
-            (CANCELED, WireType::Varint) => seen.canceled = decode_varint(&mut message).ok()? != 0,
+            (CREATED, WireType::Varint) => summary.created = decode_varint(&mut message).ok()? != 0,
+            (CANCELED, WireType::Varint) => {
+                summary.canceled = decode_varint(&mut message).ok()? != 0
+            }
             _ => {
-                seen.events += u64::from(tag == EVENTS);
+                summary.events += u64::from(tag == EVENTS);
                 skip_field(wire_type, tag, &mut message, DecodeContext::default()).ok()?;
             }
         }
     }
-    Some(seen)
+    Some(summary)
 }
 
 #[cfg(test)]
@@ -161,9 +163,9 @@ mod tests {
     #[test]
     fn events_are_counted_without_decoding() {
         for events in [0, 1, 5] {
-            let seen = count(&response(events).encode_to_vec()).unwrap();
+            let summary = count(&response(events).encode_to_vec()).unwrap();
             assert_eq!(
-                seen,
+                summary,
                 ResponseSummary { events: events as u64, ..ResponseSummary::default() }
             );
         }
