@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::asn1_rs::BitString;
 use x509_parser::extensions::ExtendedKeyUsage;
 use x509_parser::prelude::ASN1Time;
-use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo, X509Version};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 /// Maximum number of certificates between the presented one and a trusted authority, as in webpki.
@@ -34,12 +35,51 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// True if the library may have rejected a certificate that Go accepts: for its form, or because
-    /// the certificate itself is trusted and its issuer is not. [`ChainCheck`] then decides.
+    /// Trusts one more certificate.
+    ///
+    /// # Errors
+    /// If it cannot be parsed.
+    pub(crate) fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
+        let roots = Arc::make_mut(&mut self.roots);
+        roots.add(certificate.clone())?;
+        if parse(&certificate).is_none_or(|parsed| !is_authority(&parsed)) {
+            // The library would accept whatever this key signs. The name stays, because a server
+            // announces it to its clients.
+            let root = roots.roots.last_mut().expect("it was just added");
+            root.subject_public_key_info = Vec::new().into();
+        }
+        Arc::make_mut(&mut self.certificates).push(certificate);
+        Ok(())
+    }
+
+    /// True if [`ChainCheck`] decides about a certificate that the library has rejected: its form
+    /// is unknown to the library, it is trusted itself, or its issuer is no authority.
     #[must_use]
     pub fn is_undecided(&self, certificate: &CertificateDer<'_>, error: &Error) -> bool {
-        is_refused_for_form(error) || self.certificates.iter().any(|trusted| trusted == certificate)
+        // The library cannot decode a key that `add` has removed.
+        let has_no_key = matches!(error, Error::InvalidCertificate(CertificateError::BadEncoding))
+            && ParsedCertificate::try_from(certificate).is_ok()
+            && self.roots.roots.iter().any(|root| root.subject_public_key_info.is_empty());
+        is_refused_for_form(error)
+            || has_no_key
+            || self.certificates.iter().any(|trusted| trusted == certificate)
     }
+}
+
+impl Default for Authorities {
+    fn default() -> Self {
+        Self { roots: Arc::new(RootCertStore::empty()), certificates: Arc::default() }
+    }
+}
+
+/// True if a certificate may sign others. One of X.509 version 1 cannot say so, and may, as in Go.
+fn is_authority(certificate: &X509Certificate<'_>) -> bool {
+    let is_ca = match certificate.basic_constraints() {
+        Ok(Some(constraints)) => constraints.value.ca,
+        Ok(None) => certificate.version() != X509Version::V3,
+        Err(_) => false,
+    };
+    is_ca && certificate.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()))
 }
 
 /// Role in which a certificate is presented.
@@ -230,20 +270,11 @@ fn may_sign(
     certificate: &X509Certificate<'_>,
     depth: usize,
 ) -> bool {
-    let constraints = authority.basic_constraints();
-    let is_within_constraints = match constraints {
-        Ok(Some(constraints)) => {
-            let path_len_max = constraints.value.path_len_constraint;
-            constraints.value.ca
-                && path_len_max.is_none_or(|path_len_max| depth <= path_len_max as usize)
-        }
-        Ok(None) => true,
-        Err(_) => false,
-    };
-    let usage = authority.key_usage();
+    let constraints = authority.basic_constraints().ok().flatten();
+    let path_len_max = constraints.and_then(|it| it.value.path_len_constraint);
     authority.subject().as_raw() == certificate.issuer().as_raw()
-        && is_within_constraints
-        && usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
+        && is_authority(authority)
+        && path_len_max.is_none_or(|path_len_max| depth <= path_len_max as usize)
         && matches!(authority.name_constraints(), Ok(None))
 }
 

@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::Error;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{Error, RootCertStore};
 
 use crate::certificate::{key_kind, public_key};
 use crate::{Authorities, provider};
@@ -114,23 +114,23 @@ pub fn key_pair(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, FileEr
 /// # Errors
 /// If one of them cannot be used.
 pub fn authorities(path: &Path) -> Result<Authorities, FileError> {
-    let mut roots = RootCertStore::empty();
-    let certificates = certificates(path)?;
-    for certificate in &certificates {
-        roots.add(certificate.clone()).map_err(|error| {
+    let mut authorities = Authorities::default();
+    for certificate in certificates(path)? {
+        authorities.add(certificate).map_err(|error| {
             let reason = format!("{}: invalid CA certificate: {error}", path.display());
             FileError::new(reason, "name a PEM file with CA certificates only")
         })?;
     }
-    Ok(Authorities { roots: Arc::new(roots), certificates: Arc::new(certificates) })
+    Ok(authorities)
 }
 
 /// Returns the authorities that the system trusts. There may be none.
 #[must_use]
 pub fn authorities_of_system() -> Authorities {
-    let certificates = rustls_native_certs::load_native_certs().certs;
-    let mut roots = RootCertStore::empty();
-    // Authorities that the library cannot use are skipped, because a system usually has some.
-    roots.add_parsable_certificates(certificates.iter().cloned());
-    Authorities { roots: Arc::new(roots), certificates: Arc::new(certificates) }
+    let mut authorities = Authorities::default();
+    for certificate in rustls_native_certs::load_native_certs().certs {
+        // Authorities that the library cannot use are skipped, because a system usually has some.
+        let _ = authorities.add(certificate);
+    }
+    authorities
 }

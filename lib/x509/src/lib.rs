@@ -1,12 +1,13 @@
 //! Certificates, keys and authorities: how they are read from PEM files, and how a chain is verified.
 //!
 //! rustls verifies most chains. Some forms that Go's TLS accepts, and therefore etcd, are unknown to
-//! it or rejected by it: keys on P-521, certificates of X.509 version 1, and CA certificates that a
-//! server or a client presents as its own. They are supported here, and so is the key exchange that
-//! Go prefers.
+//! it or rejected by it: keys on P-521, some pairs of curve and hash, certificates of X.509 version 1,
+//! and CA certificates that a server or a client presents as its own. They are supported here, and so
+//! is the key exchange that Go prefers.
 
 mod certificate;
 mod chain;
+mod ecdsa;
 mod files;
 mod key_exchange;
 mod p521;

@@ -13,6 +13,8 @@ use rustls::pki_types::{
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
+use crate::ecdsa::OTHER_PAIRS;
+
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
 /// Returns a provider that also signs and verifies on this curve.
@@ -25,13 +27,13 @@ pub(crate) fn add_to(provider: CryptoProvider) -> CryptoProvider {
     }
 }
 
-/// Returns these algorithms and the one for this curve.
+/// Returns these algorithms, the one for this curve, and [`OTHER_PAIRS`].
 fn with_p521_algorithm(known: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     static ALL: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     *ALL.get_or_init(|| {
         // Leaked, because rustls needs references that are valid as long as the process runs.
         let p521_only: &[_] = Vec::leak(vec![P521]);
-        let all = known.all.iter().copied().chain([P521]).collect();
+        let all = known.all.iter().copied().chain([P521]).chain(OTHER_PAIRS).collect();
         let mapping = known.mapping.iter().copied().chain([(SCHEME, p521_only)]).collect();
         WebPkiSupportedAlgorithms { all: Vec::leak(all), mapping: Vec::leak(mapping) }
     })

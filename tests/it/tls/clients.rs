@@ -194,6 +194,43 @@ pub(super) fn of_version_1(server: &TlsServer, name: &str) -> CertificatePaths {
     pair
 }
 
+/// Creates an issuer on an elliptic curve, trusts it, and returns a client certificate that it has signed.
+fn issued_by_trusted(server: &TlsServer, curve: &str, hash: &str, is_ca: bool) -> CertificatePaths {
+    let dir = tempfile::tempdir_in(server.dir.path()).unwrap().keep();
+    let script = format!(
+        "new='-newkey ec -nodes -pkeyopt'
+        openssl req -x509 $new ec_paramgen_curve:{curve} -subj /CN=issuer -keyout ca.key -out ca.pem \\
+          -addext basicConstraints=CA:{is_ca} &&
+        openssl req -x509 $new ec_paramgen_curve:P-256 -subj /CN=root -keyout key.pem -out cert.pem \\
+          -addext basicConstraints=CA:false -CA ca.pem -CAkey ca.key -{hash}"
+    );
+    let output = Command::new("sh").args(["-c", &script]).current_dir(&dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    trust(server, &dir.join("ca.pem"));
+    CertificatePaths { cert: dir.join("cert.pem"), key: dir.join("key.pem") }
+}
+
+#[test]
+fn an_authority_may_sign_with_any_hash_and_other_certificates_with_none() {
+    let server = TlsServer::start(|ca, dir| {
+        let trusted = dir.join("trusted.pem");
+        std::fs::copy(&ca.cert, &trusted).unwrap();
+        vec![format!("--trusted-ca-file={}", trusted.display())]
+    });
+    for (curve, hash) in
+        [("P-256", "sha512"), ("P-384", "sha512"), ("P-521", "sha256"), ("P-521", "sha384")]
+    {
+        let (ok, output) = put_with(&server, &issued_by_trusted(&server, curve, hash, true));
+        assert!(ok, "{curve} {hash}: {output}\n{}", server.node.log_tail());
+    }
+    let forged = issued_by_trusted(&server, "P-256", "sha256", false);
+    assert!(!put_with(&server, &forged).0);
+    server.wait_for_log("its certificate is not signed by a CA in the trusted CA file");
+    let issuer = |name| forged.cert.with_file_name(name);
+    let pinned = CertificatePaths { cert: issuer("ca.pem"), key: issuer("ca.key") };
+    assert!(put_with(&server, &pinned).0, "the trusted certificate itself is accepted");
+}
+
 /// Makes the server trust the certificates in `more` in addition to its own CA.
 fn trust(server: &TlsServer, more: &Path) {
     let trusted = server.dir.path().join("trusted.pem");
