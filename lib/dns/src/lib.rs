@@ -8,6 +8,7 @@ use std::time::Duration;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 
+const NO_SUCH_HOST: &str = "no such host";
 /// File that lists the DNS servers.
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +44,31 @@ pub fn record_name(service: &str, suffix: &str, domain: &str) -> String {
 /// # Errors
 /// The lookup and the reason why it failed, in the form of Go's errors.
 pub fn lookup(name: &str) -> Result<Vec<Target>, String> {
-    lookup_on(&servers(&std::fs::read_to_string(RESOLVER_FILE).unwrap_or_default()), name)
+    let file = std::fs::read_to_string(RESOLVER_FILE).unwrap_or_default();
+    search(&servers(&file), &search_domains(&file), name)
+}
+
+/// Tries the name itself, and then the name below each search domain. The error is that of the name itself.
+fn search(servers: &[SocketAddr], domains: &[&str], name: &str) -> Result<Vec<Target>, String> {
+    lookup_on(servers, name).or_else(|error| {
+        // A server that does not answer would delay each further name.
+        let domains = domains.iter().filter(|_| error.ends_with(NO_SUCH_HOST));
+        let mut found = domains.map(|domain| lookup_on(servers, &format!("{name}.{domain}")));
+        found.find_map(Result::ok).ok_or(error.clone())
+    })
+}
+
+/// Returns the domains of the last line `search` or `domain`.
+fn search_domains(file: &str) -> Vec<&str> {
+    let mut lines = file.lines().rev().map(str::split_whitespace);
+    let domains = lines
+        .find_map(|mut words| matches!(words.next(), Some("search" | "domain")).then_some(words));
+    domains
+        .into_iter()
+        .flatten()
+        .map(|it| it.trim_end_matches('.'))
+        .filter(|it| !it.is_empty())
+        .collect()
 }
 
 fn servers(file: &str) -> Vec<SocketAddr> {
@@ -62,7 +87,7 @@ fn lookup_on(servers: &[SocketAddr], name: &str) -> Result<Vec<Target>, String> 
     for server in servers.iter().cycle().take(servers.len() * ATTEMPTS) {
         last_error = match query_server(*server, name) {
             Ok(targets) if !targets.is_empty() => return Ok(targets),
-            Ok(_) => return Err(format!("lookup {name} on {server}: no such host")),
+            Ok(_) => return Err(format!("lookup {name} on {server}: {NO_SUCH_HOST}")),
             Err(reason) => format!("lookup {name} on {server}: {reason}"),
         };
     }
@@ -83,7 +108,10 @@ fn query_server(server: SocketAddr, name: &str) -> Result<Vec<Target>, String> {
     );
     query.questions.push(question);
     let query = query.build_bytes_vec().map_err(invalid_name)?;
-    let io_error = |error: io::Error| text::without_errno(&error);
+    let io_error = |error: io::Error| match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
+        _ => text::without_errno(&error),
+    };
     let mut bytes = exchange_udp(server, &query).map_err(io_error)?;
     let parse_error = |_| "its response cannot be parsed".to_owned();
     if Packet::parse(&bytes).map_err(parse_error)?.has_flags(PacketFlag::TRUNCATION) {
@@ -211,6 +239,15 @@ mod tests {
             let message = format!("lookup _etcd-server._tcp.example.com on {server}: no such host");
             assert_eq!(none, Err(message));
         }
+    }
+
+    #[test]
+    fn a_short_name_is_found_below_a_search_domain() {
+        let domains = search_domains("search old\nnameserver ::1\nsearch lan com.\n");
+        assert_eq!(domains, ["lan", "com"]);
+        let found =
+            search(&[server(false)], &domains, &record_name("etcd-server", "blue", "example"));
+        assert_eq!(found.map(|targets| targets.len()), Ok(2));
     }
 
     #[test]

@@ -104,6 +104,10 @@ pub(crate) fn read_after(dir: &Path, applied: u64) -> Result<LogTail, Error> {
 fn files(dir: &Path) -> Result<Vec<(u64, u64, PathBuf)>, Error> {
     let io_error = |error| Fatal::io("read", dir, error);
     let mut files = Vec::new();
+    // An etcd with `--wal-dir` has no such folder in its data directory.
+    if !dir.try_exists().map_err(io_error)? {
+        return Ok(files);
+    }
     for entry in fs::read_dir(dir).map_err(io_error)? {
         let entry = entry.map_err(io_error)?;
         let name = entry.file_name().to_string_lossy().into_owned();
