@@ -90,6 +90,10 @@ fn compare(options: &cli::Compare) -> Result<()> {
             fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
         }
     }
+    anyhow::ensure!(
+        report.failures.is_empty(),
+        "not all runs have finished; the report has the reasons"
+    );
     Ok(())
 }
 

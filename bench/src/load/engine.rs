@@ -205,13 +205,11 @@ impl Engine {
         let now = Instant::now();
         // A timer is used because the timeout of epoll has a resolution of milliseconds. If all
         // clients are busy, the next response starts the next call, not the clock.
-        let has_fixed_rate =
-            |group: &&Group| matches!(group.pace, Pace::Rate(_)) && group.calls_left > 0;
-        let due = self.groups.iter().filter(has_fixed_rate).map(|group| group.due);
-        if let Some(next) = due.filter(|due| *due > now).min() {
+        if let Some(next) = self.groups.iter().filter_map(Group::next_start).min() {
             let after = Itimerspec {
                 it_interval: Timespec::default(),
-                it_value: Timespec::try_from(next - now)?,
+                // Zero would stop the timer, and the call may have become due just now.
+                it_value: Timespec::try_from((next - now).max(Duration::from_nanos(1)))?,
             };
             rustix::time::timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &after)?;
         }

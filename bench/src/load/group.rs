@@ -77,6 +77,12 @@ impl Group {
         self.pace != Pace::Once && self.in_flight > 0
     }
 
+    /// Returns when the next call of a fixed rate can start. `None` if only a response can start one.
+    pub(super) fn next_start(&self) -> Option<Instant> {
+        let has_call = matches!(self.pace, Pace::Rate(_)) && self.calls_left > 0;
+        (has_call && !self.idle.is_empty()).then_some(self.due)
+    }
+
     /// Starts every call that is due and has an idle client. Adds the numbers of the connections
     /// with new output to `dirty`.
     pub(super) fn issue(
@@ -154,15 +160,21 @@ impl Sink for Group {
         self.idle.push(result.client);
         self.stats.bytes += result.bytes;
         self.last_answered_at = Instant::now();
-        if result.bytes >= result.bytes_min.max(1) {
+        let latency = self.last_answered_at - result.started;
+        let is_answered = result.bytes >= result.bytes_min.max(1);
+        if is_answered || self.pace != Pace::Once && latency >= TIMED_OUT_MIN {
+            self.stats.record(latency);
+        }
+        if is_answered {
             self.stats.operations += 1;
-            self.stats.record(self.last_answered_at - result.started);
         } else {
             self.stats.failed += 1;
         }
     }
 }
 
+/// A call that fails after this time has waited, and counts among the latencies.
+const TIMED_OUT_MIN: Duration = Duration::from_secs(1);
 /// Longest latency that the histogram can record. Longer ones are recorded as this one.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 

@@ -209,8 +209,7 @@ impl Put {
     }
 
     pub(crate) fn stamped(self) -> Self {
-        assert!(self.values.bytes() >= super::watch::STAMP_BYTES, "a stamp needs room");
-        Self { stamped: true, ..self }
+        Self { stamped: self.values.bytes() >= super::watch::STAMP_BYTES, ..self }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Watchers, each on its own stream. Events are counted without decoding them. Only
-//! those of the first watcher are also decoded, to measure the time since each value was sent.
+//! a random sample is also decoded, to measure the time since each value was sent.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -8,6 +8,8 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
 
 use super::keys::prefix_end;
 use super::{Request, Workload};
@@ -21,6 +23,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const CREATED: u32 = 3;
 const CANCELED: u32 = 4;
 const EVENTS: u32 = 11;
+
+/// The samples of latency cost as much as all responses of this many watchers.
+const SAMPLED_WATCHERS: u32 = 4;
 
 /// Point in time from which timestamps count.
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -41,6 +46,9 @@ pub(crate) struct Watchers {
     /// The clients take these requests in turn.
     creates: Vec<WatchCreateRequest>,
     progress_request: Option<Vec<u8>>,
+    /// One of this many responses is decoded for its latency, whichever watcher gets it.
+    sample_interval: u32,
+    rng: SmallRng,
 }
 
 impl Watchers {
@@ -49,6 +57,8 @@ impl Watchers {
         Self {
             creates: keys.into_iter().map(Into::into).map(create).collect(),
             progress_request: None,
+            sample_interval: 1,
+            rng: SmallRng::seed_from_u64(0),
         }
     }
 
@@ -74,7 +84,8 @@ impl Watchers {
     }
 
     /// Returns a group of this many watchers, on at most 10 connections.
-    pub(crate) fn group(self, clients: u32) -> GroupSpec {
+    pub(crate) fn group(mut self, clients: u32) -> GroupSpec {
+        self.sample_interval = clients.div_ceil(SAMPLED_WATCHERS).max(1);
         GroupSpec {
             workload: Box::new(self),
             clients,
@@ -96,7 +107,7 @@ impl Workload for Watchers {
         Some((PROGRESS_INTERVAL, self.progress_request.as_deref()?))
     }
 
-    fn reply(&mut self, client: u32, message: &[u8], stats: &mut GroupStats) {
+    fn reply(&mut self, _client: u32, message: &[u8], stats: &mut GroupStats) {
         stats.bytes += message.len() as u64;
         match count(message) {
             Some(ResponseSummary { canceled: false, created, events }) => {
@@ -105,7 +116,7 @@ impl Workload for Watchers {
             }
             Some(ResponseSummary { canceled: true, .. }) | None => stats.failed += 1,
         }
-        if client == 0 {
+        if self.rng.random_ratio(1, self.sample_interval) {
             let response = WatchResponse::decode(message).unwrap_or_default();
             let kvs = response.events.iter().filter_map(|event| event.kv.as_ref()?.parse().ok());
             kvs.filter_map(|kv| age(&kv.value)).for_each(|age| stats.record(age));
