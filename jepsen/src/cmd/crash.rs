@@ -14,7 +14,7 @@ use rustix::process::Signal;
 
 use crate::common::CommonArgs;
 use crate::crash_test::{
-    CrashPoint, CrashTest, expect_running, small_limits, start_failure, violation,
+    CrashPoint, CrashTest, expect_no_panic, expect_running, small_limits, start_failure, violation,
 };
 use crate::damage::{self, DamageReport, FileCorruptor};
 use crate::image;
@@ -289,6 +289,8 @@ fn restart(
             Ok(()) => crash_test.check(history, rng),
             Err(error) => Err(start_failure(&error)),
         };
+        // The log also has what earlier processes have written before they were killed.
+        expect_no_panic(&crash_test.node)?;
         match checked {
             Ok(summary) => return Ok((summary, restarts)),
             Err(_)

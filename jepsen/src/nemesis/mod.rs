@@ -19,7 +19,7 @@ use rand::rngs::StdRng;
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::crash_test::{Violation, violation};
+use crate::crash_test::{Violation, expect_no_panic, violation};
 use crate::damage::{self, FileCorruptor};
 use crate::disks::{self, MemberDisks};
 use crate::fault::{ClusterCapabilities, Fault, ScheduledFault};
@@ -374,6 +374,7 @@ impl Nemesis {
         while let Err(error) = self.start_members(cluster).await {
             // A member may find the damage of its engine at any moment and exit; a supervisor
             // starts it again.
+            cluster.places().try_for_each(|place| expect_no_panic(cluster.node(place)))?;
             restarts += 1;
             if restarts > RESTARTS_MAX
                 || !self.corruptors.iter().any(FileCorruptor::engine_is_suspect)
@@ -445,6 +446,9 @@ impl Nemesis {
     }
 
     fn check_exit(&self, cluster: &Cluster, place: usize, ended: Option<ExitStatus>) -> Result<()> {
+        if ended.is_some() {
+            expect_no_panic(cluster.node(place))?;
+        }
         match ended {
             // `kvd join` gives up if it gets no response.
             Some(_) if cluster.node(place).awaits_setup() => Ok(()),

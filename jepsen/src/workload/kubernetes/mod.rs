@@ -66,6 +66,8 @@ async fn list(client: &mut Client, kind: &str, revision: i64) -> Result<Option<(
         }
         for kv in &page.kvs {
             let (key, object) = read(kv)?;
+            let is_next = objects.last_key_value().is_none_or(|(last, _)| *last < key);
+            ensure!(is_next, "a list at revision {revision} has {key} twice or out of order");
             objects.insert(key, object);
         }
         match objects.last_key_value() {
