@@ -72,6 +72,7 @@ fn mark_engine_for_rebuild() {
 pub fn fatal(fatal: &Fatal) -> ! {
     if matches!(fatal, Fatal::Engine(_)) {
         mark_engine_for_rebuild();
+        abort_process(&format!("{fatal}; the next start rebuilds the engine"))
     }
     abort_process(&fatal.to_string())
 }

@@ -103,12 +103,18 @@ pub enum DataDirError {
     )]
     LogElsewhere { link: PathBuf, log: PathBuf, wanted: PathBuf, is_linked: bool },
     #[error(
+        "the log of this member is in {}, and {} has another log, such as the one from before a \
+         restore: rename that directory, and start again", log.display(), wanted.display()
+    )]
+    TwoLogs { log: PathBuf, wanted: PathBuf },
+    #[error(
         "{} has the log of another member, and this one has none yet: give an empty directory with \
          --wal-dir", path.display()
     )]
     ForeignLog { path: PathBuf },
     #[error(
-        "the log is in {}, to which {} leads, and that directory does not exist: mount its disk",
+        "the log is in {}, to which {} leads, and that directory does not exist: mount its disk. \
+         If the log was moved, remove that link and give the new directory with --wal-dir",
         target.display(), link.display()
     )]
     MissingLogDir { link: PathBuf, target: PathBuf },
@@ -142,6 +148,7 @@ impl DataDirError {
             | Self::MemberFolder { .. }
             | Self::MountPoint { .. }
             | Self::LogElsewhere { .. }
+            | Self::TwoLogs { .. }
             | Self::ForeignLog { .. }
             | Self::NotEmpty { .. }
             | Self::OtherIdentity { .. } => true,

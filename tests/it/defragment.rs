@@ -101,3 +101,26 @@ async fn a_full_disk_at_the_first_opening_of_the_engine_is_reported() {
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     assert_eq!(hash(&mut client, revision).await, before);
 }
+
+#[tokio::test]
+async fn a_compaction_frees_its_space_at_once_if_the_disk_is_short_of_it() {
+    let mut node = Node::start_one(Target::Kvd).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    for number in 0..8 {
+        put(&mut client, key(number), 1 << 20).await;
+    }
+    assert!(node.stop().unwrap().success());
+    node.options_mut().args.push("--disk-reserve-bytes=1000000TiB".into());
+    node.start_again().unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    assert!(file_bytes(&mut client).await > 8 << 20);
+    let all = DeleteRangeRequest { key: "key".into(), range_end: "l".into(), prev_kv: false };
+    let revision = client.kv.delete_range(all).await.unwrap().get_ref().header.unwrap().revision;
+    client.kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    let is_freed = async {
+        while file_bytes(&mut client).await > 4 << 20 {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, is_freed).await.expect("the value files are removed");
+}

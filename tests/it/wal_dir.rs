@@ -40,6 +40,12 @@ async fn the_log_in_wal_dir_is_found_without_the_option() {
     node.stop().unwrap();
     let other = tempfile::tempdir().unwrap();
     node.options_mut().args = vec![format!("--wal-dir={}", other.path().display())];
+    let earlier_log = other.path().join("00000001.wal");
+    fs::write(&earlier_log, "").unwrap();
+    node.spawn().unwrap();
+    assert_eq!(node.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(EXIT_PERMANENT));
+    assert!(node.log().contains(" has another log") && !node.log().contains(" && mv "));
+    fs::remove_file(earlier_log).unwrap();
     node.spawn().unwrap();
     assert_eq!(node.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(EXIT_PERMANENT));
     let said = node.log();
@@ -58,10 +64,13 @@ async fn a_repaired_log_stays_in_wal_dir() {
     let option = format!("--wal-dir={}", log.display());
     let mut node = Node::start(NodeOptions::new(Target::Kvd).arg(&option)).unwrap();
     for (round, folder) in [(1, ""), (2, "kvd-1")] {
-        // Damage in the first sector would make the whole file unreadable.
+        // The damage is between other entries, so that the repair loses nothing.
         put(&node, &"padding".repeat(200)).await;
         let key = format!("{round}").repeat(200);
         put(&node, &key).await;
+        for _ in 0..2 {
+            put(&node, &"padding".repeat(200)).await;
+        }
         assert!(node.stop().unwrap().success());
         let segment = log.join(folder).join("00000001.wal");
         let mut bytes = fs::read(&segment).unwrap();

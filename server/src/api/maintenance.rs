@@ -172,9 +172,9 @@ impl maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<DefragmentResponse>, Status> {
         match self.defragmenter.run().await {
             Ok(()) => Ok(Response::new(DefragmentResponse::default())),
-            Err(DefragmentError::NoRoom(error)) => {
-                Err(Status::resource_exhausted(error.to_string()))
-            }
+            Err(DefragmentError::NoRoom(error)) => Err(Status::resource_exhausted(format!(
+                "{error}; free some space, or delete keys and compact"
+            ))),
             Err(error) => Err(Status::internal(error.to_string())),
         }
     }

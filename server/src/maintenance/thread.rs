@@ -62,15 +62,15 @@ impl MaintenanceThread {
                 self.snapshots.remove_extra_files(self.store().applied())?;
             }
             pause = self.compact(&mut next_batch)?.min(limits::MAINTENANCE_INTERVAL);
-            if !self.is_checkpoint_due() {
-                self.free_unused_space()?;
-            } else if self.checkpoint()? {
+            if self.is_checkpoint_due() && self.checkpoint()? {
                 last_checkpoint = Instant::now();
+            } else {
+                self.free_unused_space()?;
             }
             if last_checkpoint.elapsed() >= limits::ENGINE_IDLE_TIMEOUT {
                 self.store().finish_checkpoints()?;
             }
-            self.shared.current.on_maintenance_done();
+            self.shared.store_handle.on_maintenance_done();
             self.snapshot(&mut snapshots);
             self.purge();
             release_free_memory();
@@ -80,17 +80,21 @@ impl MaintenanceThread {
     }
 
     fn store(&self) -> Arc<store::mvcc::Store> {
-        self.shared.current.load()
+        self.shared.store_handle.load()
     }
 
     fn is_short_of_space(&self) -> bool {
         self.shared.admission.disk.level() != DiskLevel::Sufficient
     }
 
-    /// Also true before the log is purged beyond the engine, which a start would have to rebuild then.
+    /// Also true before the log is purged beyond the engine, which a start would have to rebuild then,
+    /// and after a compaction on a disk that is short of space.
     fn is_checkpoint_due(&self) -> bool {
         let store = self.store();
-        store.checkpoint_due() || store.checkpointed().index < self.last_unneeded_entry()
+        let is_compacted = store.compaction_finished() == store.compacted();
+        store.checkpoint_due()
+            || store.checkpointed().index < self.last_unneeded_entry()
+            || self.is_short_of_space() && is_compacted && store.has_dropped_values()
     }
 
     /// Returns the log bytes that earlier runs have written since the newest snapshot file.
@@ -140,7 +144,7 @@ impl MaintenanceThread {
             }
         }
         if after == DiskLevel::Full {
-            self.wal.retry_reserve();
+            self.wal.retry_spare();
         }
     }
 
@@ -199,7 +203,8 @@ impl MaintenanceThread {
             } else {
                 if schedule.not_before.is_none() {
                     tracing::warn!(
-                        "not enough disk space for a snapshot file: the log cannot be purged"
+                        "not enough disk space for a snapshot file: the log cannot be purged; free twice the \
+                         size of the data, or delete keys and compact"
                     );
                 }
                 schedule.log_bytes = schedule.log_bytes_before;

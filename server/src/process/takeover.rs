@@ -81,6 +81,18 @@ pub fn take_over(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// With `--wal-dir`, etcd finds its own log, and starts although the other files are kvd's.
+pub fn warn_if_etcd_has_run(data_dir: &DataDir) {
+    let database = data_dir.snap().join("db");
+    if database.is_file() {
+        tracing::warn!(
+            "etcd has run on this data directory, and kvd does not have what it wrote: disable the \
+             service of etcd, and move {} away",
+            database.display()
+        );
+    }
+}
+
 fn log_rollback_command(path: &Path, etcd_files: &Path) {
     // The command works in any directory.
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

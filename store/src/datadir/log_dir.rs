@@ -70,8 +70,9 @@ pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataD
     if wal.exists() && is_same(wal, &wanted) {
         return Ok(());
     }
+    check(wal)?;
     if target.as_ref().is_some_and(|target| is_folder_in(target, &wanted)) {
-        return check(wal);
+        return Ok(());
     }
     let has_segments = !files(wal)?.is_empty();
     if has_segments || target.is_some() {
@@ -79,7 +80,11 @@ pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataD
         let log = target.unwrap_or_else(|| wal.to_owned());
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let (link, log) = (absolute(wal), absolute(&log));
-        return Err(DataDirError::LogElsewhere { link, log, wanted, is_linked });
+        // The command in the first error would overwrite the files of another log.
+        return Err(match files(&wanted)?.is_empty() || files(&log)?.is_empty() {
+            true => DataDirError::LogElsewhere { link, log, wanted, is_linked },
+            false => DataDirError::TwoLogs { log, wanted },
+        });
     }
     if !has_run && !files(&wanted)?.is_empty() {
         return Err(DataDirError::ForeignLog { path: wanted });

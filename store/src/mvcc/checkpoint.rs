@@ -120,6 +120,11 @@ impl Store {
         state.frozen.is_none() && bytes >= self.options.recent_bytes_max
     }
 
+    /// True if compactions have dropped values whose disk space the next checkpoint frees.
+    pub fn has_dropped_values(&self) -> bool {
+        self.state().dropped_value_bytes > 0
+    }
+
     /// The last log entry whose effects are in the engine. Waits for a checkpoint in progress.
     pub fn checkpointed(&self) -> LogId {
         self.checkpointing.lock().expect("a panic ends the process").applied

@@ -73,6 +73,7 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
     let aside = match std::fs::read_link(dir.wal()) {
         Ok(old) => {
             dir.link_log_to(&new.path).map_err(|error| Failure::of_dir(&error))?;
+            report_step(&format!("the member's log is in {} from here on", new.path.display()));
             dir.member().join(old).join("*.wal")
         }
         Err(_) => install(dir, &new.path).map_err(failed)?,
