@@ -153,7 +153,7 @@ async fn ghsa_528j_passwords_are_in_no_log_and_in_no_file() {
     let mut alice = client.log_in("alice", secret).await.unwrap();
     assert_denied(get(&mut alice, "k1").await);
     client.log_in("alice", &format!("{secret}-wrong")).await.unwrap_err();
-    client.log_in(secret, secret).await.unwrap_err();
+    client.log_in("unknown", secret).await.unwrap_err();
     let request = pb::AuthUserChangePasswordRequest {
         name: "alice".into(),
         password: format!("{secret}-2"),
@@ -162,7 +162,7 @@ async fn ghsa_528j_passwords_are_in_no_log_and_in_no_file() {
     root.auth.user_change_password(request).await.unwrap();
     client.log_in("alice", &format!("{secret}-2")).await.unwrap();
     if Target::from_env().unwrap() == Target::Kvd {
-        assert_eq!(find_file_with(node.dir(), format!("{secret}-").as_bytes()), None);
+        assert_eq!(find_file_with(node.dir(), secret.as_bytes()), None);
     }
     drop(node);
 }

@@ -1,5 +1,6 @@
 //! Leases while the leader changes: none expires early, and none is lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -180,6 +181,29 @@ async fn a_renewed_lease_survives_leader_changes() {
     assert!(expired - renewed <= TTL + EXPIRY_DELAY_MAX, "expired after {:?}", expired - renewed);
 }
 
+/// Returns for the leases from 1 to `leases` when a linearizable read first missed their key.
+async fn observe_expiries(endpoints: Vec<String>, leases: i64) -> BTreeMap<i64, Instant> {
+    let mut expiries = BTreeMap::new();
+    for endpoint in endpoints.iter().cycle() {
+        let read = async {
+            let (key, range_end) = (b"lease/".to_vec(), b"lease0".to_vec());
+            let all = RangeRequest { key, range_end, ..RangeRequest::default() };
+            Client::connect(endpoint).await.ok()?.kv.range(all).await.ok()
+        };
+        if let Ok(Some(range)) = tokio::time::timeout(ELECTION_TIMEOUT / 2, read).await {
+            let has = |id| range.get_ref().kvs.iter().any(|kv| kv.parse().unwrap().key == key(id));
+            for id in (1..=leases).filter(|id| !has(*id)) {
+                expiries.entry(id).or_insert_with(Instant::now);
+            }
+        }
+        if expiries.len() as i64 == leases {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    expiries
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lease_expires_early_during_leader_changes() {
     const LEASES: i64 = 12;
@@ -192,6 +216,8 @@ async fn no_lease_expires_early_during_leader_changes() {
         let keeper = (id % 3 != 0).then(|| LeaseKeeper::start(&cluster, id));
         leases.push((id, granted, keeper));
     }
+    let endpoints = cluster.places().map(|place| cluster.node(place).endpoint()).collect();
+    let expiries = tokio::spawn(observe_expiries(endpoints, LEASES));
     for fault in 0..3 {
         let leader = cluster.leader().await.unwrap();
         match fault {
@@ -213,12 +239,17 @@ async fn no_lease_expires_early_during_leader_changes() {
             _ => cluster.start_again(leader).unwrap(),
         }
     }
+    let mut renewals = Vec::new();
     for (id, granted, keeper) in leases {
         let renewed = match keeper {
             Some(keeper) => keeper.stop().await,
             None => granted,
         };
-        let expired = wait_key_deleted(&cluster, id).await;
+        renewals.push((id, renewed));
+    }
+    let expiries = tokio::time::timeout(WAIT_TIMEOUT, expiries).await.unwrap().unwrap();
+    for (id, renewed) in renewals {
+        let expired = expiries[&id];
         assert!(expired - renewed >= TTL, "lease {id} expired after {:?}", expired - renewed);
     }
 }

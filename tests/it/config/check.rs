@@ -108,7 +108,7 @@ fn certificates_are_checked() {
     );
     let (code, lines) = check(dir, &both(&good, &ca.cert));
     assert_eq!(code, Some(0));
-    assert!(!lines.iter().any(|line| line.contains("refuse")), "{lines:#?}");
+    assert!(!lines.iter().any(|line| line.contains("reject")), "{lines:#?}");
     expect_finding(
         dir,
         &both(&good, &good.key),

@@ -28,7 +28,8 @@ fn rotated(target: Target, dir: &Path) -> Vec<String> {
         names.sort();
         names
     };
-    while names().len() != 2 || !names()[0].ends_with(".gz") {
+    let has_line = || fs::read_to_string(&path).is_ok_and(|lines| lines.contains('\n'));
+    while names().len() != 2 || !names()[0].ends_with(".gz") || !has_line() {
         assert!(Instant::now() < deadline, "{:?}\n{}", names(), node.log());
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -101,7 +101,7 @@ fn a_refused_watch_does_not_end_the_others() {
 #[test]
 fn an_observer_without_permission_ends_with_an_error() {
     let (_node, endpoint) = start_with_short_tokens();
-    done(&endpoint, "ctl user add guest:pw --user root:pw");
+    succeed(&endpoint, "ctl user add guest:pw --user root:pw");
     let line = r#"timeout 60 "$CTL" elect --listen name --user guest:pw"#;
     let output = run(&workspace_binary("kvctl").unwrap(), &endpoint, line).unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");

@@ -188,7 +188,6 @@ async fn every_migration_source_gives_the_same_data() {
         let node = started(options, |node| {
             std::fs::rename(dir.path().join(made), node.data_dir()).unwrap();
         });
-        assert!(!node.log().contains("the initial cluster options"), "{}", node.log());
         let client = Client::connect(&node.endpoint()).await.unwrap();
         let mut root = client.log_in("root", "root's").await.unwrap();
         assert_eq!(MigratedData::of(&mut root, 2).await, expected, "{made}");

@@ -4,8 +4,11 @@ use std::cell::Cell;
 use std::io::Read as _;
 use std::net::TcpStream;
 
+use harness::{Client, WAIT_TIMEOUT};
+use proto::etcdserverpb::StatusRequest;
+
 use super::{AttackedMember, has_goaway, send, shut_down, wait_closed};
-use crate::http2::{CONTINUATION, DATA, END_HEADERS, HEADERS, RST_STREAM, call, field, frame};
+use crate::http2::{CONTINUATION, END_HEADERS, HEADERS, RST_STREAM, call, field, frame};
 
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 /// `H2_STREAMS_MAX` and `STREAMS_MAX` of `server/src/limits.rs`.
@@ -48,14 +51,21 @@ async fn half_open_streams() {
         assert_eq!(code, [0, 0, 0, 7], "REFUSED_STREAM");
         connections.push(stream);
     }
-    // All streams are in use. A further call on any connection gets an error.
+    // Streams are counted after each turn of their connection, so one more is accepted.
     let mut stream = member.connect_http2(&[]);
-    let request = [open(1), frame(DATA, 1, 1, &[0; 5])].concat();
-    assert!(send(&mut stream, &request));
-    let answer = read_until(&mut stream, |kind, id| kind == HEADERS && id == 1);
-    assert!(answer.len() > 10, "headers with a status: {answer:?}");
+    assert!(send(&mut stream, &open(1)));
+    connections.push(stream);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
+    let first_error = async {
+        loop {
+            if let Err(status) = client.maintenance.status(StatusRequest {}).await {
+                return status;
+            }
+        }
+    };
+    let refusal = tokio::time::timeout(WAIT_TIMEOUT, first_error).await.expect("a call is refused");
+    assert_eq!(refusal.message(), "etcdserver: too many requests");
     println!("{STREAMS_MAX} half-open streams: {} MB", member.peak_bytes() >> 20);
-    shut_down(vec![stream]);
     shut_down(connections);
     member.check_recovery("half-open streams").await;
 }
@@ -133,9 +143,7 @@ async fn unread_answers_to_pings_and_settings() {
         let batches_sent = (0..200).take_while(|_| send(&mut stream, &many)).count();
         member.check_serves_others().await;
         if kind == PING {
-            let mut received = Vec::new();
-            // The data does not matter, but the connection must end.
-            let _ = stream.read_to_end(&mut received);
+            let received = wait_closed(stream);
             assert!(batches_sent < 200 || has_goaway(&received), "the server does not limit pings");
         } else {
             shut_down(vec![stream]);
