@@ -145,7 +145,7 @@ impl lease_server::Lease for Lease {
         authorizer.check_user(&client).await?;
         let authorized_at = authorizer.authorize(&client, &Need::of_time_to_live(&request)).await?;
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let mut query = self.replica.ask_lease(LeaseRequest::TimeToLive(id));
+        let mut query = self.replica.query_lease(LeaseRequest::TimeToLive(id));
         let mut lease_ttl =
             self.replica.lease_response(&mut query).await.map_err(status::unavailable)?;
         let mut attached = Vec::new();
@@ -158,7 +158,7 @@ impl lease_server::Lease for Lease {
             }
             authorizer.recheck(authorized_at)?;
             // More keys may have been attached after the first check, so the returned ones are checked.
-            if authorizer.is_on() {
+            if authorizer.is_enabled() {
                 let needs = attached.iter().map(|key| Need::Read { key, end: b"" });
                 let needs: Vec<Need<'_>> = needs.collect();
                 let authorized_at = authorizer.authorize(&client, &needs).await?;
@@ -242,14 +242,14 @@ impl Lease {
         let query = self
             .check_renew_permission(client, id)
             .await
-            .map(|()| self.replica.ask_lease(LeaseRequest::Renew(id)));
+            .map(|()| self.replica.query_lease(LeaseRequest::Renew(id)));
         PendingKeepAlive { response, query }
     }
 
     /// Checks that the client may renew a lease: it needs write permission for the keys of the lease.
     async fn check_renew_permission(&self, client: &Client, id: i64) -> Result<(), Status> {
         let authorizer = self.replica.authorizer();
-        if !authorizer.is_on() {
+        if !authorizer.is_enabled() {
             return Ok(());
         }
         authorizer.check_user(client).await?;

@@ -49,7 +49,7 @@ impl Authorizer {
         Self { store, is_enabled, tokens, passwords }
     }
 
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Acquire)
     }
 
@@ -60,7 +60,7 @@ impl Authorizer {
 
     /// Returns the credentials of a call, or none while authentication is disabled.
     pub fn client<T>(&self, request: &Request<T>) -> Client {
-        match self.is_on() {
+        match self.is_enabled() {
             true => Client::of(request),
             false => Client::default(),
         }
@@ -69,7 +69,7 @@ impl Authorizer {
     /// Returns the user to be proposed with the client's commands. `None` if the client has no
     /// credentials, or while authentication is disabled.
     pub async fn caller(&self, client: &Client) -> Result<Option<Caller>, Denied> {
-        if !self.is_on() {
+        if !self.is_enabled() {
             return Ok(None);
         }
         match (&client.token, &client.common_name) {
@@ -96,7 +96,7 @@ impl Authorizer {
     /// Checks that the client is an authenticated user.
     pub async fn check_user(&self, client: &Client) -> Result<(), Denied> {
         match self.caller(client).await? {
-            None if self.is_on() => Err(Denied(Refusal::UserEmpty)),
+            None if self.is_enabled() => Err(Denied(Refusal::UserEmpty)),
             _ => Ok(()),
         }
     }
@@ -113,7 +113,7 @@ impl Authorizer {
         client: &Client,
         needs: &[Need<'_>],
     ) -> Result<AuthorizedAt, Denied> {
-        if !self.is_on() {
+        if !self.is_enabled() {
             return Ok(AuthorizedAt::default());
         }
         let caller = self.caller(client).await?.unwrap_or_default();
@@ -274,7 +274,7 @@ mod tests {
     async fn disabled_auth_permits_every_request() {
         let authorizer = authorizer();
         apply(&authorizer, Op::AuthDisable(pb::AuthDisableRequest {}));
-        assert!(!authorizer.is_on());
+        assert!(!authorizer.is_enabled());
         assert_eq!(authorizer.check_root(&Client::default()).await, Ok(()));
         let authorized_at = authorizer.authorize(&Client::default(), KEY).await.unwrap();
         apply(&authorizer, enable());
@@ -283,7 +283,7 @@ mod tests {
             Ok(()),
             "no check was needed when the read was authorized"
         );
-        assert!(authorizer.is_on());
+        assert!(authorizer.is_enabled());
     }
 
     fn client(headers: &[(&'static str, &'static str)], name: Option<&str>) -> Client {

@@ -235,7 +235,7 @@ fn leader_lost(replica: &Replica) -> LeaderLost {
 fn permission_check(replica: &Replica) -> PermissionCheck {
     let replica = replica.clone();
     Arc::new(move |client, create| {
-        if !replica.authorizer().is_on() {
+        if !replica.authorizer().is_enabled() {
             return None;
         }
         let (replica, client, create) = (replica.clone(), client.clone(), create.clone());

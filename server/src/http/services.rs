@@ -112,7 +112,7 @@ impl ConnectionHandler for Services {
 impl Services {
     /// True if authentication is on, and a certificate is enough.
     pub fn authenticates_by_certificate(&self) -> bool {
-        self.client_cert_auth && self.replica.authorizer().is_on()
+        self.client_cert_auth && self.replica.authorizer().is_enabled()
     }
 
     /// The name in the certificate of a connection, if certificates authenticate users.
@@ -159,7 +159,7 @@ impl Services {
         if let Err(status) = self.check(request.headers(), request.uri().path()) {
             return error_response(status);
         }
-        if !self.replica.authorizer().is_on() {
+        if !self.replica.authorizer().is_enabled() {
             return self.call_service(request);
         }
         let client = Client::new(request.headers(), request.extensions());

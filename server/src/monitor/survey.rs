@@ -41,7 +41,8 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         members.push(Member { id: own_id, name: monitor.state.name.clone(), ..Member::default() });
     }
     members.sort_by(|one, other| one.name.cmp(&other.name));
-    let is_protected = monitor.state.requires_certificates || monitor.replica.authorizer().is_on();
+    let is_protected =
+        monitor.state.requires_certificates || monitor.replica.authorizer().is_enabled();
     let mut survey = Survey {
         auth_enabled: Some(is_protected),
         is_by_member: true,

@@ -207,23 +207,23 @@ impl Member {
         let hub = self.hub(config);
         let forwarded = Arc::new(raft::ForwardedProposals::new(self.identity.member_id));
         let lessor = Arc::new(Lessor::new(self.store_handle.clone()));
-        let lease_calls = mpsc::unbounded_channel();
+        let lease_requests = mpsc::unbounded_channel();
         let admission = Arc::new(admission(config, &self.store_handle));
         budget::set_client_memory(config.client_memory_bytes);
         let shared = Arc::new(ReplicaContext {
             member_id: self.identity.member_id,
             quota: Quota::new(config.quota_backend_bytes, config.strict_etcd_quota),
-            current: self.store_handle.clone(),
+            store_handle: self.store_handle.clone(),
             reachable_peers: Arc::default(),
             versions: self.versions.clone(),
             admission: admission.clone(),
-            standing: status,
+            status,
             completion_queues: completion_queues.clone(),
             options: replica_options(config),
             to_raft,
             lessor: lessor.clone(),
             authorizer: Arc::new(self.authorizer(config)?),
-            lease_calls: lease_calls.0.clone(),
+            lease_requests: lease_requests.0.clone(),
         });
         let maintenance = self.maintenance_thread(config, shared.clone());
         let compacted = maintenance.compacted.subscribe();
@@ -245,7 +245,7 @@ impl Member {
             purge: maintenance.purge.subscribe(),
             snapshot_requests: maintenance.request_snapshot.subscribe(),
             lessor,
-            lease_calls,
+            lease_requests,
             checks: corruption_check_options(config, &compacted),
             peers,
             connector: tls.to_members.clone(),
@@ -282,7 +282,7 @@ impl Member {
         forwarded: &Arc<raft::ForwardedProposals>,
     ) -> raft::StateMachine {
         raft::StateMachine {
-            current: self.store_handle.clone(),
+            store_handle: self.store_handle.clone(),
             hub: hub.clone(),
             lessor: shared.lessor.clone(),
             authorizer: shared.authorizer.clone(),
@@ -350,7 +350,7 @@ impl Member {
             versions: self.versions.clone(),
             identity: self.identity,
             incarnation: self.incarnation,
-            current: self.store_handle.clone(),
+            store_handle: self.store_handle.clone(),
             report: ReportSource::default(),
         }
     }
@@ -437,7 +437,7 @@ fn peer_options(config: &Config) -> ConnectionOptions {
 /// Transfers the leadership to another member before this one stops, if possible.
 async fn transfer_leadership(shared: &ReplicaContext) {
     let (sender, result) = oneshot::channel();
-    let admin = vec![(Admin::HandOver, sender)];
+    let admin = vec![(Admin::TransferToAny, sender)];
     // The raft thread may have stopped already.
     let _ = shared.to_raft.send(RequestBatch { admin, ..RequestBatch::default() });
     match tokio::time::timeout(limits::LEADER_TRANSFER_TIMEOUT, result).await {
@@ -501,7 +501,7 @@ async fn wait_published(
     if tokio::time::timeout(limits::READY_TIMEOUT, published).await.is_ok() {
         return true;
     }
-    let why = match shared.standing.borrow().leader {
+    let why = match shared.status.borrow().leader {
         0 => "no leader elected: a quorum of members must run, and requests wait for it",
         _ => {
             "this member is still catching up with the leader, or cannot connect to it; serializable \

@@ -95,7 +95,7 @@ pub struct Start {
     pub snapshot_requests: watch::Receiver<u64>,
     pub lessor: Arc<Lessor>,
     /// Lease requests. Both ends of the channel, because requests of other members enter it too.
-    pub lease_calls:
+    pub lease_requests:
         (mpsc::UnboundedSender<PendingLeaseRequest>, mpsc::UnboundedReceiver<PendingLeaseRequest>),
     pub checks: CorruptionCheckOptions,
     /// Accepted connections of peers. `pages` answers their HTTP requests that are not for
@@ -209,7 +209,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         .context("starting consensus on the stored log")?;
     context.elections.started(&raft);
     let consensus = RaftLeaseConsensus::new(&raft, &context, &pool);
-    let (leases, lease_requests) = start.lease_calls;
+    let (leases, lease_requests) = start.lease_requests;
     lease::task::start(consensus, start.lessor, leases.clone(), lease_requests);
     let log_check = LogCheck::new(log.clone(), context.store_handle.clone());
     let peers = PeerChecks { log_check, address_book };
@@ -388,7 +388,7 @@ impl RaftDriver {
                 match admin {
                     Admin::Change(change) => change::change(&raft, &context, &pool, change).await,
                     Admin::MoveLeader(to) => change::move_leader(&raft, &context, to).await,
-                    Admin::HandOver => change::transfer_to_any(&raft, &context).await,
+                    Admin::TransferToAny => change::transfer_to_any(&raft, &context).await,
                 }
             };
             let result = tokio::select! {

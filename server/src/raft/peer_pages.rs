@@ -93,7 +93,7 @@ pub struct PeerPages {
     pub versions: Arc<Versions>,
     pub identity: Identity,
     pub incarnation: u64,
-    pub current: Arc<StoreHandle>,
+    pub store_handle: Arc<StoreHandle>,
     pub report: ReportSource,
 }
 
@@ -139,7 +139,7 @@ impl PeerPages {
 
     fn members_json(&self) -> String {
         let mut members: Vec<_> = self
-            .current
+            .store_handle
             .load()
             .members()
             .into_iter()

@@ -34,7 +34,7 @@ pub enum Admin {
     /// Transfer the leadership from this member to the one with this ID.
     MoveLeader(u64),
     /// Transfer the leadership to any other member, before this one stops.
-    HandOver,
+    TransferToAny,
 }
 
 /// Reason why an [`Admin`] request failed.

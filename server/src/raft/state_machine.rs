@@ -42,7 +42,7 @@ pub struct SnapshotFile {
 
 /// The only writer of the store.
 pub struct StateMachine {
-    pub current: Arc<StoreHandle>,
+    pub store_handle: Arc<StoreHandle>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
     pub authorizer: Arc<Authorizer>,
@@ -141,7 +141,7 @@ impl StateMachine {
     /// Finishes a deletion of many keys on another thread, while later entries are applied.
     fn spawn_deferred_deletion(&self, store: Arc<Store>, deletion: DeferredDeletion) {
         let (hub, waker, store_handle) =
-            (self.hub.clone(), self.waker.clone(), self.current.clone());
+            (self.hub.clone(), self.waker.clone(), self.store_handle.clone());
         hub.reserve(deletion.revision);
         tokio::task::spawn_blocking(move || {
             hub.publish_reserved(deletion.finish(&store));
@@ -206,7 +206,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>), io::Error> {
-        let store = self.current.load();
+        let store = self.store_handle.load();
         let membership = types::stored_membership(store.membership());
         Ok((types::openraft_log_id(store.applied()), membership))
     }
@@ -215,7 +215,7 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let (store, mut batch) = (self.current.load(), ApplyBatch::default());
+        let (store, mut batch) = (self.store_handle.load(), ApplyBatch::default());
         let mut group = Vec::new();
         loop {
             next_group(&mut entries, &mut group).await?;
@@ -231,7 +231,7 @@ impl RaftStateMachine<Types> for StateMachine {
             }
         }
         self.finish_batch(batch).await;
-        self.current.notify_applied();
+        self.store_handle.notify_applied();
         if store.checkpoint_due() {
             self.waker.wake();
         }
@@ -239,7 +239,10 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { store_handle: self.current.clone(), snapshots: self.snapshots.clone() }
+        SnapshotBuilder {
+            store_handle: self.store_handle.clone(),
+            snapshots: self.snapshots.clone(),
+        }
     }
 
     async fn install_snapshot(
@@ -279,7 +282,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<Types, SnapshotFile>>, io::Error> {
-        let applied = self.current.load().applied();
+        let applied = self.store_handle.load().applied();
         Ok(self.snapshots.newest(applied).map(|newest| snapshot(&newest)))
     }
 }
@@ -291,12 +294,12 @@ impl StateMachine {
         self.authorizer.tokens.on_snapshot_installed();
         self.forwarded.on_snapshot_installed();
         self.snapshots.installed(path, &store);
-        let old_store = self.current.replace(store);
+        let old_store = self.store_handle.replace(store);
         self.authorizer.refresh();
         if !injected(Bug::JumpsInSilence) {
             self.hub.reset_to_revision(revision);
         }
-        self.current.notify_applied();
+        self.store_handle.notify_applied();
         old_store
     }
 
@@ -316,12 +319,12 @@ impl StateMachine {
     /// the maintenance thread, applying continues even if the rows could not be written, as on a
     /// full disk.
     async fn wait_for_checkpoint(&self) {
-        let mut rounds = self.current.rounds();
+        let mut rounds = self.store_handle.rounds();
         for _ in 0..limits::APPLY_WAITS_MAX {
-            if self.current.load().backlog_bytes() <= self.backlog_bytes_max {
+            if self.store_handle.load().backlog_bytes() <= self.backlog_bytes_max {
                 return;
             }
-            self.current.notify_applied();
+            self.store_handle.notify_applied();
             self.waker.wake();
             let _ = tokio::time::timeout(limits::APPLY_WAIT_MAX, rounds.changed()).await;
         }

@@ -152,7 +152,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
             watch::Limits::default(),
             Box::new(|fatal| panic!("{fatal}")),
         ),
-        current: store_handle,
+        store_handle,
         completion_queues,
         forwarded,
         snapshots: Arc::new(snapshots),
@@ -304,7 +304,7 @@ fn single_entries_respect_the_apply_backpressure() {
     let runtime = runtime.expect("a runtime");
     let _entered = runtime.enter();
     let (_guard, _log, mut machine) = open(0).expect("a machine");
-    let store_handle = machine.current.clone();
+    let store_handle = machine.store_handle.clone();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut applied_bytes = 0;
     let value = vec![7; 300 << 10];

@@ -59,18 +59,18 @@ pub struct ReplicaOptions {
 /// State that the handles of all runtimes share.
 pub struct ReplicaContext {
     pub member_id: u64,
-    pub current: Arc<StoreHandle>,
+    pub store_handle: Arc<StoreHandle>,
     pub versions: Arc<Versions>,
     pub admission: Arc<AdmissionControl>,
     pub quota: Quota,
     pub reachable_peers: Arc<ReachablePeers>,
-    pub standing: watch::Receiver<RaftStatus>,
+    pub status: watch::Receiver<RaftStatus>,
     pub completion_queues: Arc<CompletionQueues>,
     pub options: ReplicaOptions,
     pub to_raft: mpsc::UnboundedSender<RequestBatch>,
     pub lessor: Arc<Lessor>,
     pub authorizer: Arc<Authorizer>,
-    pub lease_calls: mpsc::UnboundedSender<lease::PendingLeaseRequest>,
+    pub lease_requests: mpsc::UnboundedSender<lease::PendingLeaseRequest>,
 }
 
 /// A gRPC runtime's handle. Cheap to clone within its runtime.
@@ -98,11 +98,11 @@ impl Replica {
     }
 
     pub fn store(&self) -> Arc<Store> {
-        self.shared.current.load()
+        self.shared.store_handle.load()
     }
 
     pub fn store_handle(&self) -> Arc<StoreHandle> {
-        self.shared.current.clone()
+        self.shared.store_handle.clone()
     }
 
     /// True if another member has answered the last probe of this one.
@@ -116,12 +116,12 @@ impl Replica {
     }
 
     pub fn status(&self) -> RaftStatus {
-        *self.shared.standing.borrow()
+        *self.shared.status.borrow()
     }
 
     /// Receiver for changes of the Raft status.
     pub fn watch_status(&self) -> watch::Receiver<RaftStatus> {
-        self.shared.standing.clone()
+        self.shared.status.clone()
     }
 
     /// True if this member's data is known to differ from that of the others.
@@ -132,7 +132,7 @@ impl Replica {
 
     /// Returns once there is a leader, or when consensus stopped.
     pub async fn wait_for_leader(&self) {
-        let mut status = self.shared.standing.clone();
+        let mut status = self.shared.status.clone();
         // The sender is dropped only when the process stops.
         let _ = status.wait_for(|status| status.leader != 0).await;
     }
@@ -140,7 +140,7 @@ impl Replica {
     /// Returns after `LEADERLESS_TIMEOUTS` election timeouts without a leader. Clients should then
     /// look for another member, as etcd's clients do if they require a leader.
     pub async fn wait_leader_lost(&self) {
-        let mut status = self.shared.standing.clone();
+        let mut status = self.shared.status.clone();
         let timeout = LEADERLESS_TIMEOUTS * self.shared.options.election_timeout;
         loop {
             // The sender is dropped only when the process stops.
@@ -157,7 +157,7 @@ impl Replica {
 
     /// Returns when a request does not need a deferred deletion to be finished.
     pub async fn wait_for_deletion(&self, needs_it: impl Fn(&Store) -> bool) {
-        self.shared.current.wait_for_deletion(needs_it).await;
+        self.shared.store_handle.wait_for_deletion(needs_it).await;
     }
 
     /// Authentication and authorization of clients.
@@ -291,10 +291,10 @@ impl Replica {
     }
 
     /// Sends a lease request to the leader. [`Self::lease_response`] waits for the answer.
-    pub fn ask_lease(&self, request: lease::LeaseRequest) -> LeaseQuery {
+    pub fn query_lease(&self, request: lease::LeaseRequest) -> LeaseQuery {
         let (answer, answer_rx) = oneshot::channel();
         // The raft thread ends only when the process stops.
-        let _ = self.shared.lease_calls.send(lease::PendingLeaseRequest {
+        let _ = self.shared.lease_requests.send(lease::PendingLeaseRequest {
             request,
             from_peer: false,
             answer,

@@ -233,13 +233,13 @@ impl Wal {
 
     /// Tries again to prepare the next segment after a failure. To be called when disk space may
     /// have been freed.
-    pub fn retry_reserve(&self) {
+    pub fn retry_spare(&self) {
         self.inner.shared.pool.retry();
     }
 
     /// Prepares the next segment. Blocks until it exists and purged files are gone, or until it has
     /// failed. Returns true if the segment exists.
-    pub fn wait_reserve(&self) -> bool {
+    pub fn wait_spare(&self) -> bool {
         self.inner.shared.pool.prepare();
         self.inner.shared.pool.wait_idle();
         self.inner.shared.pool.ready()

@@ -12,7 +12,7 @@ pub struct RemainingSpace {
     pub bytes_left_in_segment: u64,
     /// True if the next segment exists. At least its size can be written even if the disk is full.
     pub spare_ready: bool,
-    /// Error of the last attempt to make the next segment. [`Wal::retry_reserve`] and each purge
+    /// Error of the last attempt to make the next segment. [`Wal::retry_spare`] and each purge
     /// try again.
     pub spare_failure: Option<String>,
 }

@@ -98,7 +98,7 @@ fn measure(dir: &Path, time: Duration, stop: &StopSignal) -> Result<DiskTestResu
     let options = WalOptions { cache_bytes: 0, ..WalOptions::new(|_| {}) };
     let opened = Wal::open(Arc::new(RealDisk), dir, options);
     let (log, _) = opened.map_err(|fatal| Failure::of_files(&fatal).message)?;
-    log.wait_reserve();
+    log.wait_spare();
     let mut writer = Writer { log, last: 0 };
     let single_client = writer.write(1, time / 2, stop)?;
     let many_clients = writer.write(CLIENTS, time / 2, stop)?;

@@ -42,7 +42,7 @@ pub(super) async fn respond(
 /// The page is for the clients that may call `Status`. A browser has no token, and sends a password.
 async fn is_user(monitor: &Monitor, headers: &HeaderMap, common_name: Option<CommonName>) -> bool {
     let authorizer = monitor.replica.authorizer();
-    match basic_credentials(headers).filter(|_| authorizer.is_on()) {
+    match basic_credentials(headers).filter(|_| authorizer.is_enabled()) {
         Some((name, password)) => check_password(&monitor.replica, &name, &password).await.is_ok(),
         None => {
             authorizer.check_user(&Client::with_name(headers, common_name.as_ref())).await.is_ok()

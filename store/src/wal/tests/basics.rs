@@ -88,7 +88,7 @@ fn purged_segments_are_recycled() {
         assert!(log.append(entries(1, index..index + 1)));
         if index % 100 == 0 {
             log.wal.purge(id(1, index - 10));
-            assert!(log.wal.wait_reserve());
+            assert!(log.wal.wait_spare());
         }
     }
     assert!(log.wal.read(890, 891, 100).is_err(), "purged");
@@ -130,7 +130,7 @@ fn a_purge_beyond_the_end_resets_the_log() {
     log.wal.purge(id(4, 1000));
     assert_eq!(log.wal.last(), Some(id(4, 1000)));
     assert!(log.append(entries(5, 1001..1010)));
-    assert!(log.wal.wait_reserve());
+    assert!(log.wal.wait_spare());
     assert_eq!(log.entries(), entries(5, 1001..1010));
     drop(log);
     let log = open_with(Arc::new(disk), dir(), options(8192, 0)).unwrap();
@@ -165,7 +165,7 @@ fn new_segments_are_filled_with_zeroes_only_while_groups_are_small() {
     // Returns the number of writes that prepare the segment after the next one.
     let mut fill_segment = |group_bytes: usize| {
         let other_writes = || {
-            assert!(log.wal.wait_reserve());
+            assert!(log.wal.wait_spare());
             disk.count(crate::disk::Call::Write) - log.wal.stats().writes
         };
         let (before, segments) = (other_writes(), log.wal.stats().segments);

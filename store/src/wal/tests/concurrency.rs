@@ -84,7 +84,7 @@ fn a_group_of_appends_takes_one_write_and_one_sync() {
     let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
     let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 0)).unwrap();
     assert!(log.append(entries(1, 1..2)));
-    log.wal.wait_reserve();
+    log.wal.wait_spare();
     let before = log.wal.stats();
     let (send, receive) = mpsc::channel();
     let report = |tag: u64| -> Completion {
@@ -134,7 +134,7 @@ fn a_flush_does_not_undo_a_concurrent_truncation() {
     let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
     let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 0)).unwrap();
     assert!(log.append(entries(1, 1..11)));
-    log.wal.wait_reserve();
+    log.wal.wait_spare();
     let (send, receive) = mpsc::channel();
     {
         let _closed = disk.gate.lock().unwrap();
@@ -159,7 +159,7 @@ fn saving_the_committed_index_causes_no_sync() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     assert!(log.append(entries(1, 1..5)));
-    log.wal.wait_reserve();
+    log.wal.wait_spare();
     let syncs = disk.count(crate::disk::Call::Sync);
     for index in 1..5 {
         log.wal.save_committed(id(1, index));

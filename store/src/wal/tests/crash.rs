@@ -211,6 +211,6 @@ fn a_closed_segment_is_kept_until_the_next_has_records() {
         let log = open_with(Arc::new(cut.clone()), dir(), options(SEGMENT, 0)).unwrap();
         assert_eq!(log.recovered.purged, Some(id(1, 3)));
         assert_eq!(log.recovered.vote.as_deref(), Some(b"vote".as_slice()));
-        log.wal.wait_reserve();
+        log.wal.wait_spare();
     }
 }

@@ -13,7 +13,7 @@ fn disk_and_states() -> (SimulatedDisk, Vec<Model>) {
     let driver = Driver::open(&disk, options(SEGMENT, 1 << 20)).unwrap();
     driver.run_script();
     assert!(driver.wait_durable());
-    driver.wal.wait_reserve();
+    driver.wal.wait_spare();
     let states = driver.states.lock().unwrap().clone();
     (disk.copy(), states)
 }

@@ -103,7 +103,7 @@ fn a_failed_log_refuses_everything() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     assert!(log.append(entries(1, 1..3)));
-    log.wal.wait_reserve();
+    log.wal.wait_spare();
     disk.fail(Call::Sync, 0, Failure::Error(EIO));
     assert!(!log.append(entries(1, 3..4)));
     let syncs = disk.count(Call::Sync);
@@ -124,20 +124,20 @@ fn a_full_disk_is_reported_before_the_log_fails() {
     // Space for two segments, but not for a third.
     disk.set_capacity(Some(SEGMENT * 2 + 1000));
     let log = open_with(Arc::new(disk.clone()), dir(), options(SEGMENT, 0)).unwrap();
-    assert!(log.wal.wait_reserve());
+    assert!(log.wal.wait_spare());
     assert!(log.wal.remaining_space().spare_ready);
     let mut next = 1;
     while log.wal.remaining_space().spare_ready {
         assert!(log.append(entries(1, next..next + 1)));
-        log.wal.wait_reserve();
+        log.wal.wait_spare();
         next += 1;
     }
     let space = log.wal.remaining_space();
     assert!(space.bytes_left_in_segment > SEGMENT / 2, "{space:?}");
     assert!(space.spare_failure.is_some(), "{space:?}");
     // A failed attempt frees its space.
-    log.wal.retry_reserve();
-    assert!(!log.wal.wait_reserve());
+    log.wal.retry_spare();
+    assert!(!log.wal.wait_spare());
     let used: usize = disk
         .list(dir())
         .unwrap()
@@ -147,8 +147,8 @@ fn a_full_disk_is_reported_before_the_log_fails() {
     assert_eq!(used as u64, SEGMENT * 2);
 
     disk.set_capacity(Some(SEGMENT * 3));
-    log.wal.retry_reserve();
-    assert!(log.wal.wait_reserve());
+    log.wal.retry_spare();
+    assert!(log.wal.wait_spare());
     assert_eq!(log.wal.remaining_space().spare_failure, None);
     for index in next..next + 20 {
         assert!(log.append(entries(1, index..index + 1)));
@@ -163,12 +163,12 @@ fn a_purge_frees_space_for_new_segments() {
     disk.set_capacity(Some(SEGMENT * 3));
     let log = open_with(Arc::new(disk.clone()), dir(), options(SEGMENT, 0)).unwrap();
     let mut next = 1;
-    while log.wal.wait_reserve() {
+    while log.wal.wait_spare() {
         assert!(log.append(entries(1, next..next + 1)));
         next += 1;
     }
     log.purge(next - 1);
-    assert!(log.wal.wait_reserve(), "{:?}", log.wal.remaining_space());
+    assert!(log.wal.wait_spare(), "{:?}", log.wal.remaining_space());
     assert!(log.append(entries(1, next..next + 1)));
     assert_eq!(log.entries(), entries(1, next..next + 1));
 }
@@ -202,7 +202,7 @@ fn a_limited_number_of_segment_files_is_recycled() {
         assert!(log.append(entries(1, next..next + 100)));
         next += 100;
         log.purge(next - 1);
-        assert!(log.wal.wait_reserve());
+        assert!(log.wal.wait_spare());
         let names = disk.list(dir()).unwrap();
         assert!(names.len() <= 2 + RECYCLED_MAX, "{names:?}");
     }

@@ -75,7 +75,7 @@ impl Fixture {
         // Segments are released after the completions of the group with the purge. So only a write
         // in a later group shows that this has happened.
         assert!(self.vote(b"one") && self.vote(b"two"));
-        self.wal.wait_reserve();
+        self.wal.wait_spare();
     }
 
     /// Returns all entries of the log.

@@ -151,7 +151,7 @@ impl Driver {
         self.purge(id(1, 25));
         self.append(1, 2);
         self.wait_durable();
-        self.wal.wait_reserve();
+        self.wal.wait_spare();
         self.append(30, 3);
         self.wait_durable();
         self.append_large(5000, 3);
@@ -165,7 +165,7 @@ impl Driver {
         self.purge(id(3, 70));
         self.append(2, 5);
         self.wait_durable();
-        self.wal.wait_reserve();
+        self.wal.wait_spare();
         for _ in 0..10 {
             self.append(4, 5);
             self.wait_durable();
