@@ -27,7 +27,7 @@ struct OptionRow<'a> {
 }
 
 pub(super) fn report(settings: &Settings, output: Output, given_only: bool) -> Report {
-    let rows: Vec<OptionRow<'_>> = options::all()
+    let mut rows: Vec<OptionRow<'_>> = options::all()
         .filter_map(|option| row(settings, option))
         .filter(|row| !given_only || row.origin.is_some())
         .collect();
@@ -41,7 +41,12 @@ pub(super) fn report(settings: &Settings, output: Output, given_only: bool) -> R
     let stdout = match output {
         Output::Text => table(&rows),
         Output::Json => as_json(&rows),
-        Output::Yaml => as_yaml(&rows, true),
+        Output::Yaml => {
+            for row in rows.iter_mut().filter(|row| row.origin.is_none() && is_written(row)) {
+                row.is_implicit = has_effect(settings, row.option, &row.value);
+            }
+            as_yaml(&rows, true)
+        }
     };
     Report { stdout, stderr, code: u8::from(!findings.problems.is_empty()) }
 }
@@ -67,8 +72,7 @@ fn row<'a>(settings: &'a Settings, option: &'static OptionSpec) -> Option<Option
         Some(given) => given.text.trim().to_owned(),
         None => default(settings, option),
     };
-    let is_implicit = given.is_none() && has_effect(settings, option, &value);
-    Some(OptionRow { option, value, origin: given.map(|given| &given.origin), is_implicit })
+    Some(OptionRow { option, value, origin: given.map(|given| &given.origin), is_implicit: false })
 }
 
 /// True if the configuration changes, or is refused, when a config file gives this value.
