@@ -206,7 +206,10 @@ pub async fn watch(replica: Replica, member_id: u64) {
 fn ended_alarms(members: &mut BTreeMap<u64, QuotaUsage>, store: &Store, quota: u64) -> Vec<u64> {
     let used = store.used_bytes();
     if !store.active_alarms().no_space {
-        members.clear();
+        // Space may be free again at the next check, with an alarm that was raised in between.
+        let raised_for_space = used + quota / 10 >= quota;
+        let usage = |id| (id, QuotaUsage { raised_for_space, ..QuotaUsage::default() });
+        *members = store.members().iter().map(|member| usage(member.id)).collect();
         return Vec::new();
     }
     let has_ended = |id: &u64| {
