@@ -1,5 +1,5 @@
-//! ECDSA signatures of certificates whose hash does not match the size of the curve, as Go accepts them.
-//! openssl signs with SHA-256 on every curve by default.
+//! ECDSA signatures that Go verifies and ring does not: on P-521, and with a hash that does not match the
+//! size of the curve. openssl signs with SHA-256 on every curve by default.
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
 use ring::digest::{self, SHA256, SHA384, SHA512};
@@ -8,7 +8,11 @@ use rustls::pki_types::alg_id::{
 };
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
 
-/// The pairs of curve and hash that ring does not have.
+/// The pair of handshakes on P-521, and of etcd's generated certificates.
+pub(crate) static P521_SHA512: &dyn SignatureVerificationAlgorithm =
+    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p521 };
+
+/// Pairs of curve and hash that only certificates have.
 pub(crate) static OTHER_PAIRS: [&dyn SignatureVerificationAlgorithm; 4] = [
     &Ecdsa { curve: ECDSA_P256, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p256 },
     &Ecdsa { curve: ECDSA_P384, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p384 },

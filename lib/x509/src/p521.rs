@@ -3,17 +3,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-use p521::ecdsa::signature::{Signer as _, Verifier as _};
+use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::{Signature, SigningKey as EcdsaKey, VerifyingKey};
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, ring};
-use rustls::pki_types::{
-    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
-    SubjectPublicKeyInfoDer, alg_id,
-};
+use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
-use crate::ecdsa::OTHER_PAIRS;
+use crate::ecdsa::{OTHER_PAIRS, P521_SHA512};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
@@ -32,37 +29,11 @@ fn with_p521_algorithm(known: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgor
     static ALL: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     *ALL.get_or_init(|| {
         // Leaked, because rustls needs references that are valid as long as the process runs.
-        let p521_only: &[_] = Vec::leak(vec![P521]);
-        let all = known.all.iter().copied().chain([P521]).chain(OTHER_PAIRS).collect();
+        let p521_only: &[_] = Vec::leak(vec![P521_SHA512]);
+        let all = known.all.iter().copied().chain([P521_SHA512]).chain(OTHER_PAIRS).collect();
         let mapping = known.mapping.iter().copied().chain([(SCHEME, p521_only)]).collect();
         WebPkiSupportedAlgorithms { all: Vec::leak(all), mapping: Vec::leak(mapping) }
     })
-}
-
-#[derive(Debug)]
-struct EcdsaP521Sha512;
-
-static P521: &dyn SignatureVerificationAlgorithm = &EcdsaP521Sha512;
-
-impl SignatureVerificationAlgorithm for EcdsaP521Sha512 {
-    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_P521
-    }
-
-    fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_SHA512
-    }
-
-    fn verify_signature(
-        &self,
-        public_key: &[u8],
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<(), InvalidSignature> {
-        let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
-        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        key.verify(message, &signature).map_err(|_| InvalidSignature)
-    }
 }
 
 /// Loads private keys of the kinds that ring supports, and keys on this curve.

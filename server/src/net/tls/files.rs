@@ -187,9 +187,12 @@ mod tests {
         let path = file.path().to_owned();
         let mode = move || Ok(fs::metadata(&path)?.mode() & 0o777);
         let loaded = Reloadable::new("a key", vec![file.path().to_owned()], mode).unwrap();
+        let changed = || fs::metadata(file.path()).map(|it| (it.ctime(), it.ctime_nsec())).unwrap();
+        let created = changed();
         // The clock of the file system has coarse steps.
-        std::thread::sleep(Duration::from_millis(50));
-        fs::set_permissions(file.path(), fs::Permissions::from_mode(0o640)).unwrap();
+        while changed() == created {
+            fs::set_permissions(file.path(), fs::Permissions::from_mode(0o640)).unwrap();
+        }
         assert_eq!(*loaded.current(), 0o640);
     }
 
