@@ -222,6 +222,7 @@ impl MaintenanceThread {
         // On a full disk, a compaction frees space only once the log is purged, which takes a new
         // snapshot file.
         let due = self.retention.is_snapshot_due(growth, sizes.live_bytes + sizes.history_bytes)
+            || self.snapshots.needs_replacement()
             || (self.shared.admission.disk.is_full() && compacted != schedule.compacted);
         let waits = schedule.not_before.is_some_and(|until| Instant::now() < until);
         if schedule.writer.is_some() || waits || !due {

@@ -183,6 +183,9 @@ impl Member {
         }
         let vote = recovered.vote.as_deref().map(types::decode_vote).transpose();
         let vote = vote.context("cannot decode the vote in the log")?;
+        if let Some(purged) = wal.purged() {
+            snapshots.replace_lost_file(&store, purged)?;
+        }
         if config.force_new_cluster {
             let term = vote.map_or(0, |vote| vote.leader_id.term);
             new_cluster::remove_others(config, identity.member_id, term, &wal, &store)?;

@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -231,7 +232,9 @@ pub async fn receive(
     };
     let path = path.to_owned();
     let create = move || {
-        let file = SyncingWriter::new(File::create(&path)?);
+        let file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+        let file = SyncingWriter::new(file);
         Ok(IncomingFile { file, path, received: 0, is_complete: false })
     };
     let created = tokio::task::spawn_blocking(create).await;

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{BufReader, ErrorKind};
 use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -48,7 +49,7 @@ struct State {
     purgeable: Option<LogId>,
     /// Written in advance, and not passed to openraft yet.
     prepared: Option<SnapshotInfo>,
-    /// Damaged, and not replaced yet for lack of disk space.
+    /// Damaged or missing, and not replaced yet for lack of disk space.
     damaged: Option<PathBuf>,
 }
 
@@ -106,6 +107,38 @@ impl Snapshots {
     /// Keeps this many files while the disk has room for them.
     pub fn keeping(self, files: usize) -> Self {
         Self { kept_files: files, ..self }
+    }
+
+    /// Writes a file if the log does not continue the newest one, because a newer one is damaged or
+    /// missing. To be called at the start: a follower could not catch up from the older file.
+    pub fn replace_lost_file(&self, store: &Arc<Store>, purged: LogId) -> Result<(), Fatal> {
+        let applied = store.applied();
+        if self.newest(applied).is_some_and(|newest| newest.applied.index >= purged.index) {
+            return Ok(());
+        }
+        tracing::warn!(
+            index = purged.index,
+            "the snapshot file that the log continues is damaged or missing; writing a new one"
+        );
+        if self.write_if_room(store)?.is_some() {
+            return Ok(());
+        }
+        tracing::warn!(
+            "not enough disk space for a snapshot file: the engine has the only copy of the data; \
+             free twice the size of the data"
+        );
+        // openraft must have a file. `repair` writes it when a follower needs it.
+        let path = self.paths.snap.join(snapshot::file_name(applied));
+        let mut state = self.lock();
+        state.files.retain(|file| file.applied.index > applied.index);
+        state.damaged = Some(path.clone());
+        state.files.push(SnapshotInfo { path, applied, membership: store.membership() });
+        Ok(())
+    }
+
+    /// True if a file is damaged or missing, and there was no disk space to replace it.
+    pub fn needs_replacement(&self) -> bool {
+        self.lock().damaged.is_some()
     }
 
     /// Space on the disk that has the files.
@@ -280,12 +313,14 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Opens a file of the store's current state: the newest one if nothing has changed since, or
-    /// else a new one. Returns `None` if there is not enough disk space for it.
+    /// Opens a file of the store's current state: the newest one if it is intact and nothing has
+    /// changed since, or else a new one. Returns `None` if there is not enough disk space for it.
     pub fn open_current(&self, store: &Arc<Store>) -> Result<Option<SnapshotReader>, Fatal> {
         let _open_guard = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let applied = store.applied();
-        let mut current = self.newest(applied).filter(|newest| newest.applied == applied);
+        let mut current = self.newest(applied).filter(|newest| {
+            newest.applied == applied && Snapshot::open(&newest.path, Checksum::Verify).is_ok()
+        });
         loop {
             if let Some(SnapshotInfo { path, .. }) = current {
                 match SnapshotReader::open(&path) {
@@ -307,8 +342,9 @@ impl Snapshots {
             return Err(ErrorKind::StorageFull.into());
         }
         let path = self.paths.snap.join(snapshot::unfinished_name("for-client"));
+        let mut options = File::options();
         let file =
-            File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
+            options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
         std::fs::remove_file(path).map(|()| file)
     }
 

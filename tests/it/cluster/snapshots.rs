@@ -1,5 +1,7 @@
 //! Short logs, and members that need a snapshot because of them.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use harness::Members;
 use harness::lag::{self, Absence, LagTest};
 use harness::machine_faults::{DiskFault, FaultyDisk};
@@ -381,4 +383,45 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
         replaced += warned;
     }
     assert!(replaced > 0, "{}", cluster.log_tails());
+}
+
+/// After an installation, the log does not continue the files that the member wrote before it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_snapshot_from_the_leader_is_replaced_at_the_start() {
+    const LOST: &str = "the snapshot file that the log continues is damaged or missing";
+    if Target::from_env().unwrap() == Target::Etcd {
+        return;
+    }
+    let mut cluster = Cluster::start_with(small_log()).unwrap_or_else(|error| panic!("{error:#}"));
+    let leader = cluster.leader().await.unwrap();
+    let absent = (leader + 1) % 3;
+    write_file(&cluster, absent).await;
+    cluster.kill(absent).unwrap();
+    let own_files = snapshots(&cluster, absent);
+    write_and_compact(&cluster, leader).await;
+    let last = cluster.status(leader).await.unwrap().raft_index;
+    while [leader, (leader + 2) % 3].iter().any(|place| cluster.purged(*place) < last) {
+        write_and_compact(&cluster, leader).await;
+    }
+    let old_file = (own_files[0].clone(), fs::read(&own_files[0]).unwrap());
+    cluster.start_again(absent).unwrap();
+    cluster.wait_converged().await.unwrap();
+    cluster.stop(absent).unwrap();
+    assert!(cluster.snapshots_installed(absent) > 0);
+
+    for file in snapshots(&cluster, absent) {
+        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600, "{file:?}");
+        fs::File::options().write(true).open(file).unwrap().set_len(10_000).unwrap();
+    }
+    fs::write(old_file.0, old_file.1).unwrap();
+    cluster.start_again(absent).unwrap();
+    cluster.wait_converged().await.unwrap();
+    assert_eq!(cluster.node(absent).log().matches(LOST).count(), 1);
+
+    // The engine can be rebuilt from the new file.
+    cluster.stop(absent).unwrap();
+    fs::remove_dir_all(cluster.node(absent).member_dir().join("db")).unwrap();
+    cluster.start_again(absent).unwrap();
+    cluster.wait_converged().await.unwrap();
+    assert_eq!(cluster.node(absent).log().matches(LOST).count(), 1);
 }

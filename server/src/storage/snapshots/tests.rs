@@ -242,3 +242,42 @@ fn a_newer_snapshot_replaces_the_prepared_one() {
     member.put();
     assert_eq!(member.snapshots.build(&member.store).unwrap().applied, newest);
 }
+
+#[test]
+fn a_current_file_that_is_damaged_is_written_again() {
+    let member = Member::new(0);
+    member.put();
+    let open = || member.snapshots.open_current(&member.store).unwrap().unwrap();
+    let path = open().path;
+    let sound = std::fs::read(&path).unwrap();
+    let mut damaged = sound.clone();
+    damaged[sound.len() / 2] ^= 1;
+    std::fs::write(&path, damaged).unwrap();
+    assert!(std::fs::read(open().path).unwrap() == sound);
+}
+
+#[test]
+fn a_lost_file_is_replaced_once_there_is_disk_space() {
+    let mut member = Member::new(0);
+    let space = |member: &Member, margin| {
+        Space::new(member.data_dir.path().to_owned(), member.wal.clone()).with_margin(margin)
+    };
+    member.put();
+    assert!(member.snapshots.prepare(&member.store).unwrap());
+    let older = member.store.applied();
+    member.put();
+    let applied = member.store.applied();
+    member.snapshots.replace_lost_file(&member.store, older).unwrap();
+    assert_eq!(member.snapshots.newest(applied).unwrap().applied, older);
+
+    member.snapshots.space = space(&member, u64::MAX);
+    member.snapshots.replace_lost_file(&member.store, applied).unwrap();
+    let newest = member.snapshots.newest(applied).unwrap();
+    assert_eq!(newest.applied, applied);
+    assert!(member.snapshots.needs_replacement() && !newest.path.exists());
+
+    member.snapshots.space = space(&member, 0);
+    let repaired = member.snapshots.repair(&newest.path, &member.store);
+    assert_eq!(repaired.unwrap(), RepairOutcome::Replaced);
+    assert!(!member.snapshots.needs_replacement() && newest.path.exists());
+}
