@@ -68,8 +68,8 @@ struct Unflushed {
     /// Files to remove after the flush.
     obsolete: Vec<u32>,
     next_number: u32,
-    /// True once the directory exists and has no files from a crash.
-    has_clean_dir: bool,
+    /// True once the directory is known to exist.
+    has_dir: bool,
 }
 
 /// Changes of sled's rows about value files.
@@ -243,25 +243,25 @@ impl ValueFiles {
 
     fn create(&self, dir: &Path) -> io::Result<(u32, Arc<dyn DiskFile>)> {
         let mut unflushed = self.unflushed();
-        if !unflushed.has_clean_dir {
-            self.clean_dir(dir, &unflushed.obsolete)?;
-            unflushed.has_clean_dir = true;
+        if !unflushed.has_dir {
+            self.disk.create_dir(&dir.join(VALUES_DIR))?;
+            self.disk.sync_dir(dir)?;
+            unflushed.has_dir = true;
         }
         let number = unflushed.next_number;
         unflushed.next_number += 1;
         Ok((number, self.disk.create(&path_of(dir, number))?))
     }
 
-    /// Creates the directory, and removes the files that a crash has left. sled names the obsolete
-    /// ones until the next flush.
-    fn clean_dir(&self, dir: &Path, obsolete: &[u32]) -> io::Result<()> {
+    /// Removes the files that a crash has left. To be called before the first change.
+    pub(super) fn remove_leftovers(&self, dir: &Path) -> io::Result<()> {
         let values = dir.join(VALUES_DIR);
-        self.disk.create_dir(&values)?;
-        self.disk.sync_dir(dir)?;
-        let mut in_use: Vec<PathBuf> =
-            obsolete.iter().map(|number| path_of(dir, *number)).collect();
-        in_use.extend(self.files().iter().map(|file| path_of(dir, file.number)));
-        for name in self.disk.list(&values)? {
+        let in_use: Vec<PathBuf> = self.files().iter().map(|it| path_of(dir, it.number)).collect();
+        let names = match self.disk.list(&values) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            names => names?,
+        };
+        for name in names.into_iter().filter(|name| u32::from_str_radix(name, 16).is_ok()) {
             let path = values.join(name);
             if !in_use.contains(&path) {
                 self.disk.remove(&path)?;

@@ -30,7 +30,11 @@ fn dir() -> &'static Path {
 
 fn open(disk: &SimulatedDisk, file_rows: &FileRows) -> Result<Arc<ValueFiles>, OpenError> {
     let rows: Vec<_> = file_rows.iter().map(|(key, row)| (key.clone(), row.clone())).collect();
-    ValueFiles::open(Arc::new(disk.clone()), dir(), &rows).map(Arc::new)
+    let files = ValueFiles::open(Arc::new(disk.clone()), dir(), &rows)?;
+    files.remove_leftovers(dir()).unwrap();
+    let names = disk.list(&dir().join(VALUES_DIR)).unwrap_or_default();
+    assert_eq!(names.len(), rows.len(), "files that a crash has left are removed");
+    Ok(Arc::new(files))
 }
 
 /// Removes the rows that the store does not have, and returns false if a row is missing.
@@ -169,7 +173,6 @@ fn random_calls_and_power_cuts_match_a_map() {
             fixture.check();
         }
         assert!(merged > 0, "seed {seed}");
-        // Files that a crash has left are removed with the next change.
         fixture.append(Revision::new(1 << 20, 0), next_rows(&mut random, 1 << 20, 1));
         fixture.flush();
         let on_disk = fixture.disk.list(&dir().join(VALUES_DIR)).unwrap().len();
