@@ -52,8 +52,8 @@ pub(super) struct RecentRows {
     first: i64,
     entries: Chunks<Entry>,
     bytes: usize,
-    /// RAM of the revision with the most events.
-    largest: usize,
+    /// RAM and main revision of the largest revision. Zeros once a compaction has dropped it.
+    largest: (usize, i64),
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ struct Entry {
 impl RecentRows {
     /// Creates an empty `RecentRows`. The first revision that is pushed must be `first`.
     pub(super) fn new(first: i64) -> Self {
-        Self { first, entries: Chunks::default(), bytes: 0, largest: 0 }
+        Self { first, entries: Chunks::default(), bytes: 0, largest: (0, 0) }
     }
 
     /// The lowest main revision that can be in here.
@@ -80,9 +80,9 @@ impl RecentRows {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
-    /// The same without the revision that has the most events.
+    /// The same without the largest revision.
     pub(super) fn bytes_without_largest(&self) -> usize {
-        self.bytes().saturating_sub(self.largest)
+        self.bytes().saturating_sub(self.largest.0)
     }
 
     pub(super) fn push(&mut self, events: Arc<RevisionEvents>) {
@@ -100,7 +100,7 @@ impl RecentRows {
     /// Sets the events of a reserved revision. `bytes` is the sum of their [`event_bytes`].
     pub(super) fn fill(&mut self, events: Arc<RevisionEvents>, bytes: usize) {
         self.bytes += REVISION_BYTES + bytes;
-        self.largest = self.largest.max(REVISION_BYTES + bytes);
+        self.largest = self.largest.max((REVISION_BYTES + bytes, events.main));
         let entry = self.position(events.main).and_then(|position| self.entries.get_mut(position));
         *entry.expect("it is reserved") = Entry { rows: events.events.len(), events: Some(events) };
     }
@@ -156,6 +156,9 @@ impl RecentRows {
         }
         let events = entry.events.take();
         self.bytes -= events.as_deref().map_or(0, bytes_of);
+        if self.largest.1 == main {
+            self.largest = (0, 0);
+        }
         while self.entries.front().is_some_and(|entry| entry.events.is_none()) {
             self.entries.pop_front();
             self.first += 1;

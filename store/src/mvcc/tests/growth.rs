@@ -242,6 +242,26 @@ fn a_single_large_deletion_is_no_backlog() {
     assert!(store.backlog_bytes() > 200_000, "{:?}", store.sizes());
 }
 
+#[test]
+fn a_compacted_deletion_does_not_hide_the_backlog() {
+    let store = Harness::new().store;
+    let put = |n: u32| {
+        let key = format!("{n:03}").into_bytes();
+        apply(&store, Op::Put(PutRequest { key, ..Default::default() }));
+    };
+    (0..1000).for_each(put);
+    let all = DeleteRangeRequest { key: vec![0], range_end: vec![0], ..Default::default() };
+    apply(&store, Op::DeleteRange(all));
+    put(0);
+    apply(
+        &store,
+        Op::Compaction(CompactionRequest { revision: store.revision(), physical: false }),
+    );
+    while store.compact_step().unwrap() {}
+    (0..100).for_each(put);
+    assert!(store.backlog_bytes() > 20_000, "{:?}", store.sizes());
+}
+
 /// A stream that its client does not read holds one chunk.
 #[test]
 fn a_chunk_of_a_streamed_range_has_few_large_values() {
