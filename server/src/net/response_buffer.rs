@@ -190,7 +190,8 @@ impl BufferedBody {
     }
 }
 
-/// Status code of a call whose response was dropped. With `Unavailable`, watch clients resume by themselves.
+/// Status code of a call whose response was dropped. Watch clients resume by themselves, unless it
+/// is `ResourceExhausted`.
 fn dropped_code(kind: MethodKind) -> Code {
     match kind {
         MethodKind::BidiStream => Code::Unavailable,

@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
 };
 
 use super::{AttackedMember, WAIT_TIMEOUT, assert_retryable, send, shut_down, status_line};
-use crate::http2::{DATA, END_STREAM, call, field, frame};
+use crate::http2::{DATA, END_STREAM, Http2Connection, RST_STREAM, SETTINGS, call, field, frame};
 
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 const WINDOW_UPDATE: u8 = 8;
@@ -106,6 +106,31 @@ async fn unread_ranges() {
         }
     }
     member.check_recovery("ranges unread").await;
+}
+
+#[tokio::test]
+async fn a_dropped_response_ends_with_resource_exhausted() {
+    const ENHANCE_YOUR_CALM: [u8; 4] = [0, 0, 0, 11];
+    /// There is memory for three responses.
+    const STREAMS: [u32; 4] = [1, 3, 5, 7];
+    let member = AttackedMember::start(&[]);
+    let mut client = fill(&member).await;
+    let range = everything().encode_to_vec();
+    let message = [&[0][..], &u32::try_from(range.len()).unwrap().to_be_bytes(), &range].concat();
+    let fields = [&field(0, 1, "a")[..], GRPC].concat();
+    let mut http2 = Http2Connection::connect(&member.node);
+    http2.send(&frame(SETTINGS, 0, 0, &window(1)));
+    for stream in STREAMS {
+        http2.send(&call(stream, "/etcdserverpb.KV/Range", &fields));
+        http2.send(&frame(DATA, END_STREAM, stream, &message));
+        while http2.receive().stream != stream {}
+    }
+    reads_everything(&mut client).await;
+    for stream in [0].into_iter().chain(STREAMS) {
+        http2.send(&frame(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
+    }
+    let reset = std::iter::repeat_with(|| http2.receive()).find(|it| it.kind == RST_STREAM);
+    assert_eq!(reset.unwrap().payload, ENHANCE_YOUR_CALM);
 }
 
 /// Many streams with the largest possible windows. The responses only wait because the clients do

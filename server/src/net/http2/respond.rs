@@ -9,8 +9,8 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use hyper::body::{Body as _, Frame};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::UnaryResponse;
 use super::connection::Connection;
@@ -125,7 +125,7 @@ where
                                 self.output.data(stream.id, &[], true);
                                 return self.finish(slot);
                             }
-                            Err(_) => return self.reset(slot, ErrorCode::Internal),
+                            Err(status) => return self.reset(slot, reset_code(&status)),
                         }
                     }
                 }
@@ -250,5 +250,14 @@ impl hyper::body::Body for UnaryBody {
             Frame::data,
         );
         Poll::Ready(Some(Ok(frame)))
+    }
+}
+
+/// Returns the code for a response that ends within a message, where clients accept no status. gRPC
+/// clients report the first as `ResourceExhausted`. After the second, etcd's clients resume a watch.
+fn reset_code(status: &Status) -> ErrorCode {
+    match status.code() {
+        Code::ResourceExhausted => ErrorCode::EnhanceYourCalm,
+        _ => ErrorCode::Internal,
     }
 }
