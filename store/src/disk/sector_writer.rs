@@ -46,7 +46,7 @@ impl SectorWriter {
         }
         let State::Open { direct, buffer } = &mut *state else { return Ok(false) };
         for piece in bytes.chunks(PIECE_BYTES_MAX) {
-            match direct.write_at(aligned_copy(piece, buffer), offset) {
+            match direct.write_at(aligned(piece, buffer), offset) {
                 Ok(count) if count == piece.len() => offset += count as u64,
                 Ok(_) => return Ok(false),
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -70,8 +70,12 @@ impl SectorWriter {
     }
 }
 
-/// Copies the bytes to an address in `buffer` that direct I/O accepts.
-fn aligned_copy<'b>(bytes: &[u8], buffer: &'b mut Vec<u8>) -> &'b [u8] {
+/// Returns the bytes at an address that direct I/O accepts: their own, or one in `buffer`. The
+/// allocator aligns most large blocks.
+fn aligned<'b>(bytes: &'b [u8], buffer: &'b mut Vec<u8>) -> &'b [u8] {
+    if bytes.as_ptr().addr().is_multiple_of(ALIGNMENT) {
+        return bytes;
+    }
     buffer.clear();
     buffer.reserve_exact(ALIGNMENT + bytes.len());
     let start = buffer.as_ptr().align_offset(ALIGNMENT);
