@@ -54,7 +54,7 @@ const REMEDIES: &[(&str, &str)] = &[
         "'kvctl compaction REVISION' removes old versions, which count too; 'kvctl doctor' shows \
          what is full",
     ),
-    ("mvcc: required revision has been compacted", "leave --rev out, or pass a newer one"),
+    ("mvcc: required revision has been compacted", "pass a newer revision"),
     ("member not found", "'kvctl member list' shows the IDs of all members"),
     ("requested lease not found", "'kvctl lease list' shows the IDs of all leases"),
     ("bad leader transferee", "'kvctl member list' shows the IDs of all members"),

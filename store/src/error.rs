@@ -81,8 +81,9 @@ pub enum Refusal {
 pub enum Fatal {
     /// The disk failed. Data written before the last successful sync is safe. The operation is not
     /// retried, because after a failed sync the kernel may have dropped the data.
+    // With `r#`, the field is no source for thiserror, and a chain of errors has its text once.
     #[error("{operation} {}: {source}", path.display())]
-    Io { operation: &'static str, path: PathBuf, source: std::io::Error },
+    Io { operation: &'static str, path: PathBuf, r#source: std::io::Error },
     /// Stored bytes fail their checks.
     #[error("{} is damaged at offset {offset}: {what}. {remedy}", path.display())]
     Damaged { path: PathBuf, offset: u64, what: String, remedy: String },
@@ -116,4 +117,18 @@ pub enum ReadError {
     Refused(#[from] Refusal),
     #[error(transparent)]
     Fatal(#[from] Fatal),
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+
+    use super::*;
+
+    #[test]
+    fn the_cause_of_an_io_error_is_printed_once() {
+        let fatal = Fatal::io("read", "/a", std::io::Error::other("no card"));
+        assert_eq!(fatal.to_string(), "read /a: no card");
+        assert!(fatal.source().is_none());
+    }
 }

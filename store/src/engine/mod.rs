@@ -134,8 +134,9 @@ pub enum OpenError {
     OtherFormat,
     /// A cause outside of the files: no space, no permission, or files in use. Rebuilding the
     /// engine would fail as well.
+    // With `r#`, the field is no source for thiserror, and a chain of errors has its text once.
     #[error("{operation} {}: {source}", path.display())]
-    Io { operation: &'static str, path: PathBuf, source: std::io::Error },
+    Io { operation: &'static str, path: PathBuf, r#source: std::io::Error },
 }
 
 impl From<OpenError> for Fatal {
