@@ -125,7 +125,7 @@ impl Servers<'_> {
     }
 
     pub(crate) fn follower(&self) -> Result<Endpoint> {
-        self.endpoint((self.leader + 1) % self.cluster.places().len())
+        self.endpoint((self.leader + 1) % self.cluster.member_indices().len())
     }
 
     fn endpoint(&self, index: usize) -> Result<Endpoint> {
@@ -144,7 +144,7 @@ impl Servers<'_> {
     /// Returns the process IDs, that of the leader first.
     fn pids(&self) -> Result<Vec<u32>> {
         let pid = |index| self.cluster.node(index).pid().context("a member has ended");
-        let mut pids = self.cluster.places().map(pid).collect::<Result<Vec<_>>>()?;
+        let mut pids = self.cluster.member_indices().map(pid).collect::<Result<Vec<_>>>()?;
         pids.swap(0, self.leader);
         Ok(pids)
     }
@@ -243,6 +243,6 @@ impl Servers<'_> {
 
     /// Stops all members with SIGTERM.
     pub(crate) fn stop(&mut self) -> Result<()> {
-        self.cluster.places().try_for_each(|index| self.cluster.stop(index).map(drop))
+        self.cluster.member_indices().try_for_each(|index| self.cluster.stop(index).map(drop))
     }
 }

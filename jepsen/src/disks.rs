@@ -46,10 +46,10 @@ impl MemberDisks {
     pub(crate) fn create_all(cluster: &Cluster) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvjepsen-").tempdir()?;
         let mut images = Vec::new();
-        for place in cluster.places() {
-            let image = Image::create(dir.path(), &format!("disk-{place}-0"), IMAGE_MIB)?;
+        for member in cluster.member_indices() {
+            let image = Image::create(dir.path(), &format!("disk-{member}-0"), IMAGE_MIB)?;
             fs::create_dir(image.mount().join("data"))?;
-            symlink(image.mount().join("data"), cluster.node(place).data_dir())?;
+            symlink(image.mount().join("data"), cluster.node(member).data_dir())?;
             images.push(image);
         }
         verify_power_cut(&images[0], dir.path())?;
@@ -65,35 +65,35 @@ impl MemberDisks {
         members: &[usize],
         disk_faults: &mut BTreeMap<usize, FaultyDisk>,
     ) -> Result<()> {
-        for place in members {
+        for member in members {
             // A member that was killed before also loses what the kernel has not written back.
-            if cluster.node(*place).pid().is_some() {
-                cluster.pause(*place)?;
-                wait_stopped(cluster.node(*place))?;
+            if cluster.node(*member).pid().is_some() {
+                cluster.pause(*member)?;
+                wait_stopped(cluster.node(*member))?;
             }
         }
         self.power_cuts += 1;
-        for place in members {
-            let name = format!("disk-{place}-{}", self.power_cuts);
-            self.images[*place].copy_device(&self.dir.path().join(format!("{name}.img")))?;
-            kill(cluster, *place, disk_faults.remove(place))?;
+        for member in members {
+            let name = format!("disk-{member}-{}", self.power_cuts);
+            self.images[*member].copy_device(&self.dir.path().join(format!("{name}.img")))?;
+            kill(cluster, *member, disk_faults.remove(member))?;
             let copy =
                 Image::attach(self.dir.path(), &name).context("mounting what the cut left")?;
-            let link = cluster.node(*place).data_dir();
+            let link = cluster.node(*member).data_dir();
             fs::remove_file(&link)?;
             symlink(copy.mount().join("data"), &link)?;
-            std::mem::replace(&mut self.images[*place], copy).discard()?;
+            std::mem::replace(&mut self.images[*member], copy).discard()?;
         }
         Ok(())
     }
 
     /// Kills all members, and copies their data from the disks to a folder that stays.
     pub(crate) fn preserve_data(&self, cluster: &mut Cluster) -> Result<()> {
-        for place in cluster.places() {
-            cluster.kill(place)?;
-            let link = cluster.node(place).data_dir();
+        for member in cluster.member_indices() {
+            cluster.kill(member)?;
+            let link = cluster.node(member).data_dir();
             fs::remove_file(&link)?;
-            let data = self.images[place].mount().join("data");
+            let data = self.images[member].mount().join("data");
             image::run(Command::new("cp").arg("-a").args([&data, &link]))?;
         }
         Ok(())
@@ -101,12 +101,12 @@ impl MemberDisks {
 }
 
 /// Kills a member with SIGKILL. With a hanging disk it cannot exit before that fault has ended.
-pub(crate) fn kill(cluster: &mut Cluster, place: usize, disk: Option<FaultyDisk>) -> Result<()> {
-    if disk.is_some() && cluster.node(place).pid().is_some() {
-        cluster.node(place).signal(Signal::KILL)?;
+pub(crate) fn kill(cluster: &mut Cluster, member: usize, disk: Option<FaultyDisk>) -> Result<()> {
+    if disk.is_some() && cluster.node(member).pid().is_some() {
+        cluster.node(member).signal(Signal::KILL)?;
     }
     drop(disk);
-    cluster.kill(place)
+    cluster.kill(member)
 }
 
 /// Checks that a copy of this disk is what a power cut leaves: it has the bytes that were flushed,

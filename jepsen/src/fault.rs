@@ -159,9 +159,9 @@ impl ClusterCapabilities {
 
 impl Fault {
     fn draw(rng: &mut StdRng, capabilities: ClusterCapabilities) -> Self {
-        let mut places: Vec<usize> = (0..capabilities.members).collect();
-        places.shuffle(rng);
-        let (one, other) = (places[0], places[1]);
+        let mut members: Vec<usize> = (0..capabilities.members).collect();
+        members.shuffle(rng);
+        let (one, other) = (members[0], members[1]);
         let hours = *[-9000, -3, 1, 700].choose(rng).expect("there are some");
         let percent = *[-50, -5, 5, 100].choose(rng).expect("there are some");
         // Log-uniform: short pauses are as likely as long ones.
@@ -223,18 +223,18 @@ impl Fault {
     /// Returns the member that must be running, and not paused, for this fault.
     pub(crate) fn running_member(self) -> Option<usize> {
         match self {
-            Self::Kill(place)
-            | Self::PowerCut(place)
-            | Self::Restart(place)
-            | Self::Exchange(place)
-            | Self::Pause(place)
-            | Self::Doze(place, _)
-            | Self::SlowDisk(place)
-            | Self::StuckDisk(place)
-            | Self::BadWrite(place)
-            | Self::BadSync(place)
-            | Self::FullWrite(place)
-            | Self::FullSync(place) => Some(place),
+            Self::Kill(member)
+            | Self::PowerCut(member)
+            | Self::Restart(member)
+            | Self::Exchange(member)
+            | Self::Pause(member)
+            | Self::Doze(member, _)
+            | Self::SlowDisk(member)
+            | Self::StuckDisk(member)
+            | Self::BadWrite(member)
+            | Self::BadSync(member)
+            | Self::FullWrite(member)
+            | Self::FullSync(member) => Some(member),
             _ => None,
         }
     }
@@ -311,12 +311,12 @@ pub(crate) fn load_steps(
 ) -> Result<Vec<ScheduledFault>> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     let parse = |(number, line)| {
-        let place = format!("line {number} of {}", path.display());
+        let location = format!("line {number} of {}", path.display());
         let step: ScheduledFault = serde_json::from_str(line)
-            .with_context(|| format!("{place} is not that of a schedule"))?;
+            .with_context(|| format!("{location} is not that of a schedule"))?;
         ensure!(
             capabilities.allows(step.fault),
-            "{place}: this run does not support the fault {:?}",
+            "{location}: this run does not support the fault {:?}",
             step.fault
         );
         Ok(step)

@@ -152,7 +152,7 @@ impl FaultRun {
             false => None,
         };
         let nemesis = Nemesis::new(&mut cluster, self.other_program.as_ref(), member_disks)?;
-        cluster.places().try_for_each(|place| cluster.spawn(place))?;
+        cluster.member_indices().try_for_each(|member| cluster.spawn(member))?;
         cluster.finish_joins().await.map_err(|error| violation(format!("{error:#}")))?;
         let elected = cluster.leader().await;
         elected.map_err(|error| violation(format!("a new cluster elects no leader: {error:#}")))?;

@@ -83,7 +83,7 @@ async fn run_mixed(
     pause: Duration,
     faults: impl Future<Output = Result<()>>,
 ) -> Result<String> {
-    let bound_readers = (rand::rng().random_range(cluster.places()), 1);
+    let bound_readers = (rand::rng().random_range(cluster.member_indices()), 1);
     let mut trial = ClusterTrial::new(cluster, rand::random());
     let options = ClientOptions { bound_readers, keys: 50, pause, ..ClientOptions::default() };
     trial.start_clients(options);

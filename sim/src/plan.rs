@@ -21,7 +21,7 @@ pub const REDUNDANT_MEMBERS: usize = 3;
 pub struct Plan {
     pub seed: u64,
     pub machines: Vec<MachinePlan>,
-    /// The members at the first places found the cluster. The others are added.
+    /// The members with the lowest indices found the cluster. The others are added.
     pub founders: usize,
     pub workload: Workload,
     /// Pause of a client between two operations.
@@ -266,8 +266,8 @@ fn draw_faults(rng: &mut StdRng, members: usize, bad_disk: Option<usize>) -> Vec
             // The member with the bad disk may stop at any time, so the others have to stay.
             (Some(_), Fault::SlowElection(_)) => continue,
             (_, Fault::SlowElection(_)) if members < REDUNDANT_MEMBERS => continue,
-            (Some(place), Fault::Replace { .. }) => Target::Member(place),
-            (Some(place), _) if fault.breaks_raft_model() => Target::Member(place),
+            (Some(member), Fault::Replace { .. }) => Target::Member(member),
+            (Some(member), _) if fault.breaks_raft_model() => Target::Member(member),
             _ if fault.may_hit_all() && rng.random_ratio(1, 6) => Target::All,
             _ if rng.random_ratio(2, 5) => Target::Leader,
             _ => Target::Member(rng.random_range(0..members)),
@@ -300,7 +300,7 @@ impl fmt::Display for PlannedFault {
         write!(f, "fault {number} at {at:?} for {duration:?}: {fault:?} at ")?;
         match target {
             Target::Leader => write!(f, "the leader"),
-            Target::Member(place) => write!(f, "n{}", place + 1),
+            Target::Member(member) => write!(f, "n{}", member + 1),
             Target::All => write!(f, "all members"),
         }
     }

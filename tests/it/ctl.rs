@@ -183,12 +183,12 @@ impl Session {
         );
         let endpoint = format!("{address}:{}", "P".repeat(port.len()));
         let mut line = line.replace(&self.node.peer_url(), "http://PEER");
-        for (place, id) in self.added.borrow().iter().enumerate() {
-            let place = place + 2;
+        for (member_index, id) in self.added.borrow().iter().enumerate() {
+            let member_index = member_index + 2;
             line = line
-                .replace(&format!("Member {id:>16x}"), &format!("Member HEX-M{place}"))
-                .replace(&format!("{id:x}"), &format!("HEX-M{place}"))
-                .replace(&id.to_string(), &format!("M{place}"));
+                .replace(&format!("Member {id:>16x}"), &format!("Member HEX-M{member_index}"))
+                .replace(&format!("{id:x}"), &format!("HEX-M{member_index}"))
+                .replace(&id.to_string(), &format!("M{member_index}"));
         }
         line.replace(&self.endpoint(), &endpoint)
             .replace(&cluster.to_string(), "C")

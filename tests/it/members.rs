@@ -30,33 +30,33 @@ fn request<T>(message: T) -> Request<T> {
     request
 }
 
-async fn put(cluster: &Cluster, place: usize, value: &str) {
+async fn put(cluster: &Cluster, member: usize, value: &str) {
     let put = PutRequest { key: "a".into(), value: value.into(), ..PutRequest::default() };
     let put = async || {
-        let mut client = cluster.client(place).await.ok()?;
+        let mut client = cluster.client(member).await.ok()?;
         client.kv.put(request(put.clone())).await.ok()
     };
     cluster.wait("a put succeeds", put).await.unwrap();
 }
 
-async fn get(cluster: &Cluster, place: usize) -> Result<String, Status> {
+async fn get(cluster: &Cluster, member: usize) -> Result<String, Status> {
     let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    let mut client = cluster.client(place).await.unwrap();
+    let mut client = cluster.client(member).await.unwrap();
     let answer = client.kv.range(request(range)).await?.into_inner();
     let value = answer.kvs.first().unwrap().parse().unwrap().value;
     Ok(String::from_utf8(value.to_vec()).unwrap())
 }
 
-async fn wait_for(cluster: &Cluster, place: usize, value: &str) {
-    let same = async || (get(cluster, place).await.ok()? == value).then_some(());
+async fn wait_for(cluster: &Cluster, member: usize, value: &str) {
+    let same = async || (get(cluster, member).await.ok()? == value).then_some(());
     cluster.wait("the value is read", same).await.unwrap();
 }
 
 /// Transfers the leadership to a member, as soon as it has a vote.
-async fn transfer_leadership(cluster: &Cluster, place: usize) {
-    let lead = async || match cluster.leader().await.ok()? == place {
+async fn transfer_leadership(cluster: &Cluster, member: usize) {
+    let lead = async || match cluster.leader().await.ok()? == member {
         true => Some(()),
-        false => cluster.move_leader(place).await.ok(),
+        false => cluster.move_leader(member).await.ok(),
     };
     cluster.wait("the member takes the leadership", lead).await.unwrap();
 }
@@ -64,10 +64,10 @@ async fn transfer_leadership(cluster: &Cluster, place: usize) {
 /// Asks a member to remove itself, and returns the first answer that is not "unhealthy cluster".
 async fn remove_itself(
     cluster: &Cluster,
-    place: usize,
+    member: usize,
     id: u64,
 ) -> Result<MemberRemoveResponse, Status> {
-    let mut client = cluster.client(place).await.unwrap();
+    let mut client = cluster.client(member).await.unwrap();
     let remove = async || match client.cluster.member_remove(MemberRemoveRequest { id }).await {
         // The leader has not confirmed the connections to its followers yet.
         Err(status) if status.message() == "etcdserver: unhealthy cluster" => None,
@@ -77,10 +77,10 @@ async fn remove_itself(
 }
 
 /// Waits until a member ends by itself with this exit code, and returns the end of its log.
-fn wait_for_exit(cluster: &mut Cluster, place: usize, code: i32) -> String {
-    let status = cluster.node_mut(place).wait_exit(STOPS_WITHIN).unwrap();
-    assert_eq!(status.code(), Some(code), "{}", cluster.node(place).log_tail());
-    cluster.node(place).log_tail()
+fn wait_for_exit(cluster: &mut Cluster, member: usize, code: i32) -> String {
+    let status = cluster.node_mut(member).wait_exit(STOPS_WITHIN).unwrap();
+    assert_eq!(status.code(), Some(code), "{}", cluster.node(member).log_tail());
+    cluster.node(member).log_tail()
 }
 
 /// A single member accepts writes while others are added, because it does not wait for members that
@@ -117,9 +117,9 @@ async fn a_cluster_grows_from_one_member_to_three() {
 async fn a_learner_serves_serializable_reads_until_promoted() {
     let mut cluster = cluster(3);
     put(&cluster, 0, "1").await;
-    let place = cluster.add_and_start(1, true).await.unwrap();
-    let mut client = cluster.client(place).await.unwrap();
-    let refused = get(&cluster, place).await.unwrap_err();
+    let member_index = cluster.add_and_start(1, true).await.unwrap();
+    let mut client = cluster.client(member_index).await.unwrap();
+    let refused = get(&cluster, member_index).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: rpc not supported for learner");
     let range = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
     let read = async || {
@@ -128,7 +128,7 @@ async fn a_learner_serves_serializable_reads_until_promoted() {
     };
     cluster.wait("the learner has the value", read).await.unwrap();
 
-    let id = cluster.id(place).await.unwrap();
+    let id = cluster.id(member_index).await.unwrap();
     let promote = async || {
         let mut follower = cluster.client(2).await.ok()?;
         let promote = MemberPromoteRequest { id };
@@ -137,8 +137,8 @@ async fn a_learner_serves_serializable_reads_until_promoted() {
     let members = cluster.wait("the learner is promoted", promote).await.unwrap();
     assert_eq!(members.len(), 4);
     assert!(members.iter().all(|member| !member.is_learner));
-    wait_for(&cluster, place, "1").await;
-    transfer_leadership(&cluster, place).await;
+    wait_for(&cluster, member_index, "1").await;
+    transfer_leadership(&cluster, member_index).await;
     let mut follower = cluster.client(2).await.unwrap();
     let refused = follower.cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: can only promote a learner member");
@@ -148,19 +148,19 @@ async fn a_learner_serves_serializable_reads_until_promoted() {
 async fn a_removed_member_stops_and_cannot_rejoin() {
     let mut cluster = cluster(3);
     put(&cluster, 0, "1").await;
-    let place = cluster.leader().await.unwrap();
-    let (id, other) = (cluster.id(place).await.unwrap(), (place + 1) % 3);
+    let member = cluster.leader().await.unwrap();
+    let (id, other) = (cluster.id(member).await.unwrap(), (member + 1) % 3);
     cluster.remove(other, id).await.unwrap();
-    let log = wait_for_exit(&mut cluster, place, EXIT_PERMANENT);
+    let log = wait_for_exit(&mut cluster, member, EXIT_PERMANENT);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
     put(&cluster, other, "2").await;
     // With its data, the member gets the same error again. Without data, it is unknown.
-    cluster.spawn(place).unwrap();
-    let log = wait_for_exit(&mut cluster, place, EXIT_PERMANENT);
+    cluster.spawn(member).unwrap();
+    let log = wait_for_exit(&mut cluster, member, EXIT_PERMANENT);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
-    cluster.wipe(place).unwrap();
-    cluster.spawn(place).unwrap();
-    let log = wait_for_exit(&mut cluster, place, 1);
+    cluster.wipe(member).unwrap();
+    cluster.spawn(member).unwrap();
+    let log = wait_for_exit(&mut cluster, member, 1);
     assert!(log.contains(&format!("member {id:x} is not a member of cluster")), "{log}");
     assert!(log.contains("kvctl member add"), "{log}");
 
@@ -168,9 +168,9 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
     let gone = client.cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
     assert_eq!((gone.code(), gone.message()), (Code::NotFound, "etcdserver: member not found"));
     // Nor can it join as a member of an existing cluster.
-    cluster.node_mut(place).options_mut().args.push("--initial-cluster-state=existing".into());
-    cluster.spawn(place).unwrap();
-    let log = wait_for_exit(&mut cluster, place, 1);
+    cluster.node_mut(member).options_mut().args.push("--initial-cluster-state=existing".into());
+    cluster.spawn(member).unwrap();
+    let log = wait_for_exit(&mut cluster, member, 1);
     assert!(log.contains("is not a member of cluster"), "{log}");
 }
 
@@ -182,15 +182,15 @@ async fn a_member_that_removes_itself_answers_before_it_stops() {
         let leader = cluster.leader().await.unwrap();
         // After this put, the leader's member table shows that all members have started.
         put(&cluster, leader, "1").await;
-        let place = if leads { leader } else { (leader + 1) % members };
-        let id = cluster.id(place).await.unwrap();
-        let removed = remove_itself(&cluster, place, id).await.unwrap();
+        let member_index = if leads { leader } else { (leader + 1) % members };
+        let id = cluster.id(member_index).await.unwrap();
+        let removed = remove_itself(&cluster, member_index, id).await.unwrap();
         assert_eq!(removed.members.len(), members - 1);
         assert!(removed.members.iter().all(|member| member.id != id));
-        let log = wait_for_exit(&mut cluster, place, EXIT_PERMANENT);
+        let log = wait_for_exit(&mut cluster, member_index, EXIT_PERMANENT);
         assert!(log.contains("permanently removed from the cluster"), "{log}");
         assert!(log.contains("kvctl member add"), "{log}");
-        put(&cluster, (place + 1) % members, "2").await;
+        put(&cluster, (member_index + 1) % members, "2").await;
     }
 }
 
@@ -329,9 +329,9 @@ async fn the_address_of_a_member_can_be_changed() {
     let mut options = ClusterOptions::new(Target::Kvd, 3);
     options.links = false;
     let mut cluster = start(options);
-    let place = (cluster.leader().await.unwrap() + 1) % 3;
-    let other = (place + 1) % 3;
-    let (id, port) = (cluster.id(place).await.unwrap(), free_port());
+    let member_index = (cluster.leader().await.unwrap() + 1) % 3;
+    let other = (member_index + 1) % 3;
+    let (id, port) = (cluster.id(member_index).await.unwrap(), free_port());
     let url = format!("http://127.0.0.1:{port}");
     let mut client = cluster.client(other).await.unwrap();
     let update = |url: &str| MemberUpdateRequest { id, peer_ur_ls: vec![url.to_owned()] };
@@ -339,16 +339,16 @@ async fn the_address_of_a_member_can_be_changed() {
     let refused = client.cluster.member_update(update(&taken)).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: Peer URLs already exists");
     client.cluster.member_update(update(&url)).await.unwrap();
-    cluster.stop(place).unwrap();
+    cluster.stop(member_index).unwrap();
     put(&cluster, other, "1").await;
-    cluster.node_mut(place).options_mut().peer_port = port;
-    cluster.start_again(place).unwrap();
-    wait_for(&cluster, place, "1").await;
+    cluster.node_mut(member_index).options_mut().peer_port = port;
+    cluster.start_again(member_index).unwrap();
+    wait_for(&cluster, member_index, "1").await;
     let listed = client.cluster.member_list(MemberListRequest { linearizable: true }).await;
     let listed = listed.unwrap().into_inner().members;
     let moved = listed.iter().find(|member| member.id == id).unwrap();
     assert_eq!(moved.peer_ur_ls, [url]);
-    transfer_leadership(&cluster, place).await;
+    transfer_leadership(&cluster, member_index).await;
 }
 
 /// When the member started, no other one was running that could have refused it.
@@ -357,8 +357,8 @@ async fn a_wiped_member_stops_when_another_member_starts() {
     let mut cluster = cluster(3);
     put(&cluster, 0, "1").await;
     cluster.wait_converged().await.unwrap();
-    for place in cluster.places() {
-        cluster.kill(place).unwrap();
+    for member in cluster.member_indices() {
+        cluster.kill(member).unwrap();
     }
     cluster.wipe(2).unwrap();
     cluster.spawn(2).unwrap();

@@ -216,9 +216,9 @@ fn every_series_of_the_dashboard_exists() {
     let queries = queries.into_iter().chain(ETCDS_SELECTORS.iter().copied());
     let cluster = Cluster::start(Target::Kvd, 3).unwrap();
     let mut pages = Vec::new();
-    for place in cluster.places() {
-        send_put(&cluster.node(place).endpoint());
-        pages.push(page(&cluster.node(place).endpoint()));
+    for member in cluster.member_indices() {
+        send_put(&cluster.node(member).endpoint());
+        pages.push(page(&cluster.node(member).endpoint()));
     }
     let mut checked = 0;
     for query in queries {

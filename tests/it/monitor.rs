@@ -89,23 +89,23 @@ fn kvctl(cluster: &Cluster, line: &str) -> String {
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-fn get(cluster: &Cluster, place: usize, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
-    let endpoint = cluster.node(place).endpoint();
+fn get(cluster: &Cluster, member: usize, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
+    let endpoint = cluster.node(member).endpoint();
     let mut response = HttpRequest { headers, ..HttpRequest::get(&endpoint, path) }.send().unwrap();
     (response.status, response.text().unwrap())
 }
 
-async fn wait_for_page(cluster: &Cluster, place: usize, texts: &[&str]) -> String {
+async fn wait_for_page(cluster: &Cluster, member: usize, texts: &[&str]) -> String {
     let has_all = |page: &String| texts.iter().all(|text| page.contains(text));
-    let page = async || Some(get(cluster, place, "/status", &[]).1).filter(has_all);
+    let page = async || Some(get(cluster, member, "/status", &[]).1).filter(has_all);
     cluster.wait(&format!("the page has {texts:?}"), page).await.unwrap()
 }
 
-/// Returns the places with their member IDs, lowest ID first.
+/// Returns the indices with their member IDs, lowest ID first.
 async fn by_id(cluster: &Cluster) -> Vec<(u64, usize)> {
     let mut members = Vec::new();
-    for place in cluster.places() {
-        members.push((cluster.id(place).await.unwrap(), place));
+    for member in cluster.member_indices() {
+        members.push((cluster.id(member).await.unwrap(), member));
     }
     members.sort_unstable();
     members
@@ -206,9 +206,9 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     let [(first_id, first), (_, second), (third_id, third)] = by_id(&cluster).await[..] else {
         panic!()
     };
-    let notification = |state: &str, place: usize| format!("{state} n{}", place + 1);
-    for place in cluster.places() {
-        let file = cluster.node(place).member_dir().join("notifications.json");
+    let notification = |state: &str, member: usize| format!("{state} n{}", member + 1);
+    for member in cluster.member_indices() {
+        let file = cluster.node(member).member_dir().join("notifications.json");
         let is_tested = async || {
             std::fs::read_to_string(&file).ok().filter(|it| it.contains("\"tested_url\":["))
         };

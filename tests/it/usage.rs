@@ -194,14 +194,14 @@ async fn members_have_equal_prefix_sums_after_a_snapshot() {
     let installed = async || (cluster.snapshots_installed(absent) > 0).then_some(());
     cluster.wait("the member installs a snapshot", installed).await.unwrap();
     cluster.wait_converged().await.unwrap();
-    for place in cluster.places() {
-        check(&cluster.client(place).await.unwrap()).await;
+    for member in cluster.member_indices() {
+        check(&cluster.client(member).await.unwrap()).await;
     }
     // Each member removes compacted rows at its own pace.
     let same = async || {
         let mut seen: Vec<(Option<PrefixUsage>, Vec<PrefixUsage>)> = Vec::new();
-        for place in cluster.places() {
-            let response = sums(&cluster.client(place).await.ok()?, "", 3, 0).await;
+        for member in cluster.member_indices() {
+            let response = sums(&cluster.client(member).await.ok()?, "", 3, 0).await;
             seen.push((response.total, response.prefixes));
         }
         seen.iter().all(|sums| *sums == seen[0]).then_some(())

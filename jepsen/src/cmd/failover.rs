@@ -141,7 +141,7 @@ impl Spread {
     fn of(times: impl Iterator<Item = Duration>) -> Self {
         let mut times: Vec<Duration> = times.collect();
         times.sort_unstable();
-        let at = |place: usize| times.get(place).copied().unwrap_or_default();
+        let at = |member: usize| times.get(member).copied().unwrap_or_default();
         Self { median: at(times.len() / 2), max: at(times.len().saturating_sub(1)) }
     }
 }

@@ -87,9 +87,10 @@ impl Join {
         self.fill(cluster.client(leader).await?).await?;
         progress(&format!("{} keys are there", self.keys));
         purge_logs(cluster, leader).await?;
-        let before = cluster.places().map(|place| memory_mb(cluster.node(place), "VmRSS:"));
+        let before =
+            cluster.member_indices().map(|member| memory_mb(cluster.node(member), "VmRSS:"));
         let before = before.collect::<Result<Vec<_>>>()?;
-        cluster.places().try_for_each(|place| reset_peak_memory(cluster, place))?;
+        cluster.member_indices().try_for_each(|member| reset_peak_memory(cluster, member))?;
 
         let (counters, mut writers) = (Arc::new(WriteCounters::default()), JoinSet::new());
         for number in 0..WRITERS {
@@ -99,18 +100,19 @@ impl Join {
             writers.spawn(write(client, rng, self.keys, self.value_bytes, pause, counters.clone()));
         }
         let began = Instant::now();
-        let place = cluster.add_and_start(leader, true).await?;
-        self.catch_up(cluster, leader, place).await?;
+        let member = cluster.add_and_start(leader, true).await?;
+        self.catch_up(cluster, leader, member).await?;
         let took = began.elapsed();
-        promote(cluster, leader, place).await?;
+        promote(cluster, leader, member).await?;
         counters.done.store(true, Ordering::Relaxed);
         while let Some(done) = writers.join_next().await {
             done??;
         }
         compare_hashes(cluster, leader).await?;
-        self.count(cluster.client(place).await?).await?;
+        self.count(cluster.client(member).await?).await?;
 
-        let peaks = cluster.places().map(|place| memory_mb(cluster.node(place), "VmHWM:"));
+        let peaks =
+            cluster.member_indices().map(|member| memory_mb(cluster.node(member), "VmHWM:"));
         let peaks = peaks.collect::<Result<Vec<_>>>()?;
         let summary = format!(
             "{} keys by snapshot in {took:.1?}, {} puts meanwhile, the slowest {} ms; memory in MB: \
@@ -145,14 +147,14 @@ impl Join {
 
     /// Waits until the new member has installed a snapshot, and has applied all but the newest
     /// writes.
-    async fn catch_up(&self, cluster: &Cluster, leader: usize, place: usize) -> Result<()> {
+    async fn catch_up(&self, cluster: &Cluster, leader: usize, member: usize) -> Result<()> {
         let caught_up = async || {
-            let applied = cluster.status(place).await?.raft_applied_index;
+            let applied = cluster.status(member).await?.raft_applied_index;
             let last = cluster.status(leader).await?.raft_index;
             (applied + LAG_ENTRIES_MAX >= last).then_some(())
         };
         cluster.wait("it catches up", caught_up).await?;
-        let installed = cluster.snapshots_installed(place);
+        let installed = cluster.snapshots_installed(member);
         ensure!(installed > 0, "it needed no snapshot, so this run has no result");
         Ok(())
     }
@@ -176,7 +178,7 @@ fn key(number: u64) -> Vec<u8> {
 async fn purge_logs(cluster: &Cluster, leader: usize) -> Result<()> {
     let last = cluster.status(leader).await.context("the leader answers")?.raft_index;
     let mut client = cluster.client(leader).await?;
-    while cluster.places().any(|place| cluster.purged(place) < last) {
+    while cluster.member_indices().any(|member| cluster.purged(member) < last) {
         let mut revision = 0;
         for _ in 0..PADDING_PUTS {
             let (key, value) = (b"padding".to_vec(), vec![b'v'; PADDING_BYTES]);
@@ -189,8 +191,8 @@ async fn purge_logs(cluster: &Cluster, leader: usize) -> Result<()> {
 }
 
 /// Resets the peak memory use of a member's process, `VmHWM:`.
-fn reset_peak_memory(cluster: &Cluster, place: usize) -> Result<()> {
-    let pid = cluster.node(place).pid().context("the server runs")?;
+fn reset_peak_memory(cluster: &Cluster, member: usize) -> Result<()> {
+    let pid = cluster.node(member).pid().context("the server runs")?;
     let path = format!("/proc/{pid}/clear_refs");
     fs::write(&path, "5").with_context(|| format!("write to {path}"))
 }
@@ -225,8 +227,8 @@ async fn write(
 
 /// Promotes the member. Repeats the request, as the leader may not have seen yet that the member
 /// has caught up.
-async fn promote(cluster: &Cluster, leader: usize, place: usize) -> Result<()> {
-    let id = cluster.id(place).await?;
+async fn promote(cluster: &Cluster, leader: usize, member: usize) -> Result<()> {
+    let id = cluster.id(member).await?;
     let promoted = async || {
         let mut client = cluster.client(leader).await.ok()?;
         client.cluster.member_promote(MemberPromoteRequest { id }).await.ok().map(drop)
@@ -239,13 +241,13 @@ async fn promote(cluster: &Cluster, leader: usize, place: usize) -> Result<()> {
 async fn compare_hashes(cluster: &Cluster, leader: usize) -> Result<()> {
     let mut hashes = Vec::new();
     let revision = cluster.hash_kv(leader, 0).await?.hash_revision;
-    for place in cluster.places() {
+    for member in cluster.member_indices() {
         let applied = async || {
-            let header = cluster.status(place).await?.header?;
+            let header = cluster.status(member).await?.header?;
             (header.revision == revision).then_some(())
         };
         cluster.wait("it has applied all", applied).await?;
-        hashes.push(cluster.hash_kv(place, revision).await?.hash);
+        hashes.push(cluster.hash_kv(member, revision).await?.hash);
     }
     match hashes.iter().all(|hash| *hash == hashes[0]) {
         true => Ok(()),

@@ -97,8 +97,8 @@ impl Mixed {
                 return Err(error.context(describe_round(total.rounds, seed)));
             }
         }
-        let received = |place| trial.cluster.snapshots_received(place);
-        let snapshots: usize = trial.cluster.places().map(received).sum();
+        let received = |member| trial.cluster.snapshots_received(member);
+        let snapshots: usize = trial.cluster.member_indices().map(received).sum();
         let renewals = match trial.cluster.renewals() {
             0 if self.fault_run.join => bail!("no member has renewed a certificate; run longer"),
             0 => String::new(),
@@ -137,7 +137,7 @@ impl Mixed {
     ) -> Result<()> {
         let rng = &mut rng;
         let deletions = self.deletions;
-        let bound_readers = (rng.random_range(trial.cluster.places()), 2);
+        let bound_readers = (rng.random_range(trial.cluster.member_indices()), 2);
         let pause = Duration::from_millis(self.pause);
         trial.start_clients(ClientOptions {
             keys: 200,
@@ -166,8 +166,8 @@ impl Mixed {
         total.longest_recovery = total.longest_recovery.max(first);
         let check_started = Instant::now();
         let summary = trial.check().await?;
-        for place in trial.cluster.places() {
-            nemesis.expect_alive(&mut trial.cluster, place)?;
+        for member in trial.cluster.member_indices() {
+            nemesis.expect_alive(&mut trial.cluster, member)?;
         }
         total.summary.add(&summary);
         progress(&format!(

@@ -243,18 +243,19 @@ impl ClusterPowerCutTest {
         self.trial.start_clients(ClientOptions { keys: 200, ..ClientOptions::default() });
         let load_time = Duration::from_millis(rng.random_range(300..3000));
         tokio::time::sleep(load_time).await;
-        let mut cut_members: Vec<usize> = self.trial.cluster.places().collect();
+        let mut cut_members: Vec<usize> = self.trial.cluster.member_indices().collect();
         if rng.random_bool(0.3) {
             cut_members = vec![rng.random_range(0..cut_members.len())];
         }
-        for place in self.trial.cluster.places() {
-            if let Some(status) = self.trial.cluster.ended(place)? {
-                return Err(violation(format!("member {} ended by itself: {status}", place + 1)));
+        for member in self.trial.cluster.member_indices() {
+            if let Some(status) = self.trial.cluster.ended(member)? {
+                return Err(violation(format!("member {} ended by itself: {status}", member + 1)));
             }
         }
         self.disks.cut_power(&mut self.trial.cluster, &cut_members, &mut BTreeMap::new())?;
-        let check =
-            |place: &usize| check_files(self.trial.cluster.node(*place), ExpectedFiles::Undamaged);
+        let check = |member: &usize| {
+            check_files(self.trial.cluster.node(*member), ExpectedFiles::Undamaged)
+        };
         cut_members.iter().try_for_each(check)?;
         let started = Instant::now();
         self.trial.cluster.start_all().map_err(|error| start_failure(&error))?;

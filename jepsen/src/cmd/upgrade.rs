@@ -69,11 +69,11 @@ impl Upgrade {
         options.links = false;
         options.args = small_limits(Target::Kvd).args;
         let mut cluster = Cluster::prepare(self.common.cluster_options(options))?;
-        let mut order: Vec<usize> = cluster.places().collect();
+        let mut order: Vec<usize> = cluster.member_indices().collect();
         order.shuffle(&mut round_rng(seed, time));
         let new_program = cluster.node(0).options().program.clone();
-        for place in cluster.places() {
-            cluster.node_mut(place).options_mut().program = Some(self.from.clone());
+        for member in cluster.member_indices() {
+            cluster.node_mut(member).options_mut().program = Some(self.from.clone());
         }
         cluster.start_all()?;
         let mut trial = ClusterTrial::new(cluster, seed.wrapping_add(time));
@@ -112,31 +112,31 @@ async fn upgrade_member(
     let begun = Instant::now();
     trial.start_clients(ClientOptions::default());
     write_some(trial).await?;
-    for place in trial.cluster.places() {
-        transfer_leadership(&trial.cluster, place).await?;
+    for member in trial.cluster.member_indices() {
+        transfer_leadership(&trial.cluster, member).await?;
         write_some(trial).await?;
     }
-    if let Some(place) = next {
-        let status = trial.cluster.stop(place).map_err(Violation::of)?;
+    if let Some(member) = next {
+        let status = trial.cluster.stop(member).map_err(Violation::of)?;
         ensure!(status.success(), violation(format!("a member ended with {status}")));
         write_some(trial).await?;
-        check_files(trial.cluster.node(place), ExpectedFiles::Undamaged)?;
-        trial.cluster.node_mut(place).options_mut().program = new_program.cloned();
-        trial.cluster.start_again(place).map_err(Violation::of)?;
+        check_files(trial.cluster.node(member), ExpectedFiles::Undamaged)?;
+        trial.cluster.node_mut(member).options_mut().program = new_program.cloned();
+        trial.cluster.start_again(member).map_err(Violation::of)?;
         write_some(trial).await?;
     }
     Ok(trial.client_pool().longest_gap(begun).1)
 }
 
 /// Transfers leadership to a member, unless it is the leader.
-async fn transfer_leadership(cluster: &Cluster, place: usize) -> Result<()> {
+async fn transfer_leadership(cluster: &Cluster, member: usize) -> Result<()> {
     let transferred = cluster.wait("it leads", async || {
-        if cluster.leader().await.ok()? != place {
-            cluster.move_leader(place).await.ok()?;
+        if cluster.leader().await.ok()? != member {
+            cluster.move_leader(member).await.ok()?;
         }
-        (cluster.leader().await.ok()? == place).then_some(())
+        (cluster.leader().await.ok()? == member).then_some(())
     });
-    transferred.await.map_err(Violation::of).with_context(|| format!("member {}", place + 1))
+    transferred.await.map_err(Violation::of).with_context(|| format!("member {}", member + 1))
 }
 
 /// Waits for writes that are sent after this call.

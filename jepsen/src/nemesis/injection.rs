@@ -35,57 +35,59 @@ const REORDER_MS: std::ops::Range<u64> = 2..50;
 
 /// Injects a network fault.
 pub(super) async fn inject_network_fault(cluster: &Cluster, fault: Fault, rng: &mut StdRng) {
-    let others = |place: usize| cluster.places().filter(move |other| *other != place);
+    let others = |member: usize| cluster.member_indices().filter(move |other| *other != member);
     let mut up_to = |range| Duration::from_millis(rng.random_range(range));
     match fault {
-        Fault::CutOff(place) => cluster.cut_off(place),
-        Fault::Flap(place) => flap(cluster, place, rng).await,
+        Fault::CutOff(member) => cluster.cut_off(member),
+        Fault::Flap(member) => flap(cluster, member, rng).await,
         Fault::Cut(from, to) => cluster.cut(from, to),
-        Fault::Deafen(place) => others(place).for_each(|other| cluster.cut(other, place)),
-        Fault::Mute(place) => others(place).for_each(|other| cluster.cut(place, other)),
-        Fault::Bridge(place) => partition(cluster, &others(place).collect::<Vec<_>>()),
-        Fault::Halves(place) => {
-            partition(cluster, &others(place).chain([place]).collect::<Vec<_>>());
+        Fault::Deafen(member) => others(member).for_each(|other| cluster.cut(other, member)),
+        Fault::Mute(member) => others(member).for_each(|other| cluster.cut(member, other)),
+        Fault::Bridge(member) => partition(cluster, &others(member).collect::<Vec<_>>()),
+        Fault::Halves(member) => {
+            partition(cluster, &others(member).chain([member]).collect::<Vec<_>>());
         }
         Fault::Ring => ring(cluster),
-        Fault::HangUp(place) => cluster.reset_connections(place),
-        Fault::Delay(place) => cluster.add_fault(place, NetworkFault::Delay(up_to(DELAY_MS))),
-        Fault::Noise(place) => cluster.add_fault(place, NetworkFault::Corruption(NOISE_PER_MILLE)),
-        Fault::Loss(place) => {
-            cluster.add_fault(place, NetworkFault::Loss(rng.random_range(LOSS_PER_MILLE)))
+        Fault::HangUp(member) => cluster.reset_connections(member),
+        Fault::Delay(member) => cluster.add_fault(member, NetworkFault::Delay(up_to(DELAY_MS))),
+        Fault::Noise(member) => {
+            cluster.add_fault(member, NetworkFault::Corruption(NOISE_PER_MILLE))
         }
-        Fault::Echo(place) => {
-            cluster.add_fault(place, NetworkFault::Duplication(DUPLICATES_PER_MILLE))
+        Fault::Loss(member) => {
+            cluster.add_fault(member, NetworkFault::Loss(rng.random_range(LOSS_PER_MILLE)))
         }
-        Fault::Shuffle(place) => {
-            cluster.add_fault(place, NetworkFault::Reordering(up_to(REORDER_MS)))
+        Fault::Echo(member) => {
+            cluster.add_fault(member, NetworkFault::Duplication(DUPLICATES_PER_MILLE))
+        }
+        Fault::Shuffle(member) => {
+            cluster.add_fault(member, NetworkFault::Reordering(up_to(REORDER_MS)))
         }
         _ => unreachable!("{fault:?} is not a network fault"),
     }
 }
 
-async fn flap(cluster: &Cluster, place: usize, rng: &mut StdRng) {
+async fn flap(cluster: &Cluster, member: usize, rng: &mut StdRng) {
     for _ in 0..FLAPS {
-        cluster.cut_off(place);
+        cluster.cut_off(member);
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..400))).await;
-        cluster.reconnect(place);
+        cluster.reconnect(member);
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..400))).await;
     }
 }
 
 /// Cuts all links except those to the member before and the one after.
 fn ring(cluster: &Cluster) {
-    let count = cluster.places().len();
-    let pairs = cluster.places().flat_map(|here| (0..here).map(move |there| (here, there)));
+    let count = cluster.member_indices().len();
+    let pairs = cluster.member_indices().flat_map(|here| (0..here).map(move |there| (here, there)));
     for (here, there) in pairs.filter(|(here, there)| ![1, count - 1].contains(&(here - there))) {
         cluster.cut(here, there);
         cluster.cut(there, here);
     }
 }
 
-/// Cuts every link between the first half of `places` and the second, which may have one more.
-fn partition(cluster: &Cluster, places: &[usize]) {
-    let (one, two) = places.split_at(places.len() / 2);
+/// Cuts every link between the first half of `members` and the second, which may have one more.
+fn partition(cluster: &Cluster, members: &[usize]) {
+    let (one, two) = members.split_at(members.len() / 2);
     for (here, there) in one.iter().flat_map(|one| two.iter().map(move |two| (*one, *two))) {
         cluster.cut(here, there);
         cluster.cut(there, here);
@@ -102,15 +104,15 @@ impl Nemesis {
     pub(super) async fn begin_rejoin(
         &mut self,
         cluster: &mut Cluster,
-        place: usize,
+        member: usize,
     ) -> Result<bool> {
-        if cluster.prepare_join(place, next_member(place, cluster)).await.is_err() {
+        if cluster.prepare_join(member, next_member(member, cluster)).await.is_err() {
             return Ok(false);
         }
-        self.kill(cluster, place)?;
-        cluster.wipe(place)?;
-        self.corruptors[place] = FileCorruptor::for_cluster_member();
-        cluster.spawn(place).map(|()| true)
+        self.kill(cluster, member)?;
+        cluster.wipe(member)?;
+        self.corruptors[member] = FileCorruptor::for_cluster_member();
+        cluster.spawn(member).map(|()| true)
     }
 
     /// Restores data that a follower had some time ago. It has acknowledged entries since, so it
@@ -119,21 +121,21 @@ impl Nemesis {
     pub(super) async fn restore_old_data(
         &mut self,
         cluster: &mut Cluster,
-        place: usize,
+        member: usize,
         rng: &mut StdRng,
     ) -> Result<bool> {
         if self.has_versions {
             return Ok(false);
         }
         self.heal(cluster, rng).await?;
-        self.kill_and_check(cluster, place)?;
+        self.kill_and_check(cluster, member)?;
         let copy = tempfile::Builder::new().prefix("kvjepsen-").tempdir()?;
-        let (data_dir, old) = (cluster.node(place).data_dir(), copy.path().join("old"));
+        let (data_dir, old) = (cluster.node(member).data_dir(), copy.path().join("old"));
         copy_folder(&data_dir.canonicalize()?, &old)?;
-        cluster.start_again(place).map_err(Violation::of)?;
+        cluster.start_again(member).map_err(Violation::of)?;
         tokio::time::sleep(Duration::from_millis(rng.random_range(RUN_AFTER_COPY_MS))).await;
-        let is_leader = cluster.leader().await.map_err(Violation::of)? == place;
-        self.kill_and_check(cluster, place)?;
+        let is_leader = cluster.leader().await.map_err(Violation::of)? == member;
+        self.kill_and_check(cluster, member)?;
         if is_leader {
             return Ok(false);
         }
@@ -144,15 +146,15 @@ impl Nemesis {
             if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
         }
         copy_folder(&old.join("."), &real)?;
-        cluster.spawn(place)?;
-        let ended = cluster.wait_exit(place);
-        let tail = cluster.node(place).log_tail();
+        cluster.spawn(member)?;
+        let ended = cluster.wait_exit(member);
+        let tail = cluster.node(member).log_tail();
         if ended.is_err() || !tail.contains(LOST_WRITES_MESSAGE) {
             bail!(violation(format!(
                 "a member with old data does not stop, or does not report it:\n{tail}"
             )));
         }
-        self.replace(cluster, place, true).await?;
+        self.replace(cluster, member, true).await?;
         Ok(true)
     }
 }
@@ -173,8 +175,8 @@ pub(super) async fn succeeds_in_time(call: impl Future<Output = Result<()>>) -> 
 
 /// Raises the NOSPACE alarm for a while. If disarming it fails, [`heal`](super::Nemesis::heal) does
 /// it.
-pub(super) async fn alarm(cluster: &Cluster, place: usize) -> Result<()> {
-    let mut client = cluster.client(place).await?;
+pub(super) async fn alarm(cluster: &Cluster, member: usize) -> Result<()> {
+    let mut client = cluster.client(member).await?;
     client.maintenance.alarm(alarm_request(AlarmAction::Activate)).await?;
     tokio::time::sleep(ALARM_DURATION).await;
     disarm(&mut client).await
@@ -190,10 +192,10 @@ fn alarm_request(action: AlarmAction) -> AlarmRequest {
     AlarmRequest { action: action.into(), member_id: 0, alarm: AlarmType::Nospace.into() }
 }
 
-pub(super) async fn run_maintenance(cluster: &Cluster, place: usize) -> Result<()> {
-    let mut client = cluster.client(place).await?;
+pub(super) async fn run_maintenance(cluster: &Cluster, member: usize) -> Result<()> {
+    let mut client = cluster.client(member).await?;
     client.maintenance.defragment(DefragmentRequest {}).await?;
     wire::snapshot(&mut client).await?;
-    cluster.hash_kv(place, 0).await?;
+    cluster.hash_kv(member, 0).await?;
     Ok(())
 }

@@ -68,8 +68,8 @@ impl Nemesis {
         member_disks: Option<MemberDisks>,
     ) -> Result<Self> {
         let mut clocks = Vec::new();
-        for place in cluster.places() {
-            let node = cluster.node_mut(place);
+        for member in cluster.member_indices() {
+            let node = cluster.node_mut(member);
             // Go reads the time directly from the kernel.
             let clock = match node.options().target {
                 Target::Kvd => WallClock::new(node.dir())?,
@@ -78,8 +78,9 @@ impl Nemesis {
             node.options_mut().env.extend(clock.iter().flat_map(WallClock::env));
             clocks.push(clock);
         }
-        let corruptors = cluster.places().map(|_| FileCorruptor::for_cluster_member()).collect();
-        let other_programs = cluster.places().map(|_| other_version.cloned()).collect();
+        let corruptors =
+            cluster.member_indices().map(|_| FileCorruptor::for_cluster_member()).collect();
+        let other_programs = cluster.member_indices().map(|_| other_version.cloned()).collect();
         let (disk_faults, failing_disks) = (BTreeMap::new(), BTreeMap::new());
         let has_versions = other_version.is_some();
         Ok(Self {
@@ -96,7 +97,7 @@ impl Nemesis {
     /// Returns the properties of the cluster that decide which faults are possible.
     pub(crate) fn capabilities(&self, cluster: &Cluster) -> ClusterCapabilities {
         ClusterCapabilities {
-            members: cluster.places().len(),
+            members: cluster.member_indices().len(),
             target: cluster.node(0).options().target,
             has_packets: cluster.has_packets(),
             has_disks: self.member_disks.is_some(),
@@ -124,66 +125,66 @@ impl Nemesis {
         fault: Fault,
         rng: &mut StdRng,
     ) -> Result<bool> {
-        let places: Vec<usize> = cluster.places().collect();
-        let others = |place: usize| places.iter().copied().filter(move |other| *other != place);
+        let members: Vec<usize> = cluster.member_indices().collect();
+        let others = |member: usize| members.iter().copied().filter(move |other| *other != member);
         // A member that exited by itself must be found before a fault could explain it.
-        places.iter().try_for_each(|place| self.expect_alive(cluster, *place))?;
-        if fault.running_member().is_some_and(|place| !cluster.is_responsive(place)) {
+        members.iter().try_for_each(|member| self.expect_alive(cluster, *member))?;
+        if fault.running_member().is_some_and(|member| !cluster.is_responsive(member)) {
             return Ok(false);
         }
-        if let Some((place, disk_fault)) = disk_fault(fault) {
-            return self.inject_disk_fault(cluster, place, disk_fault);
+        if let Some((member, disk_fault)) = disk_fault(fault) {
+            return self.inject_disk_fault(cluster, member, disk_fault);
         }
         match fault {
-            Fault::Kill(place) => self.kill(cluster, place)?,
-            Fault::KillMost(place) => {
-                others(place).try_for_each(|other| self.kill(cluster, other))?;
+            Fault::Kill(member) => self.kill(cluster, member)?,
+            Fault::KillMost(member) => {
+                others(member).try_for_each(|other| self.kill(cluster, other))?;
             }
-            Fault::KillAll => places.iter().try_for_each(|place| self.kill(cluster, *place))?,
-            Fault::PowerCut(place) => return self.cut_power(cluster, &[place]),
-            Fault::PowerCutAll => return self.cut_power(cluster, &places),
-            Fault::Restart(place) => self.restart(cluster, place)?,
+            Fault::KillAll => members.iter().try_for_each(|member| self.kill(cluster, *member))?,
+            Fault::PowerCut(member) => return self.cut_power(cluster, &[member]),
+            Fault::PowerCutAll => return self.cut_power(cluster, &members),
+            Fault::Restart(member) => self.restart(cluster, member)?,
             Fault::RestartEach => {
-                for place in cluster.running_places() {
-                    self.restart(cluster, place)?;
+                for member in cluster.running_members() {
+                    self.restart(cluster, member)?;
                     tokio::time::sleep(BETWEEN_RESTARTS).await;
                 }
             }
-            Fault::Pause(place) => cluster.pause(place)?,
-            Fault::Doze(place, millis) => {
-                cluster.pause(place)?;
+            Fault::Pause(member) => cluster.pause(member)?,
+            Fault::Doze(member, millis) => {
+                cluster.pause(member)?;
                 tokio::time::sleep(Duration::from_millis(millis)).await;
-                cluster.resume(place)?;
+                cluster.resume(member)?;
             }
-            Fault::Exchange(place) => return self.switch_version(cluster, place),
-            Fault::BadLog(place) => self.corrupt_log(cluster, place, rng).await?,
-            Fault::OldData(place) => return self.restore_old_data(cluster, place, rng).await,
-            Fault::Clock(place, hours) => {
-                let Some(clock) = &self.clocks[place] else { return Ok(false) };
+            Fault::Exchange(member) => return self.switch_version(cluster, member),
+            Fault::BadLog(member) => self.corrupt_log(cluster, member, rng).await?,
+            Fault::OldData(member) => return self.restore_old_data(cluster, member, rng).await,
+            Fault::Clock(member, hours) => {
+                let Some(clock) = &self.clocks[member] else { return Ok(false) };
                 clock.set(&format!("{hours:+}h"))?;
             }
-            Fault::Drift(place, percent) => {
-                let Some(clock) = &self.clocks[place] else { return Ok(false) };
+            Fault::Drift(member, percent) => {
+                let Some(clock) = &self.clocks[member] else { return Ok(false) };
                 clock.set(&format!("+0 x{:.2}", 1.0 + f64::from(percent) / 100.0))?;
             }
-            Fault::Renew(place) => {
-                cluster.renew_certificate(place)?;
-                cluster.reset_connections(place);
+            Fault::Renew(member) => {
+                cluster.renew_certificate(member)?;
+                cluster.reset_connections(member);
             }
-            Fault::Replace(place) | Fault::Relearn(place) => {
-                self.heal_before_replacement(cluster, place, rng).await?;
-                self.kill_and_check(cluster, place)?;
+            Fault::Replace(member) | Fault::Relearn(member) => {
+                self.heal_before_replacement(cluster, member, rng).await?;
+                self.kill_and_check(cluster, member)?;
                 let as_voter = matches!(fault, Fault::Replace(_));
-                self.replace(cluster, place, as_voter).await?;
+                self.replace(cluster, member, as_voter).await?;
             }
-            Fault::Rejoin(place) => return self.begin_rejoin(cluster, place).await,
+            Fault::Rejoin(member) => return self.begin_rejoin(cluster, member).await,
             // While members are down or cut off, these may be refused or fail.
-            Fault::MoveLeader(place) => {
-                return Ok(succeeds_in_time(cluster.move_leader(place)).await);
+            Fault::MoveLeader(member) => {
+                return Ok(succeeds_in_time(cluster.move_leader(member)).await);
             }
-            Fault::Alarm(place) => return Ok(succeeds_in_time(alarm(cluster, place)).await),
-            Fault::Maintain(place) => {
-                return Ok(succeeds_in_time(run_maintenance(cluster, place)).await);
+            Fault::Alarm(member) => return Ok(succeeds_in_time(alarm(cluster, member)).await),
+            Fault::Maintain(member) => {
+                return Ok(succeeds_in_time(run_maintenance(cluster, member)).await);
             }
             _ => inject_network_fault(cluster, fault, rng).await,
         }
@@ -217,56 +218,56 @@ impl Nemesis {
     }
 
     fn cut_power(&mut self, cluster: &mut Cluster, members: &[usize]) -> Result<bool> {
-        for place in members {
-            if cluster.node(*place).pid().is_none() {
-                self.check_files(cluster, *place)?;
+        for member in members {
+            if cluster.node(*member).pid().is_none() {
+                self.check_files(cluster, *member)?;
             }
         }
-        let is_on = members.iter().any(|place| cluster.node(*place).pid().is_some());
+        let is_on = members.iter().any(|member| cluster.node(*member).pid().is_some());
         let Some(disks) = self.member_disks.as_mut().filter(|_| is_on) else { return Ok(false) };
         disks.cut_power(cluster, members, &mut self.disk_faults)?;
         Ok(true)
     }
 
-    fn kill(&mut self, cluster: &mut Cluster, place: usize) -> Result<()> {
-        disks::kill(cluster, place, self.disk_faults.remove(&place))
+    fn kill(&mut self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        disks::kill(cluster, member, self.disk_faults.remove(&member))
     }
 
     /// Kills a healthy member and checks its files.
-    fn kill_and_check(&mut self, cluster: &mut Cluster, place: usize) -> Result<()> {
-        self.kill(cluster, place)?;
-        self.check_files(cluster, place)
+    fn kill_and_check(&mut self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        self.kill(cluster, member)?;
+        self.check_files(cluster, member)
     }
 
-    fn restart(&mut self, cluster: &mut Cluster, place: usize) -> Result<()> {
-        self.stop(cluster, place)?;
-        cluster.spawn(place)
+    fn restart(&mut self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        self.stop(cluster, member)?;
+        cluster.spawn(member)
     }
 
     /// Stops a member with SIGTERM. With a good disk it must exit soon and without an error.
-    fn stop(&mut self, cluster: &mut Cluster, place: usize) -> Result<()> {
-        self.disk_faults.remove(&place);
-        let stopped = cluster.stop(place);
+    fn stop(&mut self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        self.disk_faults.remove(&member);
+        let stopped = cluster.stop(member);
         let status = stopped.map_err(Violation::of)?;
         // etcd raises the signal again.
         let is_good = status.success() || status.signal() == Some(Signal::TERM.as_raw());
-        self.check_exit(cluster, place, (!is_good).then_some(status))?;
-        self.check_files(cluster, place)
+        self.check_exit(cluster, member, (!is_good).then_some(status))?;
+        self.check_files(cluster, member)
     }
 
     /// Stops a member, and starts it again as the other version. Returns false if its files are damaged:
     /// the other version builds a new engine from them.
-    fn switch_version(&mut self, cluster: &mut Cluster, place: usize) -> Result<bool> {
-        if !self.corruptors[place].has_no_damage(&cluster.node(place).member_dir())? {
+    fn switch_version(&mut self, cluster: &mut Cluster, member: usize) -> Result<bool> {
+        if !self.corruptors[member].has_no_damage(&cluster.node(member).member_dir())? {
             return Ok(false);
         }
-        self.stop(cluster, place)?;
-        let program = &mut cluster.node_mut(place).options_mut().program;
-        std::mem::swap(program, &mut self.other_programs[place]);
-        if self.other_programs[place].is_none() {
-            prepare_for_earlier_release(&cluster.node(place).data_dir())?;
+        self.stop(cluster, member)?;
+        let program = &mut cluster.node_mut(member).options_mut().program;
+        std::mem::swap(program, &mut self.other_programs[member]);
+        if self.other_programs[member].is_none() {
+            prepare_for_earlier_release(&cluster.node(member).data_dir())?;
         }
-        cluster.spawn(place).map(|()| true)
+        cluster.spawn(member).map(|()| true)
     }
 
     /// Damages the log of a killed member. It must start without the damaged part, or report the
@@ -274,31 +275,36 @@ impl Nemesis {
     async fn corrupt_log(
         &mut self,
         cluster: &mut Cluster,
-        place: usize,
+        member: usize,
         rng: &mut StdRng,
     ) -> Result<()> {
         self.heal(cluster, rng).await?;
-        self.kill_and_check(cluster, place)?;
-        progress(&format!("  {}", damage::damage_log(&cluster.node(place).member_dir(), rng)?));
-        if cluster.start_again(place).is_ok() {
+        self.kill_and_check(cluster, member)?;
+        progress(&format!("  {}", damage::damage_log(&cluster.node(member).member_dir(), rng)?));
+        if cluster.start_again(member).is_ok() {
             return Ok(());
         }
-        let tail = cluster.node(place).log_tail();
+        let tail = cluster.node(member).log_tail();
         let names_replacement = tail.contains("member remove") || tail.contains("member replace");
-        if cluster.node(place).pid().is_some() || !names_replacement {
+        if cluster.node(member).pid().is_some() || !names_replacement {
             bail!(violation(format!("a member with a damaged log does not report it:\n{tail}")));
         }
-        self.replace(cluster, place, true).await
+        self.replace(cluster, member, true).await
     }
 
-    async fn replace(&mut self, cluster: &mut Cluster, place: usize, as_voter: bool) -> Result<()> {
-        let by = next_member(place, cluster);
+    async fn replace(
+        &mut self,
+        cluster: &mut Cluster,
+        member: usize,
+        as_voter: bool,
+    ) -> Result<()> {
+        let by = next_member(member, cluster);
         let replaced = match as_voter {
-            true => cluster.replace(place, by).await,
-            false => cluster.replace_by_learner(place, by).await,
+            true => cluster.replace(member, by).await,
+            false => cluster.replace_by_learner(member, by).await,
         };
         replaced.map_err(Violation::of)?;
-        self.corruptors[place] = FileCorruptor::for_cluster_member();
+        self.corruptors[member] = FileCorruptor::for_cluster_member();
         Ok(())
     }
 
@@ -306,16 +312,16 @@ impl Nemesis {
     fn inject_disk_fault(
         &mut self,
         cluster: &Cluster,
-        place: usize,
+        member: usize,
         fault: DiskFault,
     ) -> Result<bool> {
-        if !FaultyDisk::is_possible() || self.disk_faults.contains_key(&place) {
+        if !FaultyDisk::is_possible() || self.disk_faults.contains_key(&member) {
             return Ok(false);
         }
-        let log_length = cluster.node(place).log().len();
-        self.disk_faults.insert(place, FaultyDisk::of(cluster.node(place), fault)?);
+        let log_length = cluster.node(member).log().len();
+        self.disk_faults.insert(member, FaultyDisk::of(cluster.node(member), fault)?);
         if let DiskFault::FailsToWrite(_) | DiskFault::FailsToSync(_) = fault {
-            self.failing_disks.insert(place, log_length);
+            self.failing_disks.insert(member, log_length);
         }
         Ok(true)
     }
@@ -325,7 +331,7 @@ impl Nemesis {
     async fn heal_before_replacement(
         &mut self,
         cluster: &mut Cluster,
-        place: usize,
+        member: usize,
         rng: &mut StdRng,
     ) -> Result<()> {
         self.heal(cluster, rng).await?;
@@ -333,7 +339,7 @@ impl Nemesis {
             true => NetworkFault::Loss(NOISE_PER_MILLE),
             false => NetworkFault::Delay(SLOW_NETWORK),
         };
-        let other = next_member(next_member(place, cluster), cluster);
+        let other = next_member(next_member(member, cluster), cluster);
         cluster.add_fault(other, network_fault);
         Ok(())
     }
@@ -349,24 +355,24 @@ impl Nemesis {
         self.disk_faults.clear();
         self.clocks.iter().flatten().try_for_each(|clock| clock.set("+0"))?;
         let mut descriptions = Vec::new();
-        for place in cluster.places() {
-            self.expect_alive(cluster, place)?;
-            if cluster.node(place).pid().is_some() {
-                cluster.resume(place)?;
-                if !self.has_logged(cluster, place, &[STOPPING_MESSAGE]) {
+        for member in cluster.member_indices() {
+            self.expect_alive(cluster, member)?;
+            if cluster.node(member).pid().is_some() {
+                cluster.resume(member)?;
+                if !self.has_logged(cluster, member, &[STOPPING_MESSAGE]) {
                     continue;
                 }
-                cluster.wait_exit(place).map_err(Violation::of)?;
+                cluster.wait_exit(member).map_err(Violation::of)?;
             }
-            self.check_files(cluster, place)?;
-            let node = cluster.node(place);
+            self.check_files(cluster, member)?;
+            let node = cluster.node(member);
             if node.options().target == Target::Kvd && !node.awaits_setup() && rng.random_bool(0.4)
             {
                 let damages = [damage::draw_one(rng)];
                 let damage =
-                    self.corruptors[place].damage_files(&node.member_dir(), &damages, rng)?;
+                    self.corruptors[member].damage_files(&node.member_dir(), &damages, rng)?;
                 descriptions.extend(
-                    damage.descriptions.iter().map(|what| format!("{what} of {}", place + 1)),
+                    damage.descriptions.iter().map(|what| format!("{what} of {}", member + 1)),
                 );
             }
         }
@@ -374,7 +380,9 @@ impl Nemesis {
         while let Err(error) = self.start_members(cluster).await {
             // A member may find the damage of its engine at any moment and exit; a supervisor
             // starts it again.
-            cluster.places().try_for_each(|place| expect_no_panic(cluster.node(place)))?;
+            cluster
+                .member_indices()
+                .try_for_each(|member| expect_no_panic(cluster.node(member)))?;
             restarts += 1;
             if restarts > RESTARTS_MAX
                 || !self.corruptors.iter().any(FileCorruptor::engine_is_suspect)
@@ -399,63 +407,68 @@ impl Nemesis {
     /// the member later, when nothing starts it again, so the engine is deleted and rebuilt.
     async fn start_members(&mut self, cluster: &mut Cluster) -> Result<()> {
         cluster.start_all()?;
-        for place in cluster.places() {
-            if !self.corruptors[place].engine_is_suspect() {
+        for member in cluster.member_indices() {
+            if !self.corruptors[member].engine_is_suspect() {
                 continue;
             }
-            if let Err(error) = cluster.hash_kv(place, 0).await {
-                cluster.wait_exit(place)?;
+            if let Err(error) = cluster.hash_kv(member, 0).await {
+                cluster.wait_exit(member)?;
                 return Err(error);
             }
-            self.kill_and_check(cluster, place)?;
-            fs::remove_dir_all(cluster.node(place).member_dir().join("db"))?;
-            self.corruptors[place].engine_was_rebuilt();
-            cluster.start_again(place)?;
+            self.kill_and_check(cluster, member)?;
+            fs::remove_dir_all(cluster.node(member).member_dir().join("db"))?;
+            self.corruptors[member].engine_was_rebuilt();
+            cluster.start_again(member)?;
         }
         Ok(())
     }
 
     /// Checks the files of a member that does not run. After a disk fault its engine may be
     /// damaged: the next start rebuilds it.
-    fn check_files(&mut self, cluster: &Cluster, place: usize) -> Result<()> {
-        let node = cluster.node(place);
+    fn check_files(&mut self, cluster: &Cluster, member: usize) -> Result<()> {
+        let node = cluster.node(member);
         if node.awaits_setup() {
             return Ok(());
         }
-        let files = match self.failing_disks.contains_key(&place) {
+        let files = match self.failing_disks.contains_key(&member) {
             true => ExpectedFiles::Recoverable,
-            false => self.corruptors[place].file_state(&node.member_dir())?,
+            false => self.corruptors[member].file_state(&node.member_dir())?,
         };
         check_files(node, files)
     }
 
     /// Fails if a member has exited, unless it has logged an error of its failing disk or its
     /// engine may be damaged.
-    pub(crate) fn expect_alive(&self, cluster: &mut Cluster, place: usize) -> Result<()> {
-        let ended = cluster.ended(place)?;
-        self.check_exit(cluster, place, ended)
+    pub(crate) fn expect_alive(&self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        let ended = cluster.ended(member)?;
+        self.check_exit(cluster, member, ended)
     }
 
     /// True if a member has logged one of `texts` since its disk began to fail.
-    fn has_logged(&self, cluster: &Cluster, place: usize, texts: &[&str]) -> bool {
-        self.failing_disks.get(&place).is_some_and(|since| {
-            let log = cluster.node(place).log();
+    fn has_logged(&self, cluster: &Cluster, member: usize, texts: &[&str]) -> bool {
+        self.failing_disks.get(&member).is_some_and(|since| {
+            let log = cluster.node(member).log();
             let output = log.get(*since..).unwrap_or_default();
             texts.iter().any(|text| output.contains(text))
         })
     }
 
-    fn check_exit(&self, cluster: &Cluster, place: usize, ended: Option<ExitStatus>) -> Result<()> {
+    fn check_exit(
+        &self,
+        cluster: &Cluster,
+        member: usize,
+        ended: Option<ExitStatus>,
+    ) -> Result<()> {
         if ended.is_some() {
-            expect_no_panic(cluster.node(place))?;
+            expect_no_panic(cluster.node(member))?;
         }
         match ended {
             // `kvd join` gives up if it gets no response.
-            Some(_) if cluster.node(place).awaits_setup() => Ok(()),
-            Some(_) if self.has_logged(cluster, place, &DISK_ERRORS) => Ok(()),
-            Some(status) if !self.corruptors[place].engine_is_suspect() => {
-                let tail = cluster.node(place).log_tail();
-                bail!(violation(format!("member {} has ended: {status}\n{tail}", place + 1)))
+            Some(_) if cluster.node(member).awaits_setup() => Ok(()),
+            Some(_) if self.has_logged(cluster, member, &DISK_ERRORS) => Ok(()),
+            Some(status) if !self.corruptors[member].engine_is_suspect() => {
+                let tail = cluster.node(member).log_tail();
+                bail!(violation(format!("member {} has ended: {status}\n{tail}", member + 1)))
             }
             _ => Ok(()),
         }
@@ -465,19 +478,19 @@ impl Nemesis {
 /// Returns the member and the disk fault, if `fault` is one.
 fn disk_fault(fault: Fault) -> Option<(usize, DiskFault)> {
     Some(match fault {
-        Fault::SlowDisk(place) => (place, SLOW_DISK),
-        Fault::StuckDisk(place) => (place, DiskFault::Hangs),
-        Fault::BadWrite(place) => (place, DiskFault::FailsToWrite(Errno::IO)),
-        Fault::BadSync(place) => (place, DiskFault::FailsToSync(Errno::IO)),
-        Fault::FullWrite(place) => (place, DiskFault::FailsToWrite(Errno::NOSPC)),
-        Fault::FullSync(place) => (place, DiskFault::FailsToSync(Errno::NOSPC)),
+        Fault::SlowDisk(member) => (member, SLOW_DISK),
+        Fault::StuckDisk(member) => (member, DiskFault::Hangs),
+        Fault::BadWrite(member) => (member, DiskFault::FailsToWrite(Errno::IO)),
+        Fault::BadSync(member) => (member, DiskFault::FailsToSync(Errno::IO)),
+        Fault::FullWrite(member) => (member, DiskFault::FailsToWrite(Errno::NOSPC)),
+        Fault::FullSync(member) => (member, DiskFault::FailsToSync(Errno::NOSPC)),
         _ => return None,
     })
 }
 
-/// Returns the index of the member that follows `place`, in a ring.
-fn next_member(place: usize, cluster: &Cluster) -> usize {
-    (place + 1) % cluster.places().len()
+/// Returns the index of the member that follows `member`, in a ring.
+fn next_member(member: usize, cluster: &Cluster) -> usize {
+    (member + 1) % cluster.member_indices().len()
 }
 
 /// Does what the guide for the way back does: earlier releases have their files directly in the data

@@ -83,11 +83,11 @@ impl Drop for DownGuard<'_> {
 impl Cluster {
     /// Creates the machines. [`Self::supervise`] starts the members.
     pub fn new(plan: &Plan, ledger: Ledger, is_verbose: bool) -> Self {
-        let node = |(place, machine): (usize, &MachinePlan)| {
-            let name = format!("n{}", place + 1);
+        let node = |(member, machine): (usize, &MachinePlan)| {
+            let name = format!("n{}", member + 1);
             let options = MemberOptions::new(&name, plan.settings, is_verbose);
             let node = Node::new(name, *machine, options);
-            node.membership.set(match place < plan.founders {
+            node.membership.set(match member < plan.founders {
                 true => Membership::Member,
                 false => Membership::Outside,
             });
@@ -95,38 +95,45 @@ impl Cluster {
         };
         let nodes = plan.machines.iter().enumerate().map(node).collect();
         let cluster = Self { nodes, ledger, user: Rc::default() };
-        (0..plan.founders).for_each(|place| cluster.configure(place, false));
+        (0..plan.founders).for_each(|member| cluster.configure(member, false));
         cluster
     }
 
-    /// Returns the places of the members that the cluster has.
-    pub fn present_places(&self) -> Vec<usize> {
-        let is_present = |place: &usize| self.nodes[*place].membership.get() != Membership::Outside;
-        self.places().filter(is_present).collect()
+    /// Returns the indices of the members that the cluster has.
+    pub fn present_members(&self) -> Vec<usize> {
+        let is_present =
+            |member: &usize| self.nodes[*member].membership.get() != Membership::Outside;
+        self.member_indices().filter(is_present).collect()
     }
 
-    /// Returns the newest term that had a leader, and the place of that leader.
+    /// Returns the newest term that had a leader, and the index of that leader.
     pub fn last_leader(&self) -> Option<(u64, usize)> {
         let (term, name) = self.ledger.leader()?;
         Some((term, self.nodes.iter().position(|node| node.name == name)?))
     }
 
     /// Lets a member that was added start on its empty disk.
-    pub fn start_added(&self, place: usize) {
-        self.nodes[place].membership.set(Membership::Joining);
-        self.configure(place, true);
+    pub fn start_added(&self, member: usize) {
+        self.nodes[member].membership.set(Membership::Joining);
+        self.configure(member, true);
     }
 
-    fn configure(&self, place: usize, joins: bool) {
-        let entry = |place: usize| format!("{}={}", self.nodes[place].name, self.peer_url(place));
-        let members: Vec<String> = self.present_places().into_iter().map(entry).collect();
-        let (client_url, peer_url) = (self.endpoint(place), self.peer_url(place));
-        self.nodes[place].options.borrow_mut().set_cluster(&client_url, &peer_url, &members, joins);
+    fn configure(&self, member: usize, joins: bool) {
+        let entry =
+            |member: usize| format!("{}={}", self.nodes[member].name, self.peer_url(member));
+        let members: Vec<String> = self.present_members().into_iter().map(entry).collect();
+        let (client_url, peer_url) = (self.endpoint(member), self.peer_url(member));
+        self.nodes[member].options.borrow_mut().set_cluster(
+            &client_url,
+            &peer_url,
+            &members,
+            joins,
+        );
     }
 
     /// Returns a new machine with a copy of the disk and the settings of a member.
-    pub fn copy(&self, place: usize, image: DiskImage) -> Node {
-        let original = &self.nodes[place];
+    pub fn copy(&self, member: usize, image: DiskImage) -> Node {
+        let original = &self.nodes[member];
         let copy = Node::new("copy".to_owned(), original.plan, original.options.borrow().clone());
         copy.machine.restore_disk(image);
         copy
@@ -201,27 +208,27 @@ impl Node {
 }
 
 impl Members for Cluster {
-    fn places(&self) -> std::ops::Range<usize> {
+    fn member_indices(&self) -> std::ops::Range<usize> {
         0..self.nodes.len()
     }
 
-    fn is_responsive(&self, place: usize) -> bool {
-        let node = &self.nodes[place];
+    fn is_responsive(&self, member: usize) -> bool {
+        let node = &self.nodes[member];
         node.process().is_some()
             && !node.is_paused.get()
             && node.membership.get() != Membership::Outside
     }
 
-    fn endpoint(&self, place: usize) -> String {
-        format!("http://{}:{CLIENT_PORT}", self.nodes[place].machine.address())
+    fn endpoint(&self, member: usize) -> String {
+        format!("http://{}:{CLIENT_PORT}", self.nodes[member].machine.address())
     }
 
-    fn peer_url(&self, place: usize) -> String {
-        format!("http://{}:{PEER_PORT}", self.nodes[place].machine.address())
+    fn peer_url(&self, member: usize) -> String {
+        format!("http://{}:{PEER_PORT}", self.nodes[member].machine.address())
     }
 
-    fn log(&self, place: usize) -> String {
-        self.nodes[place].processes.borrow().iter().map(|process| process.output()).collect()
+    fn log(&self, member: usize) -> String {
+        self.nodes[member].processes.borrow().iter().map(|process| process.output()).collect()
     }
 
     /// The trace has the logs.

@@ -33,9 +33,9 @@ pub fn damage_file(node: &Node, part: &str, damage: Damage) {
 }
 
 impl Nemesis<'_> {
-    pub async fn lose_data(&self, place: usize, loss: DataLoss, duration: Duration) {
+    pub async fn lose_data(&self, member: usize, loss: DataLoss, duration: Duration) {
         let _membership_guard = self.membership.lock().await;
-        let node = &self.cluster.nodes[place];
+        let node = &self.cluster.nodes[member];
         let (machine, _down) = (node.machine, node.hold_down());
         node.add_damage(Damage::LostData);
         match loss {
@@ -60,17 +60,17 @@ impl Nemesis<'_> {
                 machine.crash(Crash::Kill);
             }
         }
-        self.catch_up(Some(place)).await;
+        self.catch_up(Some(member)).await;
     }
 
-    pub async fn restore_old_follower_image(&self, place: usize) -> Result<()> {
+    pub async fn restore_old_follower_image(&self, member: usize) -> Result<()> {
         let _membership_guard = self.membership.lock().await;
-        let node = &self.cluster.nodes[place];
+        let node = &self.cluster.nodes[member];
         self.catch_up(None).await;
         let (image, leader) = (node.machine.disk_image(), self.cluster.last_leader());
         self.catch_up(None).await;
         sleep(ACKNOWLEDGEMENT_TIME).await;
-        let is_follower = leader.is_some_and(|(_, leader)| leader != place);
+        let is_follower = leader.is_some_and(|(_, leader)| leader != member);
         if !is_follower || node.membership.get() == Membership::Failed {
             os::trace("== the fault is skipped: the member is no follower");
             return Ok(());
@@ -79,7 +79,7 @@ impl Nemesis<'_> {
         node.add_damage(Damage::LostData);
         node.machine.crash(Crash::Kill);
         node.machine.restore_disk(image);
-        self.catch_up(Some(place)).await;
+        self.catch_up(Some(member)).await;
         drop(down);
         let has_failed = wait_until(|| node.membership.get() == Membership::Failed);
         ensure!(
@@ -93,12 +93,12 @@ impl Nemesis<'_> {
     }
 
     /// The copy must stop, at the latest when the other faults have ended.
-    pub async fn copy_disk(&self, place: usize, reaches_original: bool) -> Result<()> {
+    pub async fn copy_disk(&self, member: usize, reaches_original: bool) -> Result<()> {
         let membership_guard = self.membership.lock().await;
-        let original = &self.cluster.nodes[place];
+        let original = &self.cluster.nodes[member];
         self.catch_up(None).await;
         let damage = original.damage.get();
-        let copy = self.cluster.copy(place, original.machine.disk_image());
+        let copy = self.cluster.copy(member, original.machine.disk_image());
         self.catch_up(None).await;
         let _cut = (!reaches_original)
             .then(|| copy.machine.add_link_fault(original.machine, LinkFault::Cut));

@@ -84,28 +84,28 @@ impl<'a> Nemesis<'a> {
             os::trace(&format!("== fault {} is skipped: its time has passed", planned.number));
             return Ok(());
         }
-        let places = match planned.target {
-            Target::Leader => vec![self.cluster.last_leader().map_or(0, |(_, place)| place)],
-            Target::Member(place) => vec![place],
-            Target::All => self.cluster.places().collect(),
+        let members = match planned.target {
+            Target::Leader => vec![self.cluster.last_leader().map_or(0, |(_, member)| member)],
+            Target::Member(member) => vec![member],
+            Target::All => self.cluster.member_indices().collect(),
         };
         let names: Vec<&str> =
-            places.iter().map(|place| &*self.cluster.nodes[*place].name).collect();
+            members.iter().map(|member| &*self.cluster.nodes[*member].name).collect();
         let PlannedFault { number, fault, duration, .. } = *planned;
         os::trace(&format!("== fault {number} begins: {fault:?} at {}", names.join(", ")));
-        try_join_all(places.iter().map(|place| self.inject(fault, *place, duration))).await?;
+        try_join_all(members.iter().map(|member| self.inject(fault, *member, duration))).await?;
         os::trace(&format!("== fault {number} has ended"));
         Ok(())
     }
 
-    async fn inject(&self, fault: Fault, place: usize, duration: Duration) -> Result<()> {
-        let node = &self.cluster.nodes[place];
+    async fn inject(&self, fault: Fault, member: usize, duration: Duration) -> Result<()> {
+        let node = &self.cluster.nodes[member];
         match fault {
             Fault::Crash(kind, operations) => crash(node, kind, operations, duration).await,
             Fault::Stop => stop(node, duration).await,
             Fault::Pause => pause(node, duration).await,
             Fault::Link(fault, links) => {
-                let _guards = self.add_link_faults(place, fault, links);
+                let _guards = self.add_link_faults(member, fault, links);
                 sleep_during_fault(duration).await;
             }
             Fault::ResetConnections => self.reset_connections(node, duration).await,
@@ -129,26 +129,33 @@ impl<'a> Nemesis<'a> {
                 node.machine.set_wall_clock(Duration::from_secs(wall));
             }
             // Other faults may prevent the transfer.
-            Fault::MoveLeader => drop(timeout(duration, self.cluster.move_leader(place)).await),
-            Fault::Replace { as_learner } => self.replace(place, as_learner, duration).await,
-            Fault::LoseData(loss) => self.lose_data(place, loss, duration).await,
-            Fault::CopyDisk { reaches_original } => self.copy_disk(place, reaches_original).await?,
-            Fault::OldImageOfFollower => self.restore_old_follower_image(place).await?,
+            Fault::MoveLeader => drop(timeout(duration, self.cluster.move_leader(member)).await),
+            Fault::Replace { as_learner } => self.replace(member, as_learner, duration).await,
+            Fault::LoseData(loss) => self.lose_data(member, loss, duration).await,
+            Fault::CopyDisk { reaches_original } => {
+                self.copy_disk(member, reaches_original).await?
+            }
+            Fault::OldImageOfFollower => self.restore_old_follower_image(member).await?,
             Fault::SlowElection(sync_time) => self.elect_on_slow_disks(sync_time).await?,
         }
         Ok(())
     }
 
-    fn add_link_faults(&self, place: usize, fault: LinkFault, links: Links) -> Vec<LinkFaultGuard> {
-        let (nodes, all) = (&self.cluster.nodes, self.cluster.places());
-        let next = (place + 1) % nodes.len();
-        let in_pair = |it| it == place || it == next;
+    fn add_link_faults(
+        &self,
+        member: usize,
+        fault: LinkFault,
+        links: Links,
+    ) -> Vec<LinkFaultGuard> {
+        let (nodes, all) = (&self.cluster.nodes, self.cluster.member_indices());
+        let next = (member + 1) % nodes.len();
+        let in_pair = |it| it == member || it == next;
         let is_affected = |&(from, to): &(usize, usize)| {
             from != to
                 && match links {
-                    Links::From => from == place,
-                    Links::To => to == place,
-                    Links::Both => from == place || to == place,
+                    Links::From => from == member,
+                    Links::To => to == member,
+                    Links::Both => from == member || to == member,
                     Links::Neighbour => in_pair(from) && in_pair(to),
                     Links::Pair => in_pair(from) != in_pair(to),
                 }
@@ -179,7 +186,7 @@ impl<'a> Nemesis<'a> {
     async fn elect_on_slow_disks(&self, sync_time: Duration) -> Result<()> {
         let _membership_guard = self.membership.lock().await;
         self.catch_up(None).await;
-        let has_majority = self.cluster.present_places().len() >= REDUNDANT_MEMBERS;
+        let has_majority = self.cluster.present_members().len() >= REDUNDANT_MEMBERS;
         let Some((term, leader)) = self.cluster.last_leader().filter(|_| has_majority) else {
             os::trace("== the fault is skipped: the cluster has too few members");
             return Ok(());

@@ -19,10 +19,10 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Nemesis<'_> {
     /// Commits an entry at one member. It is a lease, which changes no revision.
-    pub async fn try_commit(&self, place: usize) -> Result<()> {
+    pub async fn try_commit(&self, member: usize) -> Result<()> {
         let grant = async {
             let request = LeaseGrantRequest { ttl: 1, id: 0 };
-            self.cluster.client(place).await?.lease.lease_grant(request).await?;
+            self.cluster.client(member).await?.lease.lease_grant(request).await?;
             Ok(())
         };
         timeout(WRITE_TIMEOUT, grant).await?
@@ -39,15 +39,15 @@ impl Nemesis<'_> {
         let cluster = self.cluster;
         self.commit().await;
         let index = cluster.ledger.last_applied().index;
-        let is_behind = |place: &usize| {
-            let node = &cluster.nodes[*place];
-            Some(*place) != except
+        let is_behind = |member: &usize| {
+            let node = &cluster.nodes[*member];
+            Some(*member) != except
                 && node.membership.get() != Membership::Failed
                 && cluster.ledger.applied_by(&node.name) < index
         };
         loop {
             sleep(POLL_INTERVAL).await;
-            if !cluster.present_places().iter().any(is_behind) {
+            if !cluster.present_members().iter().any(is_behind) {
                 return;
             }
             // A member that has installed a snapshot reports only the entries after it.
@@ -64,9 +64,9 @@ impl Nemesis<'_> {
         request: impl AsyncFn(usize) -> Result<T>,
     ) -> T {
         loop {
-            let mut places = self.cluster.running_places();
-            places.retain(|place| Some(*place) != except);
-            if let Some(&by) = places.choose(&mut rand::rng())
+            let mut members = self.cluster.running_members();
+            members.retain(|member| Some(*member) != except);
+            if let Some(&by) = members.choose(&mut rand::rng())
                 && let Ok(Ok(answer)) = timeout(CHANGE_TIMEOUT, request(by)).await
             {
                 return answer;
@@ -77,30 +77,30 @@ impl Nemesis<'_> {
 
     /// Removes a member if the cluster has others, and adds a new one on its machine. The removed
     /// process may run for `absence`.
-    pub async fn replace(&self, place: usize, as_learner: bool, absence: Duration) {
+    pub async fn replace(&self, member: usize, as_learner: bool, absence: Duration) {
         let _membership_guard = self.membership.lock().await;
-        let (cluster, node) = (self.cluster, &self.cluster.nodes[place]);
-        if cluster.present_places() == [place] {
+        let (cluster, node) = (self.cluster, &self.cluster.nodes[member]);
+        if cluster.present_members() == [member] {
             return;
         }
         if node.membership.get() != Membership::Outside {
-            self.remove(place).await;
+            self.remove(member).await;
             sleep_during_fault(absence).await;
         }
         node.wipe();
-        let id = self.repeat(None, async |by| cluster.add(by, place, as_learner).await).await;
+        let id = self.repeat(None, async |by| cluster.add(by, member, as_learner).await).await;
         os::trace(&format!("== {} is added as {id:x}", node.name));
-        cluster.start_added(place);
+        cluster.start_added(member);
         self.catch_up(None).await;
         // A voter that is added to a single member is a learner at first.
-        self.repeat(Some(place), async |by| cluster.promote(by, id).await).await;
+        self.repeat(Some(member), async |by| cluster.promote(by, id).await).await;
         self.catch_up(None).await;
         node.membership.set(Membership::Member);
     }
 
-    async fn remove(&self, place: usize) {
-        let (cluster, node) = (self.cluster, &self.cluster.nodes[place]);
-        let url = cluster.peer_url(place);
+    async fn remove(&self, member_index: usize) {
+        let (cluster, node) = (self.cluster, &self.cluster.nodes[member_index]);
+        let url = cluster.peer_url(member_index);
         if node.membership.get() == Membership::Member {
             node.membership.set(Membership::Leaving);
         }
@@ -112,7 +112,7 @@ impl Nemesis<'_> {
                 None => Ok(()),
             }
         };
-        self.repeat(Some(place), remove).await;
+        self.repeat(Some(member_index), remove).await;
         node.membership.set(Membership::Outside);
         os::trace(&format!("== {} is removed", node.name));
     }
@@ -120,9 +120,9 @@ impl Nemesis<'_> {
     /// Replaces each member that has failed, until the run ends.
     pub async fn replace_failed(&self) -> ! {
         loop {
-            for place in self.cluster.places() {
-                if self.cluster.nodes[place].membership.get() == Membership::Failed {
-                    self.replace(place, false, Duration::ZERO).await;
+            for member in self.cluster.member_indices() {
+                if self.cluster.nodes[member].membership.get() == Membership::Failed {
+                    self.replace(member, false, Duration::ZERO).await;
                 }
             }
             sleep(Duration::from_secs(1)).await;
@@ -131,14 +131,14 @@ impl Nemesis<'_> {
 
     /// Adds the machines that are not in the cluster, and waits until each member commits a write.
     pub async fn complete_cluster(&self) {
-        for place in self.cluster.places() {
-            if self.cluster.nodes[place].membership.get() == Membership::Outside {
-                self.replace(place, false, Duration::ZERO).await;
+        for member in self.cluster.member_indices() {
+            if self.cluster.nodes[member].membership.get() == Membership::Outside {
+                self.replace(member, false, Duration::ZERO).await;
             }
         }
-        for place in self.cluster.places() {
-            let is_member = || self.cluster.nodes[place].membership.get() == Membership::Member;
-            while !is_member() || self.try_commit(place).await.is_err() {
+        for member in self.cluster.member_indices() {
+            let is_member = || self.cluster.nodes[member].membership.get() == Membership::Member;
+            while !is_member() || self.try_commit(member).await.is_err() {
                 sleep(POLL_INTERVAL).await;
             }
         }

@@ -18,8 +18,8 @@ fn options() -> ClusterOptions {
 
 async fn clients(cluster: &Cluster) -> Vec<Client> {
     let mut clients = Vec::new();
-    for place in 0..3 {
-        clients.push(Client::connect(&cluster.node(place).endpoint()).await.unwrap());
+    for member in 0..3 {
+        clients.push(Client::connect(&cluster.node(member).endpoint()).await.unwrap());
     }
     clients
 }
@@ -98,7 +98,7 @@ async fn write_until_purged(cluster: &Cluster, root: &mut Client, absent: usize)
         }
         root.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
         let purged =
-            || (0..3).filter(|place| *place != absent).all(|it| cluster.purged(it) >= last);
+            || (0..3).filter(|member| *member != absent).all(|it| cluster.purged(it) >= last);
         let is_purged = match Target::from_env().unwrap() {
             Target::Etcd => round == 4,
             Target::Kvd => purged(),

@@ -57,8 +57,8 @@ async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
     for _ in 0..3 {
         next_backup(&cluster).await;
     }
-    let backup_times = |cluster: &Cluster, place| -> Vec<String> {
-        let log = cluster.node(place).log();
+    let backup_times = |cluster: &Cluster, member| -> Vec<String> {
+        let log = cluster.node(member).log();
         let lines = log.lines().filter(|line| line.contains("made and checked a backup"));
         lines
             .map(|line| {
@@ -69,12 +69,14 @@ async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
             })
             .collect()
     };
-    let busiest =
-        cluster.places().max_by_key(|place| backup_times(&cluster, *place).len()).unwrap();
+    let busiest = cluster
+        .member_indices()
+        .max_by_key(|member| backup_times(&cluster, *member).len())
+        .unwrap();
     cluster.kill(busiest).unwrap();
     next_backup(&cluster).await;
     let mut times: Vec<String> =
-        cluster.places().flat_map(|place| backup_times(&cluster, place)).collect();
+        cluster.member_indices().flat_map(|member| backup_times(&cluster, member)).collect();
     times.sort();
     assert!(times.len() >= 4 && times.windows(2).all(|pair| pair[0] != pair[1]), "{times:?}");
 }
@@ -84,9 +86,10 @@ async fn a_follower_makes_the_backup() {
     let directory = tempfile::tempdir().unwrap();
     // The leader waits longest with a long interval, and does not change with a long timeout.
     let cluster = start(3, directory.path(), &["--backup-every=6h", "--election-timeout=10000"]);
-    let has_made = |place: &usize| cluster.node(*place).log().contains("made and checked a backup");
+    let has_made =
+        |member: &usize| cluster.node(*member).log().contains("made and checked a backup");
     let backup_member =
-        cluster.wait("a backup", async || cluster.places().find(has_made)).await.unwrap();
+        cluster.wait("a backup", async || cluster.member_indices().find(has_made)).await.unwrap();
     assert_ne!(backup_member, cluster.leader().await.unwrap());
     let page = async || {
         let page = HttpRequest::get(&cluster.node(backup_member).endpoint(), "/status")

@@ -54,10 +54,10 @@ async fn abandoned_writes_release_their_memory() {
         return;
     }
     let mut cluster = start();
-    let place = cluster.leader().await.unwrap();
-    let others = [(place + 1) % 3, (place + 2) % 3];
+    let member = cluster.leader().await.unwrap();
+    let others = [(member + 1) % 3, (member + 2) % 3];
     others.iter().for_each(|other| cluster.kill(*other).unwrap());
-    let client = cluster.client(place).await.unwrap();
+    let client = cluster.client(member).await.unwrap();
     let mut writes = JoinSet::new();
     for number in 0..WRITES {
         let mut request = Request::new(large(number));

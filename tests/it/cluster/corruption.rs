@@ -25,23 +25,23 @@ fn options() -> ClusterOptions {
 }
 
 /// Starts a cluster in which one stopped member has another value than the others; returns its
-/// place.
+/// index.
 async fn diverged(options: ClusterOptions) -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
     put(&cluster, 0, "victim", BEFORE).await;
     put(&cluster, 0, "other", "x").await;
     cluster.wait_converged().await.unwrap();
     let leader = cluster.leader().await.unwrap();
-    let place = (leader + 1) % 3;
-    let mut client = cluster.client(place).await.unwrap();
+    let member = (leader + 1) % 3;
+    let mut client = cluster.client(member).await.unwrap();
     let mut blobs = client.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     while blobs.message().await.unwrap().is_some() {}
-    cluster.stop(place).unwrap();
-    for file in snapshots(&cluster, place) {
+    cluster.stop(member).unwrap();
+    for file in snapshots(&cluster, member) {
         alter(&file);
     }
-    fs::remove_dir_all(cluster.node(place).member_dir().join("db")).unwrap();
-    (cluster, place)
+    fs::remove_dir_all(cluster.node(member).member_dir().join("db")).unwrap();
+    (cluster, member)
 }
 
 /// Replaces a value in a snapshot file, and updates the checksum.
@@ -66,16 +66,16 @@ fn alter(path: &Path) {
 }
 
 /// Returns the value in a member's own data.
-async fn own_value(cluster: &Cluster, place: usize) -> Option<String> {
-    let mut client = cluster.client(place).await.ok()?;
+async fn own_value(cluster: &Cluster, member: usize) -> Option<String> {
+    let mut client = cluster.client(member).await.ok()?;
     let key = b"victim".to_vec();
     let range = RangeRequest { key, serializable: true, ..RangeRequest::default() };
     let kvs = client.kv.range(range).await.ok()?.into_inner().kvs;
     String::from_utf8(kvs.first()?.parse().ok()?.value.to_vec()).ok()
 }
 
-async fn alarms(cluster: &Cluster, place: usize) -> Option<Vec<AlarmMember>> {
-    let mut client = cluster.client(place).await.ok()?;
+async fn alarms(cluster: &Cluster, member: usize) -> Option<Vec<AlarmMember>> {
+    let mut client = cluster.client(member).await.ok()?;
     let list = client.maintenance.alarm(AlarmRequest::default()).await.ok()?.into_inner().alarms;
     (!list.is_empty()).then_some(list)
 }
@@ -83,29 +83,29 @@ async fn alarms(cluster: &Cluster, place: usize) -> Option<Vec<AlarmMember>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_detects_the_member_with_different_data() {
     let (mut cluster, diverging) = diverged(options()).await;
-    let place = diverging;
-    cluster.start_again(place).unwrap();
-    let wrong = async || own_value(&cluster, place).await.filter(|value| value == AFTER);
+    let member = diverging;
+    cluster.start_again(member).unwrap();
+    let wrong = async || own_value(&cluster, member).await.filter(|value| value == AFTER);
     cluster.wait("the member has another value", wrong).await.unwrap();
     let revision = put(&cluster, 0, "later", "y").await;
     let mut client = cluster.any_client().await.unwrap();
     let compaction = CompactionRequest { revision, physical: true };
     client.kv.compact(compaction).await.unwrap();
 
-    let member_id = cluster.id(place).await.unwrap();
+    let member_id = cluster.id(member).await.unwrap();
     let named = AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
-    for place in cluster.places() {
-        let raised = async || alarms(&cluster, place).await;
+    for member in cluster.member_indices() {
+        let raised = async || alarms(&cluster, member).await;
         assert_eq!(cluster.wait("the alarm is raised", raised).await.unwrap(), [named]);
-        let mut client = cluster.client(place).await.unwrap();
+        let mut client = cluster.client(member).await.unwrap();
         let refused = try_put(&mut client, "k", "v").await.unwrap_err();
         assert_eq!(refused.code(), Code::DataLoss, "{refused}");
         let (key, serializable) = (b"other".to_vec(), true);
         let range = RangeRequest { key, serializable, ..RangeRequest::default() };
         match client.kv.range(range).await {
-            Ok(_) => assert_ne!(place, diverging, "it gives away what may be wrong"),
+            Ok(_) => assert_ne!(member, diverging, "it gives away what may be wrong"),
             Err(refused) => {
-                assert_eq!((place, refused.code()), (diverging, Code::DataLoss), "{refused}");
+                assert_eq!((member, refused.code()), (diverging, Code::DataLoss), "{refused}");
             }
         }
     }
@@ -115,7 +115,7 @@ async fn a_compaction_detects_the_member_with_different_data() {
     assert!(line.is_some_and(|line| line.contains(&format!("{member_id:x}"))), "{log}");
 
     // Recovery: replace the member, and disarm the alarm.
-    cluster.replace(place, leader).await.unwrap();
+    cluster.replace(member, leader).await.unwrap();
     let mut client = cluster.client(leader).await.unwrap();
     let AlarmMember { member_id, alarm } = named;
     let disarm = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
@@ -124,31 +124,31 @@ async fn a_compaction_detects_the_member_with_different_data() {
     let compaction = CompactionRequest { revision, physical: true };
     client.kv.compact(compaction).await.unwrap();
     cluster.wait_converged().await.unwrap();
-    assert_eq!(own_value(&cluster, place).await.unwrap(), BEFORE);
-    put(&cluster, place, "k", "w").await;
+    assert_eq!(own_value(&cluster, member).await.unwrap(), BEFORE);
+    put(&cluster, member, "k", "w").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_is_compared_periodically() {
-    let (mut cluster, place) = diverged(options().arg("--corrupt-check-time=1s")).await;
-    cluster.start_again(place).unwrap();
-    let raised = async || alarms(&cluster, (place + 1) % 3).await;
+    let (mut cluster, member) = diverged(options().arg("--corrupt-check-time=1s")).await;
+    cluster.start_again(member).unwrap();
+    let raised = async || alarms(&cluster, (member + 1) % 3).await;
     let list = cluster.wait("the alarm is raised", raised).await.unwrap();
-    let member_id = cluster.id(place).await.unwrap();
+    let member_id = cluster.id(member).await.unwrap();
     assert_eq!(list, [AlarmMember { member_id, alarm: AlarmType::Corrupt.into() }]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_member_stops_at_the_initial_corrupt_check() {
     let options = options().arg("--experimental-initial-corrupt-check=true");
-    let (mut cluster, place) = diverged(options).await;
-    cluster.spawn(place).unwrap();
-    let status = cluster.wait_exit(place).unwrap();
+    let (mut cluster, member) = diverged(options).await;
+    cluster.spawn(member).unwrap();
+    let status = cluster.wait_exit(member).unwrap();
     assert!(!status.success());
-    let log = cluster.node(place).log();
+    let log = cluster.node(member).log();
     assert!(log.contains("this member's data differs from that of member"), "{log}");
     // The other members are unchanged, and have raised no alarm.
-    let other = (place + 1) % 3;
+    let other = (member + 1) % 3;
     assert_eq!(alarms(&cluster, other).await, None);
     put(&cluster, other, "k", "v").await;
 }
@@ -186,6 +186,6 @@ async fn equal_members_raise_no_alarm() {
         assert_eq!(alarms(&trial.cluster, 0).await, None);
     }
     check(&mut trial).await;
-    let place = trial.cluster.leader().await.unwrap();
-    assert_eq!(alarms(&trial.cluster, place).await, None);
+    let member = trial.cluster.leader().await.unwrap();
+    assert_eq!(alarms(&trial.cluster, member).await, None);
 }

@@ -101,11 +101,11 @@ async fn a_member_rebuilds_its_engine_and_snapshots() {
     let written = async || (snapshots(&trial.cluster, follower).len() > 1).then_some(());
     trial.cluster.wait("the follower has two snapshot files", written).await.unwrap();
     let damages: [fn(&Cluster, usize); 4] = [
-        |cluster, place| fs::remove_dir_all(cluster.node(place).member_dir().join("db")).unwrap(),
-        |cluster, place| fs::remove_file(snapshots(cluster, place).last().unwrap()).unwrap(),
-        |cluster, place| flip(snapshots(cluster, place).last().unwrap(), 5000),
-        |cluster, place| {
-            let db = cluster.node(place).member_dir().join("db");
+        |cluster, member| fs::remove_dir_all(cluster.node(member).member_dir().join("db")).unwrap(),
+        |cluster, member| fs::remove_file(snapshots(cluster, member).last().unwrap()).unwrap(),
+        |cluster, member| flip(snapshots(cluster, member).last().unwrap(), 5000),
+        |cluster, member| {
+            let db = cluster.node(member).member_dir().join("db");
             fs::write(db.join("metadata/damage"), "not of the engine").unwrap();
         },
     ];

@@ -17,8 +17,9 @@ async fn a_leader_is_elected(options: ClusterOptions) {
     }
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
     let leader = cluster.leader().await.unwrap();
-    let rest: Vec<usize> = cluster.places().filter(|place| *place != leader).collect();
-    let slow = |place: &usize| FaultyDisk::of(cluster.node(*place), DiskFault::Slow(SYNC)).unwrap();
+    let rest: Vec<usize> = cluster.member_indices().filter(|member| *member != leader).collect();
+    let slow =
+        |member: &usize| FaultyDisk::of(cluster.node(*member), DiskFault::Slow(SYNC)).unwrap();
     let _disks: Vec<FaultyDisk> = rest.iter().map(slow).collect();
     cluster.kill(leader).unwrap();
     for number in 0..WRITES {
@@ -44,7 +45,7 @@ async fn without_tick_advance_a_restarted_cluster_waits_a_whole_election_timeout
         .arg("--initial-election-tick-advance=false");
     let mut cluster = Cluster::start_with(options).unwrap();
     cluster.leader().await.unwrap();
-    cluster.places().for_each(|place| cluster.kill(place).unwrap());
+    cluster.member_indices().for_each(|member| cluster.kill(member).unwrap());
     let start = Instant::now();
     cluster.start_all().unwrap();
     cluster.leader().await.unwrap();

@@ -14,20 +14,21 @@ fn start(members: usize) -> Cluster {
     Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"))
 }
 
-fn name(place: usize) -> String {
-    format!("n{}", place + 1)
+fn name(member: usize) -> String {
+    format!("n{}", member + 1)
 }
 
 /// Counts the lines of a member's log that contain all these words.
-fn lines(cluster: &Cluster, place: usize, words: &[&str]) -> usize {
-    let log = cluster.node(place).log();
+fn lines(cluster: &Cluster, member: usize, words: &[&str]) -> usize {
+    let log = cluster.node(member).log();
     log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
 }
 
 /// Waits until each of these members has logged such a line.
-async fn logged(cluster: &Cluster, places: &[usize], words: &[&str]) {
-    let all = async || places.iter().all(|place| lines(cluster, *place, words) > 0).then_some(());
-    cluster.wait(&format!("{places:?} log {words:?}"), all).await.unwrap();
+async fn logged(cluster: &Cluster, members: &[usize], words: &[&str]) {
+    let all =
+        async || members.iter().all(|member| lines(cluster, *member, words) > 0).then_some(());
+    cluster.wait(&format!("{members:?} log {words:?}"), all).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,20 +83,20 @@ async fn membership_and_alarm_changes_are_logged() {
     cluster.remove(0, id).await.unwrap();
     cluster.wait_exit(new).unwrap();
     logged(&cluster, &all, &removed).await;
-    for place in all {
+    for member in all {
         // After a start, a member applies entries of the log again, but does not log their events
         // again.
-        cluster.kill(place).unwrap();
-        cluster.start_again(place).unwrap();
+        cluster.kill(member).unwrap();
+        cluster.start_again(member).unwrap();
         cluster.wait_converged().await.unwrap();
         for event in
             [&added[..], &joined, &promoted, &removed, &["alarm raised"], &["alarm disarmed"]]
         {
             assert_eq!(
-                lines(&cluster, place, event),
+                lines(&cluster, member, event),
                 1,
                 "{event:?}\n{}",
-                cluster.node(place).log()
+                cluster.node(member).log()
             );
         }
     }

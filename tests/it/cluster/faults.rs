@@ -58,7 +58,7 @@ async fn a_network_partition_loses_no_acknowledged_writes() {
     let mut trial = trial();
     trial.start_clients(ClientOptions::default());
     wait_for_writes(&trial).await;
-    let places = trial.cluster.places();
+    let members = trial.cluster.member_indices();
     let leader = trial.cluster.leader().await.unwrap();
     trial.cluster.cut_off(leader);
     let first = wait_for_writes(&trial).await;
@@ -66,7 +66,7 @@ async fn a_network_partition_loses_no_acknowledged_writes() {
     trial.cluster.heal();
     wait_for_writes(&trial).await;
     let leader = trial.cluster.leader().await.unwrap();
-    places.clone().filter(|other| *other != leader).for_each(|other| {
+    members.clone().filter(|other| *other != leader).for_each(|other| {
         trial.cluster.cut(other, leader);
     });
     let first = wait_for_writes(&trial).await;
@@ -88,18 +88,18 @@ async fn killing_all_members_loses_no_acknowledged_writes() {
     for last_is_first in [false, true] {
         trial.start_clients(ClientOptions::default());
         wait_for_writes(&trial).await;
-        let mut places: Vec<usize> = trial.cluster.places().collect();
-        for place in &places {
-            trial.cluster.kill(*place).unwrap();
+        let mut members: Vec<usize> = trial.cluster.member_indices().collect();
+        for member in &members {
+            trial.cluster.kill(*member).unwrap();
         }
         if last_is_first {
-            places.reverse();
+            members.reverse();
         }
         // The first two members elect a leader, and the third one joins them.
-        trial.cluster.spawn(places[0]).unwrap();
-        trial.cluster.spawn(places[1]).unwrap();
+        trial.cluster.spawn(members[0]).unwrap();
+        trial.cluster.spawn(members[1]).unwrap();
         trial.cluster.leader().await.unwrap();
-        trial.cluster.start_again(places[2]).unwrap();
+        trial.cluster.start_again(members[2]).unwrap();
         wait_for_writes(&trial).await;
         check(&mut trial).await;
     }
@@ -111,14 +111,14 @@ async fn a_rolling_restart_under_load_delays_writes_only_briefly() {
     trial.start_clients(ClientOptions::default());
     wait_for_writes(&trial).await;
     let leader = trial.cluster.leader().await.unwrap();
-    for place in [leader, (leader + 1) % 3, (leader + 2) % 3] {
+    for member in [leader, (leader + 1) % 3, (leader + 2) % 3] {
         let started = Instant::now();
-        let was_leader = trial.cluster.leader().await.unwrap() == place;
-        trial.cluster.stop(place).unwrap();
+        let was_leader = trial.cluster.leader().await.unwrap() == member;
+        trial.cluster.stop(member).unwrap();
         let stopped = started.elapsed();
         wait_for_writes(&trial).await;
         let restarted_after = started.elapsed();
-        trial.cluster.start_again(place).unwrap();
+        trial.cluster.start_again(member).unwrap();
         wait_for_writes(&trial).await;
         let (at, gap) = trial.client_pool().longest_gap(started);
         let role = if was_leader { "the leader" } else { "a follower" };
@@ -136,9 +136,9 @@ async fn a_member_that_lost_its_data_is_replaced() {
     trial.start_clients(ClientOptions::default());
     wait_for_writes(&trial).await;
     let leader = trial.cluster.leader().await.unwrap();
-    for place in [(leader + 1) % 3, leader] {
-        let via = (place + 1) % 3;
-        trial.cluster.replace(place, via).await.unwrap_or_else(|error| panic!("{error:#}"));
+    for member in [(leader + 1) % 3, leader] {
+        let via = (member + 1) % 3;
+        trial.cluster.replace(member, via).await.unwrap_or_else(|error| panic!("{error:#}"));
         wait_for_writes(&trial).await;
     }
     check(&mut trial).await;

@@ -6,8 +6,8 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 
 use super::*;
 
-fn is_installing(cluster: &Cluster, place: usize) -> bool {
-    let page = HttpRequest::get(&cluster.node(place).endpoint(), "/metrics").send();
+fn is_installing(cluster: &Cluster, member: usize) -> bool {
+    let page = HttpRequest::get(&cluster.node(member).endpoint(), "/metrics").send();
     let text = page.and_then(|mut page| page.text()).unwrap_or_default();
     text.lines().any(|line| line == "etcd_server_snapshot_apply_in_progress_total 1")
 }

@@ -24,8 +24,8 @@ const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Grants a lease, and puts a key that is attached to it. Uses any running member.
 async fn grant(cluster: &Cluster, id: i64, ttl: Duration) {
     let grant = async || {
-        let place = *cluster.running_places().first()?;
-        let mut client = cluster.client(place).await.ok()?;
+        let member = *cluster.running_members().first()?;
+        let mut client = cluster.client(member).await.ok()?;
         let request = LeaseGrantRequest { ttl: ttl.as_secs() as i64, id };
         match client.lease.lease_grant(request).await {
             Ok(_) => {}
@@ -53,9 +53,9 @@ async fn keep_alive(endpoint: &str, id: i64) -> Option<i64> {
     tokio::time::timeout(RESPONSE_TIMEOUT, call).await.ok()?
 }
 
-async fn time_to_live(cluster: &Cluster, place: usize, id: i64) -> LeaseTimeToLiveResponse {
+async fn time_to_live(cluster: &Cluster, member: usize, id: i64) -> LeaseTimeToLiveResponse {
     let call = async || {
-        let mut client = cluster.client(place).await.ok()?;
+        let mut client = cluster.client(member).await.ok()?;
         let request = LeaseTimeToLiveRequest { id, keys: true };
         Some(client.lease.lease_time_to_live(request).await.ok()?.into_inner())
     };
@@ -103,8 +103,8 @@ impl LeaseKeeper {
 /// Waits until the key of a lease is deleted. Returns the time at which this was observed.
 async fn wait_key_deleted(cluster: &Cluster, id: i64) -> Instant {
     let is_deleted = async || {
-        let place = *cluster.running_places().first()?;
-        let mut client = cluster.client(place).await.ok()?;
+        let member = *cluster.running_members().first()?;
+        let mut client = cluster.client(member).await.ok()?;
         let name = String::from_utf8(key(id)).unwrap();
         try_get(&mut client, &name).await.ok()?.is_none().then(Instant::now)
     };
@@ -115,20 +115,20 @@ async fn wait_key_deleted(cluster: &Cluster, id: i64) -> Instant {
 async fn every_member_renews_and_reports_leases() {
     let cluster = start();
     grant(&cluster, 7, TTL).await;
-    for place in cluster.places() {
-        let endpoint = cluster.node(place).endpoint();
+    for member in cluster.member_indices() {
+        let endpoint = cluster.node(member).endpoint();
         let renewed = async || keep_alive(&endpoint, 7).await;
         assert_eq!(cluster.wait("a keepalive is answered", renewed).await.unwrap(), 4);
         assert_eq!(keep_alive(&endpoint, 8).await, Some(0));
-        let response = time_to_live(&cluster, place, 7).await;
+        let response = time_to_live(&cluster, member, 7).await;
         assert_eq!((response.granted_ttl, response.keys), (4, vec![key(7)]));
         assert!((2..=5).contains(&response.ttl), "{}", response.ttl);
-        let unknown = time_to_live(&cluster, place, 8).await;
+        let unknown = time_to_live(&cluster, member, 8).await;
         assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0));
     }
     wait_key_deleted(&cluster, 7).await;
-    for place in cluster.places() {
-        assert_eq!(time_to_live(&cluster, place, 7).await.ttl, -1);
+    for member in cluster.member_indices() {
+        assert_eq!(time_to_live(&cluster, member, 7).await.ttl, -1);
     }
 }
 
@@ -157,7 +157,7 @@ async fn a_renewed_lease_survives_leader_changes() {
     // Partition a leader for longer than the TTL. It must neither renew nor revoke the lease.
     let leader = cluster.leader().await.unwrap();
     cluster.cut_off(leader);
-    let others: Vec<usize> = cluster.places().filter(|place| *place != leader).collect();
+    let others: Vec<usize> = cluster.member_indices().filter(|member| *member != leader).collect();
     cluster.leader_of(&others).await.unwrap();
     let partitioned = cluster.node(leader).endpoint();
     let started = Instant::now();
@@ -167,8 +167,8 @@ async fn a_renewed_lease_survives_leader_changes() {
     cluster.heal();
     assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
 
-    for place in cluster.places() {
-        cluster.kill(place).unwrap();
+    for member in cluster.member_indices() {
+        cluster.kill(member).unwrap();
     }
     cluster.start_all().unwrap();
     tokio::time::sleep(TTL).await;
@@ -216,7 +216,8 @@ async fn no_lease_expires_early_during_leader_changes() {
         let keeper = (id % 3 != 0).then(|| LeaseKeeper::start(&cluster, id));
         leases.push((id, granted, keeper));
     }
-    let endpoints = cluster.places().map(|place| cluster.node(place).endpoint()).collect();
+    let endpoints =
+        cluster.member_indices().map(|member| cluster.node(member).endpoint()).collect();
     let expiries = tokio::spawn(observe_expiries(endpoints, LEASES));
     for fault in 0..3 {
         let leader = cluster.leader().await.unwrap();

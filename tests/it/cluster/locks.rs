@@ -10,22 +10,22 @@ use super::*;
 /// TTL of the leases in seconds: longer than any test.
 const TTL: i64 = 600;
 
-async fn grant(cluster: &Cluster, place: usize, id: i64) {
-    let mut client = cluster.client(place).await.unwrap();
+async fn grant(cluster: &Cluster, member: usize, id: i64) {
+    let mut client = cluster.client(member).await.unwrap();
     client.lease.lease_grant(LeaseGrantRequest { ttl: TTL, id }).await.unwrap();
 }
 
 /// Waits until a client's key is in the queue.
-async fn queued(cluster: &Cluster, place: usize, key: &str) {
+async fn queued(cluster: &Cluster, member: usize, key: &str) {
     let is_queued = async || {
-        let mut client = cluster.client(place).await.ok()?;
+        let mut client = cluster.client(member).await.ok()?;
         try_get(&mut client, key).await.ok().flatten()
     };
     cluster.wait("a client waits in the queue", is_queued).await.unwrap();
 }
 
-/// Returns the place of the leader, and those of the other members.
-async fn places(cluster: &Cluster) -> (usize, [usize; 2]) {
+/// Returns the index of the leader, and those of the other members.
+async fn leader_and_followers(cluster: &Cluster) -> (usize, [usize; 2]) {
     let leader = cluster.leader().await.unwrap();
     (leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
@@ -33,12 +33,12 @@ async fn places(cluster: &Cluster) -> (usize, [usize; 2]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_passes_between_clients_of_different_members() {
     let mut cluster = start();
-    let (leader, [one, other]) = places(&cluster).await;
+    let (leader, [one, other]) = leader_and_followers(&cluster).await;
     for id in [1, 2, 3] {
         grant(&cluster, one, id).await;
     }
-    let lock = |place: usize, lease: i64| {
-        let endpoint = cluster.endpoints()[place].clone();
+    let lock = |member: usize, lease: i64| {
+        let endpoint = cluster.endpoints()[member].clone();
         tokio::spawn(async move {
             let mut client = Client::connect(&endpoint).await.unwrap();
             let request = LockRequest { name: b"name".into(), lease };
@@ -71,14 +71,14 @@ async fn a_lock_passes_between_clients_of_different_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn observers_receive_elections_at_other_members() {
     let cluster = start();
-    let (leader, [one, other]) = places(&cluster).await;
+    let (leader, [one, other]) = leader_and_followers(&cluster).await;
     let mut observer = cluster.client(one).await.unwrap();
     let observe = observer.election.observe(LeaderRequest { name: b"name".into() });
     // A server sends nothing, not even headers, before the first response.
     let campaigns = async {
-        for (lease, place) in [(1, other), (2, leader)] {
-            grant(&cluster, place, lease).await;
-            let mut client = cluster.client(place).await.unwrap();
+        for (lease, member) in [(1, other), (2, leader)] {
+            grant(&cluster, member, lease).await;
+            let mut client = cluster.client(member).await.unwrap();
             let value = lease.to_string().into_bytes();
             let request = CampaignRequest { name: b"name".into(), lease, value };
             client.election.campaign(request).await.unwrap();

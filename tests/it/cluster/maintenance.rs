@@ -13,14 +13,14 @@ use tonic::Code;
 
 use super::*;
 
-async fn alarms(cluster: &Cluster, place: usize) -> Option<Vec<AlarmMember>> {
-    let mut client = cluster.client(place).await.ok()?;
+async fn alarms(cluster: &Cluster, member: usize) -> Option<Vec<AlarmMember>> {
+    let mut client = cluster.client(member).await.ok()?;
     Some(client.maintenance.alarm(AlarmRequest::default()).await.ok()?.into_inner().alarms)
 }
 
-async fn change_alarm(cluster: &Cluster, place: usize, action: AlarmAction, alarm: AlarmMember) {
+async fn change_alarm(cluster: &Cluster, member: usize, action: AlarmAction, alarm: AlarmMember) {
     let AlarmMember { member_id, alarm } = alarm;
-    let mut client = cluster.client(place).await.unwrap();
+    let mut client = cluster.client(member).await.unwrap();
     let request = AlarmRequest { action: action.into(), member_id, alarm };
     client.maintenance.alarm(request).await.unwrap();
 }
@@ -33,19 +33,19 @@ async fn an_alarm_applies_to_all_members_and_survives_a_leader_change() {
     let member_id = cluster.id(others[0]).await.unwrap();
     let alarm = AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
     change_alarm(&cluster, others[1], AlarmAction::Activate, alarm).await;
-    for place in cluster.places() {
-        assert_eq!(alarms(&cluster, place).await.unwrap(), [alarm]);
-        let mut client = cluster.client(place).await.unwrap();
+    for member in cluster.member_indices() {
+        assert_eq!(alarms(&cluster, member).await.unwrap(), [alarm]);
+        let mut client = cluster.client(member).await.unwrap();
         let refused = try_put(&mut client, "k", "v").await.unwrap_err();
         assert_eq!(
             (refused.code(), refused.message()),
             (Code::DataLoss, "etcdserver: corrupt cluster")
         );
-        if place != others[0] {
+        if member != others[0] {
             // The corrupt member itself would refuse the read.
-            assert_eq!(get(&cluster, place, "k").await, None);
+            assert_eq!(get(&cluster, member, "k").await, None);
         }
-        let status = cluster.status(place).await.unwrap();
+        let status = cluster.status(member).await.unwrap();
         assert_eq!(status.errors, [format!("memberID:{member_id} alarm:CORRUPT")]);
     }
     cluster.kill(leader).unwrap();
@@ -80,10 +80,10 @@ async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
     }
     let member_id = cluster.id(follower).await.unwrap();
     let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
-    for place in cluster.places() {
+    for member in cluster.member_indices() {
         // A member that refuses a client's write also raises its own alarm.
-        assert!(alarms(&cluster, place).await.unwrap().contains(&alarm));
-        let mut client = cluster.client(place).await.unwrap();
+        assert!(alarms(&cluster, member).await.unwrap().contains(&alarm));
+        let mut client = cluster.client(member).await.unwrap();
         for (key, value) in [("new", ""), ("k0", &value), ("k0", "")] {
             let refused = try_put(&mut client, key, value).await.unwrap_err();
             assert_eq!(refused.code(), Code::ResourceExhausted);
@@ -108,10 +108,10 @@ async fn only_the_leader_compacts_automatically() {
         .arg("--auto-compaction-retention=1s");
     let cluster = Cluster::start_with(options).unwrap();
     let leader = cluster.leader().await.unwrap();
-    for place in cluster.places() {
+    for member in cluster.member_indices() {
         let compacted = async || {
             put(&cluster, leader, "k", "v").await;
-            (cluster.hash_kv(place, 0).await.ok()?.compact_revision > 2).then_some(())
+            (cluster.hash_kv(member, 0).await.ok()?.compact_revision > 2).then_some(())
         };
         cluster.wait("history is compacted", compacted).await.unwrap();
     }
@@ -119,9 +119,9 @@ async fn only_the_leader_compacts_automatically() {
     // nothing.
     if cluster.leader().await.unwrap() == leader {
         let begins = ["auto-compaction started", "starting auto periodic compaction"];
-        for place in cluster.places().filter(|place| *place != leader) {
-            let log = cluster.node(place).log();
-            assert!(!begins.iter().any(|begins| log.contains(begins)), "{place}: {log}");
+        for member in cluster.member_indices().filter(|member| *member != leader) {
+            let log = cluster.node(member).log();
+            assert!(!begins.iter().any(|begins| log.contains(begins)), "{member}: {log}");
         }
     }
 }
@@ -135,13 +135,13 @@ async fn downgrades_are_replicated_and_defragmentation_is_local() {
     let enable = DowngradeRequest { action: 1, version: "3.6".into() };
     let answer = client.maintenance.downgrade(enable).await.unwrap().into_inner();
     assert_eq!(answer.version, "3.7");
-    for place in cluster.places() {
+    for member in cluster.member_indices() {
         let is_reported = async || {
-            let info = cluster.status(place).await?.downgrade_info?;
+            let info = cluster.status(member).await?.downgrade_info?;
             (info.enabled && info.target_version == "3.6.0").then_some(())
         };
         cluster.wait("a downgrade is reported", is_reported).await.unwrap();
-        let mut client = cluster.client(place).await.unwrap();
+        let mut client = cluster.client(member).await.unwrap();
         client.maintenance.defragment(DefragmentRequest {}).await.unwrap();
     }
     let cancel = DowngradeRequest { action: 2, version: String::new() };
@@ -155,9 +155,9 @@ async fn downgrades_are_replicated_and_defragmentation_is_local() {
 /// Returns the cluster version if all members report the same one.
 async fn cluster_version(cluster: &Cluster) -> Option<String> {
     let mut versions = BTreeSet::new();
-    for place in cluster.places() {
-        versions.insert(cluster.status(place).await?.storage_version);
-        let page = HttpRequest::get(&cluster.node(place).endpoint(), "/version")
+    for member in cluster.member_indices() {
+        versions.insert(cluster.status(member).await?.storage_version);
+        let page = HttpRequest::get(&cluster.node(member).endpoint(), "/version")
             .send()
             .ok()?
             .text()
@@ -172,12 +172,12 @@ async fn cluster_version(cluster: &Cluster) -> Option<String> {
 async fn the_cluster_has_the_version_of_its_oldest_member() {
     let options = ClusterOptions::new(Target::Kvd, 3).arg("--server-version=3.6.16");
     let mut cluster = Cluster::start_with(options).unwrap();
-    for place in cluster.places() {
+    for member in cluster.member_indices() {
         let old = async || cluster_version(&cluster).await.filter(|version| version == "3.6.0");
         cluster.wait("the cluster's version is the old one", old).await.unwrap();
-        cluster.stop(place).unwrap();
-        cluster.node_mut(place).options_mut().args.retain(|arg| !arg.contains("server-version"));
-        cluster.start_again(place).unwrap();
+        cluster.stop(member).unwrap();
+        cluster.node_mut(member).options_mut().args.retain(|arg| !arg.contains("server-version"));
+        cluster.start_again(member).unwrap();
     }
     let new = async || cluster_version(&cluster).await.filter(|version| version == "3.7.0");
     cluster.wait("the cluster's version is the new one", new).await.unwrap();

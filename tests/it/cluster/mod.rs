@@ -83,8 +83,8 @@ fn small_log() -> ClusterOptions {
 }
 
 /// Returns the snapshot files of a member, oldest first.
-fn snapshots(cluster: &Cluster, place: usize) -> Vec<PathBuf> {
-    let dir = cluster.node(place).member_dir().join("snap");
+fn snapshots(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
+    let dir = cluster.node(member).member_dir().join("snap");
     let Ok(entries) = fs::read_dir(dir) else { return Vec::new() };
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "db"));
@@ -112,9 +112,9 @@ async fn try_put(client: &mut Client, key: &str, value: &str) -> Result<i64, Sta
 }
 
 /// Puts a key at one member, and retries until it succeeds. Returns the revision.
-async fn put(cluster: &Cluster, place: usize, key: &str, value: &str) -> i64 {
+async fn put(cluster: &Cluster, member: usize, key: &str, value: &str) -> i64 {
     let put = async || {
-        let mut client = cluster.client(place).await.ok()?;
+        let mut client = cluster.client(member).await.ok()?;
         try_put(&mut client, key, value).await.ok()
     };
     cluster.wait("a put succeeds", put).await.unwrap()
@@ -129,9 +129,9 @@ async fn try_get(client: &mut Client, key: &str) -> Result<Option<String>, Statu
     Ok(answer.kvs.first().map(|kv| text(&kv.parse().unwrap().value)))
 }
 
-async fn get(cluster: &Cluster, place: usize, key: &str) -> Option<String> {
+async fn get(cluster: &Cluster, member: usize, key: &str) -> Option<String> {
     let get = async || {
-        let mut client = cluster.client(place).await.ok()?;
+        let mut client = cluster.client(member).await.ok()?;
         try_get(&mut client, key).await.ok()
     };
     cluster.wait("a read succeeds", get).await.unwrap()

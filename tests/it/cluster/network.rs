@@ -11,10 +11,10 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_serves_reads_and_writes() {
     let cluster = start();
-    for place in cluster.places() {
-        let value = place.to_string();
-        put(&cluster, place, "a", &value).await;
-        for reader in cluster.places() {
+    for member in cluster.member_indices() {
+        let value = member.to_string();
+        put(&cluster, member, "a", &value).await;
+        for reader in cluster.member_indices() {
             assert_eq!(get(&cluster, reader, "a").await, Some(value.clone()));
         }
     }
@@ -48,8 +48,8 @@ async fn a_partitioned_follower_returns_without_an_election() {
     );
     assert_eq!(get(&cluster, follower, "a").await, Some("3".to_owned()));
     cluster.wait_converged().await.unwrap();
-    for place in cluster.places() {
-        assert_eq!(cluster.term(place).await.unwrap(), term, "pre-vote keeps the term");
+    for member in cluster.member_indices() {
+        assert_eq!(cluster.term(member).await.unwrap(), term, "pre-vote keeps the term");
     }
 }
 
@@ -58,7 +58,7 @@ async fn a_partitioned_leader_steps_down() {
     let cluster = start();
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
-    let others: Vec<usize> = cluster.places().filter(|place| *place != old).collect();
+    let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
     cluster.cut_off(old);
     let mut client = cluster.client(old).await.unwrap();
     assert!(try_put(&mut client, "a", "lost").await.is_err(), "the member has no quorum");
@@ -78,7 +78,7 @@ async fn a_leader_that_receives_no_messages_is_replaced() {
     let cluster = start();
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
-    let others: Vec<usize> = cluster.places().filter(|place| *place != old).collect();
+    let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
     // The leader's heartbeats arrive, but the answers do not.
     for other in &others {
         cluster.cut(*other, old);
@@ -99,7 +99,7 @@ async fn a_leader_that_cannot_send_messages_is_replaced() {
     let cluster = start();
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
-    let others: Vec<usize> = cluster.places().filter(|place| *place != old).collect();
+    let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
     for other in &others {
         cluster.cut(old, *other);
     }
@@ -129,7 +129,7 @@ async fn a_paused_leader_returns_no_stale_reads() {
     cluster.pause(old).unwrap();
     // No member can inform the old leader of its replacement.
     cluster.cut_off(old);
-    let others: Vec<usize> = cluster.places().filter(|place| *place != old).collect();
+    let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
     let new = cluster.leader_of(&others).await.unwrap();
     put(&cluster, new, "a", "2").await;
     let reads: Vec<_> = readers
@@ -161,9 +161,9 @@ async fn requests_that_require_a_leader_fail_without_one() {
     const NO_LEADER: &str = "etcdserver: no leader";
     let cluster = start();
     let leader = cluster.leader().await.unwrap();
-    let place = (leader + 1) % 3;
-    put(&cluster, place, "a", "1").await;
-    let mut client = cluster.client(place).await.unwrap();
+    let member = (leader + 1) % 3;
+    put(&cluster, member, "a", "1").await;
+    let mut client = cluster.client(member).await.unwrap();
     let local = || RangeRequest { key: b"a".into(), serializable: true, ..RangeRequest::default() };
     let create = WatchCreateRequest { key: b"a".into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -174,8 +174,8 @@ async fn requests_that_require_a_leader_fail_without_one() {
     let mut plain_watch = client.watch.watch(watch()).await.unwrap().into_inner();
     assert!(requires_leader.message().await.unwrap().unwrap().created);
     assert!(plain_watch.message().await.unwrap().unwrap().created);
-    cluster.cut_off(place);
-    let has_no_leader = async || (cluster.status(place).await?.leader == 0).then_some(());
+    cluster.cut_off(member);
+    let has_no_leader = async || (cluster.status(member).await?.leader == 0).then_some(());
     cluster.wait("the follower has no leader", has_no_leader).await.unwrap();
 
     client.kv.range(local()).await.unwrap();
@@ -199,7 +199,7 @@ async fn requests_that_require_a_leader_fail_without_one() {
     put(&cluster, leader, "a", "2").await;
     let events = plain_watch.message().await.unwrap().unwrap().events;
     assert_eq!(events.len(), 1);
-    assert_eq!(get(&cluster, place, "b").await, None);
+    assert_eq!(get(&cluster, member, "b").await, None);
     cluster.wait_converged().await.unwrap();
 }
 
@@ -242,8 +242,8 @@ async fn damaged_messages_are_rejected() {
         wait_for_writes(&trial).await;
     }
     trial.cluster.heal();
-    for place in trial.cluster.places() {
-        let ended = trial.cluster.ended(place).unwrap();
+    for member in trial.cluster.member_indices() {
+        let ended = trial.cluster.ended(member).unwrap();
         assert!(ended.is_none(), "{}", trial.cluster.log_tails());
     }
     check(&mut trial).await;

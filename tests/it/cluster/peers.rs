@@ -60,16 +60,16 @@ async fn messages_for_another_member_are_refused() {
     let leader = cluster.leader().await.unwrap();
     put(&cluster, leader, "a", "1").await;
     let term = cluster.term(leader).await.unwrap();
-    for place in cluster.places() {
-        let header = cluster.status(place).await.unwrap().header.unwrap();
-        let other = cluster.id((place + 1) % 3).await.unwrap();
+    for member in cluster.member_indices() {
+        let header = cluster.status(member).await.unwrap().header.unwrap();
+        let other = cluster.id((member + 1) % 3).await.unwrap();
         let valid = Identity {
             cluster_id: header.cluster_id,
             from: other,
             to: header.member_id,
             ..Identity::default()
         };
-        let port = cluster.node(place).options().peer_port;
+        let port = cluster.node(member).options().peer_port;
         let mut peer = PeerClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
         let mismatches = [
             (Identity { cluster_id: 7, ..valid }, "cluster ID mismatch: "),
@@ -113,8 +113,8 @@ async fn metrics_count_traffic_of_members_only() {
     let name = "etcd_network_peer_received_bytes_total{";
     let series: Vec<&str> = page.lines().filter(|line| line.starts_with(name)).collect();
     assert_eq!(series.len(), 2, "{series:?}");
-    for place in cluster.places().filter(|place| *place != leader) {
-        let id = format!("From=\"{:x}\"", cluster.id(place).await.unwrap());
+    for member in cluster.member_indices().filter(|member| *member != leader) {
+        let id = format!("From=\"{:x}\"", cluster.id(member).await.unwrap());
         assert!(series.iter().any(|line| line.contains(&id)), "{id}: {series:?}");
     }
 }

@@ -69,23 +69,23 @@ const SEGMENT_BYTES: u64 = 16 * MIB;
 const SPARE_SEGMENTS: u64 = 3;
 
 /// Returns the size of a member's log on disk.
-fn log_bytes(cluster: &Cluster, place: usize) -> u64 {
-    let files = fs::read_dir(cluster.node(place).member_dir().join("wal")).unwrap();
+fn log_bytes(cluster: &Cluster, member: usize) -> u64 {
+    let files = fs::read_dir(cluster.node(member).member_dir().join("wal")).unwrap();
     // A file that was deleted in the meantime counts as empty.
     files.map(|file| file.unwrap().metadata().map_or(0, |metadata| metadata.len())).sum()
 }
 
 /// Overwrites eight keys at a member with 9 MiB in total, and compacts the history that this
 /// leaves.
-async fn write_and_compact(cluster: &Cluster, place: usize) {
+async fn write_and_compact(cluster: &Cluster, member: usize) {
     let value = "v".repeat(256 << 10);
     let mut revision = 0;
     for count in 0..36 {
-        revision = put(cluster, place, &format!("much/{}", count % 8), &value).await;
+        revision = put(cluster, member, &format!("much/{}", count % 8), &value).await;
     }
     let compact = async || {
         let request = CompactionRequest { revision, physical: false };
-        let answer = cluster.client(place).await.ok()?.kv.compact(request).await;
+        let answer = cluster.client(member).await.ok()?.kv.compact(request).await;
         let done = |status: &Status| status.message().contains("has been compacted");
         answer.map_or_else(|status| done(&status), |_| true).then_some(())
     };
@@ -143,14 +143,14 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
         for _ in 0..ROUNDS {
             let before = cluster.status(leader).await.unwrap().raft_index;
             write_and_compact(&cluster, leader).await;
-            for place in [leader, (leader + 2) % 3] {
+            for member in [leader, (leader + 2) % 3] {
                 let written = async || {
-                    let newest = snapshots(&cluster, place).pop()?;
+                    let newest = snapshots(&cluster, member).pop()?;
                     (snapshot_index(&newest) > before).then_some(())
                 };
                 cluster.wait("a snapshot file is written", written).await.unwrap();
                 let short = async || {
-                    let bytes = log_bytes(&cluster, place);
+                    let bytes = log_bytes(&cluster, member);
                     (bytes <= BOUND).then_some(bytes)
                 };
                 let what = format!("the log takes {BOUND} bytes at most");
@@ -197,8 +197,8 @@ async fn the_log_is_purged_despite_frequent_restarts() {
 
 /// Returns the files of snapshots that a member is receiving. The member may also be writing a
 /// snapshot of its own.
-fn incoming(cluster: &Cluster, place: usize) -> Vec<PathBuf> {
-    let dir = cluster.node(place).member_dir().join("snap");
+fn incoming(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
+    let dir = cluster.node(member).member_dir().join("snap");
     let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path());
     let is_incoming = |path: &PathBuf| {
         path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("from-"))
@@ -207,8 +207,8 @@ fn incoming(cluster: &Cluster, place: usize) -> Vec<PathBuf> {
 }
 
 /// Returns the snapshot files that a member has open, including deleted ones.
-fn open_files(cluster: &Cluster, place: usize) -> Vec<PathBuf> {
-    let node = cluster.node(place);
+fn open_files(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
+    let node = cluster.node(member);
     let dir = node.member_dir().join("snap");
     let files = fs::read_dir(format!("/proc/{}/fd", node.pid().unwrap())).unwrap();
     let files = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
@@ -234,7 +234,7 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
             put(&cluster, leader, &format!("large/{key}"), &value).await;
         }
         let last = cluster.status(leader).await.unwrap().raft_index;
-        while [leader, other].iter().any(|place| cluster.purged(*place) < last) {
+        while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
             write_and_compact(&cluster, leader).await;
         }
         cluster.cut_after(leader, absent, KEYS * VALUE_BYTES / 2);
@@ -261,8 +261,8 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
 }
 
 /// Returns the first messages of a snapshot transfer, from a sender that the member does not know.
-async fn first_pieces(cluster: &Cluster, place: usize, bytes: u64) -> Vec<SnapshotPiece> {
-    let header = cluster.status(place).await.unwrap().header.unwrap();
+async fn first_pieces(cluster: &Cluster, member: usize, bytes: u64) -> Vec<SnapshotPiece> {
+    let header = cluster.status(member).await.unwrap().header.unwrap();
     let (cluster_id, from, to) = (header.cluster_id, 7, header.member_id);
     let head = SnapshotHead {
         identity: Some(Identity { cluster_id, from, to, ..Identity::default() }),
@@ -318,15 +318,15 @@ async fn a_stalled_snapshot_transfer_times_out() {
 }
 
 /// Makes a member write a snapshot file of its present state.
-async fn write_file(cluster: &Cluster, place: usize) {
-    let mut client = cluster.client(place).await.unwrap();
+async fn write_file(cluster: &Cluster, member: usize) {
+    let mut client = cluster.client(member).await.unwrap();
     let mut stream = client.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     while stream.message().await.unwrap().is_some() {}
 }
 
 /// Flips a bit in the newest snapshot file of a member.
-fn damage(cluster: &Cluster, place: usize) {
-    let newest = snapshots(cluster, place).pop().unwrap();
+fn damage(cluster: &Cluster, member: usize) {
+    let newest = snapshots(cluster, member).pop().unwrap();
     let mut bytes = fs::read(&newest).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -347,24 +347,24 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     cluster.kill(absent).unwrap();
     write_and_compact(&cluster, leader).await;
     let last = cluster.status(leader).await.unwrap().raft_index;
-    while [leader, other].iter().any(|place| cluster.purged(*place) < last) {
+    while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
         write_and_compact(&cluster, leader).await;
     }
     // The engine and the new files are then equally recent, so that no snapshot is due after the
     // start.
     cluster.wait_converged().await.unwrap();
-    for place in [leader, other] {
-        write_file(&cluster, place).await;
+    for member in [leader, other] {
+        write_file(&cluster, member).await;
     }
     let received = cluster.snapshots_received(absent);
     let installed = cluster.snapshots_installed(absent);
     // Either of them may become the leader.
-    for place in [leader, other] {
-        cluster.stop(place).unwrap();
-        damage(&cluster, place);
+    for member in [leader, other] {
+        cluster.stop(member).unwrap();
+        damage(&cluster, member);
     }
-    for place in [leader, other, absent] {
-        cluster.spawn(place).unwrap();
+    for member in [leader, other, absent] {
+        cluster.spawn(member).unwrap();
     }
     let arrived = async || (cluster.snapshots_installed(absent) > installed).then_some(());
     cluster.wait("the member installs a snapshot", arrived).await.unwrap();
@@ -374,10 +374,10 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     let received = cluster.snapshots_received(absent) - received;
     assert!((2..=4).contains(&received), "{received} files were sent: {}", cluster.log_tails());
     let mut replaced = 0;
-    for place in [leader, other] {
-        let warned = cluster.node(place).log().matches(REPLACED).count();
-        assert!(warned <= 1, "{}", cluster.node(place).log_tail());
-        let files = fs::read_dir(cluster.node(place).member_dir().join("snap")).unwrap();
+    for member in [leader, other] {
+        let warned = cluster.node(member).log().matches(REPLACED).count();
+        assert!(warned <= 1, "{}", cluster.node(member).log_tail());
+        let files = fs::read_dir(cluster.node(member).member_dir().join("snap")).unwrap();
         let is_damaged = |path: &PathBuf| path.extension().is_some_and(|end| end == "damaged");
         assert_eq!(files.map(|file| file.unwrap().path()).filter(is_damaged).count(), 0);
         replaced += warned;
@@ -400,7 +400,7 @@ async fn a_lost_snapshot_from_the_leader_is_replaced_at_the_start() {
     let own_files = snapshots(&cluster, absent);
     write_and_compact(&cluster, leader).await;
     let last = cluster.status(leader).await.unwrap().raft_index;
-    while [leader, (leader + 2) % 3].iter().any(|place| cluster.purged(*place) < last) {
+    while [leader, (leader + 2) % 3].iter().any(|member| cluster.purged(*member) < last) {
         write_and_compact(&cluster, leader).await;
     }
     let old_file = (own_files[0].clone(), fs::read(&own_files[0]).unwrap());

@@ -34,9 +34,9 @@ impl Members {
     }
 
     /// Returns the addresses of members in the form of `--endpoints`.
-    fn endpoints_of(&self, places: &[usize]) -> String {
-        let address = |place: &usize| address(self.cluster.node(*place));
-        places.iter().map(address).collect::<Vec<_>>().join(",")
+    fn endpoints_of(&self, members: &[usize]) -> String {
+        let address = |member: &usize| address(self.cluster.node(*member));
+        members.iter().map(address).collect::<Vec<_>>().join(",")
     }
 
     fn kvctl(&self, endpoints: &str, line: &str) -> Output {
@@ -58,8 +58,8 @@ impl Members {
     }
 
     /// ID of a member in hex.
-    async fn id(&self, place: usize) -> String {
-        format!("{:x}", self.cluster.id(place).await.unwrap())
+    async fn id(&self, member: usize) -> String {
+        format!("{:x}", self.cluster.id(member).await.unwrap())
     }
 }
 
@@ -308,7 +308,7 @@ async fn an_unsent_write_is_sent_to_another_member() {
 async fn all_failed_endpoints_are_named() {
     let mut members = Members::start();
     let all = members.endpoints_of(&[0, 1, 2]);
-    let [a, b, c] = [0, 1, 2].map(|place| members.endpoints_of(&[place]));
+    let [a, b, c] = [0, 1, 2].map(|member| members.endpoints_of(&[member]));
     members.cluster.kill(1).unwrap();
     members.cluster.kill(2).unwrap();
     let has_no_leader = async || (members.cluster.status(0).await?.leader == 0).then_some(());

@@ -25,7 +25,7 @@ async fn force_new_cluster_keeps_the_data_of_one_member() {
         }
         cluster.wait_converged().await.unwrap();
         let id = cluster.id(1).await.unwrap();
-        (0..3).for_each(|place| cluster.kill(place).unwrap());
+        (0..3).for_each(|member| cluster.kill(member).unwrap());
 
         cluster.node_mut(1).options_mut().args.push("--force-new-cluster".to_owned());
         cluster.start_again(1).unwrap_or_else(|error| panic!("{target:?}: {error:#}"));

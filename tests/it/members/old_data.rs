@@ -13,15 +13,15 @@ use super::{STOPS_WITHIN, cluster, get, put, wait_for, wait_for_exit};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Copies the data directory of a stopped member.
-fn copy_data(cluster: &Cluster, place: usize) -> TempDir {
+fn copy_data(cluster: &Cluster, member: usize) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    copy_folder(&cluster.node(place).data_dir(), &copy.path().join("data"));
+    copy_folder(&cluster.node(member).data_dir(), &copy.path().join("data"));
     copy
 }
 
 /// Replaces the data directory by the copy.
-fn restore_data(cluster: &Cluster, place: usize, copy: &TempDir) {
-    let data_dir = cluster.node(place).data_dir();
+fn restore_data(cluster: &Cluster, member: usize, copy: &TempDir) {
+    let data_dir = cluster.node(member).data_dir();
     std::fs::remove_dir_all(&data_dir).unwrap();
     copy_folder(&copy.path().join("data"), &data_dir);
 }
@@ -31,7 +31,7 @@ fn copy_folder(from: &Path, to: &Path) {
     assert!(status.success(), "cp -a {} {}", from.display(), to.display());
 }
 
-/// Returns the places of the leader and of the two others.
+/// Returns the indices of the leader and of the two others.
 async fn leader_first(cluster: &Cluster) -> [usize; 3] {
     let leader = cluster.leader().await.unwrap();
     [leader, (leader + 1) % 3, (leader + 2) % 3]
@@ -74,8 +74,8 @@ async fn a_member_with_entries_lost_by_the_others_serves_no_reads() {
     put(&cluster, 0, "old").await;
     cluster.wait_converged().await.unwrap();
     let [intact, one, two] = leader_first(&cluster).await;
-    for place in [one, two] {
-        cluster.stop(place).unwrap();
+    for member in [one, two] {
+        cluster.stop(member).unwrap();
     }
     let copies = [copy_data(&cluster, one), copy_data(&cluster, two)];
     cluster.spawn(one).unwrap();
@@ -85,8 +85,8 @@ async fn a_member_with_entries_lost_by_the_others_serves_no_reads() {
     }
     cluster.wait_converged().await.unwrap();
     let term = cluster.term(intact).await.unwrap();
-    for place in [intact, one, two] {
-        cluster.kill(place).unwrap();
+    for member in [intact, one, two] {
+        cluster.kill(member).unwrap();
     }
     restore_data(&cluster, one, &copies[0]);
     restore_data(&cluster, two, &copies[1]);
@@ -144,7 +144,7 @@ async fn either_a_member_or_its_copy_stops() {
     cluster.spawn(original).unwrap();
     let mut stopped = None;
     for _ in 0..STOPS_WITHIN.as_millis() / POLL_INTERVAL.as_millis() {
-        let ended = |place: &usize| cluster.node_mut(*place).try_wait().unwrap().is_some();
+        let ended = |member: &usize| cluster.node_mut(*member).try_wait().unwrap().is_some();
         stopped = [original, copy].into_iter().find(ended);
         if stopped.is_some() {
             break;

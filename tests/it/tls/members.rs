@@ -18,16 +18,16 @@ fn spawn_members_with(
 ) -> Vec<Node> {
     let target = Target::from_env().unwrap();
     let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
-    let url = |place: usize| format!("https://127.0.0.1:{}", ports[place]);
-    let list: Vec<String> = (0..3).map(|place| format!("n{place}={}", url(place))).collect();
+    let url = |member: usize| format!("https://127.0.0.1:{}", ports[member]);
+    let list: Vec<String> = (0..3).map(|member| format!("n{member}={}", url(member))).collect();
     (0..3)
-        .map(|place| {
+        .map(|member| {
             let mut options = NodeOptions::new(target);
-            options.name = format!("n{place}");
-            options.peer_port = ports[place];
+            options.name = format!("n{member}");
+            options.peer_port = ports[member];
             options.has_peer_tls = true;
             options.initial_cluster = Some(list.join(","));
-            options.args = flags(place);
+            options.args = flags(member);
             for (name, value) in variables {
                 options = options.env(name, value);
             }
@@ -69,20 +69,20 @@ fn flags_of(pair: &CertificatePaths, ca: &CertificateAuthority) -> Vec<String> {
 async fn members_authenticate_each_other_by_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
-    let pair = |place: usize| {
+    let pair = |member: usize| {
         let subject = CertificateOptions { common_name: "member", ..CertificateOptions::default() };
-        ca.issue(&format!("n{place}"), &subject).unwrap()
+        ca.issue(&format!("n{member}"), &subject).unwrap()
     };
-    let mut nodes = spawn_members(|place| {
-        let mut flags = flags_of(&pair(place), &ca);
+    let mut nodes = spawn_members(|member| {
+        let mut flags = flags_of(&pair(member), &ca);
         flags.push("--peer-cert-allowed-cn=member".to_owned());
         flags
     });
     wait_ready(&mut nodes);
     check_replication(&nodes, "a").await;
     // Renewed certificates are used without a restart of the other members.
-    for place in 0..3 {
-        pair(place);
+    for member in 0..3 {
+        pair(member);
     }
     nodes[2].kill().unwrap();
     nodes[2].start_again().unwrap_or_else(|error| panic!("{error:#}"));
@@ -102,10 +102,10 @@ async fn peer_auto_tls_generates_certificates() {
 async fn a_member_with_an_invalid_common_name_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
-    let mut nodes = spawn_members(|place| {
-        let common_name = if place == 2 { "intruder" } else { "member" };
+    let mut nodes = spawn_members(|member| {
+        let common_name = if member == 2 { "intruder" } else { "member" };
         let subject = CertificateOptions { common_name, ..CertificateOptions::default() };
-        let mut flags = flags_of(&ca.issue(&format!("n{place}"), &subject).unwrap(), &ca);
+        let mut flags = flags_of(&ca.issue(&format!("n{member}"), &subject).unwrap(), &ca);
         flags.push("--peer-cert-allowed-cn=member".to_owned());
         flags
     });
@@ -133,13 +133,13 @@ async fn a_member_must_connect_from_an_address_in_its_certificate() {
     let caller = ca.issue("caller", &elsewhere).unwrap();
     let flags = |skip: bool| {
         let (server, caller, ca) = (server.clone(), caller.clone(), ca.cert.clone());
-        move |place: usize| {
+        move |member: usize| {
             let mut flags = vec![
                 format!("--peer-cert-file={}", server.cert.display()),
                 format!("--peer-key-file={}", server.key.display()),
                 format!("--peer-trusted-ca-file={}", ca.display()),
             ];
-            if place == 2 {
+            if member == 2 {
                 flags.push(format!("--peer-client-cert-file={}", caller.cert.display()));
                 flags.push(format!("--peer-client-key-file={}", caller.key.display()));
             }
@@ -168,9 +168,9 @@ async fn a_member_logs_that_its_certificate_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
     let pair = ca.issue("member", &CertificateOptions::default()).unwrap();
-    let mut nodes = spawn_members(|place| {
+    let mut nodes = spawn_members(|member| {
         let mut flags = flags_of(&pair, &ca);
-        if place == 2 {
+        if member == 2 {
             flags.push("--peer-cert-allowed-hostname=elsewhere.example.com".to_owned());
         }
         flags

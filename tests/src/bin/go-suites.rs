@@ -302,9 +302,9 @@ fn run_cluster(mut cluster: Cluster, kill: bool, stopped: &mpsc::Receiver<()>) -
     while stopped.recv_timeout(KILL_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
         check_members_running(&mut cluster)?;
         if kill {
-            let place = kills % cluster.places().len();
-            cluster.kill(place)?;
-            cluster.start_again(place)?;
+            let member = kills % cluster.member_indices().len();
+            cluster.kill(member)?;
+            cluster.start_again(member)?;
             kills += 1;
         }
     }
@@ -314,9 +314,9 @@ fn run_cluster(mut cluster: Cluster, kill: bool, stopped: &mpsc::Receiver<()>) -
 
 /// Fails if a member has ended by itself.
 fn check_members_running(cluster: &mut Cluster) -> Result<()> {
-    for place in cluster.places() {
-        if let Some(status) = cluster.ended(place)? {
-            let node = cluster.node(place);
+    for member in cluster.member_indices() {
+        if let Some(status) = cluster.ended(member)? {
+            let node = cluster.node(member);
             bail!("{} has ended: {status}\n{}", node.options().name, node.log_tail());
         }
     }

@@ -126,14 +126,14 @@ async fn run(mut options: Options) -> Result<()> {
         _ = interrupt.recv() => bail!("interrupted while starting"),
     };
     print_endpoints(&cluster, &dir);
-    let mut ended_places = Vec::new();
+    let mut ended_members = Vec::new();
     loop {
         tokio::select! {
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
-            () = tokio::time::sleep(POLL_INTERVAL) => report_ended_members(&mut cluster, &mut ended_places)?,
+            () = tokio::time::sleep(POLL_INTERVAL) => report_ended_members(&mut cluster, &mut ended_members)?,
         }
-        ensure!(ended_places.len() < cluster.places().len(), "all members have ended");
+        ensure!(ended_members.len() < cluster.member_indices().len(), "all members have ended");
     }
     println!("\nstopping");
     stop(&mut cluster)
@@ -142,8 +142,8 @@ async fn run(mut options: Options) -> Result<()> {
 /// Checks that all ports are free before anything is built. Without this check a member would end,
 /// and the logs of the others would only say that they have no quorum.
 fn check_ports(options: &Options) -> Result<()> {
-    for place in 0..options.cluster.members as u16 {
-        let first = options.port.checked_add(100 * place).context("--port is too high")?;
+    for member in 0..options.cluster.members as u16 {
+        let first = options.port.checked_add(100 * member).context("--port is too high")?;
         for port in [first, first.saturating_add(1)] {
             if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 bail!(
@@ -187,8 +187,8 @@ fn prepare_dir(options: &Options) -> Result<()> {
 }
 
 fn print_endpoints(cluster: &Cluster, dir: &Path) {
-    for place in cluster.places() {
-        let node = cluster.node(place);
+    for member in cluster.member_indices() {
+        let node = cluster.node(member);
         let (name, pid) = (&node.options().name, node.pid().unwrap_or_default());
         println!("{name}  clients {}  peers {}  pid {pid}", node.endpoint(), node.peer_url());
     }
@@ -201,16 +201,18 @@ fn print_endpoints(cluster: &Cluster, dir: &Path) {
 
 /// Reports once for each member that it has ended by itself.
 fn report_ended_members(cluster: &mut Cluster, gone: &mut Vec<usize>) -> Result<()> {
-    for place in cluster.places().filter(|place| !gone.contains(place)).collect::<Vec<_>>() {
-        if let Some(status) = cluster.ended(place)? {
-            let node = cluster.node(place);
+    for member in
+        cluster.member_indices().filter(|member| !gone.contains(member)).collect::<Vec<_>>()
+    {
+        if let Some(status) = cluster.ended(member)? {
+            let node = cluster.node(member);
             let name = &node.options().name;
             eprintln!("{name} has ended: {status}; press Ctrl-C and start the cluster again");
             // A member that ended by a signal has logged no reason.
             if status.code().is_some() {
                 eprintln!("the end of its log:\n{}", node.log_tail());
             }
-            gone.push(place);
+            gone.push(member);
         }
     }
     Ok(())
@@ -218,13 +220,13 @@ fn report_ended_members(cluster: &mut Cluster, gone: &mut Vec<usize>) -> Result<
 
 /// Stops all members at once, as Ctrl-C in a terminal does.
 fn stop(cluster: &mut Cluster) -> Result<()> {
-    let running = cluster.places().filter(|place| cluster.node(*place).pid().is_some());
+    let running = cluster.member_indices().filter(|member| cluster.node(*member).pid().is_some());
     let running: Vec<usize> = running.collect();
-    for place in &running {
-        cluster.node(*place).signal(Signal::TERM)?;
+    for member in &running {
+        cluster.node(*member).signal(Signal::TERM)?;
     }
-    for place in running {
-        cluster.node_mut(place).wait_exit(STOP_WITHIN)?;
+    for member in running {
+        cluster.node_mut(member).wait_exit(STOP_WITHIN)?;
     }
     Ok(())
 }

@@ -75,8 +75,8 @@ pub struct ClientTls {
 impl Cluster {
     /// Returns the endpoint of a member for clients with certificates, and a certificate. `None` without
     /// [`ClusterOptions::client_tls`](super::ClusterOptions::client_tls).
-    pub fn client_tls(&self, place: usize) -> Option<ClientTls> {
-        let options = self.node(place).options();
+    pub fn client_tls(&self, member: usize) -> Option<ClientTls> {
+        let options = self.node(member).options();
         let certificates = self.certificates.as_ref()?;
         let endpoint = format!("https://{}:{}", options.host, options.secure_client_port?);
         let client = certificates.issue("client", options.host).ok()?;
@@ -93,8 +93,8 @@ impl Cluster {
     ///
     /// # Errors
     /// If the files cannot be written.
-    pub fn renew_certificate(&self, place: usize) -> Result<()> {
-        let options = self.node(place).options();
+    pub fn renew_certificate(&self, member: usize) -> Result<()> {
+        let options = self.node(member).options();
         if let Some(certificates) = &self.certificates {
             certificates.issue(&options.name, options.host)?;
         }

@@ -56,8 +56,8 @@ impl Cluster {
     ///
     /// # Errors
     /// If `by` does not answer in time, or if a member is still joining.
-    pub async fn prepare_join(&mut self, place: usize, by: usize) -> Result<()> {
-        let name = &self.node(place).options().name;
+    pub async fn prepare_join(&mut self, member_index: usize, by: usize) -> Result<()> {
+        let name = &self.node(member_index).options().name;
         let create = async {
             let members = self.voters(by).await?;
             let old =
@@ -67,15 +67,15 @@ impl Cluster {
             anyhow::Ok(tokens.create(request).await?.into_inner().token)
         };
         let token = timeout(CALL_TIMEOUT, create).await??;
-        let (theirs, own) = (self.node(by).options(), self.node(place).options());
+        let (theirs, own) = (self.node(by).options(), self.node(member_index).options());
         let (token, address) =
             (format!("--token={token}"), format!("--address={}", secure_address(own)));
         let command = vec!["join".to_owned(), secure_address(theirs), token, address];
-        self.nodes[place].options_mut().setup = Some(command);
+        self.nodes[member_index].options_mut().setup = Some(command);
         Ok(())
     }
 
-    /// Returns the members as `by` lists them, if each place has a voter that has its data.
+    /// Returns the members as `by` lists them, if each node is a voter that has its data.
     async fn voters(&self, by: usize) -> Result<Vec<proto::etcdserverpb::Member>> {
         let request = proto::etcdserverpb::MemberListRequest { linearizable: true };
         let members =
@@ -93,9 +93,9 @@ impl Cluster {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.has_tokens() && !matches!(timeout(CALL_TIMEOUT, self.voters(0)).await, Ok(Ok(_)))
         {
-            for place in self.places() {
-                if self.node(place).awaits_setup() && self.ended(place)?.is_some() {
-                    self.spawn(place)?;
+            for member in self.member_indices() {
+                if self.node(member).awaits_setup() && self.ended(member)?.is_some() {
+                    self.spawn(member)?;
                 }
             }
             if Instant::now() > deadline {
@@ -107,16 +107,16 @@ impl Cluster {
     }
 
     /// Replaces a member in a cluster without faults. Returns its new ID.
-    pub(super) async fn replace_with_token(&mut self, place: usize, by: usize) -> Result<u64> {
-        self.kill(place)?;
+    pub(super) async fn replace_with_token(&mut self, member: usize, by: usize) -> Result<u64> {
+        self.kill(member)?;
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        while let Err(error) = self.prepare_join(place, by).await {
+        while let Err(error) = self.prepare_join(member, by).await {
             anyhow::ensure!(Instant::now() < deadline, "there is no token: {error:#}");
             tokio::time::sleep(POLL_EVERY).await;
         }
-        self.wipe(place)?;
-        self.spawn(place)?;
+        self.wipe(member)?;
+        self.spawn(member)?;
         self.finish_joins().await?;
-        self.id(place).await
+        self.id(member).await
     }
 }

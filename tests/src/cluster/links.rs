@@ -47,15 +47,15 @@ impl ClusterNetwork {
     }
 
     /// Adds a member to the network, before its first start.
-    pub(super) fn connect(&self, place: usize, member: &mut NodeOptions) -> Result<()> {
+    pub(super) fn connect(&self, member_index: usize, member: &mut NodeOptions) -> Result<()> {
         let runtime = self.runtime.as_ref().context("links are used until they are dropped")?;
         let _inside = runtime.enter();
         match &self.carrier {
             NetworkBackend::Proxies(proxies) => {
-                member.advertised_peer_port = Some(proxies.open(place, member.peer_port)?);
+                member.advertised_peer_port = Some(proxies.open(member_index, member.peer_port)?);
             }
             NetworkBackend::TunDevices(wires) => {
-                let home = wires.add_member(place)?;
+                let home = wires.add_member(member_index)?;
                 member.host = home.address;
                 member.wrapper.splice(0..0, home.command_prefix);
             }
@@ -64,9 +64,9 @@ impl ClusterNetwork {
     }
 
     /// Sets the process ID of a member. Call it right after the start.
-    pub(super) fn set_process(&self, place: usize, pid: Option<u32>) {
+    pub(super) fn set_process(&self, member: usize, pid: Option<u32>) {
         if let NetworkBackend::Proxies(proxies) = &self.carrier {
-            proxies.set_process(place, pid);
+            proxies.set_process(member, pid);
         }
     }
 
@@ -85,7 +85,7 @@ impl Drop for ClusterNetwork {
     }
 }
 
-/// One direction between two members: the places of the sender and the receiver.
+/// One direction between two members: the indices of the sender and the receiver.
 pub(super) type Direction = (usize, usize);
 
 /// Time for which packets of a member are answered by resets after
@@ -173,15 +173,15 @@ impl NetworkPaths {
     }
 
     /// Closes all connections of a member. It may open new ones.
-    pub(super) fn reset_connections(&self, place: usize) {
-        self.connections_reset.send_replace(Some((place, Instant::now())));
+    pub(super) fn reset_connections(&self, member: usize) {
+        self.connections_reset.send_replace(Some((member, Instant::now())));
     }
 
     /// Returns when [`Self::reset_connections`] is called for either end after this call.
     pub(super) async fn wait_reset(&self, way: Direction) {
         let mut hung_up = self.connections_reset.subscribe();
         while hung_up.changed().await.is_ok() {
-            if hung_up.borrow_and_update().is_some_and(|(place, _)| is_end(place, way)) {
+            if hung_up.borrow_and_update().is_some_and(|(member, _)| is_end(member, way)) {
                 return;
             }
         }
@@ -191,12 +191,12 @@ impl NetworkPaths {
     /// [`RESET_DURATION`].
     pub(super) fn was_reset(&self, way: Direction) -> bool {
         let hung_up = *self.connections_reset.borrow();
-        hung_up.is_some_and(|(place, when)| is_end(place, way) && when.elapsed() < RESET_DURATION)
+        hung_up.is_some_and(|(member, when)| is_end(member, way) && when.elapsed() < RESET_DURATION)
     }
 
     /// Undoes all cuts from and to a member.
-    pub(super) fn reconnect(&self, place: usize) {
-        self.cuts.send_modify(|cuts| cuts.retain(|way| !is_end(place, *way)));
+    pub(super) fn reconnect(&self, member: usize) {
+        self.cuts.send_modify(|cuts| cuts.retain(|way| !is_end(member, *way)));
     }
 
     pub(super) fn heal(&self) {
@@ -214,6 +214,6 @@ impl NetworkPaths {
     }
 }
 
-fn is_end(place: usize, (from, to): Direction) -> bool {
-    [from, to].contains(&place)
+fn is_end(member: usize, (from, to): Direction) -> bool {
+    [from, to].contains(&member)
 }

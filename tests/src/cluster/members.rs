@@ -23,23 +23,23 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 /// etcd's error for the promotion of a member that has a vote.
 const PROMOTED: &str = "etcdserver: can only promote a learner member";
 
-/// The members of a cluster, by their place from 0. The member at place 0 has the name `n1`.
+/// The members of a cluster, by their index from 0. The member with index 0 has the name `n1`.
 #[expect(async_fn_in_trait, reason = "no generic caller spawns these futures")]
 pub trait Members: Sized {
-    /// The places of all members.
-    fn places(&self) -> std::ops::Range<usize>;
+    /// The indices of all members.
+    fn member_indices(&self) -> std::ops::Range<usize>;
 
     /// True if a member runs and is not paused.
-    fn is_responsive(&self, place: usize) -> bool;
+    fn is_responsive(&self, member: usize) -> bool;
 
     /// The URL of a member for clients.
-    fn endpoint(&self, place: usize) -> String;
+    fn endpoint(&self, member: usize) -> String;
 
     /// The URL of a member for the others.
-    fn peer_url(&self, place: usize) -> String;
+    fn peer_url(&self, member: usize) -> String;
 
     /// All that a member has logged, in all its runs.
-    fn log(&self, place: usize) -> String;
+    fn log(&self, member: usize) -> String;
 
     /// Name and password from [`Self::log_in`].
     fn user(&self) -> Option<(String, String)>;
@@ -47,24 +47,24 @@ pub trait Members: Sized {
     /// Authenticates all further connections of this cluster as this user.
     fn log_in(&mut self, name: &str, password: &str);
 
-    /// The places of all members that run and are not paused.
-    fn running_places(&self) -> Vec<usize> {
-        self.places().filter(|place| self.is_responsive(*place)).collect()
+    /// The indices of all members that run and are not paused.
+    fn running_members(&self) -> Vec<usize> {
+        self.member_indices().filter(|member| self.is_responsive(*member)).collect()
     }
 
     fn endpoints(&self) -> Vec<String> {
-        self.places().map(|place| self.endpoint(place)).collect()
+        self.member_indices().map(|member| self.endpoint(member)).collect()
     }
 
     /// Last lines of all logs, for error messages.
     fn log_tails(&self) -> String {
-        let tail = |place| format!("-- n{}\n{}", place + 1, last_lines(&self.log(place)));
-        self.places().map(tail).collect::<Vec<_>>().join("\n")
+        let tail = |member| format!("-- n{}\n{}", member + 1, last_lines(&self.log(member)));
+        self.member_indices().map(tail).collect::<Vec<_>>().join("\n")
     }
 
     /// Opens a connection to one member.
-    async fn client(&self, place: usize) -> Result<Client> {
-        let client = Client::connect(&self.endpoint(place)).await?;
+    async fn client(&self, member: usize) -> Result<Client> {
+        let client = Client::connect(&self.endpoint(member)).await?;
         match self.user() {
             Some((name, password)) => Ok(client.log_in(&name, &password).await?),
             None => Ok(client),
@@ -72,41 +72,41 @@ pub trait Members: Sized {
     }
 
     /// Response of a member to Status, or `None` if it is stopped, paused or silent.
-    async fn status(&self, place: usize) -> Option<StatusResponse> {
-        if !self.is_responsive(place) {
+    async fn status(&self, member: usize) -> Option<StatusResponse> {
+        if !self.is_responsive(member) {
             return None;
         }
         let ask = async {
-            let mut client = self.client(place).await.ok()?;
+            let mut client = self.client(member).await.ok()?;
             Some(client.maintenance.status(StatusRequest {}).await.ok()?.into_inner())
         };
         tokio::time::timeout(STATUS_TIMEOUT, ask).await.ok()?
     }
 
     /// ID of a running member.
-    async fn id(&self, place: usize) -> Result<u64> {
-        self.wait("it reports its ID", async || Some(self.status(place).await?.header?.member_id))
+    async fn id(&self, member: usize) -> Result<u64> {
+        self.wait("it reports its ID", async || Some(self.status(member).await?.header?.member_id))
             .await
     }
 
     /// Returns the leader when all members that run and are not paused agree on it.
     async fn leader(&self) -> Result<usize> {
-        let agreed = async || agreed_leader(self, &self.running_places()).await;
+        let agreed = async || agreed_leader(self, &self.running_members()).await;
         self.wait("they agree on a leader", agreed).await
     }
 
     /// Returns the leader of some members, when they agree that it is one of them.
-    async fn leader_of(&self, places: &[usize]) -> Result<usize> {
-        self.wait("they agree on a leader", async || agreed_leader(self, places).await).await
+    async fn leader_of(&self, members: &[usize]) -> Result<usize> {
+        self.wait("they agree on a leader", async || agreed_leader(self, members).await).await
     }
 
     /// Raft term of a member.
-    async fn term(&self, place: usize) -> Result<u64> {
-        self.wait("it reports its term", async || Some(self.status(place).await?.raft_term)).await
+    async fn term(&self, member: usize) -> Result<u64> {
+        self.wait("it reports its term", async || Some(self.status(member).await?.raft_term)).await
     }
 
-    async fn hash_kv(&self, place: usize, revision: i64) -> Result<HashKvResponse> {
-        let mut client = self.client(place).await?;
+    async fn hash_kv(&self, member: usize, revision: i64) -> Result<HashKvResponse> {
+        let mut client = self.client(member).await?;
         let answer = client.maintenance.hash_kv(HashKvRequest { revision }).await?;
         Ok(answer.into_inner())
     }
@@ -117,14 +117,14 @@ pub trait Members: Sized {
     /// # Errors
     /// If they still differ after [`WAIT_TIMEOUT`]. The error has the revision and hash of each.
     async fn wait_converged(&self) -> Result<i64> {
-        let running = async || Some(self.running_places()).filter(|places| !places.is_empty());
-        let places = self.wait("a member runs", running).await?;
+        let running = async || Some(self.running_members()).filter(|members| !members.is_empty());
+        let members = self.wait("a member runs", running).await?;
         let mut seen = Vec::new();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
             seen.clear();
-            for place in &places {
-                seen.push(hash_position(self, *place).await);
+            for member in &members {
+                seen.push(hash_position(self, *member).await);
             }
             if let Some((revision, ..)) = seen[0]
                 && seen.iter().all(|position| *position == seen[0])
@@ -134,7 +134,7 @@ pub trait Members: Sized {
             tokio::time::sleep(POLL_EVERY).await;
         }
         bail!(
-            "members {places:?} are not in step after {WAIT_TIMEOUT:?}: (revision, hash, compacted) \
+            "members {members:?} are not in step after {WAIT_TIMEOUT:?}: (revision, hash, compacted) \
              {seen:?}\n{}",
             self.log_tails()
         )
@@ -164,8 +164,8 @@ pub trait Members: Sized {
     /// Describes the state of the members, one line for each.
     async fn describe(&self) -> String {
         let mut lines = Vec::new();
-        for place in self.places() {
-            let what = match self.status(place).await {
+        for member in self.member_indices() {
+            let what = match self.status(member).await {
                 Some(status) => format!(
                     "leader {:x}, term {}, index {}, applied {}, revision {}",
                     status.leader,
@@ -174,10 +174,10 @@ pub trait Members: Sized {
                     status.raft_applied_index,
                     status.header.as_ref().map_or(0, |header| header.revision),
                 ),
-                None if self.is_responsive(place) => "silent".to_owned(),
+                None if self.is_responsive(member) => "silent".to_owned(),
                 None => "stopped or paused".to_owned(),
             };
-            lines.push(format!("n{}: {what}", place + 1));
+            lines.push(format!("n{}: {what}", member + 1));
         }
         lines.join("\n")
     }
@@ -185,8 +185,8 @@ pub trait Members: Sized {
     /// Connects to the first member that accepts a connection, with or without a leader.
     async fn any_client(&self) -> Result<Client> {
         self.wait("a member takes connections", async || {
-            for place in self.running_places() {
-                if let Ok(client) = self.client(place).await {
+            for member in self.running_members() {
+                if let Ok(client) = self.client(member).await {
                     return Some(client);
                 }
             }
@@ -198,8 +198,8 @@ pub trait Members: Sized {
     /// Returns the members by a linearizable request to any member.
     async fn members(&self) -> Result<Vec<Member>> {
         self.wait("a list of members", async || {
-            for place in self.running_places() {
-                if let Ok(members) = self.members_at(place).await {
+            for member in self.running_members() {
+                if let Ok(members) = self.members_at(member).await {
                     return Some(members);
                 }
             }
@@ -209,9 +209,9 @@ pub trait Members: Sized {
     }
 
     /// Returns the members by a linearizable request to one member.
-    async fn members_at(&self, place: usize) -> Result<Vec<Member>> {
+    async fn members_at(&self, member: usize) -> Result<Vec<Member>> {
         let request = MemberListRequest { linearizable: true };
-        Ok(self.client(place).await?.cluster.member_list(request).await?.into_inner().members)
+        Ok(self.client(member).await?.cluster.member_list(request).await?.into_inner().members)
     }
 
     /// Removes a member, with `by` as the endpoint. Retries, because a cluster may be reported as
@@ -228,9 +228,9 @@ pub trait Members: Sized {
         .await
     }
 
-    /// Adds the member at `place`, with `by` as the endpoint; returns the new ID.
-    async fn add(&self, by: usize, place: usize, is_learner: bool) -> Result<u64> {
-        let url = self.peer_url(place);
+    /// Adds a member, with `by` as the endpoint; returns the new ID.
+    async fn add(&self, by: usize, member_index: usize, is_learner: bool) -> Result<u64> {
+        let url = self.peer_url(member_index);
         self.wait("the addition", async || {
             let request = MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner };
             match self.client(by).await.ok()?.cluster.member_add(request).await {
@@ -257,9 +257,9 @@ pub trait Members: Sized {
         .await
     }
 
-    /// Asks the leader once to transfer leadership to the member at `place`.
-    async fn move_leader(&self, place: usize) -> Result<()> {
-        let target_id = self.id(place).await?;
+    /// Asks the leader once to transfer leadership to `member`.
+    async fn move_leader(&self, member: usize) -> Result<()> {
+        let target_id = self.id(member).await?;
         let leader = self.leader().await?;
         let mut request = tonic::Request::new(MoveLeaderRequest { target_id });
         request.set_timeout(WAIT_TIMEOUT);
@@ -268,22 +268,22 @@ pub trait Members: Sized {
     }
 }
 
-async fn agreed_leader(cluster: &impl Members, places: &[usize]) -> Option<usize> {
+async fn agreed_leader(cluster: &impl Members, members: &[usize]) -> Option<usize> {
     let (mut leaders, mut ids) = (Vec::new(), Vec::new());
-    for place in places {
-        let status = cluster.status(*place).await?;
+    for member in members {
+        let status = cluster.status(*member).await?;
         leaders.push((status.leader, status.raft_term));
         ids.push(status.header?.member_id);
     }
     let first = *leaders.first()?;
     let agreed = leaders.iter().all(|leader| *leader == first);
-    let place = places[ids.iter().position(|id| *id == first.0)?];
-    agreed.then_some(place)
+    let member = members[ids.iter().position(|id| *id == first.0)?];
+    agreed.then_some(member)
 }
 
 /// Revision, hash and compacted revision of one member.
-async fn hash_position(cluster: &impl Members, place: usize) -> Option<(i64, u32, i64)> {
-    let ask = cluster.hash_kv(place, 0);
+async fn hash_position(cluster: &impl Members, member: usize) -> Option<(i64, u32, i64)> {
+    let ask = cluster.hash_kv(member, 0);
     let answer = tokio::time::timeout(STATUS_TIMEOUT, ask).await.ok()?.ok()?;
     Some((answer.hash_revision, answer.hash, answer.compact_revision))
 }

@@ -1,6 +1,6 @@
 //! A cluster on one machine, whose members can be started, stopped, killed, paused and partitioned.
 //!
-//! Members are identified by their place, from 0. Start and stop them with this module only,
+//! Members are identified by their index, from 0. Start and stop them with this module only,
 //! because the network between them ([`links`]) needs their process IDs. Tests do not sleep for a
 //! fixed time: each `wait` polls the members until a condition holds. After [`WAIT_TIMEOUT`] it fails
 //! and reports the state of all members.
@@ -84,9 +84,9 @@ impl ClusterOptions {
         self
     }
 
-    fn ports(&self, place: usize) -> Result<(u16, u16)> {
+    fn ports(&self, member: usize) -> Result<(u16, u16)> {
         let Some(first) = self.first_port else { return Ok((free_port(), free_port())) };
-        let above = u16::try_from(place).ok().and_then(|place| place.checked_mul(PORTS_APART));
+        let above = u16::try_from(member).ok().and_then(|member| member.checked_mul(PORTS_APART));
         let client = above.and_then(|above| first.checked_add(above));
         let peer = client.and_then(|client| client.checked_add(1));
         client.zip(peer).context("the ports end at 65535")
@@ -126,8 +126,8 @@ impl Cluster {
         let certificates = if has_tls { Some(Certificates::new()?) } else { None };
         let (members, nodes, paused) = (options.members, Vec::new(), Vec::new());
         let mut cluster = Self { options, nodes, paused, links, certificates, user: None };
-        for place in 0..members {
-            cluster.prepare_node(place)?;
+        for member in 0..members {
+            cluster.prepare_node(member)?;
         }
         let initial = cluster.initial_cluster(|_| true);
         for node in &mut cluster.nodes {
@@ -136,16 +136,16 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn prepare_node(&mut self, place: usize) -> Result<()> {
+    fn prepare_node(&mut self, member: usize) -> Result<()> {
         let mut options = NodeOptions::new(self.options.target);
-        (options.client_port, options.peer_port) = self.options.ports(place)?;
-        options.name = format!("n{}", place + 1);
+        (options.client_port, options.peer_port) = self.options.ports(member)?;
+        options.name = format!("n{}", member + 1);
         options.program.clone_from(&self.options.program);
         options.args.clone_from(&self.options.args);
         options.wrapper.clone_from(&self.options.wrapper);
         options.dir.clone_from(&self.options.dir);
         if let Some(links) = &self.links {
-            links.connect(place, &mut options)?;
+            links.connect(member, &mut options)?;
         }
         if let Some(certificates) = &self.certificates {
             if self.options.peer_tls {
@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Value of `--initial-cluster` with the members for which `wanted` is true.
     fn initial_cluster(&self, wanted: impl Fn(usize) -> bool) -> String {
-        let nodes = self.nodes.iter().enumerate().filter(|(place, _)| wanted(*place));
+        let nodes = self.nodes.iter().enumerate().filter(|(member, _)| wanted(*member));
         let entry = |node: &Node| format!("{}={}", node.options().name, node.advertised_peer_url());
         nodes.map(|(_, node)| entry(node)).collect::<Vec<_>>().join(",")
     }
@@ -180,76 +180,76 @@ impl Cluster {
     /// Starts all stopped members and waits until they are ready.
     pub fn start_all(&mut self) -> Result<()> {
         let stopped: Vec<usize> =
-            self.places().filter(|place| self.nodes[*place].pid().is_none()).collect();
+            self.member_indices().filter(|member| self.nodes[*member].pid().is_none()).collect();
         // Start all before waiting for any: a member without a quorum does not become ready.
-        for place in &stopped {
-            self.spawn(*place)?;
+        for member in &stopped {
+            self.spawn(*member)?;
         }
-        stopped.into_iter().try_for_each(|place| self.nodes[place].wait_ready())
+        stopped.into_iter().try_for_each(|member| self.nodes[member].wait_ready())
     }
 
     /// Starts a member and waits until it answers and has a leader.
-    pub fn start_again(&mut self, place: usize) -> Result<()> {
-        self.spawn(place)?;
-        self.nodes[place].wait_ready()
+    pub fn start_again(&mut self, member: usize) -> Result<()> {
+        self.spawn(member)?;
+        self.nodes[member].wait_ready()
     }
 
     /// Starts a member and returns at once.
-    pub fn spawn(&mut self, place: usize) -> Result<()> {
-        self.nodes[place].spawn()?;
-        self.paused[place] = false;
-        self.update_process_id(place);
+    pub fn spawn(&mut self, member: usize) -> Result<()> {
+        self.nodes[member].spawn()?;
+        self.paused[member] = false;
+        self.update_process_id(member);
         Ok(())
     }
 
-    fn update_process_id(&self, place: usize) {
+    fn update_process_id(&self, member: usize) {
         if let Some(links) = &self.links {
-            links.set_process(place, self.nodes[place].pid());
+            links.set_process(member, self.nodes[member].pid());
         }
     }
 
     /// Sends SIGTERM and waits until the process ends.
-    pub fn stop(&mut self, place: usize) -> Result<ExitStatus> {
-        let status = self.nodes[place].stop()?;
-        self.update_process_id(place);
+    pub fn stop(&mut self, member: usize) -> Result<ExitStatus> {
+        let status = self.nodes[member].stop()?;
+        self.update_process_id(member);
         Ok(status)
     }
 
     /// Sends SIGKILL, which also ends a paused process.
-    pub fn kill(&mut self, place: usize) -> Result<()> {
-        self.nodes[place].kill()?;
-        self.paused[place] = false;
-        self.update_process_id(place);
+    pub fn kill(&mut self, member: usize) -> Result<()> {
+        self.nodes[member].kill()?;
+        self.paused[member] = false;
+        self.update_process_id(member);
         Ok(())
     }
 
     /// Exit status of a process that has ended by itself, or `None`.
-    pub fn ended(&mut self, place: usize) -> Result<Option<ExitStatus>> {
-        if self.nodes[place].pid().is_none() {
+    pub fn ended(&mut self, member: usize) -> Result<Option<ExitStatus>> {
+        if self.nodes[member].pid().is_none() {
             return Ok(None);
         }
-        let ended = self.nodes[place].try_wait()?;
-        self.update_process_id(place);
+        let ended = self.nodes[member].try_wait()?;
+        self.update_process_id(member);
         Ok(ended)
     }
 
     /// Waits until a started process ends by itself.
-    pub fn wait_exit(&mut self, place: usize) -> Result<ExitStatus> {
-        let status = self.nodes[place].wait_exit(WAIT_TIMEOUT)?;
-        self.update_process_id(place);
+    pub fn wait_exit(&mut self, member: usize) -> Result<ExitStatus> {
+        let status = self.nodes[member].wait_exit(WAIT_TIMEOUT)?;
+        self.update_process_id(member);
         Ok(status)
     }
 
     /// Sends SIGSTOP.
-    pub fn pause(&mut self, place: usize) -> Result<()> {
-        self.paused[place] = true;
-        self.nodes[place].pause()
+    pub fn pause(&mut self, member: usize) -> Result<()> {
+        self.paused[member] = true;
+        self.nodes[member].pause()
     }
 
     /// Sends SIGCONT.
-    pub fn resume(&mut self, place: usize) -> Result<()> {
-        self.paused[place] = false;
-        self.nodes[place].resume()
+    pub fn resume(&mut self, member: usize) -> Result<()> {
+        self.paused[member] = false;
+        self.nodes[member].resume()
     }
 
     /// Blocks everything that `from` sends to `to`. The other direction stays open.
@@ -270,18 +270,18 @@ impl Cluster {
     }
 
     /// Blocks both directions between a member and all others.
-    pub fn cut_off(&self, place: usize) {
-        for other in self.places().filter(|other| *other != place) {
-            self.cut(place, other);
-            self.cut(other, place);
+    pub fn cut_off(&self, member: usize) {
+        for other in self.member_indices().filter(|other| *other != member) {
+            self.cut(member, other);
+            self.cut(other, member);
         }
     }
 
     /// Applies a fault to all traffic from and to a member.
-    pub fn add_fault(&self, place: usize, trouble: NetworkFault) {
-        for other in self.places().filter(|other| *other != place) {
-            self.links().paths.add_fault((place, other), trouble);
-            self.links().paths.add_fault((other, place), trouble);
+    pub fn add_fault(&self, member: usize, trouble: NetworkFault) {
+        for other in self.member_indices().filter(|other| *other != member) {
+            self.links().paths.add_fault((member, other), trouble);
+            self.links().paths.add_fault((other, member), trouble);
         }
     }
 
@@ -296,13 +296,13 @@ impl Cluster {
     }
 
     /// Ends all connections of a member. It may open new ones.
-    pub fn reset_connections(&self, place: usize) {
-        self.links().paths.reset_connections(place);
+    pub fn reset_connections(&self, member: usize) {
+        self.links().paths.reset_connections(member);
     }
 
     /// Undoes all cuts from and to a member.
-    pub fn reconnect(&self, place: usize) {
-        self.links().paths.reconnect(place);
+    pub fn reconnect(&self, member: usize) {
+        self.links().paths.reconnect(member);
     }
 
     /// Undoes all cuts and faults.
@@ -314,14 +314,14 @@ impl Cluster {
         self.links.as_ref().expect("the options ask for links")
     }
 
-    pub fn node(&self, place: usize) -> &Node {
-        &self.nodes[place]
+    pub fn node(&self, member: usize) -> &Node {
+        &self.nodes[member]
     }
 
     /// Mutable access, to change the options of the next start. Use the cluster's functions to
     /// start, stop or signal a member.
-    pub fn node_mut(&mut self, place: usize) -> &mut Node {
-        &mut self.nodes[place]
+    pub fn node_mut(&mut self, member: usize) -> &mut Node {
+        &mut self.nodes[member]
     }
 
     /// Keeps all temporary directories and returns their paths.
@@ -331,24 +331,24 @@ impl Cluster {
 }
 
 impl Members for Cluster {
-    fn places(&self) -> std::ops::Range<usize> {
+    fn member_indices(&self) -> std::ops::Range<usize> {
         0..self.nodes.len()
     }
 
-    fn is_responsive(&self, place: usize) -> bool {
-        self.nodes[place].pid().is_some() && !self.paused[place]
+    fn is_responsive(&self, member: usize) -> bool {
+        self.nodes[member].pid().is_some() && !self.paused[member]
     }
 
-    fn endpoint(&self, place: usize) -> String {
-        self.nodes[place].endpoint()
+    fn endpoint(&self, member: usize) -> String {
+        self.nodes[member].endpoint()
     }
 
-    fn peer_url(&self, place: usize) -> String {
-        self.nodes[place].advertised_peer_url()
+    fn peer_url(&self, member: usize) -> String {
+        self.nodes[member].advertised_peer_url()
     }
 
-    fn log(&self, place: usize) -> String {
-        self.nodes[place].log()
+    fn log(&self, member: usize) -> String {
+        self.nodes[member].log()
     }
 
     fn user(&self) -> Option<(String, String)> {

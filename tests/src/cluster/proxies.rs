@@ -31,7 +31,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Proxies {
     ways: Arc<NetworkPaths>,
-    /// Process IDs of the members, by place.
+    /// Process IDs of the members, by index.
     processes: Mutex<Vec<Option<u32>>>,
 }
 
@@ -40,24 +40,24 @@ impl Proxies {
         Arc::new(Self { ways, processes: Mutex::default() })
     }
 
-    /// Opens the proxy of the member at `place`, which listens on port `listens`; returns the
+    /// Opens the proxy of `member`, which listens on port `listens`; returns the
     /// proxy's port. Must be called inside of a runtime.
-    pub(super) fn open(self: &Arc<Self>, place: usize, listens: u16) -> Result<u16> {
+    pub(super) fn open(self: &Arc<Self>, member: usize, listens: u16) -> Result<u16> {
         let port = free_port();
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             .with_context(|| format!("a proxy on port {port}"))?;
         listener.set_nonblocking(true)?;
-        tokio::spawn(self.clone().accept(TcpListener::from_std(listener)?, place, listens));
+        tokio::spawn(self.clone().accept(TcpListener::from_std(listener)?, member, listens));
         Ok(port)
     }
 
     /// Sets the process ID of a member. Call it right after the start.
-    pub(super) fn set_process(&self, place: usize, pid: Option<u32>) {
+    pub(super) fn set_process(&self, member: usize, pid: Option<u32>) {
         let mut processes = self.processes.lock().unwrap_or_else(PoisonError::into_inner);
-        if processes.len() <= place {
-            processes.resize(place + 1, None);
+        if processes.len() <= member {
+            processes.resize(member + 1, None);
         }
-        processes[place] = pid;
+        processes[member] = pid;
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, to: usize, listens: u16) {
@@ -101,12 +101,12 @@ impl Proxies {
         let inode = socket_owner::inode(client, proxy).expect("a query of sock_diag")?;
         for _ in 0..LOOKUP_ATTEMPTS_MAX {
             let processes = self.processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let place = tokio::task::spawn_blocking(move || {
+            let member = tokio::task::spawn_blocking(move || {
                 let has = |pid: &Option<u32>| pid.is_some_and(|pid| has_socket(pid, inode));
                 processes.iter().position(has)
             });
-            if let Some(place) = place.await.ok()? {
-                return Some(place);
+            if let Some(member) = member.await.ok()? {
+                return Some(member);
             }
             tokio::time::sleep(LOOKUP_EVERY).await;
         }

@@ -14,23 +14,23 @@ const PURGED: &str = "log purged";
 
 impl Cluster {
     /// Number of snapshots that a member began to send, in all its runs.
-    pub fn snapshots_sent(&self, place: usize) -> usize {
-        self.node(place).log().matches(SENDING).count()
+    pub fn snapshots_sent(&self, member: usize) -> usize {
+        self.node(member).log().matches(SENDING).count()
     }
 
     /// Number of snapshots that a member began to receive, in all its runs.
-    pub fn snapshots_received(&self, place: usize) -> usize {
-        self.node(place).log().matches(RECEIVING).count()
+    pub fn snapshots_received(&self, member: usize) -> usize {
+        self.node(member).log().matches(RECEIVING).count()
     }
 
     /// Number of received snapshots that a member installed, in all its runs.
-    pub fn snapshots_installed(&self, place: usize) -> usize {
-        self.node(place).log().matches(INSTALLED).count()
+    pub fn snapshots_installed(&self, member: usize) -> usize {
+        self.node(member).log().matches(INSTALLED).count()
     }
 
     /// Last index that a member has purged from its log, or 0.
-    pub fn purged(&self, place: usize) -> u64 {
-        let log = self.node(place).log();
+    pub fn purged(&self, member: usize) -> u64 {
+        let log = self.node(member).log();
         let index =
             |line: &str| line.split("index=").nth(1)?.split_whitespace().next()?.parse().ok();
         log.lines().rev().find(|line| line.contains(PURGED)).and_then(index).unwrap_or(0)
@@ -43,7 +43,7 @@ impl Cluster {
     /// If they do not purge that far although lease grants add entries.
     pub async fn wait_purged_without(&self, away: usize) -> Result<()> {
         let others: Vec<usize> =
-            self.running_places().into_iter().filter(|place| *place != away).collect();
+            self.running_members().into_iter().filter(|member| *member != away).collect();
         let last = async || {
             let leader = self.leader_of(&others).await.ok()?;
             // All entries that the member may have precede this one.
@@ -52,7 +52,8 @@ impl Cluster {
             Some(self.status(leader).await?.raft_index)
         };
         let last = self.wait("the leader says how long its log is", last).await?;
-        let purged = async || others.iter().all(|place| self.purged(*place) >= last).then_some(());
+        let purged =
+            async || others.iter().all(|member| self.purged(*member) >= last).then_some(());
         self.wait(&format!("logs are purged up to {last}"), purged).await
     }
 }

@@ -97,11 +97,11 @@ impl TunNetwork {
     }
 
     /// Creates a namespace with a device for a member.
-    pub(super) fn add_member(self: &Arc<Self>, place: usize) -> Result<MemberNamespace> {
-        let number = u8::try_from(place).ok().and_then(|place| place.checked_add(FIRST_MEMBER));
+    pub(super) fn add_member(self: &Arc<Self>, member: usize) -> Result<MemberNamespace> {
+        let number = u8::try_from(member).ok().and_then(|member| member.checked_add(FIRST_MEMBER));
         let [a, b, c, _] = CLIENTS.octets();
         let address = Ipv4Addr::new(a, b, c, number.context("there are 250 addresses")?);
-        let name = format!("n{}", place + 1);
+        let name = format!("n{}", member + 1);
         ip("", &format!("netns add {name}"))?;
         self.create_device(&name, address)?;
         ip("", &format!("link set {name} netns {name}"))?;
@@ -133,7 +133,7 @@ impl TunNetwork {
         let header = Ipv4HeaderSlice::from_slice(packet).ok()?;
         let (from, to) = (header.source_addr(), header.destination_addr());
         let end = self.ends().get(&to)?.clone();
-        let Some(way) = place(from).zip(place(to)) else {
+        let Some(way) = member_at(from).zip(member_at(to)) else {
             return end.send(packet).await.ok().map(|_| ());
         };
         self.ways.count_bytes(way, packet.len());
@@ -169,8 +169,8 @@ impl TunNetwork {
     }
 }
 
-/// Place of the member with an address.
-fn place(address: Ipv4Addr) -> Option<usize> {
+/// Index of the member with an address.
+fn member_at(address: Ipv4Addr) -> Option<usize> {
     address.octets()[3].checked_sub(FIRST_MEMBER).map(usize::from)
 }
 

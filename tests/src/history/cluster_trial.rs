@@ -173,11 +173,11 @@ impl<C: Members> ClusterTrial<C> {
     }
 
     fn ignore_early_reads(&mut self, round: &mut Round) {
-        for place in self.cluster.places() {
-            let log = self.cluster.log(place);
+        for member in self.cluster.member_indices() {
+            let log = self.cluster.log(member);
             let count = EARLY_SERVING_MESSAGES.iter().map(|early| log.matches(early).count()).sum();
-            if self.early_serving_counts.insert(place, count).unwrap_or(0) != count {
-                let reads = round.reads.iter_mut().filter(|read| read.member == Some(place));
+            if self.early_serving_counts.insert(member, count).unwrap_or(0) != count {
+                let reads = round.reads.iter_mut().filter(|read| read.member == Some(member));
                 reads.for_each(|read| read.member = None);
                 self.checker.remove_reads_before_base(round);
             }
@@ -198,9 +198,9 @@ impl<C: Members> ClusterTrial<C> {
         self.cluster.leader().await.map_err(Violation::of)?;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let places: Vec<usize> = self.cluster.places().collect();
-            let place = *places.choose(&mut self.rng).context("there are members")?;
-            let endpoint = self.cluster.endpoint(place);
+            let members: Vec<usize> = self.cluster.member_indices().collect();
+            let member = *members.choose(&mut self.rng).context("there are members")?;
+            let endpoint = self.cluster.endpoint(member);
             round.replayed.clear();
             round.compacted = 0;
             match inspect(&endpoint, round, &self.shared_state, &mut self.rng).await {
@@ -212,7 +212,7 @@ impl<C: Members> ClusterTrial<C> {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => {
-                    let what = anyhow!("member {} does not answer correctly", place + 1);
+                    let what = anyhow!("member {} does not answer correctly", member + 1);
                     bail!(Violation::of(error.context(what)));
                 }
             }

@@ -261,7 +261,7 @@ pub enum Outcome {
 /// A range request and its answer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Read {
-    /// Place of the member that answered, if the checker has to verify that this member never goes
+    /// Index of the member that answered, if the checker has to verify that this member never goes
     /// back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<usize>,

@@ -14,7 +14,7 @@ use crate::history::data::{Guard, Key, Operation, Value, Write};
 pub struct ClientOptions {
     pub writers: u64,
     pub readers: u64,
-    /// Place of a member, and number of additional readers that always use this member, even if it
+    /// Index of a member, and number of additional readers that always use this member, even if it
     /// does not answer.
     pub bound_readers: (usize, u64),
     pub keys: Key,

@@ -105,17 +105,17 @@ impl LagTest {
     /// # Errors
     /// If a member ends by itself or does not catch up.
     pub async fn round(&mut self, absence: Absence, rng: &mut StdRng) -> Result<()> {
-        let place = rng.random_range(self.cluster.places());
+        let member = rng.random_range(self.cluster.member_indices());
         let fault = TransferFault::draw(rng);
-        self.fall_behind(place, absence, fault).await
+        self.fall_behind(member, absence, fault).await
     }
 
     /// Repeats the absence until a follower has installed a snapshot.
     pub async fn one_snapshot(&mut self, absence: Absence) -> Result<()> {
         let before = self.installed();
         for _ in 0..TRIES_MAX {
-            let place = (self.cluster.leader().await? + 1) % self.cluster.places().len();
-            self.fall_behind(place, absence, TransferFault::Nothing).await?;
+            let member = (self.cluster.leader().await? + 1) % self.cluster.member_indices().len();
+            self.fall_behind(member, absence, TransferFault::Nothing).await?;
             if self.installed() > before {
                 return Ok(());
             }
@@ -133,93 +133,93 @@ impl LagTest {
         let mut client = self.cluster.any_client().await?;
         self.report.written = self.load.finish(&mut client).await?;
         self.report.installed =
-            self.cluster.places().map(|p| self.cluster.snapshots_installed(p)).sum();
+            self.cluster.member_indices().map(|p| self.cluster.snapshots_installed(p)).sum();
         self.cluster.wait_converged().await?;
         Ok((self.cluster, self.report))
     }
 
     fn installed(&self) -> usize {
-        self.cluster.places().map(|place| self.cluster.snapshots_installed(place)).sum()
+        self.cluster.member_indices().map(|member| self.cluster.snapshots_installed(member)).sum()
     }
 
     async fn fall_behind(
         &mut self,
-        place: usize,
+        member: usize,
         absence: Absence,
         twist: TransferFault,
     ) -> Result<()> {
         self.report.rounds += 1;
         *self.report.counts.entry(format!("{absence:?}")).or_default() += 1;
-        self.make_absent(place, absence)?;
+        self.make_absent(member, absence)?;
         self.some_writes().await?;
-        self.cluster.wait_purged_without(place).await?;
-        let received = self.cluster.snapshots_received(place);
-        self.bring_back(place, absence).await?;
-        if twist != TransferFault::Nothing && self.is_sent(place, received).await? {
+        self.cluster.wait_purged_without(member).await?;
+        let received = self.cluster.snapshots_received(member);
+        self.bring_back(member, absence).await?;
+        if twist != TransferFault::Nothing && self.is_sent(member, received).await? {
             *self.report.counts.entry(format!("{twist:?}")).or_default() += 1;
-            self.inject_fault(place, twist).await?;
+            self.inject_fault(member, twist).await?;
         }
-        self.catch_up(place).await?;
+        self.catch_up(member).await?;
         self.expect_all_alive()
     }
 
-    fn make_absent(&mut self, place: usize, absence: Absence) -> Result<()> {
+    fn make_absent(&mut self, member: usize, absence: Absence) -> Result<()> {
         match absence {
-            Absence::Killed | Absence::Replaced => self.kill(place),
-            Absence::Paused => self.cluster.pause(place),
+            Absence::Killed | Absence::Replaced => self.kill(member),
+            Absence::Paused => self.cluster.pause(member),
             Absence::CutOff => {
-                self.cluster.cut_off(place);
+                self.cluster.cut_off(member);
                 Ok(())
             }
         }
     }
 
-    fn kill(&mut self, place: usize) -> Result<()> {
-        self.cluster.kill(place)?;
-        check_files(self.cluster.node(place), ExpectedFiles::Undamaged)
+    fn kill(&mut self, member: usize) -> Result<()> {
+        self.cluster.kill(member)?;
+        check_files(self.cluster.node(member), ExpectedFiles::Undamaged)
     }
 
-    async fn bring_back(&mut self, place: usize, absence: Absence) -> Result<()> {
+    async fn bring_back(&mut self, member: usize, absence: Absence) -> Result<()> {
         match absence {
-            Absence::Killed => self.cluster.spawn(place),
-            Absence::Paused => self.cluster.resume(place),
+            Absence::Killed => self.cluster.spawn(member),
+            Absence::Paused => self.cluster.resume(member),
             Absence::CutOff => {
                 self.cluster.heal();
                 Ok(())
             }
             Absence::Replaced => {
-                let by = (place + 1) % self.cluster.places().len();
-                self.cluster.replace(place, by).await.map(drop)
+                let by = (member + 1) % self.cluster.member_indices().len();
+                self.cluster.replace(member, by).await.map(drop)
             }
         }
     }
 
     /// Waits until a member receives a snapshot (true), or has caught up without one.
-    async fn is_sent(&self, place: usize, received: usize) -> Result<bool> {
+    async fn is_sent(&self, member: usize, received: usize) -> Result<bool> {
         let goal = self.last_index().await?;
-        let sent = async || match self.cluster.snapshots_received(place) > received {
+        let sent = async || match self.cluster.snapshots_received(member) > received {
             true => Some(true),
             false => {
-                (self.cluster.status(place).await?.raft_applied_index >= goal).then_some(false)
+                (self.cluster.status(member).await?.raft_applied_index >= goal).then_some(false)
             }
         };
         self.cluster.wait("a snapshot is sent", sent).await
     }
 
-    async fn inject_fault(&mut self, place: usize, twist: TransferFault) -> Result<()> {
+    async fn inject_fault(&mut self, member: usize, twist: TransferFault) -> Result<()> {
         match twist {
             TransferFault::Nothing => {}
             TransferFault::ReceiverKilled => {
-                self.kill(place)?;
-                self.cluster.spawn(place)?;
+                self.kill(member)?;
+                self.cluster.spawn(member)?;
             }
             TransferFault::ReceiverPaused => {
-                self.cluster.pause(place)?;
+                self.cluster.pause(member)?;
                 self.some_writes().await?;
-                self.cluster.resume(place)?;
+                self.cluster.resume(member)?;
             }
             TransferFault::LeaderMoved => {
-                let to = (self.cluster.leader().await? + 1) % self.cluster.places().len();
+                let to = (self.cluster.leader().await? + 1) % self.cluster.member_indices().len();
                 // The transfer may fail if the target is behind or does not respond.
                 let _ = tokio::time::timeout(TRANSFER_TIMEOUT, self.cluster.move_leader(to)).await;
             }
@@ -229,18 +229,18 @@ impl LagTest {
 
     /// Waits until a member has applied all entries that any member has applied at the time of the
     /// call.
-    async fn catch_up(&self, place: usize) -> Result<()> {
+    async fn catch_up(&self, member: usize) -> Result<()> {
         let goal = self.last_index().await?;
         let caught_up =
-            async || (self.cluster.status(place).await?.raft_applied_index >= goal).then_some(());
+            async || (self.cluster.status(member).await?.raft_applied_index >= goal).then_some(());
         self.cluster.wait(&format!("it catches up with {goal}"), caught_up).await
     }
 
     async fn last_index(&self) -> Result<u64> {
         let applied = async || {
             let mut indices = Vec::new();
-            for place in self.cluster.running_places() {
-                indices.extend(self.cluster.status(place).await.map(|s| s.raft_applied_index));
+            for member in self.cluster.running_members() {
+                indices.extend(self.cluster.status(member).await.map(|s| s.raft_applied_index));
             }
             indices.into_iter().max()
         };
@@ -254,10 +254,10 @@ impl LagTest {
     }
 
     fn expect_all_alive(&mut self) -> Result<()> {
-        for place in self.cluster.places() {
-            let ended = self.cluster.ended(place)?;
-            let tail = || self.cluster.node(place).log_tail();
-            ensure!(ended.is_none(), "member {} has ended: {ended:?}\n{}", place + 1, tail());
+        for member in self.cluster.member_indices() {
+            let ended = self.cluster.ended(member)?;
+            let tail = || self.cluster.node(member).log_tail();
+            ensure!(ended.is_none(), "member {} has ended: {ended:?}\n{}", member + 1, tail());
         }
         Ok(())
     }
