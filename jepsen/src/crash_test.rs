@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 
 use crate::common::{round_rng, runtime};
 
-pub(crate) use harness::history::cluster_trial::Violation;
+pub(crate) use harness::history::cluster_test::Violation;
 
 pub(crate) fn violation(message: impl Into<String>) -> anyhow::Error {
     Violation(vec![message.into()]).into()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::Members;
-use harness::history::cluster_trial::{ClusterTrial, Violation};
+use harness::history::cluster_test::{ClusterTest, Violation};
 use harness::history::write_generator::ClientOptions;
 use harness::workload::ClientPool;
 use kvjepsen::workload::Workload;
@@ -84,13 +84,13 @@ async fn run_mixed(
     faults: impl Future<Output = Result<()>>,
 ) -> Result<String> {
     let bound_readers = (rand::rng().random_range(cluster.member_indices()), 1);
-    let mut trial = ClusterTrial::new(cluster, rand::random());
+    let mut test = ClusterTest::new(cluster, rand::random());
     let options = ClientOptions { bound_readers, keys: 50, pause, ..ClientOptions::default() };
-    trial.start_clients(options);
+    test.start_clients(options);
     faults.await?;
-    let acknowledged = trial.check().await?.acknowledged;
+    let acknowledged = test.check().await?.acknowledged;
     let calls: Vec<String> =
-        trial.tally.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        test.tally.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
     Ok(format!("{acknowledged} writes acknowledged; {}", calls.join(", ")))
 }
 

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use harness::history::check::Checker;
-use harness::history::cluster_trial::ClusterTrial;
+use harness::history::cluster_test::ClusterTest;
 use harness::history::data::{Fault, Moment, Round};
 use harness::history::record;
 use harness::history::write_generator::ClientOptions;
@@ -57,30 +57,30 @@ impl RecordedFault {
     /// Records the second round of a new cluster, because the first one gives the checker a state
     /// from earlier rounds.
     async fn record(self, target: Target) {
-        let mut trial = ClusterTrial::new(Cluster::start(target, 3).unwrap(), 1);
-        trial.start_clients(WORKLOAD);
-        trial.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
-        trial.check().await.unwrap();
-        trial.start_clients(WORKLOAD);
-        trial.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
-        let leader = trial.cluster.leader().await.unwrap();
+        let mut test = ClusterTest::new(Cluster::start(target, 3).unwrap(), 1);
+        test.start_clients(WORKLOAD);
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.check().await.unwrap();
+        test.start_clients(WORKLOAD);
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        let leader = test.cluster.leader().await.unwrap();
         let from = Moment::now();
         match self {
             Self::None => {}
-            Self::LeaderKilled => trial.cluster.kill(leader).unwrap(),
-            Self::LeaderPaused => trial.cluster.pause(leader).unwrap(),
+            Self::LeaderKilled => test.cluster.kill(leader).unwrap(),
+            Self::LeaderPaused => test.cluster.pause(leader).unwrap(),
         }
-        trial.add_faults(vec![Fault { what: format!("{self:?}"), from, until: None }]);
-        trial.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.add_faults(vec![Fault { what: format!("{self:?}"), from, until: None }]);
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
         match self {
             Self::None => {}
-            Self::LeaderKilled => trial.cluster.start_again(leader).unwrap(),
-            Self::LeaderPaused => trial.cluster.resume(leader).unwrap(),
+            Self::LeaderKilled => test.cluster.start_again(leader).unwrap(),
+            Self::LeaderPaused => test.cluster.resume(leader).unwrap(),
         }
-        trial.end_faults();
-        trial.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
-        trial.check().await.unwrap();
-        trial.record(&self.path()).unwrap();
+        test.end_faults();
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.check().await.unwrap();
+        test.record(&self.path()).unwrap();
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::history::cluster_trial::Violation;
+use crate::history::cluster_test::Violation;
 use crate::{Node, Target, workspace_binary};
 
 /// Expected condition of these files.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use harness::history::check::Summary;
-use harness::history::cluster_trial::ClusterTrial;
+use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
 use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
 
@@ -72,17 +72,17 @@ impl Failover {
         let mut options = ClusterOptions::new(self.target, usize::try_from(self.members)?);
         options.links = false;
         let cluster = Cluster::start_with(self.common.cluster_options(options))?;
-        let mut trial = ClusterTrial::new(cluster, seed);
+        let mut test = ClusterTest::new(cluster, seed);
         let (mut total, mut results) = (Summary::default(), Vec::new());
         for round in 1..=self.times {
-            let result = self.round(&mut trial).await;
+            let result = self.round(&mut test).await;
             let checked = match result {
-                Ok(result) => trial.check().await.map(|summary| (result, summary)),
+                Ok(result) => test.check().await.map(|summary| (result, summary)),
                 Err(error) => Err(error),
             };
             let (result, summary) = checked.inspect_err(|_| {
-                progress(&trial.cluster.log_tails());
-                progress(&format!("logs and data are kept in {:?}", trial.cluster.keep_dirs()));
+                progress(&test.cluster.log_tails());
+                progress(&format!("logs and data are kept in {:?}", test.cluster.keep_dirs()));
             })?;
             total.add(&summary);
             progress(&format!(
@@ -103,30 +103,30 @@ impl Failover {
         ))
     }
 
-    async fn round(&self, trial: &mut ClusterTrial) -> Result<RoundTimes> {
-        trial.start_clients(ClientOptions::default());
-        wait_for_writes(trial, Instant::now()).await?;
-        let leader = trial.cluster.leader().await?;
-        let term = trial.cluster.term(leader).await?;
+    async fn round(&self, test: &mut ClusterTest) -> Result<RoundTimes> {
+        test.start_clients(ClientOptions::default());
+        wait_for_writes(test, Instant::now()).await?;
+        let leader = test.cluster.leader().await?;
+        let term = test.cluster.term(leader).await?;
         let stopped_at = Instant::now();
         match self.how {
-            StopMethod::Kill => trial.cluster.kill(leader)?,
-            StopMethod::Stop => drop(trial.cluster.stop(leader)?),
+            StopMethod::Kill => test.cluster.kill(leader)?,
+            StopMethod::Stop => drop(test.cluster.stop(leader)?),
         }
-        let first_write = wait_for_writes(trial, stopped_at).await?;
-        check_files(trial.cluster.node(leader), ExpectedFiles::Undamaged)?;
-        trial.cluster.start_again(leader)?;
-        wait_for_writes(trial, Instant::now()).await?;
-        let (_, gap) = trial.client_pool().longest_gap(stopped_at);
-        let leader = trial.cluster.leader().await?;
-        let terms = trial.cluster.term(leader).await?.saturating_sub(term);
+        let first_write = wait_for_writes(test, stopped_at).await?;
+        check_files(test.cluster.node(leader), ExpectedFiles::Undamaged)?;
+        test.cluster.start_again(leader)?;
+        wait_for_writes(test, Instant::now()).await?;
+        let (_, gap) = test.client_pool().longest_gap(stopped_at);
+        let leader = test.cluster.leader().await?;
+        let terms = test.cluster.term(leader).await?.saturating_sub(term);
         Ok(RoundTimes { first_write, gap, terms })
     }
 }
 
 /// Waits for writes sent after `moment`. Returns the time from then to the first acknowledgement.
-async fn wait_for_writes(trial: &ClusterTrial, moment: Instant) -> Result<Duration> {
-    let writes = trial.client_pool().wait_writes(WRITES_PER_STEP, moment);
+async fn wait_for_writes(test: &ClusterTest, moment: Instant) -> Result<Duration> {
+    let writes = test.client_pool().wait_writes(WRITES_PER_STEP, moment);
     let first = tokio::time::timeout(WAIT_TIMEOUT, writes).await;
     first.map_err(|_| violation(format!("no client can write for {WAIT_TIMEOUT:?}")))
 }

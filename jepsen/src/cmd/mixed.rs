@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use harness::history::check::Summary;
-use harness::history::cluster_trial::ClusterTrial;
+use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
 use harness::{Members, WAIT_TIMEOUT};
 use rand::Rng;
@@ -79,27 +79,27 @@ impl Mixed {
         }
         let ((cluster, mut nemesis), mut total) =
             (self.fault_run.start_cluster(&[]).await?, Total::default());
-        let mut trial = ClusterTrial::new(cluster, seed);
+        let mut test = ClusterTest::new(cluster, seed);
         let end = self.fault_run.deadline();
         while Instant::now() < end {
             total.rounds += 1;
             let rng = round_rng(seed, total.rounds);
-            let checked = self.round(&mut trial, &mut nemesis, rng, &mut total).await;
-            trial.abandon().await;
+            let checked = self.round(&mut test, &mut nemesis, rng, &mut total).await;
+            test.abandon().await;
             if let Some(dir) = &self.history {
-                trial.record(&dir.join(format!("{}.jsonl", total.rounds)))?;
+                test.record(&dir.join(format!("{}.jsonl", total.rounds)))?;
             }
             if let Err(error) = checked {
-                self.keep_history(&trial, &total.steps, seed);
-                progress(&trial.cluster.describe().await);
-                progress(&trial.cluster.log_tails());
-                progress(&nemesis.keep_files(&mut trial.cluster));
+                self.keep_history(&test, &total.steps, seed);
+                progress(&test.cluster.describe().await);
+                progress(&test.cluster.log_tails());
+                progress(&nemesis.keep_files(&mut test.cluster));
                 return Err(error.context(describe_round(total.rounds, seed)));
             }
         }
-        let received = |member| trial.cluster.snapshots_received(member);
-        let snapshots: usize = trial.cluster.member_indices().map(received).sum();
-        let renewals = match trial.cluster.renewals() {
+        let received = |member| test.cluster.snapshots_received(member);
+        let snapshots: usize = test.cluster.member_indices().map(received).sum();
+        let renewals = match test.cluster.renewals() {
             0 if self.fault_run.join => bail!("no member has renewed a certificate; run longer"),
             0 => String::new(),
             count => format!(", {count} certificates signed by members"),
@@ -115,14 +115,14 @@ impl Mixed {
             "{rounds} rounds, {} writes acknowledged, {} unanswered ({} of them happened), {} \
              revisions; {:?}; {fault_counts}, files damaged {damages}, {snapshots} snapshots sent{renewals}; \
              first write at most {longest_recovery:.1?} after all faults ended; seed {seed}",
-            s.acknowledged, s.unknown, s.unknown_found, s.revisions, trial.tally
+            s.acknowledged, s.unknown, s.unknown_found, s.revisions, test.tally
         ))
     }
 
     /// Keeps the history and the schedule of a failed round.
-    fn keep_history(&self, trial: &ClusterTrial, steps: &[ScheduledFault], seed: u64) {
+    fn keep_history(&self, test: &ClusterTest, steps: &[ScheduledFault], seed: u64) {
         let history = artifact_path("mixed", seed, "jsonl");
-        if self.history.is_none() && trial.record(&history).is_ok() {
+        if self.history.is_none() && test.record(&history).is_ok() {
             progress(&format!("kvjepsen history {} --html FILE shows it", history.display()));
         }
         save_failed_schedule("mixed", seed, steps);
@@ -130,16 +130,16 @@ impl Mixed {
 
     async fn round(
         &self,
-        trial: &mut ClusterTrial,
+        test: &mut ClusterTest,
         nemesis: &mut Nemesis,
         mut rng: StdRng,
         total: &mut Total,
     ) -> Result<()> {
         let rng = &mut rng;
         let deletions = self.deletions;
-        let bound_readers = (rng.random_range(trial.cluster.member_indices()), 2);
+        let bound_readers = (rng.random_range(test.cluster.member_indices()), 2);
         let pause = Duration::from_millis(self.pause);
-        trial.start_clients(ClientOptions {
+        test.start_clients(ClientOptions {
             keys: 200,
             readers: 4,
             bound_readers,
@@ -147,27 +147,27 @@ impl Mixed {
             pause,
             ..ClientOptions::default()
         });
-        total.steps = self.fault_run.round_schedule(&trial.cluster, nemesis, rng)?;
-        let faults = nemesis.run_schedule(&mut trial.cluster, &total.steps, rng).await?;
+        total.steps = self.fault_run.round_schedule(&test.cluster, nemesis, rng)?;
+        let faults = nemesis.run_schedule(&mut test.cluster, &total.steps, rng).await?;
         total.fault_counts.add(&faults);
         let mut descriptions: Vec<String> = faults.iter().map(|fault| fault.what.clone()).collect();
-        trial.add_faults(faults);
+        test.add_faults(faults);
         progress("  mend");
-        let damaged = nemesis.heal(&mut trial.cluster, rng).await?;
-        trial.end_faults();
+        let damaged = nemesis.heal(&mut test.cluster, rng).await?;
+        test.end_faults();
         total.damages += damaged.len() as u64;
         descriptions.extend(damaged);
         let healed_at = Instant::now();
-        let writes = trial.client_pool().wait_writes(WRITES_AFTER_HEAL, healed_at);
+        let writes = test.client_pool().wait_writes(WRITES_AFTER_HEAL, healed_at);
         let Ok(first) = tokio::time::timeout(WAIT_TIMEOUT, writes).await else {
             let message = format!("no client can write {WAIT_TIMEOUT:?} after all faults ended");
             return Err(violation(message));
         };
         total.longest_recovery = total.longest_recovery.max(first);
         let check_started = Instant::now();
-        let summary = trial.check().await?;
-        for member in trial.cluster.member_indices() {
-            nemesis.expect_alive(&mut trial.cluster, member)?;
+        let summary = test.check().await?;
+        for member in test.cluster.member_indices() {
+            nemesis.expect_alive(&mut test.cluster, member)?;
         }
         total.summary.add(&summary);
         progress(&format!(

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use harness::history::check::Summary;
-use harness::history::cluster_trial::ClusterTrial;
+use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
 use harness::machine_faults::FaultyDisk;
 use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
@@ -198,7 +198,7 @@ const WRITES_AFTER: usize = 30;
 /// Power cuts of all members of a cluster at once, or of one of them: the cluster with its clients,
 /// and the members' disks.
 struct ClusterPowerCutTest {
-    trial: ClusterTrial,
+    cluster_test: ClusterTest,
     disks: MemberDisks,
 }
 
@@ -210,7 +210,7 @@ fn run_cluster_test(command: &PowerCut, members: usize, seed: u64) -> Result<Str
             match test.round(round, seed).await {
                 Ok(summary) => total.add(&summary),
                 Err(error) => {
-                    progress(&test.trial.cluster.log_tails());
+                    progress(&test.cluster_test.cluster.log_tails());
                     return Err(error.context(format!("round {round}, seed {seed}")));
                 }
             }
@@ -235,36 +235,36 @@ impl ClusterPowerCutTest {
         let mut cluster = Cluster::prepare(command.common.cluster_options(options))?;
         let disks = MemberDisks::create_all(&cluster)?;
         cluster.start_all()?;
-        Ok(Self { trial: ClusterTrial::new(cluster, seed), disks })
+        Ok(Self { cluster_test: ClusterTest::new(cluster, seed), disks })
     }
 
     async fn round(&mut self, round: u64, seed: u64) -> Result<Summary> {
         let mut rng = StdRng::seed_from_u64(seed.wrapping_add(round));
-        self.trial.start_clients(ClientOptions { keys: 200, ..ClientOptions::default() });
+        self.cluster_test.start_clients(ClientOptions { keys: 200, ..ClientOptions::default() });
         let load_time = Duration::from_millis(rng.random_range(300..3000));
         tokio::time::sleep(load_time).await;
-        let mut cut_members: Vec<usize> = self.trial.cluster.member_indices().collect();
+        let mut cut_members: Vec<usize> = self.cluster_test.cluster.member_indices().collect();
         if rng.random_bool(0.3) {
             cut_members = vec![rng.random_range(0..cut_members.len())];
         }
-        for member in self.trial.cluster.member_indices() {
-            if let Some(status) = self.trial.cluster.ended(member)? {
+        for member in self.cluster_test.cluster.member_indices() {
+            if let Some(status) = self.cluster_test.cluster.ended(member)? {
                 return Err(violation(format!("member {} ended by itself: {status}", member + 1)));
             }
         }
-        self.disks.cut_power(&mut self.trial.cluster, &cut_members, &mut BTreeMap::new())?;
+        self.disks.cut_power(&mut self.cluster_test.cluster, &cut_members, &mut BTreeMap::new())?;
         let check = |member: &usize| {
-            check_files(self.trial.cluster.node(*member), ExpectedFiles::Undamaged)
+            check_files(self.cluster_test.cluster.node(*member), ExpectedFiles::Undamaged)
         };
         cut_members.iter().try_for_each(check)?;
         let started = Instant::now();
-        self.trial.cluster.start_all().map_err(|error| start_failure(&error))?;
+        self.cluster_test.cluster.start_all().map_err(|error| start_failure(&error))?;
         let took = started.elapsed();
-        let writes = self.trial.client_pool().wait_writes(WRITES_AFTER, started);
+        let writes = self.cluster_test.client_pool().wait_writes(WRITES_AFTER, started);
         if tokio::time::timeout(WAIT_TIMEOUT, writes).await.is_err() {
             return Err(violation(format!("no client can write {WAIT_TIMEOUT:?} after the start")));
         }
-        let summary = self.trial.check().await?;
+        let summary = self.cluster_test.check().await?;
         let targets = if cut_members.len() > 1 {
             "all".to_owned()
         } else {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use harness::history::check::Summary;
-use harness::history::cluster_trial::{ClusterTrial, Violation};
+use harness::history::cluster_test::{ClusterTest, Violation};
 use harness::history::write_generator::ClientOptions;
 use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
 use rand::seq::SliceRandom;
@@ -76,16 +76,16 @@ impl Upgrade {
             cluster.node_mut(member).options_mut().program = Some(self.from.clone());
         }
         cluster.start_all()?;
-        let mut trial = ClusterTrial::new(cluster, seed.wrapping_add(time));
+        let mut test = ClusterTest::new(cluster, seed.wrapping_add(time));
         let mut pause = Duration::ZERO;
         for next in order.into_iter().map(Some).chain([None]) {
-            let passed = match upgrade_member(&mut trial, next, new_program.as_ref()).await {
-                Ok(gap) => trial.check().await.map(|summary| (gap, summary)),
+            let passed = match upgrade_member(&mut test, next, new_program.as_ref()).await {
+                Ok(gap) => test.check().await.map(|summary| (gap, summary)),
                 Err(error) => Err(error),
             };
             let (gap, summary) = passed.inspect_err(|_| {
-                progress(&trial.cluster.log_tails());
-                progress(&format!("logs and data are kept in {:?}", trial.cluster.keep_dirs()));
+                progress(&test.cluster.log_tails());
+                progress(&format!("logs and data are kept in {:?}", test.cluster.keep_dirs()));
             })?;
             let description = next.map_or("all are upgraded".to_owned(), |next| {
                 format!("member {} is upgraded", next + 1)
@@ -105,27 +105,27 @@ impl Upgrade {
 /// Makes each member lead once, with clients at all members, then upgrades the next one. Returns
 /// the longest time in which no write was acknowledged.
 async fn upgrade_member(
-    trial: &mut ClusterTrial,
+    test: &mut ClusterTest,
     next: Option<usize>,
     new_program: Option<&PathBuf>,
 ) -> Result<Duration> {
     let begun = Instant::now();
-    trial.start_clients(ClientOptions::default());
-    write_some(trial).await?;
-    for member in trial.cluster.member_indices() {
-        transfer_leadership(&trial.cluster, member).await?;
-        write_some(trial).await?;
+    test.start_clients(ClientOptions::default());
+    write_some(test).await?;
+    for member in test.cluster.member_indices() {
+        transfer_leadership(&test.cluster, member).await?;
+        write_some(test).await?;
     }
     if let Some(member) = next {
-        let status = trial.cluster.stop(member).map_err(Violation::of)?;
+        let status = test.cluster.stop(member).map_err(Violation::of)?;
         ensure!(status.success(), violation(format!("a member ended with {status}")));
-        write_some(trial).await?;
-        check_files(trial.cluster.node(member), ExpectedFiles::Undamaged)?;
-        trial.cluster.node_mut(member).options_mut().program = new_program.cloned();
-        trial.cluster.start_again(member).map_err(Violation::of)?;
-        write_some(trial).await?;
+        write_some(test).await?;
+        check_files(test.cluster.node(member), ExpectedFiles::Undamaged)?;
+        test.cluster.node_mut(member).options_mut().program = new_program.cloned();
+        test.cluster.start_again(member).map_err(Violation::of)?;
+        write_some(test).await?;
     }
-    Ok(trial.client_pool().longest_gap(begun).1)
+    Ok(test.client_pool().longest_gap(begun).1)
 }
 
 /// Transfers leadership to a member, unless it is the leader.
@@ -140,8 +140,8 @@ async fn transfer_leadership(cluster: &Cluster, member: usize) -> Result<()> {
 }
 
 /// Waits for writes that are sent after this call.
-async fn write_some(trial: &ClusterTrial) -> Result<()> {
-    let writes = trial.client_pool().wait_writes(WRITES_PER_STEP, Instant::now());
+async fn write_some(test: &ClusterTest) -> Result<()> {
+    let writes = test.client_pool().wait_writes(WRITES_PER_STEP, Instant::now());
     let written = tokio::time::timeout(WAIT_TIMEOUT, writes).await;
     written.map_err(|_| violation(format!("no client can write for {WAIT_TIMEOUT:?}")))?;
     Ok(())

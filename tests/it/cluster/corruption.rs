@@ -178,14 +178,14 @@ async fn a_member_of_the_majority_passes_the_initial_corrupt_check() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_members_raise_no_alarm() {
     let options = options().arg("--corrupt-check-time=1s");
-    let mut trial = trial_with(options.arg("--experimental-initial-corrupt-check=true"));
-    trial.start_clients(ClientOptions { compact: true, ..ClientOptions::default() });
+    let mut test = start_test_with(options.arg("--experimental-initial-corrupt-check=true"));
+    test.start_clients(ClientOptions { compact: true, ..ClientOptions::default() });
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(8) {
-        wait_for_writes(&trial).await;
-        assert_eq!(alarms(&trial.cluster, 0).await, None);
+        wait_for_writes(&test).await;
+        assert_eq!(alarms(&test.cluster, 0).await, None);
     }
-    check(&mut trial).await;
-    let member = trial.cluster.leader().await.unwrap();
-    assert_eq!(alarms(&trial.cluster, member).await, None);
+    check(&mut test).await;
+    let member = test.cluster.leader().await.unwrap();
+    assert_eq!(alarms(&test.cluster, member).await, None);
 }

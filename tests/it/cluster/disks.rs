@@ -38,11 +38,11 @@ async fn a_slow_follower_does_not_delay_writes() {
     if !can_slow_disks() || !FaultyDisk::is_possible() {
         return;
     }
-    let mut trial = trial();
-    let follower = (trial.cluster.leader().await.unwrap() + 1) % 3;
+    let mut test = start_test();
+    let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
     let slow = DiskFault::Slow(Duration::from_secs(2));
-    let disk = FaultyDisk::of(trial.cluster.node(follower), slow).unwrap();
-    trial.start_clients(ClientOptions {
+    let disk = FaultyDisk::of(test.cluster.node(follower), slow).unwrap();
+    test.start_clients(ClientOptions {
         writers: 1,
         readers: 0,
         compact: false,
@@ -50,9 +50,9 @@ async fn a_slow_follower_does_not_delay_writes() {
     });
     // The writer waits for each write. If each took as long as the slow disk, the test would exceed
     // its time limit.
-    wait_for_writes(&trial).await;
+    wait_for_writes(&test).await;
     drop(disk);
-    check(&mut trial).await;
+    check(&mut test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,30 +62,30 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
     if !can_slow_disks() || target == Target::Etcd {
         return;
     }
-    let mut trial = trial();
-    let slow = trial.cluster.leader().await.unwrap();
-    trial.cluster.stop(slow).unwrap();
-    trial.cluster.node_mut(slow).options_mut().wrapper = slow_disk(200);
-    trial.cluster.start_again(slow).unwrap();
-    trial.cluster.leader().await.unwrap();
-    trial.cluster.move_leader(slow).await.unwrap();
+    let mut test = start_test();
+    let slow = test.cluster.leader().await.unwrap();
+    test.cluster.stop(slow).unwrap();
+    test.cluster.node_mut(slow).options_mut().wrapper = slow_disk(200);
+    test.cluster.start_again(slow).unwrap();
+    test.cluster.leader().await.unwrap();
+    test.cluster.move_leader(slow).await.unwrap();
     let started = Instant::now();
-    trial.start_clients(ClientOptions { compact: false, ..ClientOptions::default() });
+    test.start_clients(ClientOptions { compact: false, ..ClientOptions::default() });
     let moved = async || {
-        let leader = trial.cluster.leader().await.ok()?;
+        let leader = test.cluster.leader().await.ok()?;
         (leader != slow).then_some(())
     };
-    trial.cluster.wait("a member with a fast disk leads", moved).await.unwrap();
+    test.cluster.wait("a member with a fast disk leads", moved).await.unwrap();
     eprintln!("a leader that syncs in 200 ms handed over after {:?}", started.elapsed());
     for _ in 0..5 {
-        wait_for_writes(&trial).await;
+        wait_for_writes(&test).await;
         assert_ne!(
-            trial.cluster.leader().await.unwrap(),
+            test.cluster.leader().await.unwrap(),
             slow,
             "the slow member does not lead again"
         );
     }
-    check(&mut trial).await;
+    check(&mut test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,12 +94,12 @@ async fn a_member_rebuilds_its_engine_and_snapshots() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let mut trial = trial_with(small_log());
-    trial.start_clients(ClientOptions::default());
-    let leader = trial.cluster.leader().await.unwrap();
+    let mut test = start_test_with(small_log());
+    test.start_clients(ClientOptions::default());
+    let leader = test.cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
-    let written = async || (snapshots(&trial.cluster, follower).len() > 1).then_some(());
-    trial.cluster.wait("the follower has two snapshot files", written).await.unwrap();
+    let written = async || (snapshots(&test.cluster, follower).len() > 1).then_some(());
+    test.cluster.wait("the follower has two snapshot files", written).await.unwrap();
     let damages: [fn(&Cluster, usize); 4] = [
         |cluster, member| fs::remove_dir_all(cluster.node(member).member_dir().join("db")).unwrap(),
         |cluster, member| fs::remove_file(snapshots(cluster, member).last().unwrap()).unwrap(),
@@ -110,13 +110,13 @@ async fn a_member_rebuilds_its_engine_and_snapshots() {
         },
     ];
     for damage in damages {
-        trial.cluster.kill(follower).unwrap();
-        wait_for_writes(&trial).await;
-        damage(&trial.cluster, follower);
-        trial.cluster.start_again(follower).unwrap_or_else(|error| panic!("{error:#}"));
-        wait_for_writes(&trial).await;
+        test.cluster.kill(follower).unwrap();
+        wait_for_writes(&test).await;
+        damage(&test.cluster, follower);
+        test.cluster.start_again(follower).unwrap_or_else(|error| panic!("{error:#}"));
+        wait_for_writes(&test).await;
     }
-    check(&mut trial).await;
+    check(&mut test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,31 +124,31 @@ async fn a_damaged_log_error_explains_the_replacement() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let mut trial = trial();
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
+    let mut test = start_test();
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
-    let id = trial.cluster.id(follower).await.unwrap();
-    trial.cluster.kill(follower).unwrap();
-    let wal = trial.cluster.node(follower).member_dir().join("wal");
+    let id = test.cluster.id(follower).await.unwrap();
+    test.cluster.kill(follower).unwrap();
+    let wal = test.cluster.node(follower).member_dir().join("wal");
     let mut segments: Vec<PathBuf> =
         fs::read_dir(wal).unwrap().map(|entry| entry.unwrap().path()).collect();
     segments.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
     segments.sort();
     // Damage a part far from the end, because a power failure may leave a torn write at the end.
     flip(&segments[0], 3000);
-    trial.cluster.spawn(follower).unwrap();
-    let status = trial.cluster.wait_exit(follower).unwrap();
+    test.cluster.spawn(follower).unwrap();
+    let status = test.cluster.wait_exit(follower).unwrap();
     // EX_CONFIG: a restart does not help.
     assert_eq!(status.code(), Some(78));
-    let log = trial.cluster.node(follower).log_tail();
+    let log = test.cluster.node(follower).log_tail();
     for expected in [&segments[0].display().to_string(), "member remove", "member add"] {
         assert!(log.contains(expected), "the error lacks {expected}:\n{log}");
     }
     assert!(log.contains(&format!("{id:x}")), "the error lacks the member ID {id:x}:\n{log}");
-    wait_for_writes(&trial).await;
-    trial.cluster.replace(follower, leader).await.unwrap_or_else(|error| panic!("{error:#}"));
-    wait_for_writes(&trial).await;
-    check(&mut trial).await;
+    wait_for_writes(&test).await;
+    test.cluster.replace(follower, leader).await.unwrap_or_else(|error| panic!("{error:#}"));
+    wait_for_writes(&test).await;
+    check(&mut test).await;
 }

@@ -6,16 +6,16 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_acknowledged_writes() {
-    let mut trial = trial();
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
-    trial.cluster.kill(leader).unwrap();
-    let first = wait_for_writes(&trial).await;
+    let mut test = start_test();
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
+    test.cluster.kill(leader).unwrap();
+    let first = wait_for_writes(&test).await;
     eprintln!("first write {first:?} after kill -9 of the leader");
-    trial.cluster.start_again(leader).unwrap();
-    wait_for_writes(&trial).await;
-    check(&mut trial).await;
+    test.cluster.start_again(leader).unwrap();
+    wait_for_writes(&test).await;
+    check(&mut test).await;
 }
 
 /// Time for which a leader is paused.
@@ -24,125 +24,125 @@ const PAUSE: Duration = Duration::from_secs(10);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_stay_linearizable_while_a_leader_is_paused() {
     const BOUND_READERS: u64 = 12;
-    let mut trial = trial();
-    let leader = trial.cluster.leader().await.unwrap();
+    let mut test = start_test();
+    let leader = test.cluster.leader().await.unwrap();
     // Calls that arrive during the pause are answered right after it, before the old leader can
     // receive a message from the new one.
-    trial.start_clients(ClientOptions {
+    test.start_clients(ClientOptions {
         readers: 4,
         bound_readers: (leader, BOUND_READERS),
         ..ClientOptions::default()
     });
-    wait_for_writes(&trial).await;
-    trial.client_pool().wait_reads(leader, BOUND_READERS).await;
-    let leads = async || match trial.cluster.leader().await.ok()? == leader {
+    wait_for_writes(&test).await;
+    test.client_pool().wait_reads(leader, BOUND_READERS).await;
+    let leads = async || match test.cluster.leader().await.ok()? == leader {
         true => Some(()),
-        false => trial.cluster.move_leader(leader).await.err().and(None),
+        false => test.cluster.move_leader(leader).await.err().and(None),
     };
-    trial.cluster.wait("the member is the leader", leads).await.unwrap();
-    trial.cluster.pause(leader).unwrap();
+    test.cluster.wait("the member is the leader", leads).await.unwrap();
+    test.cluster.pause(leader).unwrap();
     let paused = Instant::now();
-    let first = wait_for_writes(&trial).await;
+    let first = wait_for_writes(&test).await;
     eprintln!("first write {first:?} after SIGSTOP of the leader");
     while paused.elapsed() < PAUSE {
-        wait_for_writes(&trial).await;
+        wait_for_writes(&test).await;
     }
-    trial.cluster.resume(leader).unwrap();
-    trial.client_pool().wait_reads(leader, 5 * BOUND_READERS).await;
-    wait_for_writes(&trial).await;
-    check(&mut trial).await;
+    test.cluster.resume(leader).unwrap();
+    test.client_pool().wait_reads(leader, 5 * BOUND_READERS).await;
+    wait_for_writes(&test).await;
+    check(&mut test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_network_partition_loses_no_acknowledged_writes() {
-    let mut trial = trial();
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let members = trial.cluster.member_indices();
-    let leader = trial.cluster.leader().await.unwrap();
-    trial.cluster.cut_off(leader);
-    let first = wait_for_writes(&trial).await;
+    let mut test = start_test();
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let members = test.cluster.member_indices();
+    let leader = test.cluster.leader().await.unwrap();
+    test.cluster.cut_off(leader);
+    let first = wait_for_writes(&test).await;
     eprintln!("first write {first:?} after the leader was cut off");
-    trial.cluster.heal();
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
+    test.cluster.heal();
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
     members.clone().filter(|other| *other != leader).for_each(|other| {
-        trial.cluster.cut(other, leader);
+        test.cluster.cut(other, leader);
     });
-    let first = wait_for_writes(&trial).await;
+    let first = wait_for_writes(&test).await;
     eprintln!("first write {first:?} after messages to the leader were dropped");
-    trial.cluster.heal();
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
+    test.cluster.heal();
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
-    trial.cluster.cut_off(follower);
-    wait_for_writes(&trial).await;
-    trial.cluster.heal();
-    wait_for_writes(&trial).await;
-    check(&mut trial).await;
+    test.cluster.cut_off(follower);
+    wait_for_writes(&test).await;
+    test.cluster.heal();
+    wait_for_writes(&test).await;
+    check(&mut test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_all_members_loses_no_acknowledged_writes() {
-    let mut trial = trial();
+    let mut test = start_test();
     for last_is_first in [false, true] {
-        trial.start_clients(ClientOptions::default());
-        wait_for_writes(&trial).await;
-        let mut members: Vec<usize> = trial.cluster.member_indices().collect();
+        test.start_clients(ClientOptions::default());
+        wait_for_writes(&test).await;
+        let mut members: Vec<usize> = test.cluster.member_indices().collect();
         for member in &members {
-            trial.cluster.kill(*member).unwrap();
+            test.cluster.kill(*member).unwrap();
         }
         if last_is_first {
             members.reverse();
         }
         // The first two members elect a leader, and the third one joins them.
-        trial.cluster.spawn(members[0]).unwrap();
-        trial.cluster.spawn(members[1]).unwrap();
-        trial.cluster.leader().await.unwrap();
-        trial.cluster.start_again(members[2]).unwrap();
-        wait_for_writes(&trial).await;
-        check(&mut trial).await;
+        test.cluster.spawn(members[0]).unwrap();
+        test.cluster.spawn(members[1]).unwrap();
+        test.cluster.leader().await.unwrap();
+        test.cluster.start_again(members[2]).unwrap();
+        wait_for_writes(&test).await;
+        check(&mut test).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_under_load_delays_writes_only_briefly() {
-    let mut trial = trial();
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
+    let mut test = start_test();
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
     for member in [leader, (leader + 1) % 3, (leader + 2) % 3] {
         let started = Instant::now();
-        let was_leader = trial.cluster.leader().await.unwrap() == member;
-        trial.cluster.stop(member).unwrap();
+        let was_leader = test.cluster.leader().await.unwrap() == member;
+        test.cluster.stop(member).unwrap();
         let stopped = started.elapsed();
-        wait_for_writes(&trial).await;
+        wait_for_writes(&test).await;
         let restarted_after = started.elapsed();
-        trial.cluster.start_again(member).unwrap();
-        wait_for_writes(&trial).await;
-        let (at, gap) = trial.client_pool().longest_gap(started);
+        test.cluster.start_again(member).unwrap();
+        wait_for_writes(&test).await;
+        let (at, gap) = test.client_pool().longest_gap(started);
         let role = if was_leader { "the leader" } else { "a follower" };
         eprintln!(
             "no write for {gap:.0?}, from {at:.0?} on, when {role} was stopped, which took \
              {stopped:.0?}, and started after {restarted_after:.0?}"
         );
     }
-    check(&mut trial).await;
+    check(&mut test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lost_its_data_is_replaced() {
-    let mut trial = trial();
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
+    let mut test = start_test();
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
     for member in [(leader + 1) % 3, leader] {
         let via = (member + 1) % 3;
-        trial.cluster.replace(member, via).await.unwrap_or_else(|error| panic!("{error:#}"));
-        wait_for_writes(&trial).await;
+        test.cluster.replace(member, via).await.unwrap_or_else(|error| panic!("{error:#}"));
+        wait_for_writes(&test).await;
     }
-    check(&mut trial).await;
-    assert_eq!(trial.cluster.members().await.unwrap().len(), 3);
+    check(&mut test).await;
+    assert_eq!(test.cluster.members().await.unwrap().len(), 3);
 }
 
 /// A member forwards the writes of its clients to the leader, and gets no answer if that leader is

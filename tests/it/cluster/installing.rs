@@ -20,16 +20,16 @@ async fn a_member_installing_a_snapshot_answers_heartbeats_and_votes() {
     if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
         return;
     }
-    let mut trial = trial_with(small_log());
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let leader = trial.cluster.leader().await.unwrap();
+    let mut test = start_test_with(small_log());
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let leader = test.cluster.leader().await.unwrap();
     let (late, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    trial.cluster.kill(late).unwrap();
-    wait_for_writes(&trial).await;
-    trial.cluster.wait_purged_without(late).await.unwrap();
+    test.cluster.kill(late).unwrap();
+    wait_for_writes(&test).await;
+    test.cluster.wait_purged_without(late).await.unwrap();
 
-    let cluster = &mut trial.cluster;
+    let cluster = &mut test.cluster;
     cluster.cut_off(late);
     cluster.spawn(late).unwrap();
     cluster.id(late).await.unwrap();
@@ -52,6 +52,6 @@ async fn a_member_installing_a_snapshot_answers_heartbeats_and_votes() {
     // A linearizable read waits until the member has applied everything.
     assert_eq!(get(cluster, late, "nothing").await, None);
     cluster.start_again(leader).unwrap();
-    wait_for_writes(&trial).await;
-    check(&mut trial).await;
+    wait_for_writes(&test).await;
+    check(&mut test).await;
 }

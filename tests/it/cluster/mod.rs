@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use harness::history::check::Summary;
-use harness::history::cluster_trial::ClusterTrial;
+use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
 use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -34,35 +34,35 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of writes that must succeed between two steps of a test.
 const WRITES_PER_STEP: usize = 100;
 
-fn trial() -> ClusterTrial {
-    trial_with(ClusterOptions::new(Target::from_env().unwrap(), 3))
+fn start_test() -> ClusterTest {
+    start_test_with(ClusterOptions::new(Target::from_env().unwrap(), 3))
 }
 
-fn trial_with(options: ClusterOptions) -> ClusterTrial {
+fn start_test_with(options: ClusterOptions) -> ClusterTest {
     let cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
-    ClusterTrial::new(cluster, rand::random())
+    ClusterTest::new(cluster, rand::random())
 }
 
 /// Waits until [`WRITES_PER_STEP`] writes that are sent after the call are acknowledged. Returns
 /// the time to the first acknowledgement.
-async fn wait_for_writes(trial: &ClusterTrial) -> Duration {
-    let writes = trial.client_pool().wait_writes(WRITES_PER_STEP, Instant::now());
+async fn wait_for_writes(test: &ClusterTest) -> Duration {
+    let writes = test.client_pool().wait_writes(WRITES_PER_STEP, Instant::now());
     match tokio::time::timeout(WAIT_TIMEOUT, writes).await {
         Ok(first) => first,
         Err(_) => panic!(
             "no client writes\n{}\n{}",
-            trial.cluster.describe().await,
-            trial.cluster.log_tails()
+            test.cluster.describe().await,
+            test.cluster.log_tails()
         ),
     }
 }
 
-async fn check(trial: &mut ClusterTrial) -> Summary {
-    match trial.check().await {
+async fn check(test: &mut ClusterTest) -> Summary {
+    match test.check().await {
         Ok(summary) => summary,
         Err(error) => {
-            let dirs = trial.cluster.keep_dirs();
-            panic!("{error:#}\n{}\n{dirs:?}", trial.cluster.log_tails())
+            let dirs = test.cluster.keep_dirs();
+            panic!("{error:#}\n{}\n{dirs:?}", test.cluster.log_tails())
         }
     }
 }

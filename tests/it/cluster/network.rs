@@ -233,20 +233,20 @@ async fn damaged_messages_are_rejected() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let mut trial = trial();
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let follower = (trial.cluster.leader().await.unwrap() + 1) % 3;
-    trial.cluster.add_fault(follower, NetworkFault::Corruption(100));
+    let mut test = start_test();
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
+    test.cluster.add_fault(follower, NetworkFault::Corruption(100));
     for _ in 0..TIMES {
-        wait_for_writes(&trial).await;
+        wait_for_writes(&test).await;
     }
-    trial.cluster.heal();
-    for member in trial.cluster.member_indices() {
-        let ended = trial.cluster.ended(member).unwrap();
-        assert!(ended.is_none(), "{}", trial.cluster.log_tails());
+    test.cluster.heal();
+    for member in test.cluster.member_indices() {
+        let ended = test.cluster.ended(member).unwrap();
+        assert!(ended.is_none(), "{}", test.cluster.log_tails());
     }
-    check(&mut trial).await;
+    check(&mut test).await;
 }
 
 /// If a window update was damaged, the sender may send no more data, but the connection still

@@ -19,27 +19,27 @@ use super::*;
 async fn a_follower_that_lacks_purged_entries_gets_a_snapshot() {
     const TIMES: usize = 2;
     let target = Target::from_env().unwrap();
-    let mut trial = trial_with(small_log());
-    trial.start_clients(ClientOptions::default());
-    wait_for_writes(&trial).await;
-    let follower = (trial.cluster.leader().await.unwrap() + 1) % 3;
+    let mut test = start_test_with(small_log());
+    test.start_clients(ClientOptions::default());
+    wait_for_writes(&test).await;
+    let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
     // Repeat it, because the files of one snapshot must not prevent the next.
     for time in 1..=TIMES {
-        trial.cluster.kill(follower).unwrap();
+        test.cluster.kill(follower).unwrap();
         // The member has none of the entries that are acknowledged from here on.
-        wait_for_writes(&trial).await;
+        wait_for_writes(&test).await;
         if target == Target::Kvd {
-            trial.cluster.wait_purged_without(follower).await.unwrap();
+            test.cluster.wait_purged_without(follower).await.unwrap();
         }
-        trial.cluster.start_again(follower).unwrap();
-        wait_for_writes(&trial).await;
+        test.cluster.start_again(follower).unwrap();
+        wait_for_writes(&test).await;
         if target == Target::Kvd {
             let installed =
-                async || (trial.cluster.snapshots_installed(follower) >= time).then_some(());
-            trial.cluster.wait("the follower installs a snapshot", installed).await.unwrap();
+                async || (test.cluster.snapshots_installed(follower) >= time).then_some(());
+            test.cluster.wait("the follower installs a snapshot", installed).await.unwrap();
         }
     }
-    check(&mut trial).await;
+    check(&mut test).await;
 }
 
 /// `kvjepsen lag --minutes 10` runs the same test for longer.
@@ -239,7 +239,7 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
         }
         cluster.cut_after(leader, absent, KEYS * VALUE_BYTES / 2);
         cluster.spawn(absent).unwrap();
-        let cut = async || cluster.is_cut(leader, absent).then_some(());
+        let cut = async || cluster.is_link_cut(leader, absent).then_some(());
         cluster.wait("half of the file is sent", cut).await.unwrap();
         assert_eq!(cluster.snapshots_installed(absent), installed);
         assert_eq!(incoming(&cluster, absent).len(), 1);

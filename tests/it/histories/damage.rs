@@ -292,11 +292,11 @@ fn revision_place(round: &mut Round, n: usize) -> Option<(&mut Vec<Revision>, us
 
 /// Returns the `n`th revision that any watch of a range has received.
 fn range_watch_place(round: &mut Round, n: usize) -> Option<(&mut RangeWatch, usize)> {
-    let all = round.glimpses.iter().enumerate();
+    let all = round.range_watches.iter().enumerate();
     let mut places =
         all.flat_map(|(number, watch)| (0..watch.seen.len()).map(move |place| (number, place)));
     let (number, place) = places.nth(n)?;
-    Some((&mut round.glimpses[number], place))
+    Some((&mut round.range_watches[number], place))
 }
 
 /// Removes a revision and closes the gap, as if it had never existed.

@@ -139,7 +139,7 @@ impl NetworkPaths {
         self.lock_cut_limits().insert(way, bytes);
     }
 
-    pub(super) fn is_cut(&self, way: Direction) -> bool {
+    pub(super) fn is_link_cut(&self, way: Direction) -> bool {
         self.cuts.borrow().contains(&way)
     }
 

@@ -265,8 +265,8 @@ impl Cluster {
         self.links().paths.cut_after((from, to), bytes);
     }
 
-    pub fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.links().paths.is_cut((from, to))
+    pub fn is_link_cut(&self, from: usize, to: usize) -> bool {
+        self.links().paths.is_link_cut((from, to))
     }
 
     /// Blocks both directions between a member and all others.

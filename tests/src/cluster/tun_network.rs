@@ -137,7 +137,7 @@ impl TunNetwork {
             return end.send(packet).await.ok().map(|_| ());
         };
         self.ways.count_bytes(way, packet.len());
-        if self.ways.is_cut(way) {
+        if self.ways.is_link_cut(way) {
             return None;
         }
         if self.ways.was_reset(way) {

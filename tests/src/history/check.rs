@@ -119,8 +119,8 @@ impl Checker {
         check_members(&round.reads, self.upto, &mut problems);
         self.check_compaction(round, &mut problems);
         let new = self.join_watches(round, &mut problems);
-        for glimpse in &round.glimpses {
-            self.check_glimpse(glimpse, &new, round.fence, &mut problems);
+        for watch in &round.range_watches {
+            self.check_range_watch(watch, &new, round.fence, &mut problems);
         }
         let mut pass = HistoryPass::new(round, &self.open);
         let mut state = self.state.clone();
@@ -224,18 +224,18 @@ impl Checker {
 
 impl Checker {
     /// Checks that a watch of a range has received all matching events, and no others.
-    fn check_glimpse(
+    fn check_range_watch(
         &self,
-        glimpse: &RangeWatch,
+        watch: &RangeWatch,
         new: &[Revision],
         fence: i64,
         problems: &mut Vec<String>,
     ) {
-        let RangeWatch { who, from, upto, seen, .. } = glimpse;
+        let RangeWatch { who, from, upto, seen, .. } = watch;
         let is_within =
             |revision: &&Revision| (*from..=*upto.min(&fence)).contains(&revision.number);
         let due = self.kept.iter().chain(new).filter(is_within).filter_map(|revision| {
-            let events = revision.events.iter().filter(|event| glimpse.wants(event));
+            let events = revision.events.iter().filter(|event| watch.wants(event));
             let events: Vec<_> = events.copied().collect();
             (!events.is_empty()).then_some(Revision { number: revision.number, events })
         });

@@ -350,7 +350,7 @@ pub struct Round {
     pub live: Vec<Revision>,
     /// Received by additional watches, each of one member.
     pub watched: Vec<MemberWatch>,
-    pub glimpses: Vec<RangeWatch>,
+    pub range_watches: Vec<RangeWatch>,
     /// Received by a watch at the end of the round, from `compacted` to `fence`.
     pub replayed: Vec<Revision>,
     /// The compacted revision after the round, or 0 if there was no compaction.

@@ -10,7 +10,7 @@
 //!   histories. [`linearizability`]: a second check, which uses no revisions.
 //! - [`client_pool::SharedState`]: the revisions that the clients have seen. [`write_generator`]:
 //!   generates the writes.
-//! - [`wire`]: converts between gRPC messages and the data. [`cluster_trial`]: runs all of it with
+//! - [`wire`]: converts between gRPC messages and the data. [`cluster_test`]: runs all of it with
 //!   a [`crate::Cluster`], and counts calls and events.
 //! - [`record`]: saves a round to a file, to read it and to check it again.
 
@@ -23,6 +23,6 @@ pub mod record;
 pub mod wire;
 
 pub mod client_pool;
-pub mod cluster_trial;
+pub mod cluster_test;
 pub mod inspect;
 pub mod write_generator;

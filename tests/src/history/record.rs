@@ -31,7 +31,8 @@ enum Line {
     /// A watch. The lines that follow it have its revisions.
     Watch(Watch),
     Saw(Revision),
-    Glimpse(RangeWatch),
+    #[serde(rename = "glimpse")]
+    RangeWatch(RangeWatch),
     Finding(String),
     End {
         compacted: i64,
@@ -96,7 +97,7 @@ fn lines(before: &Checker, round: &Round) -> Vec<Line> {
         watch(Watch::Member { who, from, is_cut_short }, revisions);
     }
     watch(Watch::Replay, &round.replayed);
-    lines.extend(round.glimpses.iter().cloned().map(Line::Glimpse));
+    lines.extend(round.range_watches.iter().cloned().map(Line::RangeWatch));
     lines.extend(round.findings.iter().cloned().map(Line::Finding));
     lines.push(Line::End { compacted: round.compacted, fence: round.fence });
     lines
@@ -142,7 +143,7 @@ fn take(line: Line, (before, round): &mut (Checker, Round), watch: &mut Watch) {
             (Watch::Member { .. }, Some(watched)) => watched.revisions.push(revision),
             (Watch::Live | Watch::Member { .. }, _) => round.live.push(revision),
         },
-        Line::Glimpse(glimpse) => round.glimpses.push(glimpse),
+        Line::RangeWatch(range_watch) => round.range_watches.push(range_watch),
         Line::Finding(finding) => round.findings.push(finding),
         Line::End { compacted, fence } => (round.compacted, round.fence) = (compacted, fence),
     }

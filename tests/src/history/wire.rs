@@ -277,7 +277,7 @@ impl Watcher {
     }
 
     /// Watches the range of `wanted`, with its filter and start revision.
-    pub async fn glimpse(client: &mut Client, wanted: &RangeWatch) -> Result<Self> {
+    pub async fn start_range(client: &mut Client, wanted: &RangeWatch) -> Result<Self> {
         let filter = wanted.unwanted.map(|unwanted| match unwanted {
             FilteredEvents::Puts => FilterType::Noput.into(),
             FilteredEvents::Deletions => FilterType::Nodelete.into(),

@@ -344,31 +344,31 @@ fn a_member_watch_with_wrong_revisions() {
 
 /// Expects a problem after `damage` to what the watch of a range has received in the second round.
 #[track_caller]
-fn check_broken_glimpse(expected: &str, damage: impl FnOnce(&mut RangeWatch)) {
+fn check_broken_range_watch(expected: &str, damage: impl FnOnce(&mut RangeWatch)) {
     check_broken(expected, |round| {
         let (from, upto) = (round.live[1].number, round.fence);
         let (who, unwanted) = ("a watch".to_owned(), Some(FilteredEvents::Deletions));
-        let mut glimpse = RangeWatch { who, range: (1, 4), from, unwanted, seen: Vec::new(), upto };
+        let mut watch = RangeWatch { who, range: (1, 4), from, unwanted, seen: Vec::new(), upto };
         for revision in &round.live[1..] {
-            let events = revision.events.iter().filter(|event| glimpse.wants(event));
+            let events = revision.events.iter().filter(|event| watch.wants(event));
             let seen = Revision { number: revision.number, events: events.copied().collect() };
-            glimpse.seen.extend((!seen.events.is_empty()).then_some(seen));
+            watch.seen.extend((!seen.events.is_empty()).then_some(seen));
         }
-        damage(&mut glimpse);
-        round.glimpses.push(glimpse);
+        damage(&mut watch);
+        round.range_watches.push(watch);
     });
 }
 
 #[test]
 fn a_range_watch_with_wrong_events() {
-    check_broken_glimpse("shows nothing, due: revision", |glimpse| drop(glimpse.seen.pop()));
-    check_broken_glimpse("due: nothing", |glimpse| {
-        let again = glimpse.seen.last().unwrap().clone();
-        glimpse.seen.push(again);
+    check_broken_range_watch("shows nothing, due: revision", |watch| drop(watch.seen.pop()));
+    check_broken_range_watch("due: nothing", |watch| {
+        let again = watch.seen.last().unwrap().clone();
+        watch.seen.push(again);
     });
-    check_broken_glimpse("shows revision", |glimpse| glimpse.from += 1);
-    check_broken_glimpse("shows revision", |glimpse| glimpse.range.0 += 3);
-    check_broken_glimpse("shows revision", |glimpse| glimpse.unwanted = None);
+    check_broken_range_watch("shows revision", |watch| watch.from += 1);
+    check_broken_range_watch("shows revision", |watch| watch.range.0 += 3);
+    check_broken_range_watch("shows revision", |watch| watch.unwanted = None);
 }
 
 #[test]

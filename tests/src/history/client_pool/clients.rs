@@ -261,7 +261,7 @@ impl WorkloadClient for RangeWatcher {
     async fn invoke(&mut self, client: &mut Connection) -> Result<()> {
         let mut watch = self.draw(client.member);
         let until = Instant::now() + Duration::from_millis(self.0.rng.random_range(DURATION_MS));
-        let mut watcher = timeout(CREATE_WITHIN, Watcher::glimpse(client, &watch)).await??;
+        let mut watcher = timeout(CREATE_WITHIN, Watcher::start_range(client, &watch)).await??;
         let result = loop {
             let update = tokio::select! {
                 biased;
@@ -284,7 +284,7 @@ impl WorkloadClient for RangeWatcher {
             }
             result => {
                 watch.upto = watcher.upto();
-                self.0.context.history().round.glimpses.push(watch);
+                self.0.context.history().round.range_watches.push(watch);
                 result
             }
         }

@@ -56,7 +56,7 @@ impl std::error::Error for Violation {}
 
 /// A cluster with its history over all rounds. Must be used inside of a runtime: a multi-threaded
 /// one if the cluster blocks while it starts a member.
-pub struct ClusterTrial<C = Cluster> {
+pub struct ClusterTest<C = Cluster> {
     pub cluster: C,
     shared_state: Arc<SharedState>,
     checker: Checker,
@@ -70,7 +70,7 @@ pub struct ClusterTrial<C = Cluster> {
     pub tally: Tally,
 }
 
-impl<C: Members> ClusterTrial<C> {
+impl<C: Members> ClusterTest<C> {
     /// Wraps a cluster without data.
     pub fn new(cluster: C, seed: u64) -> Self {
         Self {
@@ -238,7 +238,7 @@ impl Round {
     /// Adds the calls and events of this round.
     pub fn count(&self, tally: &mut Tally) {
         let watches = self.watched.iter().map(|watched| &watched.revisions);
-        let watches = watches.chain(self.glimpses.iter().map(|glimpse| &glimpse.seen));
+        let watches = watches.chain(self.range_watches.iter().map(|watch| &watch.seen));
         let events = watches.clone().flatten().map(|revision| revision.events.len() as u64).sum();
         let counts = [("compactions", self.compactions.len() as u64), ("events", events)];
         let calls =
