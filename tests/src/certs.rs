@@ -150,7 +150,7 @@ fn params(subject: &CertificateOptions<'_>) -> Result<CertificateParams> {
 }
 
 fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
-    let beside = path.with_extension("new");
-    fs::write(&beside, bytes)?;
-    Ok(fs::rename(beside, path)?)
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, bytes)?;
+    Ok(fs::rename(temporary, path)?)
 }

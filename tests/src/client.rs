@@ -77,18 +77,18 @@ impl Client {
     }
 
     fn with_channel(channel: Channel, token: Token) -> Self {
-        let wire = InterceptedService::new(channel.clone(), token);
+        let service = InterceptedService::new(channel.clone(), token);
         Self {
-            kv: KvClient::new(wire.clone()).max_decoding_message_size(RECEIVE_BYTES_MAX),
-            watch: WatchClient::new(wire.clone()).max_decoding_message_size(RECEIVE_BYTES_MAX),
-            lease: LeaseClient::new(wire.clone()),
-            cluster: ClusterClient::new(wire.clone()),
-            maintenance: MaintenanceClient::new(wire.clone())
+            kv: KvClient::new(service.clone()).max_decoding_message_size(RECEIVE_BYTES_MAX),
+            watch: WatchClient::new(service.clone()).max_decoding_message_size(RECEIVE_BYTES_MAX),
+            lease: LeaseClient::new(service.clone()),
+            cluster: ClusterClient::new(service.clone()),
+            maintenance: MaintenanceClient::new(service.clone())
                 .max_decoding_message_size(RECEIVE_BYTES_MAX),
-            auth: AuthClient::new(wire.clone()),
-            lock: LockClient::new(wire.clone()),
-            election: ElectionClient::new(wire.clone()),
-            health: HealthClient::new(wire),
+            auth: AuthClient::new(service.clone()),
+            lock: LockClient::new(service.clone()),
+            election: ElectionClient::new(service.clone()),
+            health: HealthClient::new(service),
             channel,
         }
     }

@@ -55,9 +55,9 @@ pub fn check_files(node: &Node, files: ExpectedFiles) -> Result<()> {
     if node.options().target == Target::Etcd {
         return Ok(());
     }
-    let mut wrong = findings(node).map_err(Violation::of)?;
-    wrong.retain(|finding| files == ExpectedFiles::Undamaged || !finding.is_lossless);
-    let what = wrong.into_iter().map(|finding| format!("kvutl check: {}", finding.what));
+    let mut problems = findings(node).map_err(Violation::of)?;
+    problems.retain(|finding| files == ExpectedFiles::Undamaged || !finding.is_lossless);
+    let what = problems.into_iter().map(|finding| format!("kvutl check: {}", finding.what));
     let what: Vec<String> = what.collect();
     ensure!(what.is_empty(), Violation(what));
     Ok(())

@@ -57,11 +57,11 @@ impl FaultyDisk {
     ///
     /// # Errors
     /// If the server does not run, or `strace` cannot attach to it.
-    pub fn of(node: &Node, sickness: DiskFault) -> Result<Self> {
+    pub fn of(node: &Node, disk_fault: DiskFault) -> Result<Self> {
         let server = node.pid().context("the server runs")?;
         let (writes, syncs) = ("pwrite64", "fdatasync,fsync");
         let first = |errno: Errno| format!("error={}:when=1", errno.raw_os_error());
-        let (calls, fault) = match sickness {
+        let (calls, fault) = match disk_fault {
             DiskFault::Slow(delay) => (syncs, format!("delay_exit={}", delay.as_micros())),
             DiskFault::Hangs => (syncs, HANG.to_owned()),
             DiskFault::HangsAtFolders => ("mkdir,mkdirat", HANG.to_owned()),
@@ -177,8 +177,8 @@ const READ_CALL: &str = if cfg!(target_arch = "x86_64") { "17" } else { "67" };
 /// Returns true if a thread stays in one of these calls for about 40 ms, which means that it is
 /// blocked.
 fn is_blocked_in(thread_dir: &Path, calls: &[&str]) -> bool {
-    (0..20).all(|look| {
-        if look > 0 {
+    (0..20).all(|sample| {
+        if sample > 0 {
             sleep(Duration::from_millis(2));
         }
         let call = fs::read_to_string(thread_dir.join("syscall")).unwrap_or_default();

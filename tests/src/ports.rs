@@ -21,7 +21,7 @@ struct Ports {
     locks: Vec<File>,
 }
 
-static OURS: Mutex<Ports> = Mutex::new(Ports { next: 0, end: 0, locks: Vec::new() });
+static RESERVED: Mutex<Ports> = Mutex::new(Ports { next: 0, end: 0, locks: Vec::new() });
 
 /// Returns a port on 127.0.0.1 without a listener. Neither this process nor another running test
 /// process has been given it before.
@@ -29,7 +29,7 @@ static OURS: Mutex<Ports> = Mutex::new(Ports { next: 0, end: 0, locks: Vec::new(
 /// # Panics
 /// If no port is free.
 pub fn free_port() -> u16 {
-    let mut own_ports = OURS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut own_ports = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
         if own_ports.next == own_ports.end {
             own_ports.take_block();

@@ -210,17 +210,9 @@ fn run_suite(options: &Options, suite: &str, binary: &Path) -> Result<SuiteResul
     let title = format!("{suite} on {}, members {members}{kind}", target.name());
     println!("\n{title}");
     let (passed, failed, skipped, subtests) = (0, Vec::new(), Vec::new(), 0);
-    let (kills, excused, took) = (0, 0, Duration::ZERO);
-    let mut result = SuiteResult {
-        title,
-        passed,
-        failed,
-        skipped,
-        subtests,
-        kills,
-        attempts_lost: excused,
-        took,
-    };
+    let (kills, attempts_lost, took) = (0, 0, Duration::ZERO);
+    let mut result =
+        SuiteResult { title, passed, failed, skipped, subtests, kills, attempts_lost, took };
     let names = names(binary, &options.run)?;
     let (fresh, others): (Vec<_>, Vec<_>) =
         names.into_iter().partition(|name| name.starts_with(FRESH_PREFIX));
@@ -247,16 +239,16 @@ fn run_tests(
     // Kubernetes' own API server tests use this interval.
     let cluster = Cluster::start_with(cluster.arg("--watch-progress-notify-interval=1s"))?;
     let (started, endpoints) = (Instant::now(), cluster.endpoints().join(","));
-    let keeper = ClusterThread::start(cluster, kill);
+    let cluster_thread = ClusterThread::start(cluster, kill);
     let test = TestRunner { suite, binary, endpoints, may_fail: kill };
     let ran = names.iter().try_for_each(|name| {
         ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted");
         test.run(name, result)
     });
     // Stop the members after an error, too.
-    let kept = keeper.stop();
+    let stopped = cluster_thread.stop();
     ran?;
-    match kept {
+    match stopped {
         Ok(kills) => result.kills += kills,
         Err(error) => result.failed.push(format!("the cluster itself: {error:#}")),
     }
@@ -347,9 +339,9 @@ impl TestRunner<'_> {
                 println!("ok    {name} ({seconds:.1} s)");
                 return Ok(());
             }
-            let is_excused = KILL_ERRORS.iter().any(|excuse| output.contains(excuse));
-            let is_over = attempt == ATTEMPTS_MAX || INTERRUPTED.load(Ordering::Relaxed);
-            if !self.may_fail || !is_excused || is_over {
+            let is_kill_error = KILL_ERRORS.iter().any(|error| output.contains(error));
+            let is_last_attempt = attempt == ATTEMPTS_MAX || INTERRUPTED.load(Ordering::Relaxed);
+            if !self.may_fail || !is_kill_error || is_last_attempt {
                 println!("FAIL  {name} ({seconds:.1} s)\n{output}");
                 result.failed.push(name.to_owned());
                 return Ok(());

@@ -200,9 +200,11 @@ fn print_endpoints(cluster: &Cluster, dir: &Path) {
 }
 
 /// Reports once for each member that it has ended by itself.
-fn report_ended_members(cluster: &mut Cluster, gone: &mut Vec<usize>) -> Result<()> {
-    for member in
-        cluster.member_indices().filter(|member| !gone.contains(member)).collect::<Vec<_>>()
+fn report_ended_members(cluster: &mut Cluster, ended_members: &mut Vec<usize>) -> Result<()> {
+    for member in cluster
+        .member_indices()
+        .filter(|member| !ended_members.contains(member))
+        .collect::<Vec<_>>()
     {
         if let Some(status) = cluster.ended(member)? {
             let node = cluster.node(member);
@@ -212,7 +214,7 @@ fn report_ended_members(cluster: &mut Cluster, gone: &mut Vec<usize>) -> Result<
             if status.code().is_some() {
                 eprintln!("the end of its log:\n{}", node.log_tail());
             }
-            gone.push(member);
+            ended_members.push(member);
         }
     }
     Ok(())

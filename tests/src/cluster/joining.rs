@@ -67,10 +67,10 @@ impl Cluster {
             anyhow::Ok(tokens.create(request).await?.into_inner().token)
         };
         let token = timeout(CALL_TIMEOUT, create).await??;
-        let (theirs, own) = (self.node(by).options(), self.node(member_index).options());
+        let (existing, joining) = (self.node(by).options(), self.node(member_index).options());
         let (token, address) =
-            (format!("--token={token}"), format!("--address={}", secure_address(own)));
-        let command = vec!["join".to_owned(), secure_address(theirs), token, address];
+            (format!("--token={token}"), format!("--address={}", secure_address(joining)));
+        let command = vec!["join".to_owned(), secure_address(existing), token, address];
         self.nodes[member_index].options_mut().setup = Some(command);
         Ok(())
     }

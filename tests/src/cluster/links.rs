@@ -19,7 +19,7 @@ use crate::NodeOptions;
 
 pub(super) struct ClusterNetwork {
     pub(super) paths: Arc<NetworkPaths>,
-    carrier: NetworkBackend,
+    backend: NetworkBackend,
     /// `None` after the drop.
     runtime: Option<Runtime>,
 }
@@ -36,28 +36,28 @@ impl ClusterNetwork {
             .thread_name("links")
             .enable_all()
             .build()?;
-        let ways = Arc::new(NetworkPaths::new());
-        let inside = runtime.enter();
-        let carrier = match tun_network::is_in_namespace() {
-            true => NetworkBackend::TunDevices(TunNetwork::new(ways.clone())?),
-            false => NetworkBackend::Proxies(Proxies::new(ways.clone())),
+        let paths = Arc::new(NetworkPaths::new());
+        let guard = runtime.enter();
+        let backend = match tun_network::is_in_namespace() {
+            true => NetworkBackend::TunDevices(TunNetwork::new(paths.clone())?),
+            false => NetworkBackend::Proxies(Proxies::new(paths.clone())),
         };
-        drop(inside);
-        Ok(Self { paths: ways, carrier, runtime: Some(runtime) })
+        drop(guard);
+        Ok(Self { paths, backend, runtime: Some(runtime) })
     }
 
     /// Adds a member to the network, before its first start.
-    pub(super) fn connect(&self, member_index: usize, member: &mut NodeOptions) -> Result<()> {
+    pub(super) fn connect(&self, member: usize, options: &mut NodeOptions) -> Result<()> {
         let runtime = self.runtime.as_ref().context("links are used until they are dropped")?;
-        let _inside = runtime.enter();
-        match &self.carrier {
+        let _guard = runtime.enter();
+        match &self.backend {
             NetworkBackend::Proxies(proxies) => {
-                member.advertised_peer_port = Some(proxies.open(member_index, member.peer_port)?);
+                options.advertised_peer_port = Some(proxies.open(member, options.peer_port)?);
             }
-            NetworkBackend::TunDevices(wires) => {
-                let home = wires.add_member(member_index)?;
-                member.host = home.address;
-                member.wrapper.splice(0..0, home.command_prefix);
+            NetworkBackend::TunDevices(network) => {
+                let namespace = network.add_member(member)?;
+                options.host = namespace.address;
+                options.wrapper.splice(0..0, namespace.command_prefix);
             }
         }
         Ok(())
@@ -65,14 +65,14 @@ impl ClusterNetwork {
 
     /// Sets the process ID of a member. Call it right after the start.
     pub(super) fn set_process(&self, member: usize, pid: Option<u32>) {
-        if let NetworkBackend::Proxies(proxies) = &self.carrier {
+        if let NetworkBackend::Proxies(proxies) = &self.backend {
             proxies.set_process(member, pid);
         }
     }
 
     /// Returns true if packets can be lost, duplicated and reordered.
     pub(super) fn has_packets(&self) -> bool {
-        matches!(self.carrier, NetworkBackend::TunDevices(_))
+        matches!(self.backend, NetworkBackend::TunDevices(_))
     }
 }
 
@@ -124,52 +124,54 @@ pub(super) struct NetworkPaths {
 
 impl NetworkPaths {
     pub(super) fn new() -> Self {
-        let (troubles, fuses) = Default::default();
-        let (cuts, hung_up) = (watch::channel(BTreeSet::new()).0, watch::channel(None).0);
-        Self { cuts, faults: troubles, connections_reset: hung_up, bytes_until_cut: fuses }
+        let (faults, bytes_until_cut) = Default::default();
+        let (cuts, connections_reset) = (watch::channel(BTreeSet::new()).0, watch::channel(None).0);
+        Self { cuts, faults, connections_reset, bytes_until_cut }
     }
 
-    pub(super) fn cut(&self, way: Direction) {
+    pub(super) fn cut(&self, direction: Direction) {
         self.cuts.send_modify(|cuts| {
-            cuts.insert(way);
+            cuts.insert(direction);
         });
     }
 
-    pub(super) fn cut_after(&self, way: Direction, bytes: usize) {
-        self.lock_cut_limits().insert(way, bytes);
+    pub(super) fn cut_after(&self, direction: Direction, bytes: usize) {
+        self.lock_cut_limits().insert(direction, bytes);
     }
 
-    pub(super) fn is_link_cut(&self, way: Direction) -> bool {
-        self.cuts.borrow().contains(&way)
+    pub(super) fn is_link_cut(&self, direction: Direction) -> bool {
+        self.cuts.borrow().contains(&direction)
     }
 
     /// Returns when none of these directions is cut.
-    pub(super) async fn wait_open(&self, ways: &[Direction]) {
-        let is_open = |cuts: &BTreeSet<Direction>| ways.iter().all(|way| !cuts.contains(way));
+    pub(super) async fn wait_open(&self, directions: &[Direction]) {
+        let is_open = |cuts: &BTreeSet<Direction>| {
+            directions.iter().all(|direction| !cuts.contains(direction))
+        };
         self.cuts.subscribe().wait_for(is_open).await.expect("the other end is here");
     }
 
     /// Subtracts the bytes from the limit of [`Self::cut_after`], and cuts the direction when it is
     /// exceeded.
-    pub(super) fn count_bytes(&self, way: Direction, bytes: usize) {
-        let mut fuses = self.lock_cut_limits();
-        let Some(left) = fuses.get_mut(&way) else { return };
+    pub(super) fn count_bytes(&self, direction: Direction, bytes: usize) {
+        let mut limits = self.lock_cut_limits();
+        let Some(left) = limits.get_mut(&direction) else { return };
         match left.checked_sub(bytes) {
             Some(rest) => *left = rest,
             None => {
-                fuses.remove(&way);
-                self.cut(way);
+                limits.remove(&direction);
+                self.cut(direction);
             }
         }
     }
 
     /// Adds a fault to those of a direction.
-    pub(super) fn add_fault(&self, way: Direction, trouble: NetworkFault) {
-        self.lock_faults().entry(way).or_default().push(trouble);
+    pub(super) fn add_fault(&self, direction: Direction, fault: NetworkFault) {
+        self.lock_faults().entry(direction).or_default().push(fault);
     }
 
-    pub(super) fn faults_of(&self, way: Direction) -> Vec<NetworkFault> {
-        self.lock_faults().get(&way).cloned().unwrap_or_default()
+    pub(super) fn faults_of(&self, direction: Direction) -> Vec<NetworkFault> {
+        self.lock_faults().get(&direction).cloned().unwrap_or_default()
     }
 
     /// Closes all connections of a member. It may open new ones.
@@ -178,10 +180,10 @@ impl NetworkPaths {
     }
 
     /// Returns when [`Self::reset_connections`] is called for either end after this call.
-    pub(super) async fn wait_reset(&self, way: Direction) {
-        let mut hung_up = self.connections_reset.subscribe();
-        while hung_up.changed().await.is_ok() {
-            if hung_up.borrow_and_update().is_some_and(|(member, _)| is_end(member, way)) {
+    pub(super) async fn wait_reset(&self, direction: Direction) {
+        let mut last_reset = self.connections_reset.subscribe();
+        while last_reset.changed().await.is_ok() {
+            if last_reset.borrow_and_update().is_some_and(|(member, _)| is_end(member, direction)) {
                 return;
             }
         }
@@ -189,14 +191,16 @@ impl NetworkPaths {
 
     /// Returns true if [`Self::reset_connections`] was called for either end within
     /// [`RESET_DURATION`].
-    pub(super) fn was_reset(&self, way: Direction) -> bool {
-        let hung_up = *self.connections_reset.borrow();
-        hung_up.is_some_and(|(member, when)| is_end(member, way) && when.elapsed() < RESET_DURATION)
+    pub(super) fn was_reset(&self, direction: Direction) -> bool {
+        let last_reset = *self.connections_reset.borrow();
+        last_reset.is_some_and(|(member, when)| {
+            is_end(member, direction) && when.elapsed() < RESET_DURATION
+        })
     }
 
     /// Undoes all cuts from and to a member.
     pub(super) fn reconnect(&self, member: usize) {
-        self.cuts.send_modify(|cuts| cuts.retain(|way| !is_end(member, *way)));
+        self.cuts.send_modify(|cuts| cuts.retain(|direction| !is_end(member, *direction)));
     }
 
     pub(super) fn heal(&self) {

@@ -76,11 +76,11 @@ pub trait Members: Sized {
         if !self.is_responsive(member) {
             return None;
         }
-        let ask = async {
+        let request = async {
             let mut client = self.client(member).await.ok()?;
             Some(client.maintenance.status(StatusRequest {}).await.ok()?.into_inner())
         };
-        tokio::time::timeout(STATUS_TIMEOUT, ask).await.ok()?
+        tokio::time::timeout(STATUS_TIMEOUT, request).await.ok()?
     }
 
     /// ID of a running member.
@@ -154,8 +154,8 @@ pub trait Members: Sized {
                 return Ok(found);
             }
             if Instant::now() > deadline {
-                let how = self.describe().await;
-                bail!("not within {WAIT_TIMEOUT:?}: {what}\n{how}\n{}", self.log_tails());
+                let states = self.describe().await;
+                bail!("not within {WAIT_TIMEOUT:?}: {what}\n{states}\n{}", self.log_tails());
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
@@ -283,7 +283,7 @@ async fn agreed_leader(cluster: &impl Members, members: &[usize]) -> Option<usiz
 
 /// Revision, hash and compacted revision of one member.
 async fn hash_position(cluster: &impl Members, member: usize) -> Option<(i64, u32, i64)> {
-    let ask = cluster.hash_kv(member, 0);
-    let answer = tokio::time::timeout(STATUS_TIMEOUT, ask).await.ok()?.ok()?;
+    let request = cluster.hash_kv(member, 0);
+    let answer = tokio::time::timeout(STATUS_TIMEOUT, request).await.ok()?.ok()?;
     Some((answer.hash_revision, answer.hash, answer.compact_revision))
 }

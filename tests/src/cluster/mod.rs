@@ -278,16 +278,16 @@ impl Cluster {
     }
 
     /// Applies a fault to all traffic from and to a member.
-    pub fn add_fault(&self, member: usize, trouble: NetworkFault) {
+    pub fn add_fault(&self, member: usize, fault: NetworkFault) {
         for other in self.member_indices().filter(|other| *other != member) {
-            self.links().paths.add_fault((member, other), trouble);
-            self.links().paths.add_fault((other, member), trouble);
+            self.links().paths.add_fault((member, other), fault);
+            self.links().paths.add_fault((other, member), fault);
         }
     }
 
     /// Applies a fault to the traffic from `from` to `to`.
-    pub fn add_fault_between(&self, from: usize, to: usize, trouble: NetworkFault) {
-        self.links().paths.add_fault((from, to), trouble);
+    pub fn add_fault_between(&self, from: usize, to: usize, fault: NetworkFault) {
+        self.links().paths.add_fault((from, to), fault);
     }
 
     /// Returns true if members exchange packets that can be lost, duplicated and reordered.

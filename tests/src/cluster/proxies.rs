@@ -30,24 +30,24 @@ const LOOKUP_EVERY: Duration = Duration::from_millis(5);
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Proxies {
-    ways: Arc<NetworkPaths>,
+    paths: Arc<NetworkPaths>,
     /// Process IDs of the members, by index.
     processes: Mutex<Vec<Option<u32>>>,
 }
 
 impl Proxies {
-    pub(super) fn new(ways: Arc<NetworkPaths>) -> Arc<Self> {
-        Arc::new(Self { ways, processes: Mutex::default() })
+    pub(super) fn new(paths: Arc<NetworkPaths>) -> Arc<Self> {
+        Arc::new(Self { paths, processes: Mutex::default() })
     }
 
-    /// Opens the proxy of `member`, which listens on port `listens`; returns the
-    /// proxy's port. Must be called inside of a runtime.
-    pub(super) fn open(self: &Arc<Self>, member: usize, listens: u16) -> Result<u16> {
+    /// Opens the proxy of `member`, which listens on `member_port`; returns the proxy's port. Must
+    /// be called inside of a runtime.
+    pub(super) fn open(self: &Arc<Self>, member: usize, member_port: u16) -> Result<u16> {
         let port = free_port();
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             .with_context(|| format!("a proxy on port {port}"))?;
         listener.set_nonblocking(true)?;
-        tokio::spawn(self.clone().accept(TcpListener::from_std(listener)?, member, listens));
+        tokio::spawn(self.clone().accept(TcpListener::from_std(listener)?, member, member_port));
         Ok(port)
     }
 
@@ -60,41 +60,46 @@ impl Proxies {
         processes[member] = pid;
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener, to: usize, listens: u16) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, to: usize, member_port: u16) {
         // An error concerns one connection only, so the loop goes on.
         loop {
             if let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(self.clone().serve(client, to, listens));
+                tokio::spawn(self.clone().serve(client, to, member_port));
             }
         }
     }
 
     /// Serves one connection until either end closes it. Closes it at once if the client is not a
     /// member.
-    async fn serve(self: Arc<Self>, dialler: TcpStream, to: usize, listens: u16) -> Option<()> {
-        let from = self.connecting_member(&dialler).await?;
+    async fn serve(
+        self: Arc<Self>,
+        client_stream: TcpStream,
+        to: usize,
+        member_port: u16,
+    ) -> Option<()> {
+        let from = self.connecting_member(&client_stream).await?;
         // A cut connection attempt looks like a lost SYN: no answer comes before both directions
         // are open.
-        self.ways.wait_open(&[(from, to), (to, from)]).await;
-        let member = TcpStream::connect((Ipv4Addr::LOCALHOST, listens)).await.ok()?;
-        dialler.set_nodelay(true).ok()?;
+        self.paths.wait_open(&[(from, to), (to, from)]).await;
+        let member = TcpStream::connect((Ipv4Addr::LOCALHOST, member_port)).await.ok()?;
+        client_stream.set_nodelay(true).ok()?;
         member.set_nodelay(true).ok()?;
-        let (dialler_reads, dialler_writes) = dialler.into_split();
+        let (client_reads, client_writes) = client_stream.into_split();
         let (member_reads, member_writes) = member.into_split();
-        let there = FrameParser::after(PREFACE_BYTES);
-        let there = copy_bytes(&self.ways, (from, to), dialler_reads, member_writes, there);
-        let back =
-            copy_bytes(&self.ways, (to, from), member_reads, dialler_writes, FrameParser::after(0));
+        let forward = FrameParser::after(PREFACE_BYTES);
+        let forward = copy_bytes(&self.paths, (from, to), client_reads, member_writes, forward);
+        let backward =
+            copy_bytes(&self.paths, (to, from), member_reads, client_writes, FrameParser::after(0));
         tokio::select! {
-            _ = async { tokio::join!(there, back) } => {}
-            () = self.ways.wait_reset((from, to)) => {}
+            _ = async { tokio::join!(forward, backward) } => {}
+            () = self.paths.wait_reset((from, to)) => {}
         }
         None
     }
 
-    async fn connecting_member(&self, dialler: &TcpStream) -> Option<usize> {
+    async fn connecting_member(&self, client_stream: &TcpStream) -> Option<usize> {
         let (Ok(SocketAddr::V4(client)), Ok(SocketAddr::V4(proxy))) =
-            (dialler.peer_addr(), dialler.local_addr())
+            (client_stream.peer_addr(), client_stream.local_addr())
         else {
             return None;
         };
@@ -116,8 +121,8 @@ impl Proxies {
 
 /// Copies bytes in one direction while that direction is open, and then the end of the stream.
 async fn copy_bytes(
-    ways: &NetworkPaths,
-    way: Direction,
+    paths: &NetworkPaths,
+    direction: Direction,
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
     mut frames: FrameParser,
@@ -125,17 +130,17 @@ async fn copy_bytes(
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let bytes = reader.read(&mut buffer).await.unwrap_or(0);
-        ways.count_bytes(way, bytes);
-        ways.wait_open(&[way]).await;
+        paths.count_bytes(direction, bytes);
+        paths.wait_open(&[direction]).await;
         if bytes == 0 {
             return writer.shutdown().await.ok();
         }
-        let troubles = ways.faults_of(way);
-        frames.rewrite(&mut buffer[..bytes], &troubles);
-        for trouble in troubles {
-            match trouble {
+        let faults = paths.faults_of(direction);
+        frames.rewrite(&mut buffer[..bytes], &faults);
+        for fault in faults {
+            match fault {
                 NetworkFault::Delay(delay) => tokio::time::sleep(delay).await,
-                NetworkFault::Corruption(thousandth) if rand::random_ratio(thousandth, 1000) => {
+                NetworkFault::Corruption(per_mille) if rand::random_ratio(per_mille, 1000) => {
                     buffer[rand::random_range(0..bytes)] ^= 1 << rand::random_range(0..8);
                 }
                 _ => {}
@@ -171,14 +176,14 @@ impl FrameParser {
 
     /// Parses the next bytes. With [`NetworkFault::WindowExhaustion`], sets the increment of window
     /// updates to 1.
-    pub(super) fn rewrite(&mut self, bytes: &mut [u8], troubles: &[NetworkFault]) {
-        let is_starving =
-            troubles.iter().any(|trouble| matches!(trouble, NetworkFault::WindowExhaustion));
+    pub(super) fn rewrite(&mut self, bytes: &mut [u8], faults: &[NetworkFault]) {
+        let exhausts_window =
+            faults.iter().any(|fault| matches!(fault, NetworkFault::WindowExhaustion));
         let mut bytes = bytes.iter_mut();
         while let Some(byte) = bytes.next() {
             if self.left > 0 {
                 let is_update = self.header[TYPE] == WINDOW_UPDATE && self.left <= 4;
-                if is_update && is_starving {
+                if is_update && exhausts_window {
                     *byte = ONE_BYTE_INCREMENT[4 - self.left];
                 }
                 self.left -= 1;
@@ -214,14 +219,14 @@ mod tests {
     #[test]
     fn window_updates_are_changed_at_any_read_size() {
         let all = [&[b'x'; PREFACE_BYTES][..], &FRAMES.concat()].concat();
-        let mut starving = all.clone();
-        starving[all.len() - 4..].copy_from_slice(&ONE_BYTE_INCREMENT);
-        let troubles = [(&[][..], &all), (&[NetworkFault::WindowExhaustion], &starving)];
+        let mut exhausted = all.clone();
+        exhausted[all.len() - 4..].copy_from_slice(&ONE_BYTE_INCREMENT);
+        let faults = [(&[][..], &all), (&[NetworkFault::WindowExhaustion], &exhausted)];
         for piece in 1..all.len() {
-            for (trouble, due) in troubles {
+            for (fault, expected) in faults {
                 let (mut frames, mut bytes) = (FrameParser::after(PREFACE_BYTES), all.clone());
-                bytes.chunks_mut(piece).for_each(|bytes| frames.rewrite(bytes, trouble));
-                assert_eq!(bytes, *due, "{trouble:?} in pieces of {piece}");
+                bytes.chunks_mut(piece).for_each(|bytes| frames.rewrite(bytes, fault));
+                assert_eq!(bytes, *expected, "{fault:?} in pieces of {piece}");
             }
         }
     }

@@ -41,9 +41,9 @@ impl Cluster {
     ///
     /// # Errors
     /// If they do not purge that far although lease grants add entries.
-    pub async fn wait_purged_without(&self, away: usize) -> Result<()> {
+    pub async fn wait_purged_without(&self, absent: usize) -> Result<()> {
         let others: Vec<usize> =
-            self.running_members().into_iter().filter(|member| *member != away).collect();
+            self.running_members().into_iter().filter(|member| *member != absent).collect();
         let last = async || {
             let leader = self.leader_of(&others).await.ok()?;
             // All entries that the member may have precede this one.

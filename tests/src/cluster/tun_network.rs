@@ -73,7 +73,7 @@ fn can_enter_namespace() -> bool {
 }
 
 pub(super) struct TunNetwork {
-    ways: Arc<NetworkPaths>,
+    paths: Arc<NetworkPaths>,
     /// This process's ends of the TUN devices, by the address at the other end.
     devices: Mutex<HashMap<Ipv4Addr, Arc<AsyncDevice>>>,
 }
@@ -88,12 +88,12 @@ pub(super) struct MemberNamespace {
 impl TunNetwork {
     /// Creates the network with a device for this process's clients. Like all functions here, call
     /// it inside of a runtime.
-    pub(super) fn new(ways: Arc<NetworkPaths>) -> Result<Arc<Self>> {
-        let wires = Arc::new(Self { ways, devices: Mutex::default() });
-        wires.create_device("clients", CLIENTS)?;
+    pub(super) fn new(paths: Arc<NetworkPaths>) -> Result<Arc<Self>> {
+        let network = Arc::new(Self { paths, devices: Mutex::default() });
+        network.create_device("clients", CLIENTS)?;
         ip("", &format!("addr add {CLIENTS}/24 dev clients"))?;
         ip("", "link set clients up")?;
-        Ok(wires)
+        Ok(network)
     }
 
     /// Creates a namespace with a device for a member.
@@ -108,21 +108,21 @@ impl TunNetwork {
         ip(&name, &format!("addr add {address}/24 dev {name}"))?;
         ip(&name, &format!("link set {name} up"))?;
         ip(&name, "link set lo up")?;
-        let enter = ["ip", "netns", "exec", &name].map(str::to_owned).to_vec();
-        Ok(MemberNamespace { address, command_prefix: enter })
+        let command_prefix = ["ip", "netns", "exec", &name].map(str::to_owned).to_vec();
+        Ok(MemberNamespace { address, command_prefix })
     }
 
     fn create_device(self: &Arc<Self>, name: &str, address: Ipv4Addr) -> Result<()> {
         let device = DeviceBuilder::new().name(name).layer(Layer::L3).mtu(MTU).enable(false);
         let device = Arc::new(device.build_async().with_context(|| format!("the device {name}"))?);
-        self.ends().insert(address, device.clone());
+        self.lock_devices().insert(address, device.clone());
         tokio::spawn(self.clone().forward_packets(device));
         Ok(())
     }
 
-    async fn forward_packets(self: Arc<Self>, end: Arc<AsyncDevice>) {
+    async fn forward_packets(self: Arc<Self>, device: Arc<AsyncDevice>) {
         let mut packet = vec![0; MTU.into()];
-        while let Ok(bytes) = end.recv(&mut packet).await {
+        while let Ok(bytes) = device.recv(&mut packet).await {
             // Packets to unknown addresses and packets that cannot be sent are lost.
             let _ = self.forward(&mut packet[..bytes]).await;
         }
@@ -132,39 +132,39 @@ impl TunNetwork {
     async fn forward(&self, packet: &mut [u8]) -> Option<()> {
         let header = Ipv4HeaderSlice::from_slice(packet).ok()?;
         let (from, to) = (header.source_addr(), header.destination_addr());
-        let end = self.ends().get(&to)?.clone();
-        let Some(way) = member_at(from).zip(member_at(to)) else {
-            return end.send(packet).await.ok().map(|_| ());
+        let device = self.lock_devices().get(&to)?.clone();
+        let Some(direction) = member_at(from).zip(member_at(to)) else {
+            return device.send(packet).await.ok().map(|_| ());
         };
-        self.ways.count_bytes(way, packet.len());
-        if self.ways.is_link_cut(way) {
+        self.paths.count_bytes(direction, packet.len());
+        if self.paths.is_link_cut(direction) {
             return None;
         }
-        if self.ways.was_reset(way) {
-            return end.send(&reset(packet)?).await.ok().map(|_| ());
+        if self.paths.was_reset(direction) {
+            return device.send(&reset(packet)?).await.ok().map(|_| ());
         }
-        let happens = |thousandth| rand::random_ratio(thousandth, 1000);
-        let (mut late, mut copies) = (Duration::ZERO, 1);
-        for trouble in self.ways.faults_of(way) {
-            match trouble {
-                NetworkFault::Delay(delay) => late += delay,
-                NetworkFault::Reordering(most) => late += most.mul_f64(rand::random()),
-                NetworkFault::Loss(thousandth) if happens(thousandth) => return None,
-                NetworkFault::Corruption(thousandth) if happens(thousandth) => swap_words(packet),
-                NetworkFault::Duplication(thousandth) if happens(thousandth) => copies += 1,
+        let happens = |per_mille| rand::random_ratio(per_mille, 1000);
+        let (mut total_delay, mut copies) = (Duration::ZERO, 1);
+        for fault in self.paths.faults_of(direction) {
+            match fault {
+                NetworkFault::Delay(delay) => total_delay += delay,
+                NetworkFault::Reordering(most) => total_delay += most.mul_f64(rand::random()),
+                NetworkFault::Loss(per_mille) if happens(per_mille) => return None,
+                NetworkFault::Corruption(per_mille) if happens(per_mille) => swap_words(packet),
+                NetworkFault::Duplication(per_mille) if happens(per_mille) => copies += 1,
                 _ => {}
             }
         }
         for _ in 0..copies {
-            match late.is_zero() {
-                true => drop(end.send(packet).await.ok()?),
-                false => send_delayed(end.clone(), packet, late),
+            match total_delay.is_zero() {
+                true => drop(device.send(packet).await.ok()?),
+                false => send_delayed(device.clone(), packet, total_delay),
             }
         }
         Some(())
     }
 
-    fn ends(&self) -> MutexGuard<'_, HashMap<Ipv4Addr, Arc<AsyncDevice>>> {
+    fn lock_devices(&self) -> MutexGuard<'_, HashMap<Ipv4Addr, Arc<AsyncDevice>>> {
         self.devices.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -174,12 +174,12 @@ fn member_at(address: Ipv4Addr) -> Option<usize> {
     address.octets()[3].checked_sub(FIRST_MEMBER).map(usize::from)
 }
 
-fn send_delayed(end: Arc<AsyncDevice>, packet: &[u8], delay: Duration) {
+fn send_delayed(device: Arc<AsyncDevice>, packet: &[u8], delay: Duration) {
     let packet = packet.to_vec();
     tokio::spawn(async move {
         tokio::time::sleep(delay).await;
         // The packet is lost if it cannot be sent.
-        let _ = end.send(&packet).await;
+        let _ = device.send(&packet).await;
     });
 }
 
@@ -256,10 +256,10 @@ mod tests {
         let payload: Vec<u8> = (0..101).collect();
         let whole = packet(&payload);
         let changed = (0..20).filter(|_| {
-            let mut noisy = whole.clone();
-            swap_words(&mut noisy);
-            assert_eq!(checksum(&noisy), checksum(&whole));
-            noisy != whole
+            let mut corrupted = whole.clone();
+            swap_words(&mut corrupted);
+            assert_eq!(checksum(&corrupted), checksum(&whole));
+            corrupted != whole
         });
         assert!(changed.count() > 10);
     }

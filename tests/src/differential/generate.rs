@@ -370,11 +370,12 @@ impl Generator {
 /// Removes `ignore_value` and `ignore_lease` from puts in transactions that delete a range without
 /// an end. If such a put follows the deletion of its key, etcd accepts the transaction and panics.
 pub(super) fn remove_puts_that_crash_etcd(mut txn: TxnRequest) -> TxnRequest {
-    let mut endless = false;
+    let mut has_open_range = false;
     for_each_operation(&mut txn, &mut |request| {
-        endless |= matches!(request, Request::RequestDeleteRange(del) if del.range_end == [0]);
+        has_open_range |=
+            matches!(request, Request::RequestDeleteRange(del) if del.range_end == [0]);
     });
-    if endless {
+    if has_open_range {
         for_each_operation(&mut txn, &mut |request| {
             if let Request::RequestPut(put) = request {
                 (put.ignore_value, put.ignore_lease) = (false, false);

@@ -32,8 +32,8 @@ pub(crate) fn request(step: &Step) -> Option<(&'static str, String)> {
 
 fn body(name: &str, request: &impl Message) -> String {
     let name = format!("etcdserverpb.{name}");
-    let described = MESSAGES.get_message_by_name(&name).expect("the request is in a .proto file");
-    let mut message = DynamicMessage::new(described);
+    let descriptor = MESSAGES.get_message_by_name(&name).expect("the request is in a .proto file");
+    let mut message = DynamicMessage::new(descriptor);
     message.transcode_from(request).expect("it is the same message");
     serde_json::to_string(&message).expect("every message has a form in JSON")
 }
@@ -41,11 +41,11 @@ fn body(name: &str, request: &impl Message) -> String {
 /// Sends the request; returns the response as text, and the revision in its header.
 pub(crate) async fn call(endpoint: String, ids: Ids, step: &Step) -> Result<(String, i64)> {
     let (path, body) = request(step).context("a step with a path of its own")?;
-    let asked = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let mut answer = HttpRequest::post(&endpoint, path, &body).send()?;
         anyhow::Ok((answer.status, answer.text()?))
     });
-    let (status, text) = asked.await??;
+    let (status, text) = task.await??;
     let mut answer: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     let header = &answer["header"];
     let revision = header["revision"].as_str().and_then(|revision| revision.parse().ok());

@@ -148,7 +148,7 @@ impl ServerPair {
             .streams
             .iter()
             .filter(|(stream, _)| own(stream))
-            .flat_map(|(stream, agreed)| agreed.watchers.keys().map(|id| (*stream, *id)));
+            .flat_map(|(stream, expected)| expected.watchers.keys().map(|id| (*stream, *id)));
         let watchers = watchers.collect();
         ServerState { revision: self.revision, compacted: self.compacted, watchers }
     }
@@ -186,16 +186,16 @@ impl ServerPair {
                 // An election's response has the header of an earlier call than its last one, so a
                 // read gets the current revision.
                 let key = b"nothing".to_vec();
-                let look = Step::Range(RangeRequest { key, ..RangeRequest::default() });
-                self.call(index, &look).await?;
+                let read = Step::Range(RangeRequest { key, ..RangeRequest::default() });
+                self.call(index, &read).await?;
             }
             Step::HashKv(_) => {
                 self.wait_compaction().await?;
                 self.call(index, step).await?;
             }
             Step::WatchCreate { stream, request } => {
-                let agreed = self.streams.entry(*stream).or_default();
-                if !agreed.canceled_by_compaction.contains(&request.watch_id) {
+                let expected = self.streams.entry(*stream).or_default();
+                if !expected.canceled_by_compaction.contains(&request.watch_id) {
                     self.watch_create(*stream, request).await?;
                 }
             }
@@ -257,25 +257,25 @@ impl ServerPair {
         self.ensure_equal(&left, &right)?;
         self.count(if id == -1 { "watchers refused" } else { "watchers" }, 1);
         let from = if request.start_revision == 0 { now + 1 } else { request.start_revision };
-        let agreed = self.streams.entry(stream).or_default();
+        let expected = self.streams.entry(stream).or_default();
         if id == -1 {
             return Ok(());
         }
         if from < self.compacted {
-            agreed.canceled_by_compaction.insert(id);
+            expected.canceled_by_compaction.insert(id);
             self.wait_canceled(stream, id).await?;
             return self.compare_watcher(stream, id);
         }
-        agreed.watchers.insert(id, ExpectedWatcher { request: request.clone(), from });
+        expected.watchers.insert(id, ExpectedWatcher { request: request.clone(), from });
         Ok(())
     }
 
     async fn watch_cancel(&mut self, stream: usize, id: i64) -> Result<()> {
-        let agreed = self.streams.entry(stream).or_default();
-        if agreed.canceled_by_compaction.contains(&id) {
+        let expected = self.streams.entry(stream).or_default();
+        if expected.canceled_by_compaction.contains(&id) {
             return Ok(());
         }
-        let known = agreed.watchers.contains_key(&id);
+        let known = expected.watchers.contains_key(&id);
         // Wait for all earlier events, so that they arrive before the cancellation.
         if known {
             self.compare_streams().await?;
@@ -296,7 +296,7 @@ impl ServerPair {
         let now = self.revision;
         for side in [&mut self.left, &mut self.right] {
             side.wait(stream, now, "a cancellation", |log| {
-                log.watchers.get(&id).is_some_and(|told| told.canceled)
+                log.watchers.get(&id).is_some_and(|watcher| watcher.canceled)
             })
             .await?;
         }
@@ -306,7 +306,7 @@ impl ServerPair {
     /// Compares the progress reports of a stream, if etcd sends any for it.
     async fn progress(&mut self, stream: usize) -> Result<()> {
         let now = self.revision;
-        if self.streams.get(&stream).is_some_and(|agreed| agreed.reports_progress(now)) {
+        if self.streams.get(&stream).is_some_and(|expected| expected.reports_progress(now)) {
             for side in [&mut self.left, &mut self.right] {
                 side.progress(stream, now).await?;
             }
@@ -322,13 +322,13 @@ impl ServerPair {
         self.compare_everything().await?;
         let streams: Vec<usize> = self.streams.keys().copied().collect();
         for number in streams {
-            let agreed = self.streams.get(&number).cloned().unwrap_or_default();
-            for (id, watched) in &agreed.watchers {
+            let expected = self.streams.get(&number).cloned().unwrap_or_default();
+            for (id, watched) in &expected.watchers {
                 let Some(last) = watched.last_expected(&self.history) else { continue };
                 let what = format!("the event of revision {last} for watcher {id}");
                 for side in [&mut self.left, &mut self.right] {
                     side.wait(number, self.revision, &what, |log| {
-                        log.watchers.get(id).is_some_and(|told| told.has_revision(last))
+                        log.watchers.get(id).is_some_and(|watcher| watcher.has_revision(last))
                     })
                     .await?;
                 }
@@ -343,7 +343,7 @@ impl ServerPair {
         let now = self.revision;
         for side in [&mut self.left, &mut self.right] {
             side.wait(ALL_KEYS_STREAM, now, "an event of the watcher of everything", |log| {
-                now == 1 || log.watchers.values().all(|told| told.has_revision(now))
+                now == 1 || log.watchers.values().all(|watcher| watcher.has_revision(now))
             })
             .await?;
         }
@@ -360,21 +360,21 @@ impl ServerPair {
 
     /// Compares what a watcher has received on both servers, and then drops it.
     fn compare_watcher(&mut self, number: usize, id: i64) -> Result<()> {
-        let mut told = [&mut self.left, &mut self.right].map(|side| {
+        let mut received = [&mut self.left, &mut self.right].map(|side| {
             let watcher = side.stream(number).log.watchers.get_mut(&id);
-            watcher.map(|told| std::mem::take(&mut told.items)).unwrap_or_default()
+            watcher.map(|log| std::mem::take(&mut log.items)).unwrap_or_default()
         });
-        if told[0] == told[1] {
+        if received[0] == received[1] {
             let kind = if number == ALL_KEYS_STREAM { "changes" } else { "watch events" };
-            self.count(kind, told[0].len());
+            self.count(kind, received[0].len());
             return Ok(());
         }
-        let same = told[0].iter().zip(&told[1]).take_while(|(a, b)| a == b).count();
-        for items in &mut told {
+        let same = received[0].iter().zip(&received[1]).take_while(|(a, b)| a == b).count();
+        for items in &mut received {
             items.drain(..same);
         }
         let mut what = format!("watcher {id} of stream s{number} receives");
-        for (side, items) in [&self.left, &self.right].iter().zip(&told) {
+        for (side, items) in [&self.left, &self.right].iter().zip(&received) {
             let _ =
                 write!(what, "\n--- {}, after {same} the same\n{}", side.name, items.join("\n"));
         }
@@ -397,7 +397,7 @@ impl ServerPair {
         self.watch_create(CANARY_STREAM, &request).await?;
         self.compare_streams().await?;
         let canary =
-            self.streams.get(&CANARY_STREAM).and_then(|agreed| agreed.watchers.keys().next());
+            self.streams.get(&CANARY_STREAM).and_then(|expected| expected.watchers.keys().next());
         let id = *canary.context("the canary was just created")?;
         self.watch_cancel(CANARY_STREAM, id).await?;
         let streams: Vec<usize> = self.streams.keys().copied().collect();
@@ -411,8 +411,8 @@ impl ServerPair {
     /// as a physical one, which the servers refuse, but only after that end.
     async fn wait_compaction(&mut self) -> Result<()> {
         if std::mem::take(&mut self.compacting) {
-            let again = CompactionRequest { revision: self.compacted, physical: true };
-            self.call(0, &Step::Compact(again)).await?;
+            let request = CompactionRequest { revision: self.compacted, physical: true };
+            self.call(0, &Step::Compact(request)).await?;
         }
         Ok(())
     }

@@ -128,8 +128,8 @@ impl ComparedServer {
             let Some(response) = next else {
                 bail!("{}: {what} did not come on stream s{number}", self.name);
             };
-            let absorbed = self.stream(number).log.record(response, &ids, now);
-            absorbed.with_context(|| format!("{} stream s{number}", self.name))?;
+            let recorded = self.stream(number).log.record(response, &ids, now);
+            recorded.with_context(|| format!("{} stream s{number}", self.name))?;
         }
         Ok(())
     }
@@ -140,12 +140,12 @@ impl ComparedServer {
         let ids = self.ids;
         while self.stream(number).log.progress < now {
             self.stream(number).stream.ask_progress()?;
-            let again = Instant::now() + Duration::from_millis(150);
+            let retry_at = Instant::now() + Duration::from_millis(150);
             while self.stream(number).log.progress < now {
-                let next = self.stream(number).stream.receive_until(again).await;
+                let next = self.stream(number).stream.receive_until(retry_at).await;
                 let Some(response) = next.with_context(|| self.name.clone())? else { break };
-                let absorbed = self.stream(number).log.record(response, &ids, now);
-                absorbed.with_context(|| format!("{} stream s{number}", self.name))?;
+                let recorded = self.stream(number).log.record(response, &ids, now);
+                recorded.with_context(|| format!("{} stream s{number}", self.name))?;
             }
             if Instant::now() > deadline {
                 bail!("{}: progress to {now} is not reported on stream s{number}", self.name);

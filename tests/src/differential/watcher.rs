@@ -65,13 +65,13 @@ impl StreamLog {
             self.progress = revision;
             return Ok(());
         }
-        let told = self.watchers.get_mut(&response.watch_id);
-        let Some(told) = told.filter(|told| !told.canceled) else {
+        let watcher = self.watchers.get_mut(&response.watch_id);
+        let Some(watcher) = watcher.filter(|watcher| !watcher.canceled) else {
             bail!("for a watcher that does not exist: {}", text());
         };
         if response.canceled {
-            told.canceled = true;
-            told.items.push(text());
+            watcher.canceled = true;
+            watcher.items.push(text());
             return Ok(());
         }
         // An empty response with the watcher's own ID is a progress notification. These are sent by
@@ -80,18 +80,18 @@ impl StreamLog {
             let kv = event.kv.as_ref().map(proto::EncodedKeyValue::parse).transpose()?;
             let Some(kv) = kv else { bail!("an event without a pair: {}", text()) };
             let at = kv.mod_revision;
-            let split = index == 0 && at == told.last && !told.in_fragment;
+            let split = index == 0 && at == watcher.last && !watcher.in_fragment;
             ensure!(!split, "a revision is split: {}", text());
-            ensure!(at >= told.last, "events go back, after {}: {}", told.last, text());
+            ensure!(at >= watcher.last, "events go back, after {}: {}", watcher.last, text());
             ensure!(at <= revision, "the header is behind its events: {}", text());
-            told.last = at;
-            told.items.push(text::event(event));
+            watcher.last = at;
+            watcher.items.push(text::event(event));
             if self.keeps_changes {
                 let (key, deleted) = (kv.key.to_vec(), event.r#type == 1);
                 self.changes.push(Change { revision: at, key, deleted });
             }
         }
-        told.in_fragment = response.fragment;
+        watcher.in_fragment = response.fragment;
         Ok(())
     }
 }
@@ -211,9 +211,9 @@ mod tests {
             (vec![WatchResponse { watch_id: 3, ..response_at(5, &[5]) }], "that does not exist"),
             (vec![progress(5), progress(4)], "progress goes back"),
         ];
-        for (responses, complaint) in cases {
-            let said = record_all(&responses);
-            assert!(said.contains(complaint), "{said:?} is not {complaint:?}");
+        for (responses, expected) in cases {
+            let error = record_all(&responses);
+            assert!(error.contains(expected), "{error:?} is not {expected:?}");
         }
     }
 }

@@ -118,7 +118,7 @@ impl Checker {
         let mut problems = round.findings.clone();
         check_members(&round.reads, self.upto, &mut problems);
         self.check_compaction(round, &mut problems);
-        let new = self.join_watches(round, &mut problems);
+        let new = self.merge_watches(round, &mut problems);
         for watch in &round.range_watches {
             self.check_range_watch(watch, &new, round.fence, &mut problems);
         }
@@ -152,8 +152,8 @@ impl Checker {
             self.open.retain(|write| {
                 write.ended.zip(end).is_none_or(|(ended, end)| end.since(ended) < OPEN_FOR)
             });
-            let asked = round.compactions.iter().filter(|asked| !asked.acknowledged);
-            self.open_compactions.extend(asked.map(|asked| asked.revision));
+            let unanswered = round.compactions.iter().filter(|compaction| !compaction.acknowledged);
+            self.open_compactions.extend(unanswered.map(|compaction| compaction.revision));
         }
         self.state = next_base.expect("the compacted revision is one of the history");
         self.base = self.base.max(round.compacted);
@@ -164,20 +164,21 @@ impl Checker {
         Ok(summary)
     }
 
-    fn known(&self, number: i64) -> Option<&Revision> {
-        let place = number - self.kept.first()?.number;
-        self.kept.get(usize::try_from(place).ok()?)
+    fn kept_revision(&self, number: i64) -> Option<&Revision> {
+        let index = number - self.kept.first()?.number;
+        self.kept.get(usize::try_from(index).ok()?)
     }
 
     fn check_compaction(&self, round: &Round, problems: &mut Vec<String>) {
         let known = if self.base > 1 { self.base } else { 0 };
         let found = round.compacted;
-        let asked = round.compactions.iter().map(|asked| asked.revision);
-        if found != known && !asked.chain(self.open_compactions.clone()).any(|at| at == found) {
+        let requested = round.compactions.iter().map(|compaction| compaction.revision);
+        if found != known && !requested.chain(self.open_compactions.clone()).any(|at| at == found) {
             problems.push(format!("compacted at {found}, which no client requested (was {known})"));
         }
-        let acknowledged = round.compactions.iter().filter(|asked| asked.acknowledged);
-        let newest = acknowledged.map(|asked| asked.revision).max().unwrap_or(0).max(known);
+        let acknowledged = round.compactions.iter().filter(|compaction| compaction.acknowledged);
+        let newest =
+            acknowledged.map(|compaction| compaction.revision).max().unwrap_or(0).max(known);
         if found < newest {
             problems.push(format!("compaction at {newest} is lost: the store says {found}"));
         }
@@ -188,19 +189,24 @@ impl Checker {
 
     /// Returns the revisions after `upto`, merged from all watches. Reports a problem if the
     /// watches differ from each other or from earlier rounds.
-    fn join_watches(&self, round: &Round, problems: &mut Vec<String>) -> Vec<Revision> {
-        check_steps("the watch during the round", &round.live, self.upto + 1, problems);
+    fn merge_watches(&self, round: &Round, problems: &mut Vec<String>) -> Vec<Revision> {
+        check_consecutive("the watch during the round", &round.live, self.upto + 1, problems);
         let start = round.compacted.max(2);
-        check_steps("the watch from the compacted revision", &round.replayed, start, problems);
+        check_consecutive(
+            "the watch from the compacted revision",
+            &round.replayed,
+            start,
+            problems,
+        );
         let mut new: BTreeMap<i64, &Revision> = BTreeMap::new();
         for watched in &round.watched {
-            self.check_watched(watched, round, problems);
+            self.check_member_watch(watched, round, problems);
         }
         let watched = round.watched.iter().flat_map(|watched| &watched.revisions);
         for revision in round.live.iter().chain(watched).chain(&round.replayed) {
             let first = match revision.number {
                 number if number > self.upto => *new.entry(number).or_insert(revision),
-                number => match self.known(number) {
+                number => match self.kept_revision(number) {
                     Some(known) => known,
                     None => continue,
                 },
@@ -234,25 +240,25 @@ impl Checker {
         let RangeWatch { who, from, upto, seen, .. } = watch;
         let is_within =
             |revision: &&Revision| (*from..=*upto.min(&fence)).contains(&revision.number);
-        let due = self.kept.iter().chain(new).filter(is_within).filter_map(|revision| {
+        let expected = self.kept.iter().chain(new).filter(is_within).filter_map(|revision| {
             let events = revision.events.iter().filter(|event| watch.wants(event));
             let events: Vec<_> = events.copied().collect();
             (!events.is_empty()).then_some(Revision { number: revision.number, events })
         });
         // Revisions after the fence are checked in the next round.
         let seen = seen.iter().take_while(|revision| revision.number <= fence);
-        if let Some((seen, due)) = first_difference(seen, due) {
+        if let Some((seen, expected)) = first_difference(seen, expected) {
             let show = |it: Option<Revision>| it.map_or("nothing".to_owned(), |it| it.to_string());
-            let (seen, due) = (show(seen), show(due));
-            problems.push(format!("{who} from {from} to {upto} shows {seen}, due: {due}"));
+            let (seen, expected) = (show(seen), show(expected));
+            problems.push(format!("{who} from {from} to {upto} shows {seen}, due: {expected}"));
         }
     }
 
     /// Checks that the watch of a member has received every revision once and in order, from the
     /// last check to the fence, except those that were compacted before it got there.
-    fn check_watched(&self, watched: &MemberWatch, round: &Round, problems: &mut Vec<String>) {
+    fn check_member_watch(&self, watched: &MemberWatch, round: &Round, problems: &mut Vec<String>) {
         let MemberWatch { who, from, revisions, is_cut_short } = watched;
-        check_steps(who, revisions, *from, problems);
+        check_consecutive(who, revisions, *from, problems);
         if *from > self.upto + 1 && *from > round.compacted {
             problems.push(format!("{who} begins at {from}, due {}", self.upto + 1));
         }
@@ -281,8 +287,8 @@ fn check_members(reads: &[Read], upto: i64, problems: &mut Vec<String>) {
                 newest = newest.max(earlier.revision);
             }
             if read.revision < newest {
-                let (who, got) = (member + 1, read.revision);
-                problems.push(format!("member {who} went back from {newest} to {got}"));
+                let (number, got) = (member + 1, read.revision);
+                problems.push(format!("member {number} went back from {newest} to {got}"));
             }
         }
     }
@@ -291,22 +297,23 @@ fn check_members(reads: &[Read], upto: i64, problems: &mut Vec<String>) {
 /// Returns the first items in which two sequences differ.
 fn first_difference<'a>(
     seen: impl Iterator<Item = &'a Revision>,
-    due: impl Iterator<Item = Revision>,
+    expected: impl Iterator<Item = Revision>,
 ) -> Option<(Option<Revision>, Option<Revision>)> {
-    let (mut seen, mut due) = (seen.cloned(), due);
+    let (mut seen, mut expected) = (seen.cloned(), expected);
     loop {
-        match (seen.next(), due.next()) {
+        match (seen.next(), expected.next()) {
             (None, None) => return None,
-            (seen, due) if seen != due => return Some((seen, due)),
+            (seen, expected) if seen != expected => return Some((seen, expected)),
             _ => {}
         }
     }
 }
 
-fn check_steps(who: &str, seen: &[Revision], start: i64, problems: &mut Vec<String>) {
+fn check_consecutive(watch_name: &str, seen: &[Revision], start: i64, problems: &mut Vec<String>) {
     for (revision, expected) in seen.iter().zip(start..) {
         if revision.number != expected {
-            problems.push(format!("{who} shows {} where {expected} is due", revision.number));
+            problems
+                .push(format!("{watch_name} shows {} where {expected} is due", revision.number));
             return;
         }
     }

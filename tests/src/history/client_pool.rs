@@ -62,7 +62,7 @@ struct CallCounters {
     expects_failures: AtomicBool,
     /// Times at which each acknowledged write was sent and acknowledged.
     acknowledged: Mutex<Vec<(Instant, Instant)>>,
-    one_more: Notify,
+    write_acknowledged: Notify,
     /// Number of writes refused for lack of space.
     no_space: AtomicU64,
     /// Last revision that the watch of each member has received.
@@ -85,7 +85,7 @@ impl ClientPool {
         let calls = CallCounters {
             expects_failures: AtomicBool::new(!options.is_single_member),
             acknowledged: Mutex::default(),
-            one_more: Notify::new(),
+            write_acknowledged: Notify::new(),
             no_space: AtomicU64::new(0),
             watched: endpoints.iter().map(|_| AtomicI64::new(from - 1)).collect(),
             read: endpoints.iter().map(|_| watch::channel(0).0).collect(),
@@ -152,7 +152,7 @@ impl ClientPool {
     /// from `moment` to the first of these acknowledgements.
     pub async fn wait_writes(&self, count: usize, moment: Instant) -> Duration {
         loop {
-            let one_more = self.shared.calls.one_more.notified();
+            let write_acknowledged = self.shared.calls.write_acknowledged.notified();
             let times = self.times();
             let mut later = times.iter().filter(|(sent, _)| *sent > moment).map(|(_, at)| *at);
             if later.clone().count() >= count
@@ -160,7 +160,7 @@ impl ClientPool {
             {
                 return later.fold(first, Instant::min) - moment;
             }
-            one_more.await;
+            write_acknowledged.await;
         }
     }
 
@@ -178,8 +178,8 @@ impl ClientPool {
     /// Waits until a member has answered `count` more reads.
     pub async fn wait_reads(&self, member: usize, count: u64) {
         let mut read = self.shared.calls.read[member].subscribe();
-        let due = *read.borrow() + count;
-        read.wait_for(|read| *read >= due).await.expect("the pool has the sender");
+        let target = *read.borrow() + count;
+        read.wait_for(|read| *read >= target).await.expect("the pool has the sender");
     }
 
     /// Returns how many writes were refused for lack of space.
@@ -239,7 +239,7 @@ impl CallCounters {
     fn acknowledge(&self, sent: Instant) {
         let now = Instant::now();
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).push((sent, now));
-        self.one_more.notify_waiters();
+        self.write_acknowledged.notify_waiters();
     }
 }
 

@@ -128,14 +128,14 @@ impl<C: Members> ClusterTest<C> {
         let mut client_pool = self.client_pool.take().context("clients were running")?;
         let mut round = client_pool.stop_workers().await;
         round.faults = std::mem::take(&mut self.faults);
-        let mut asked = self.read_history(&mut round).await;
+        let mut inspected = self.read_history(&mut round).await;
         client_pool.stop_watches(&mut round).await;
-        if asked.is_ok() {
-            asked = self.defer_late_revisions(&mut round).await;
+        if inspected.is_ok() {
+            inspected = self.defer_late_revisions(&mut round).await;
         }
         self.ignore_early_reads(&mut round);
         let (_, round) = self.last.insert((self.checker.clone(), round));
-        asked?;
+        inspected?;
         let summary = self.checker.check_round(round).map_err(Violation)?;
         round.count(&mut self.tally);
         self.cluster.wait_converged().await.map_err(Violation::of)?;
@@ -205,7 +205,7 @@ impl<C: Members> ClusterTest<C> {
             round.compacted = 0;
             match inspect(&endpoint, round, &self.shared_state, &mut self.rng).await {
                 // If a call was applied after the fence, another fence is needed.
-                Ok(()) if is_ended(round) || Instant::now() > deadline => return Ok(()),
+                Ok(()) if is_fenced(round) || Instant::now() > deadline => return Ok(()),
                 Ok(()) => {}
                 // There may be no leader or a new one, or the member restarts.
                 Err(error) if is_failure(&error) && Instant::now() < deadline => {
@@ -221,14 +221,14 @@ impl<C: Members> ClusterTest<C> {
 }
 
 /// Returns true if no answer is newer than the fence.
-fn is_ended(round: &Round) -> bool {
+fn is_fenced(round: &Round) -> bool {
     round.reads.iter().all(|read| read.at.is_some() || read.revision <= round.fence)
 }
 
 /// Returns true if a call has failed, as opposed to an answer that cannot be right.
 fn is_failure(error: &anyhow::Error) -> bool {
     let failure = error.chain().find_map(|cause| cause.downcast_ref::<Failure>());
-    failure.is_some_and(|failure| !failure.is_wrong)
+    failure.is_some_and(|failure| !failure.is_invalid)
 }
 
 /// Number of calls and events of each kind.

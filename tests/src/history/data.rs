@@ -153,8 +153,8 @@ pub struct Revision {
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "revision {} {{", self.number)?;
-        for (place, event) in self.events.iter().take(EVENTS_SHOWN_MAX).enumerate() {
-            let comma = if place > 0 { ", " } else { "" };
+        for (index, event) in self.events.iter().take(EVENTS_SHOWN_MAX).enumerate() {
+            let comma = if index > 0 { ", " } else { "" };
             write!(f, "{comma}{event}")?;
         }
         match self.events.len().saturating_sub(EVENTS_SHOWN_MAX) {
@@ -203,9 +203,9 @@ impl Operation {
     }
 
     /// Sets the ID of the write and the number of the operation in the value.
-    pub fn set_write(&mut self, write: u64, place: u16) {
+    pub fn set_write(&mut self, write: u64, index: u16) {
         if let Self::Put { value, .. } = self {
-            *value = Value { write, operation: place, ..*value };
+            *value = Value { write, operation: index, ..*value };
         }
     }
 }

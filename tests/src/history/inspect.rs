@@ -41,22 +41,26 @@ pub async fn inspect(
 /// Makes the last write before the history is read. If the server refuses puts for lack of space, a
 /// deletion of nothing is enough, because its answer has the revision. A member that has just
 /// replayed a long log may refuse the first attempts.
-async fn write_fence(client: &mut Client, round: &mut Round, common: &SharedState) -> Result<()> {
+async fn write_fence(
+    client: &mut Client,
+    round: &mut Round,
+    shared_state: &SharedState,
+) -> Result<()> {
     let deadline = Instant::now() + BUSY_WITHIN;
     let mut full = false;
     loop {
-        let id = common.next_id();
+        let id = shared_state.next_id();
         let value = Value { write: id, operation: 0, bytes: 0 };
         let operation = match full {
             false => Operation::Put { key: FENCE, value },
             true => Operation::Delete { first: FENCE, last: FENCE },
         };
-        let mut fence = Write::new(id, vec![operation], common.floor());
+        let mut fence = Write::new(id, vec![operation], shared_state.floor());
         match wire::send(client, &fence).await {
             Ok(outcome) => {
                 if let Outcome::Applied(at) | Outcome::Nothing(at) = outcome {
                     round.fence = at;
-                    common.observe_revision(at);
+                    shared_state.observe_revision(at);
                 }
                 fence.end(outcome);
                 round.writes.push(fence);

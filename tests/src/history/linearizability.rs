@@ -68,8 +68,8 @@ impl fmt::Display for KeyState {
 pub(super) fn check(round: &Round, open: &[Write]) -> Vec<String> {
     let all = calls(round, open);
     let checked = all.into_iter().map(|(key, calls)| (key, find_order(calls)));
-    let wrong = checked.filter_map(|(key, explained)| Some((key, explained.err()?)));
-    wrong.map(|(key, why)| format!("no order explains {}: {why}", key_text(key))).collect()
+    let failed = checked.filter_map(|(key, explained)| Some((key, explained.err()?)));
+    failed.map(|(key, why)| format!("no order explains {}: {why}", key_text(key))).collect()
 }
 
 /// Returns the calls for each key that was written.
@@ -145,7 +145,7 @@ struct Search {
 /// State of the search after a partial order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct SearchState {
-    held: KeyState,
+    key_state: KeyState,
     /// One bit for each call of the partial order. Unanswered puts follow the answered calls.
     happened: Vec<u64>,
     count: usize,
@@ -157,8 +157,8 @@ impl SearchState {
         self.happened[call / 64] >> (call % 64) & 1 == 1
     }
 
-    fn then(&self, call: usize, held: KeyState) -> Self {
-        let mut next = Self { held, count: self.count + 1, ..self.clone() };
+    fn then(&self, call: usize, key_state: KeyState) -> Self {
+        let mut next = Self { key_state, count: self.count + 1, ..self.clone() };
         next.happened[call / 64] |= 1 << (call % 64);
         next
     }
@@ -185,32 +185,32 @@ impl Search {
     fn run(&mut self) -> Option<bool> {
         let words = (self.calls.len() + self.open_puts.len()).div_ceil(64).max(1);
         let start = SearchState {
-            held: KeyState::Initial,
+            key_state: KeyState::Initial,
             happened: vec![0; words],
             count: 0,
             open_deletes: 0,
         };
-        let mut left = vec![start];
+        let mut stack = vec![start];
         for _ in 0..STEPS_MAX {
-            let Some(place) = left.pop() else { return Some(false) };
-            let (next, until) = self.next(&place);
+            let Some(state) = stack.pop() else { return Some(false) };
+            let (next, until) = self.next(&state);
             if next.is_empty() {
                 return Some(true);
             }
-            if place.count >= self.furthest.0 {
-                self.furthest = (place.count, place.held, next.clone());
+            if state.count >= self.furthest.0 {
+                self.furthest = (state.count, state.key_state, next.clone());
             }
             // A read that matches the present value can come next without excluding any order.
-            let is_true = |call: &&usize| match (self.calls[**call].2, place.held) {
+            let is_matching = |call: &&usize| match (self.calls[**call].2, state.key_state) {
                 (Step::Read(seen), KeyState::Known(value)) => seen == value,
                 _ => false,
             };
-            let next = next.iter().find(is_true).map_or(next.as_slice(), std::slice::from_ref);
+            let next = next.iter().find(is_matching).map_or(next.as_slice(), std::slice::from_ref);
             for call in next {
-                for (before, held) in self.placements(&place, self.calls[*call].2, until) {
-                    let after = before.then(*call, held);
+                for (before, key_state) in self.placements(&state, self.calls[*call].2, until) {
+                    let after = before.then(*call, key_state);
                     if self.tried.insert(after.clone()) {
-                        left.push(after);
+                        stack.push(after);
                     }
                 }
             }
@@ -220,11 +220,11 @@ impl Search {
 
     /// Returns the calls that may be next, and the time by which one of them must have taken
     /// effect.
-    fn next(&self, place: &SearchState) -> (Vec<usize>, Option<Moment>) {
+    fn next(&self, state: &SearchState) -> (Vec<usize>, Option<Moment>) {
         let (mut next, mut until) = (Vec::new(), None);
-        let over = 64 * place.happened.iter().take_while(|word| **word == u64::MAX).count();
-        for (call, (sent, answered, _)) in self.calls.iter().enumerate().skip(over) {
-            if place.has(call) {
+        let done = 64 * state.happened.iter().take_while(|word| **word == u64::MAX).count();
+        for (call, (sent, answered, _)) in self.calls.iter().enumerate().skip(done) {
+            if state.has(call) {
                 continue;
             }
             if until.is_some_and(|until| *sent > until) {
@@ -236,40 +236,44 @@ impl Search {
         (next, until)
     }
 
-    /// Returns the possible ways to take a step next: the state before it, perhaps with an
+    /// Returns the options to take a step next: the state before it, perhaps with an
     /// unanswered write added, and the key's value after it.
     fn placements(
         &self,
-        place: &SearchState,
+        state: &SearchState,
         step: Step,
         until: Option<Moment>,
     ) -> Vec<(SearchState, KeyState)> {
-        let mut ways = Vec::new();
-        let mut after = |place: SearchState| {
-            ways.extend(self.after(place.held, step).map(|held| (place, held)))
+        let mut options = Vec::new();
+        let mut after = |state: SearchState| {
+            options.extend(self.after(state.key_state, step).map(|key_state| (state, key_state)))
         };
         if !matches!(step, Step::Put(_) | Step::Delete { found: None }) {
             let is_sent = |sent: &Moment| until.is_none_or(|until| *sent <= until);
             for (number, (sent, value)) in self.open_puts.iter().enumerate() {
                 let call = self.calls.len() + number;
-                if is_sent(sent) && !place.has(call) {
-                    let held = KeyState::Known(Some(*value));
-                    after(SearchState { count: place.count, ..place.then(call, held) });
+                if is_sent(sent) && !state.has(call) {
+                    let key_state = KeyState::Known(Some(*value));
+                    after(SearchState { count: state.count, ..state.then(call, key_state) });
                 }
             }
-            if self.open_deletes.get(place.open_deletes).is_some_and(is_sent) {
-                let open_deletes = place.open_deletes + 1;
-                after(SearchState { held: KeyState::Known(None), open_deletes, ..place.clone() });
+            if self.open_deletes.get(state.open_deletes).is_some_and(is_sent) {
+                let open_deletes = state.open_deletes + 1;
+                after(SearchState {
+                    key_state: KeyState::Known(None),
+                    open_deletes,
+                    ..state.clone()
+                });
             }
         }
-        // The last way is tried first: the one without an unanswered write.
-        after(place.clone());
-        ways
+        // The last option is tried first: the one without an unanswered write.
+        after(state.clone());
+        options
     }
 
     /// Returns the key's value after a step, or `None` if the step is impossible.
-    fn after(&self, held: KeyState, step: Step) -> Option<KeyState> {
-        let is_possible = match (step, held) {
+    fn after(&self, key_state: KeyState, step: Step) -> Option<KeyState> {
+        let is_possible = match (step, key_state) {
             (Step::Put(_) | Step::Delete { found: None }, _) => true,
             (Step::Delete { found: Some(found) }, KeyState::Known(value)) => {
                 found == value.is_some()
@@ -294,9 +298,12 @@ impl Search {
     }
 
     fn describe_failure(&self) -> String {
-        let (count, held, next) = &self.furthest;
+        let (count, key_state, next) = &self.furthest;
         let next: Vec<String> = next.iter().map(|call| self.calls[*call].2.to_string()).collect();
         let all = self.calls.len();
-        format!("after {count} of {all} calls it holds {held}, and next is {}", next.join(" or "))
+        format!(
+            "after {count} of {all} calls it holds {key_state}, and next is {}",
+            next.join(" or ")
+        )
     }
 }

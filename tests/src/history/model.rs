@@ -48,8 +48,8 @@ impl State {
                     events.push(Event { key, put: Some(entry) });
                 }
                 Operation::Delete { first, last } => {
-                    let gone = self.keys.range(first..=last);
-                    events.extend(gone.map(|(key, _)| Event { key: *key, put: None }));
+                    let deleted = self.keys.range(first..=last);
+                    events.extend(deleted.map(|(key, _)| Event { key: *key, put: None }));
                 }
             }
         }
@@ -75,7 +75,7 @@ const KEYS: Key = 5000;
 pub fn synthetic_history(calls: u64, seed: u64) -> Round {
     let mut rng = StdRng::seed_from_u64(seed);
     let options = ClientOptions { keys: KEYS, ..ClientOptions::default() };
-    let mut author = WriteGenerator::new(options, StdRng::seed_from_u64(seed + 1));
+    let mut generator = WriteGenerator::new(options, StdRng::seed_from_u64(seed + 1));
     let mut server = ModelServer::new();
     for call in 0..calls {
         // The call was sent while others were in flight, so its floor is older than the newest
@@ -90,12 +90,12 @@ pub fn synthetic_history(calls: u64, seed: u64) -> Round {
             let read = server.round.reads.last_mut().expect("it was just made");
             (read.sent, read.answered, read.floor) = (sent, ended, floor);
         } else {
-            let drawn = author.write(server.next_id, floor);
+            let drawn = generator.write(server.next_id, floor);
             server.write(drawn.guard, drawn.operations);
             let write = server.round.writes.last_mut().expect("it was just made");
             (write.sent, write.ended, write.floor) = (sent, Some(ended), floor);
             if let Outcome::Applied(at) = write.outcome {
-                author.record_revision(write, at);
+                generator.record_revision(write, at);
             }
         }
     }

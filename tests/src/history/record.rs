@@ -111,15 +111,16 @@ pub fn load(path: &Path) -> Result<(Checker, Round)> {
     let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut history = (Checker::default(), Round::default());
     let mut watch = Watch::Live;
-    let mut is_whole = false;
+    let mut is_complete = false;
     for (number, line) in (1..).zip(BufReader::new(file).lines()) {
-        let place = || format!("line {number} of {} is not that of a history", path.display());
-        let line: Line = serde_json::from_str(&line?).with_context(place)?;
-        ensure!(number > 1 || matches!(line, Line::Format(FORMAT)), place());
-        is_whole = matches!(line, Line::End { .. });
+        let invalid_line =
+            || format!("line {number} of {} is not that of a history", path.display());
+        let line: Line = serde_json::from_str(&line?).with_context(invalid_line)?;
+        ensure!(number > 1 || matches!(line, Line::Format(FORMAT)), invalid_line());
+        is_complete = matches!(line, Line::End { .. });
         take(line, &mut history, &mut watch);
     }
-    ensure!(is_whole, "{} has no end: it was not written to the last line", path.display());
+    ensure!(is_complete, "{} has no end: it was not written to the last line", path.display());
     Ok(history)
 }
 

@@ -40,16 +40,16 @@ pub struct Failure {
     pub code: Option<Code>,
     pub message: String,
     /// True if the response has data that no client has written.
-    pub is_wrong: bool,
+    pub is_invalid: bool,
 }
 
 impl Failure {
     pub fn no_response(why: &str) -> Self {
-        Self { code: None, message: why.to_owned(), is_wrong: false }
+        Self { code: None, message: why.to_owned(), is_invalid: false }
     }
 
     fn invalid_response(what: &anyhow::Error) -> Self {
-        Self { code: None, message: format!("{what:#}"), is_wrong: true }
+        Self { code: None, message: format!("{what:#}"), is_invalid: true }
     }
 
     pub fn is_refusal(&self) -> bool {
@@ -89,7 +89,7 @@ impl std::error::Error for Failure {}
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let (code, message) = (Some(status.code()), status.message().to_owned());
-        Self { code, message, is_wrong: false }
+        Self { code, message, is_invalid: false }
     }
 }
 

@@ -79,12 +79,12 @@ impl WriteGenerator {
                 let keys = self.options.keys;
                 let count = self.rng.random_range(2..7);
                 let mut operations = vec![self.put(id, 0, first)];
-                for place in 1..count {
-                    let key = (first + u32::from(place) * 7) % keys;
+                for index in 1..count {
+                    let key = (first + u32::from(index) * 7) % keys;
                     operations.push(
                         match self.options.deletions > 0 && self.rng.random_bool(0.25) {
                             true => Operation::Delete { first: key, last: key },
-                            false => self.put(id, place, key),
+                            false => self.put(id, index, key),
                         },
                     );
                 }

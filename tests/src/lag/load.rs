@@ -16,7 +16,7 @@ const WRITERS: usize = 64;
 const KEYS: u64 = 4;
 const VALUE_BYTES: usize = 1 << 10;
 /// Time limit of a call. The client then continues at another member.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
 
 /// The running clients.
@@ -101,14 +101,14 @@ impl WorkloadClient for Writer {
         let mut value = format!("{} ", self.writes).into_bytes();
         value.resize(VALUE_BYTES, b'.');
         let request = PutRequest { key: key.clone().into(), value, ..PutRequest::default() };
-        let answer = timeout(PATIENCE, client.kv.put(request)).await;
+        let answer = timeout(CALL_TIMEOUT, client.kv.put(request)).await;
         let mut history = self.context.history();
-        let page = history.keys.entry(key).or_default();
+        let key_history = history.keys.entry(key).or_default();
         let Ok(Ok(answer)) = answer else {
-            page.unanswered_writes.insert(self.writes);
+            key_history.unanswered_writes.insert(self.writes);
             bail!("no answer");
         };
-        page.last = self.writes;
+        key_history.last = self.writes;
         history.acknowledged += 1;
         let header = answer.into_inner().header.context("an answer has a header")?;
         history.revision = history.revision.max(header.revision);
@@ -124,7 +124,7 @@ impl WorkloadClient for Compactor {
         sleep(COMPACT_EVERY).await;
         let revision = self.0.history().revision;
         let request = CompactionRequest { revision, physical: false };
-        timeout(PATIENCE, client.kv.compact(request)).await??;
+        timeout(CALL_TIMEOUT, client.kv.compact(request)).await??;
         Ok(())
     }
 }

@@ -146,18 +146,20 @@ impl LagTest {
         &mut self,
         member: usize,
         absence: Absence,
-        twist: TransferFault,
+        fault: TransferFault,
     ) -> Result<()> {
         self.report.rounds += 1;
         *self.report.counts.entry(format!("{absence:?}")).or_default() += 1;
         self.make_absent(member, absence)?;
-        self.some_writes().await?;
+        self.wait_writes().await?;
         self.cluster.wait_purged_without(member).await?;
         let received = self.cluster.snapshots_received(member);
         self.bring_back(member, absence).await?;
-        if twist != TransferFault::Nothing && self.is_sent(member, received).await? {
-            *self.report.counts.entry(format!("{twist:?}")).or_default() += 1;
-            self.inject_fault(member, twist).await?;
+        if fault != TransferFault::Nothing
+            && self.wait_snapshot_or_catch_up(member, received).await?
+        {
+            *self.report.counts.entry(format!("{fault:?}")).or_default() += 1;
+            self.inject_fault(member, fault).await?;
         }
         self.catch_up(member).await?;
         self.expect_all_alive()
@@ -195,7 +197,7 @@ impl LagTest {
     }
 
     /// Waits until a member receives a snapshot (true), or has caught up without one.
-    async fn is_sent(&self, member: usize, received: usize) -> Result<bool> {
+    async fn wait_snapshot_or_catch_up(&self, member: usize, received: usize) -> Result<bool> {
         let goal = self.last_index().await?;
         let sent = async || match self.cluster.snapshots_received(member) > received {
             true => Some(true),
@@ -206,8 +208,8 @@ impl LagTest {
         self.cluster.wait("a snapshot is sent", sent).await
     }
 
-    async fn inject_fault(&mut self, member: usize, twist: TransferFault) -> Result<()> {
-        match twist {
+    async fn inject_fault(&mut self, member: usize, fault: TransferFault) -> Result<()> {
+        match fault {
             TransferFault::Nothing => {}
             TransferFault::ReceiverKilled => {
                 self.kill(member)?;
@@ -215,7 +217,7 @@ impl LagTest {
             }
             TransferFault::ReceiverPaused => {
                 self.cluster.pause(member)?;
-                self.some_writes().await?;
+                self.wait_writes().await?;
                 self.cluster.resume(member)?;
             }
             TransferFault::LeaderMoved => {
@@ -247,9 +249,9 @@ impl LagTest {
         self.cluster.wait("a running member reports its applied index", applied).await
     }
 
-    async fn some_writes(&self) -> Result<()> {
-        let due = self.load.acknowledged() + WRITES_DURING_ABSENCE;
-        let written = async || (self.load.acknowledged() >= due).then_some(());
+    async fn wait_writes(&self) -> Result<()> {
+        let target = self.load.acknowledged() + WRITES_DURING_ABSENCE;
+        let written = async || (self.load.acknowledged() >= target).then_some(());
         self.cluster.wait("writes are acknowledged", written).await
     }
 

@@ -108,12 +108,14 @@ pub fn run_script(script: &str, target: Target) -> Result<String> {
 /// Lists the recorded and the received answers of each step in which they differ.
 fn differences(file: &Path, before: &str, after: &str) -> Result<String> {
     let mut report = String::new();
-    let (recorded, came) = (parse_steps(before)?.1, parse_steps(after)?.1);
-    for (recorded, came) in recorded.iter().zip(&came).filter(|(a, b)| a.answers != b.answers) {
+    let (recorded, received) = (parse_steps(before)?.1, parse_steps(after)?.1);
+    for (recorded, received) in
+        recorded.iter().zip(&received).filter(|(a, b)| a.answers != b.answers)
+    {
         let _ = writeln!(report, "\n{}\n{}", file.display(), recorded.comment.join("\n"));
         let _ = writeln!(report, "{}", recorded.commands.join("\n"));
         let _ = writeln!(report, "--- recorded\n{}", recorded.answers.join("\n"));
-        let _ = writeln!(report, "--- now\n{}", came.answers.join("\n"));
+        let _ = writeln!(report, "--- now\n{}", received.answers.join("\n"));
     }
     Ok(report)
 }

@@ -22,7 +22,7 @@ use crate::Client;
 use crate::text::{self, Ids};
 
 /// Time limit of a call.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Calls in progress, by their names in the script.
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl PendingCalls {
             }
             "end" => {
                 let call = self.calls.remove(&args.text()?).context("no such call was begun")?;
-                tokio::time::timeout(PATIENCE, call).await.context("it does not end")??
+                tokio::time::timeout(CALL_TIMEOUT, call).await.context("it does not end")??
             }
             "drop" => {
                 let call = self.calls.remove(&args.text()?).context("no such call was begun")?;
@@ -63,27 +63,30 @@ impl PendingCalls {
             "observe" => {
                 let (name, mut election) = (args.text()?, client.election.clone());
                 let request = LeaderRequest { name: args.word()? };
-                let (tell, told) = mpsc::unbounded_channel();
+                let (sender, responses) = mpsc::unbounded_channel();
                 tokio::spawn(async move {
                     let mut stream = match election.observe(request).await {
                         Ok(stream) => stream.into_inner(),
-                        Err(status) => return drop(tell.send(Err(status))),
+                        Err(status) => return drop(sender.send(Err(status))),
                     };
-                    while let Some(told) = stream.message().await.transpose() {
-                        if tell.send(told).is_err() {
+                    while let Some(response) = stream.message().await.transpose() {
+                        if sender.send(response).is_err() {
                             return;
                         }
                     }
                 });
-                self.observers.insert(name, told);
+                self.observers.insert(name, responses);
                 String::new()
             }
             "told" => {
                 let observer =
                     self.observers.get_mut(&args.text()?).context("no observer is running")?;
-                let told = tokio::time::timeout(PATIENCE, observer.recv()).await;
-                match told.context("no leader was reported in time")?.context("the stream ended")? {
-                    Ok(told) => leader(&told, &ids),
+                let response = tokio::time::timeout(CALL_TIMEOUT, observer.recv()).await;
+                match response
+                    .context("no leader was reported in time")?
+                    .context("the stream ended")?
+                {
+                    Ok(response) => leader(&response, &ids),
                     Err(status) => text::error(&status),
                 }
             }
@@ -103,7 +106,7 @@ async fn wait_key(client: &Client, key: Vec<u8>, state: &str) -> Result<String> 
         "gone" => 0,
         other => bail!("a key is 'there' or 'gone', not '{other}'"),
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
     while client.kv.clone().range(request.clone()).await?.get_ref().count != wanted {
         ensure!(Instant::now() < deadline, "the key is never {state}");

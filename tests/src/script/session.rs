@@ -22,7 +22,7 @@ use crate::text::{self, Ids, MemberNames};
 use crate::{Client, Node};
 
 /// Time limit for a lease with a short TTL to expire.
-const GONE_WITHIN: Duration = Duration::from_secs(30);
+const EXPIRE_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) struct Session {
     node: Node,
@@ -32,7 +32,7 @@ pub(crate) struct Session {
     clients: BTreeMap<String, Client>,
     streams: BTreeMap<(String, String), WatchStream>,
     names: MemberNames,
-    turns: PendingCalls,
+    pending_calls: PendingCalls,
 }
 
 impl Session {
@@ -40,8 +40,8 @@ impl Session {
         let (clients, streams) = (BTreeMap::new(), BTreeMap::new());
         let ids = Ids::default();
         let names = MemberNames { own_peer_url: node.peer_url(), ..MemberNames::default() };
-        let turns = PendingCalls::default();
-        let mut session = Self { node, ids, revision: 0, clients, streams, names, turns };
+        let pending_calls = PendingCalls::default();
+        let mut session = Self { node, ids, revision: 0, clients, streams, names, pending_calls };
         session.learn_ids().await?;
         Ok(session)
     }
@@ -56,16 +56,16 @@ impl Session {
         let client = self.client(name).await?;
         let (word, password) = (args.text()?, args.text());
         args.end()?;
-        let known = match (call, password) {
+        let authenticated = match (call, password) {
             ("login", password) => match client.log_in(&word, &password?).await {
-                Ok(known) => known,
+                Ok(authenticated) => authenticated,
                 Err(status) => return Ok(text::error(&status)),
             },
             (_, Ok(_)) => bail!("a token is one word"),
             _ if word == "none" => Client::connect(&self.node.endpoint()).await?,
             _ => client.with_token(&word)?,
         };
-        self.clients.insert(name.to_owned(), known);
+        self.clients.insert(name.to_owned(), authenticated);
         Ok(String::new())
     }
 
@@ -130,7 +130,7 @@ impl Session {
             }
             call => {
                 let client = self.client(name).await?.clone();
-                match self.turns.command(&client, self.ids, call, rest).await? {
+                match self.pending_calls.command(&client, self.ids, call, rest).await? {
                     Some(answer) => Ok(answer),
                     None => self.call(name, call, args).await,
                 }
@@ -293,20 +293,21 @@ impl Session {
             "empty" => stream.send(None)?,
             "half_close" => stream.half_close(),
             "recv" => {
-                let mut came = Vec::new();
+                let mut received = Vec::new();
                 for _ in 0..args.number()? {
-                    let texts = || came.iter().map(|r| text::watch(r, &ids)).collect::<Vec<_>>();
+                    let texts =
+                        || received.iter().map(|r| text::watch(r, &ids)).collect::<Vec<_>>();
                     let response = stream.receive().await;
-                    came.push(response.with_context(|| format!("after {:#?}", texts()))?);
+                    received.push(response.with_context(|| format!("after {:#?}", texts()))?);
                 }
                 // The order of responses for different watchers of a stream is undefined.
-                came.sort_by_key(|response| response.watch_id);
-                let texts: Vec<String> = came.iter().map(|r| text::watch(r, &ids)).collect();
+                received.sort_by_key(|response| response.watch_id);
+                let texts: Vec<String> = received.iter().map(|r| text::watch(r, &ids)).collect();
                 return Ok(texts.join("\n"));
             }
             "fence" => {
-                let came = stream.fence(revision).await?;
-                let texts: Vec<String> = came.iter().map(|r| text::watch(r, &ids)).collect();
+                let received = stream.fence(revision).await?;
+                let texts: Vec<String> = received.iter().map(|r| text::watch(r, &ids)).collect();
                 return Ok(texts.join("\n"));
             }
             other => bail!("unknown watch command '{other}'"),
@@ -321,7 +322,7 @@ async fn wait_lease_expired(
     id: i64,
 ) -> Result<String> {
     let request = LeaseTimeToLiveRequest { id, keys: false };
-    let deadline = Instant::now() + GONE_WITHIN;
+    let deadline = Instant::now() + EXPIRE_WITHIN;
     while lease.lease_time_to_live(request).await?.get_ref().ttl != -1 {
         ensure!(Instant::now() < deadline, "lease {id} does not end");
         tokio::time::sleep(Duration::from_millis(20)).await;

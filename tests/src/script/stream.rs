@@ -19,7 +19,7 @@ const ALL_WATCHERS: i64 = -1;
 /// Time limit of a response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// Interval between progress requests. A server does not answer a request that comes too early.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(300);
+const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A `Watch` call. A separate task reads the responses as they arrive.
 #[derive(Debug)]
@@ -104,23 +104,25 @@ impl WatchStream {
     /// `revision`. Returns all earlier responses and that report.
     pub async fn fence(&mut self, revision: i64) -> Result<Vec<WatchResponse>> {
         let deadline = Instant::now() + ANSWER_WITHIN;
-        let mut came = Vec::new();
+        let mut received = Vec::new();
         while Instant::now() < deadline {
             self.ask_progress()?;
-            let again = Instant::now() + ASK_AGAIN_AFTER;
-            while let Some(response) = self.receive_until(again).await? {
+            let retry_at = Instant::now() + PROGRESS_RETRY_INTERVAL;
+            while let Some(response) = self.receive_until(retry_at).await? {
                 let at = response.header.as_ref().map_or(0, |header| header.revision);
                 let progress = response.watch_id == ALL_WATCHERS && !response.created;
                 if progress && at < revision {
                     continue;
                 }
-                came.push(response);
+                received.push(response);
                 if progress {
-                    return Ok(came);
+                    return Ok(received);
                 }
             }
         }
-        bail!("the server did not report progress to revision {revision}; before that: {came:?}")
+        bail!(
+            "the server did not report progress to revision {revision}; before that: {received:?}"
+        )
     }
 
     /// Returns the next response of any kind, or `None` at the deadline.

@@ -70,10 +70,10 @@ impl<'a> HistoryPass<'a> {
             self.problems.push(format!("write {} was applied at {first} and {number}", write.id));
         }
         match write.outcome {
-            Outcome::Applied(told) if told != number => {
+            Outcome::Applied(acknowledged) if acknowledged != number => {
                 let id = write.id;
                 self.problems
-                    .push(format!("write {id} was acknowledged at {told}, is at {number}"));
+                    .push(format!("write {id} was acknowledged at {acknowledged}, is at {number}"));
             }
             Outcome::Nothing(_) | Outcome::Refused => {
                 let (id, outcome) = (write.id, &write.outcome);
@@ -155,8 +155,8 @@ impl<'a> HistoryPass<'a> {
         }
         // The answers that are left have a revision outside of the history.
         let writes = self.no_effect_at.keys().map(|at| ("a write", at));
-        for (who, at) in self.reads_at.keys().map(|at| ("a read", at)).chain(writes) {
-            let what = format!("{who} was answered at {at}; the history is {upto} to {fence}");
+        for (call, at) in self.reads_at.keys().map(|at| ("a read", at)).chain(writes) {
+            let what = format!("{call} was answered at {at}; the history is {upto} to {fence}");
             self.problems.push(what);
         }
         problems.append(&mut self.problems);
@@ -186,8 +186,8 @@ impl<'a> HistoryPass<'a> {
 
 /// Describes the first difference between two answers.
 fn difference(expected: &[(Key, Entry)], found: &[(Key, Entry)]) -> String {
-    let place = expected.iter().zip(found).take_while(|(one, two)| one == two).count();
-    let show = |side: &[(Key, Entry)]| match side.get(place) {
+    let index = expected.iter().zip(found).take_while(|(one, two)| one == two).count();
+    let show = |side: &[(Key, Entry)]| match side.get(index) {
         Some((key, entry)) => format!("{} {entry}", key_text(*key)),
         None => "nothing".to_owned(),
     };

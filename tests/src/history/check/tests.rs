@@ -54,8 +54,8 @@ fn check_broken(expected: &str, damage: impl FnOnce(&mut Round)) {
     match checker.check_round(&round) {
         Ok(_) => panic!("nothing noticed, due: {expected}"),
         Err(problems) => {
-            let said = problems.iter().any(|problem| problem.contains(expected));
-            assert!(said, "'{expected}' is not in {problems:#?}");
+            let is_reported = problems.iter().any(|problem| problem.contains(expected));
+            assert!(is_reported, "'{expected}' is not in {problems:#?}");
         }
     }
 }
@@ -144,10 +144,10 @@ fn a_lost_revision_that_only_a_watch_received() {
 #[test]
 fn a_write_that_was_applied_twice() {
     check_broken("was applied at", |round| {
-        let mut again = round.replayed.last().unwrap().clone();
-        again.number += 1;
+        let mut duplicate = round.replayed.last().unwrap().clone();
+        duplicate.number += 1;
         round.fence += 1;
-        round.replayed.push(again);
+        round.replayed.push(duplicate);
     });
 }
 
@@ -334,8 +334,8 @@ fn a_member_watch_with_wrong_revisions() {
         watched.revisions.remove(1);
     });
     check_broken_watch("the watch of member 2 shows", |watched| {
-        let again = watched.revisions[1].clone();
-        watched.revisions.insert(1, again);
+        let duplicate = watched.revisions[1].clone();
+        watched.revisions.insert(1, duplicate);
     });
     check_broken_watch("the watch of member 2 ends at", |watched| {
         watched.revisions.pop();
@@ -363,8 +363,8 @@ fn check_broken_range_watch(expected: &str, damage: impl FnOnce(&mut RangeWatch)
 fn a_range_watch_with_wrong_events() {
     check_broken_range_watch("shows nothing, due: revision", |watch| drop(watch.seen.pop()));
     check_broken_range_watch("due: nothing", |watch| {
-        let again = watch.seen.last().unwrap().clone();
-        watch.seen.push(again);
+        let duplicate = watch.seen.last().unwrap().clone();
+        watch.seen.push(duplicate);
     });
     check_broken_range_watch("shows revision", |watch| watch.from += 1);
     check_broken_range_watch("shows revision", |watch| watch.range.0 += 3);

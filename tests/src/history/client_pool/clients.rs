@@ -71,9 +71,9 @@ impl WorkloadClient for Reader {
                 self.0.shared.calls.read[member].send_modify(|read| *read += 1);
                 Ok(())
             }
-            Err(overtaken) if self.is_compacted_since(&overtaken, query.at) => Ok(()),
-            Err(wrong) if wrong.is_wrong || wrong.is_compacted() => {
-                let what = format!("member {} to {query:?}: {wrong}", member + 1);
+            Err(failure) if self.is_compacted_since(&failure, query.at) => Ok(()),
+            Err(failure) if failure.is_invalid || failure.is_compacted() => {
+                let what = format!("member {} to {query:?}: {failure}", member + 1);
                 self.0.context.history().round.findings.push(what);
                 Ok(())
             }
@@ -189,9 +189,9 @@ impl MemberWatcher {
                 self.set_last(last);
             }
             WatchUpdate::Compacted(at) => {
-                let asked = shared.revisions.compaction.load(Ordering::SeqCst);
-                if at > asked {
-                    return Err(format!("{at} is compacted, but {asked} was requested"));
+                let requested = shared.revisions.compaction.load(Ordering::SeqCst);
+                if at > requested {
+                    return Err(format!("{at} is compacted, but {requested} was requested"));
                 }
                 self.change_part(|part| part.is_cut_short = true);
                 self.begin_part(at);

@@ -74,13 +74,13 @@ fn reads_must_agree_on_the_initial_value() {
 }
 
 /// Tries every order, without the rules that keep the search short.
-fn is_explained(held: KeyState, left: &[Call], written: &[Value]) -> bool {
+fn is_explained(key_state: KeyState, left: &[Call], written: &[Value]) -> bool {
     if left.iter().all(|call| call.answered.is_none()) {
         return true;
     }
     let until = left.iter().filter_map(|call| call.answered).min();
     (0..left.len()).filter(|next| until.is_none_or(|until| left[*next].sent <= until)).any(|next| {
-        let possible = match (left[next].step, held) {
+        let possible = match (left[next].step, key_state) {
             (Step::Delete { found: Some(found) }, KeyState::Known(value)) => {
                 found == value.is_some()
             }
@@ -88,14 +88,14 @@ fn is_explained(held: KeyState, left: &[Call], written: &[Value]) -> bool {
             (Step::Read(Some(seen)), KeyState::Initial) => !written.contains(&seen),
             _ => true,
         };
-        let held = match left[next].step {
+        let key_state = match left[next].step {
             Step::Put(value) => KeyState::Known(Some(value)),
             Step::Delete { .. } => KeyState::Known(None),
             Step::Read(seen) => KeyState::Known(seen),
         };
         let others: Vec<Call> =
             left.iter().enumerate().filter(|(at, _)| *at != next).map(|(_, call)| *call).collect();
-        possible && is_explained(held, &others, written)
+        possible && is_explained(key_state, &others, written)
     })
 }
 
