@@ -6,7 +6,7 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Client, Node, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, PutRequest,
-    RangeRequest, StatusRequest,
+    RangeRequest, SnapshotRequest, StatusRequest,
 };
 use rustix::io::Errno;
 
@@ -123,4 +123,36 @@ async fn a_compaction_frees_its_space_at_once_if_the_disk_is_short_of_it() {
         }
     };
     tokio::time::timeout(WAIT_TIMEOUT, is_freed).await.expect("the value files are removed");
+}
+
+/// A full disk has the log purged up to the newest snapshot file, so only the engine can replace it.
+#[tokio::test]
+async fn a_member_with_a_full_disk_survives_the_loss_of_its_newest_snapshot_file() {
+    let mut node = Node::start_one(Target::Kvd).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    let revision = put(&mut client, key(0), 100).await;
+    let mut snapshot = client.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    while snapshot.message().await.unwrap().is_some() {}
+    put(&mut client, key(1), 100).await;
+    let before = hash(&mut client, revision).await;
+    node.kill().unwrap();
+    node.options_mut().args.push("--disk-reserve-bytes=1000000TiB".into());
+    node.start_again().unwrap();
+    let is_purged = async {
+        while !node.log().contains("log purged") {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, is_purged).await.expect("the log is purged");
+    // This write syncs the purge, too.
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    let delete = DeleteRangeRequest { key: key(1).into(), ..DeleteRangeRequest::default() };
+    client.kv.delete_range(delete).await.unwrap();
+    node.kill().unwrap();
+    for file in std::fs::read_dir(node.member_dir().join("snap")).unwrap() {
+        std::fs::write(file.unwrap().path(), "damaged").unwrap();
+    }
+    node.start_again().unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    assert_eq!(hash(&mut client, revision).await, before);
 }

@@ -62,7 +62,9 @@ impl MaintenanceThread {
                 self.snapshots.remove_extra_files(self.store().applied())?;
             }
             pause = self.compact(&mut next_batch)?.min(limits::MAINTENANCE_INTERVAL);
-            if self.is_checkpoint_due() && self.checkpoint()? {
+            // Read once, so that the checkpoint covers what this round purges.
+            let purgeable = self.purgeable_index();
+            if self.is_checkpoint_due(purgeable) && self.checkpoint()? {
                 last_checkpoint = Instant::now();
             } else {
                 self.free_unused_space()?;
@@ -72,7 +74,7 @@ impl MaintenanceThread {
             }
             self.shared.store_handle.on_maintenance_done();
             self.snapshot(&mut snapshots);
-            self.purge();
+            self.purge(purgeable);
             release_free_memory();
         }
         self.checkpoint()?;
@@ -89,11 +91,11 @@ impl MaintenanceThread {
 
     /// Also true before the log is purged beyond the engine, which a start would have to rebuild then,
     /// and after a compaction on a disk that is short of space.
-    fn is_checkpoint_due(&self) -> bool {
+    fn is_checkpoint_due(&self, purgeable: u64) -> bool {
         let store = self.store();
         let is_compacted = store.compaction_finished() == store.compacted();
         store.checkpoint_due()
-            || store.checkpointed().index < self.last_unneeded_entry()
+            || store.checkpointed().index < purgeable
             || self.is_short_of_space() && is_compacted && store.has_dropped_values()
     }
 
@@ -258,10 +260,17 @@ impl MaintenanceThread {
         by_bytes.min(by_entries).min(by_files)
     }
 
-    /// Allows the raft thread to purge the log: on a full disk, up to the newest snapshot file.
-    fn purge(&self) {
+    /// Returns the index up to which the log is purged: on a full disk, the newest snapshot file's.
+    fn purgeable_index(&self) -> u64 {
+        match self.shared.admission.disk.is_full() {
+            true => self.newest_snapshot_index(),
+            false => self.last_unneeded_entry(),
+        }
+    }
+
+    /// Allows the raft thread to purge the log.
+    fn purge(&self, upto: u64) {
         let full = self.shared.admission.disk.is_full();
-        let upto = if full { self.newest_snapshot_index() } else { self.last_unneeded_entry() };
         if upto == 0 {
             return;
         }
