@@ -127,6 +127,8 @@ impl FileCorruptor {
                     self.engine_is_suspect |= description.is_some();
                     report.descriptions.extend(description);
                 }
+                // During an installation, only the received file has its data.
+                false if self.has_peers && member_dir.join("db.building").exists() => {}
                 false => {
                     // Names begin with the log index, so the last one is the newest.
                     let Some((newest, older)) = snapshots.split_last() else { continue };

@@ -173,7 +173,8 @@ impl Member {
         }
         let space = Space::new(config.data_dir.clone(), wal.clone()).with_log_dir(data_dir.wal());
         let snapshots =
-            Snapshots::open(paths, options, space)?.keeping(config.retention.snapshot_files);
+            Snapshots::open(paths, options, space, wal.purged(), types::check_membership)?
+                .keeping(config.retention.snapshot_files);
         check_log_covers_state(&store, &wal, &snapshots)
             .map_err(|what| lost_log_error(config, stored_identity, &what))?;
         let (incarnation, mut new_peer_urls) = (rand::random(), Vec::new());
@@ -184,7 +185,8 @@ impl Member {
         let vote = recovered.vote.as_deref().map(types::decode_vote).transpose();
         let vote = vote.context("cannot decode the vote in the log")?;
         if let Some(purged) = wal.purged() {
-            snapshots.replace_lost_file(&store, purged)?;
+            let replaced = snapshots.replace_lost_file(&store, purged, wal.committed_index());
+            replaced.unwrap_or_else(|fatal| stop::fatal(&fatal));
         }
         if config.force_new_cluster {
             let term = vote.map_or(0, |vote| vote.leader_id.term);

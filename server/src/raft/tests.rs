@@ -133,7 +133,8 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
     };
     let (store, _) = boot::open(&paths, recovered.purged, &options).map_err(io::Error::other)?;
     let space = Space::new(data_dir.path().to_owned(), wal.clone());
-    let snapshots = Snapshots::open(paths, options, space).map_err(io::Error::other)?;
+    let snapshots =
+        Snapshots::open(paths, options, space, None, |_| Ok(())).map_err(io::Error::other)?;
     let (completion_queues, _) = CompletionQueues::new(0);
     let log =
         LogWithOffset { log: Log::new(wal.clone(), None, recovered.committed), missing: None };

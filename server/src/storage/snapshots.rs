@@ -81,15 +81,30 @@ pub enum RepairOutcome {
 }
 
 impl Snapshots {
-    /// Lists the existing files. Their contents were verified when they were written, and are
-    /// verified again when they are used.
-    pub fn open(paths: StatePaths, options: boot::Options, space: Space) -> Result<Self, Fatal> {
-        let mut state = State::default();
-        for (_, path) in snapshot::list(&paths.snap)? {
-            // A damaged file is moved aside when it is needed.
-            let Ok(found) = Snapshot::open(&path, Checksum::Skip) else { continue };
-            let (applied, membership) = (found.state().applied, found.state().membership.clone());
-            state.files.push(SnapshotInfo { path, applied, membership });
+    /// Lists the existing files, and sets damaged ones aside. Their contents were verified when they
+    /// were written, and are verified again when they are used. Only a file without a substitute is
+    /// verified here: the only one that the log continues after `purged`.
+    pub fn open(
+        paths: StatePaths,
+        options: boot::Options,
+        space: Space,
+        purged: Option<LogId>,
+        check: impl Fn(&proto::internal::Membership) -> Result<(), String>,
+    ) -> Result<Self, Fatal> {
+        let (mut state, listed) = (State::default(), snapshot::list(&paths.snap)?);
+        let is_continued = |applied: LogId| purged.is_some_and(|it| applied.index >= it.index);
+        let continued = listed.iter().filter(|(applied, _)| is_continued(*applied)).count();
+        for (applied, path) in listed {
+            let is_only = continued == 1 && is_continued(applied);
+            let checksum = if is_only { Checksum::Verify } else { Checksum::Skip };
+            let opened = snapshot::open_listed(&path, applied, checksum);
+            match opened.and_then(|it| checked_info(&it, path.clone(), &check)) {
+                Ok(info) => state.files.push(info),
+                Err(error) if !matches!(error, Fatal::Io { .. }) || error.is_media_error() => {
+                    snapshot::set_aside(&path, &error)?;
+                }
+                Err(error) => tracing::warn!(%error, "a snapshot file cannot be read"),
+            }
         }
         let (write_lock, open_lock, installing) = Default::default();
         Ok(Self {
@@ -109,23 +124,32 @@ impl Snapshots {
         Self { kept_files: files, ..self }
     }
 
-    /// Writes a file if the log does not continue the newest one, because a newer one is damaged or
-    /// missing. To be called at the start: a follower could not catch up from the older file.
-    pub fn replace_lost_file(&self, store: &Arc<Store>, purged: LogId) -> Result<(), Fatal> {
+    /// Writes a file if the log does not continue the newest one up to the index `committed`, which
+    /// openraft takes after its replay. To be called at the start: a follower could not catch up
+    /// from an older file.
+    pub fn replace_lost_file(
+        &self,
+        store: &Arc<Store>,
+        purged: LogId,
+        committed: u64,
+    ) -> Result<(), Fatal> {
         let applied = store.applied();
-        if self.newest(applied).is_some_and(|newest| newest.applied.index >= purged.index) {
+        let usable = purged.index..=committed.max(applied.index);
+        let indexes: Vec<u64> = self.lock().files.iter().map(|it| it.applied.index).collect();
+        if indexes.iter().any(|index| usable.contains(index)) {
             return Ok(());
         }
-        tracing::warn!(
-            index = purged.index,
-            "the snapshot file that the log continues is damaged or missing; writing a new one"
-        );
+        if indexes.iter().all(|index| *index < purged.index) {
+            tracing::warn!(
+                index = purged.index,
+                "the snapshot file that the log continues is damaged or missing; writing a new one"
+            );
+        }
         if self.write_if_room(store)?.is_some() {
             return Ok(());
         }
         tracing::warn!(
-            "not enough disk space for a snapshot file: the engine has the only copy of the data; \
-             free twice the size of the data"
+            "not enough disk space for a snapshot file: free twice the size of the data"
         );
         // openraft must have a file. `repair` writes it when a follower needs it.
         let path = self.paths.snap.join(snapshot::file_name(applied));
@@ -255,18 +279,12 @@ impl Snapshots {
         check: impl Fn(&proto::internal::Membership) -> Result<(), String>,
     ) -> Result<SnapshotInfo, Fatal> {
         let accepted = Snapshot::open(path, Checksum::Verify).and_then(|received| {
-            let (applied, membership) =
-                (received.state().applied, received.state().membership.clone());
-            if let Some((_, membership)) = &membership {
-                let malformed =
-                    |what| Fatal::Engine(format!("cannot decode its membership: {what}"));
-                check(membership).map_err(malformed)?;
-            }
-            let named = self.paths.snap.join(snapshot::file_name(applied));
+            let named = self.paths.snap.join(snapshot::file_name(received.state().applied));
+            let info = checked_info(&received, named.clone(), check)?;
             std::fs::rename(path, &named).map_err(|error| Fatal::io("rename", path, error))?;
             let synced = File::open(&self.paths.snap).and_then(|dir| dir.sync_all());
             synced.map_err(|error| Fatal::io("sync", &self.paths.snap, error))?;
-            Ok(SnapshotInfo { path: named, applied, membership })
+            Ok(info)
         });
         if accepted.is_err() {
             // If this fails, the next start removes the file.
@@ -397,6 +415,20 @@ impl Snapshots {
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Describes a file whose membership passes `check`.
+fn checked_info(
+    snapshot: &Snapshot,
+    path: PathBuf,
+    check: impl Fn(&proto::internal::Membership) -> Result<(), String>,
+) -> Result<SnapshotInfo, Fatal> {
+    let (applied, membership) = (snapshot.state().applied, snapshot.state().membership.clone());
+    if let Some((_, membership)) = &membership {
+        let malformed = |what| Fatal::Engine(format!("cannot decode its membership: {what}"));
+        check(membership).map_err(malformed)?;
+    }
+    Ok(SnapshotInfo { path, applied, membership })
 }
 
 /// True if an error is about the resources of this process, and not about the file.

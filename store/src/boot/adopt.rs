@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use super::StatePaths;
-use crate::snapshot::{self, Checksum, Snapshot};
+use crate::snapshot::{self, Checksum};
 use crate::wal::{Recovered, Wal};
 use crate::{Fatal, LogId};
 
@@ -51,8 +51,8 @@ fn log_contains(wal: &Wal, id: LogId) -> Result<bool, Fatal> {
 }
 
 fn is_intact(path: &Path, applied: LogId) -> Result<bool, Fatal> {
-    match Snapshot::open(path, Checksum::Verify) {
-        Ok(snapshot) => Ok(snapshot.state().applied == applied),
+    match snapshot::open_listed(path, applied, Checksum::Verify) {
+        Ok(_) => Ok(true),
         Err(Fatal::Damaged { .. }) => Ok(false),
         Err(other) => Err(other),
     }

@@ -8,7 +8,7 @@ use super::{Options, StatePaths};
 use crate::disk::remove_all;
 use crate::engine::{Engine, SledEngine};
 use crate::mvcc::SnapshotSource;
-use crate::snapshot::{self, Checksum, Snapshot};
+use crate::snapshot::{self, Checksum, Snapshot, set_aside};
 use crate::{Fatal, LogId};
 
 /// Extension of the directory in which an engine is built.
@@ -17,6 +17,9 @@ const BUILDING_EXTENSION: &str = "building";
 pub(super) const DAMAGED_EXTENSION: &str = "damaged-1";
 /// Extension of the directory of an intact engine that was replaced, until it is removed.
 pub(super) const REPLACED_EXTENSION: &str = "replaced";
+/// The engine may be intact although opening it was interrupted, and `kvutl repair` can use it then.
+const NO_SNAPSHOT_REMEDY: &str = "If it is the only member, run `kvutl repair` on its data \
+    directory, or restore a backup. If the cluster has other members, replace this one";
 
 /// Returns the newest intact snapshot that the log continues. `None` if the log alone is
 /// sufficient.
@@ -30,13 +33,7 @@ pub(super) fn choose_snapshot(
         if !is_continued_by_log(applied, purged) {
             break;
         }
-        let checked = Snapshot::open(&path, Checksum::Verify).and_then(|snapshot| {
-            match snapshot.state().applied == applied {
-                true => Ok(snapshot),
-                false => Err(snapshot.damaged("its name does not match its content")),
-            }
-        });
-        match checked {
+        match snapshot::open_listed(&path, applied, Checksum::Verify) {
             Ok(snapshot) => {
                 chosen = Some((snapshot, path));
                 break;
@@ -56,18 +53,9 @@ pub(super) fn choose_snapshot(
             path: paths.snap.clone(),
             offset: 0,
             what: format!("no intact snapshot reaches entry {purged}, where the log begins"),
-            remedy: "Remove this member from its cluster, delete its data directory and add it \
-                     again; a cluster of one has to be restored from a backup"
-                .into(),
+            remedy: NO_SNAPSHOT_REMEDY.into(),
         }),
     }
-}
-
-/// Renames a file, because it would otherwise count as one of the two to keep.
-fn set_aside(path: &Path, error: &Fatal) -> Result<(), Fatal> {
-    let aside = with_suffix(path, ".damaged");
-    tracing::warn!(%error, aside = %aside.display(), "a snapshot file is damaged");
-    std::fs::rename(path, &aside).map_err(|source| Fatal::io("rename", path, source))
 }
 
 /// True if a state at `applied` needs no entry that was purged from the log.
@@ -90,6 +78,10 @@ pub(super) fn replace(
     aside: &str,
 ) -> Result<(), Fatal> {
     let db = &paths.db;
+    if paths.has_engine() {
+        // Its space may be needed.
+        remove(&db.with_extension(aside))?;
+    }
     let built = content.map(|content| build(paths, content, options)).transpose()?;
     move_aside(paths, aside)?;
     if let Some(built) = built {
@@ -142,10 +134,4 @@ pub(super) fn remove_leftovers(paths: &StatePaths) -> Result<(), Fatal> {
 
 fn remove(dir: &Path) -> Result<(), Fatal> {
     remove_all(dir).map_err(|error| Fatal::io("remove", dir, error))
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }

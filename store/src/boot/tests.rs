@@ -328,7 +328,7 @@ fn a_rebuild_without_a_snapshot_needs_the_whole_log() {
     std::fs::remove_dir_all(member.paths().db).unwrap();
     let error = member.open().err().unwrap();
     assert!(matches!(error, Fatal::Damaged { .. }), "{error}");
-    assert!(error.to_string().contains("Remove this member"), "{error}");
+    assert!(error.to_string().contains("kvutl repair"), "{error}");
     member.purged = None;
     let (store, _) = member.open().unwrap();
     assert_eq!(dump(&store), before);

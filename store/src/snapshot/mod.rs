@@ -25,7 +25,9 @@ mod tests;
 
 pub use load::{copy, load, mount};
 pub use read::{Changes, Checksum, Snapshot};
-pub use save::{Saved, file_name, list, prune, remove_unfinished, save, unfinished_name};
+pub use save::{
+    Saved, file_name, list, open_listed, prune, remove_unfinished, save, set_aside, unfinished_name,
+};
 pub use source::{
     Change, INITIAL_LOG_ID, RESTORE_REVISION_BUMP, Source, State, WithBumpedRevision,
     WithNewMembership,

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::bolt::{self, BoltImage, SHA_BYTES};
 use super::buckets::{self, meta};
+use super::read::{Checksum, Snapshot};
 use super::{Source, State};
 use crate::disk::drop_cached_pages;
 use crate::mutants::{Bug, injected};
@@ -260,6 +261,22 @@ pub fn prune(dir: &Path, kept: usize, in_use: &Path) -> Result<Option<LogId>, Fa
         std::fs::remove_file(path).map_err(|source| Fatal::io("remove", path, source))?;
     }
     Ok(files.get(KEPT_FILES - 1).map(|(applied, _)| *applied))
+}
+
+/// Opens a file of [`list`], and checks that it has the state that its name gives.
+pub fn open_listed(path: &Path, applied: LogId, checksum: Checksum) -> Result<Snapshot, Fatal> {
+    let snapshot = Snapshot::open(path, checksum)?;
+    match snapshot.state().applied == applied {
+        true => Ok(snapshot),
+        false => Err(snapshot.damaged("its name does not match its content")),
+    }
+}
+
+/// Renames a damaged file, because it would otherwise count as one of the two to keep.
+pub fn set_aside(path: &Path, error: &Fatal) -> Result<(), Fatal> {
+    let aside = path.with_added_extension("damaged");
+    tracing::warn!(%error, aside = %aside.display(), "a snapshot file is damaged");
+    std::fs::rename(path, &aside).map_err(|source| Fatal::io("rename", path, source))
 }
 
 /// Removes unfinished files that a crash has left.

@@ -33,7 +33,7 @@ impl Member {
         };
         let (store, _) = boot::open(&paths, None, &options).unwrap();
         let space = Space::new(data_dir.path().to_owned(), wal.clone()).with_margin(margin);
-        let snapshots = Snapshots::open(paths, options, space).unwrap();
+        let snapshots = Snapshots::open(paths, options, space, None, |_| Ok(())).unwrap();
         Self { snapshots, store, wal, data_dir, _folder: folder }
     }
 
@@ -42,6 +42,13 @@ impl Member {
         let id = LogId { term: 1, index: self.store.applied().index + 1 };
         let command = Command::from(Op::Put(put));
         self.store.apply(id, ApplyInput::Command(&command)).unwrap();
+    }
+
+    /// Lists the files as a start does.
+    fn reopened(&self, margin: u64, purged: Option<LogId>) -> Snapshots {
+        let space = Space::new(self.data_dir.path().to_owned(), self.wal.clone());
+        let (paths, options) = (self.snapshots.paths.clone(), self.snapshots.options.clone());
+        Snapshots::open(paths, options, space.with_margin(margin), purged, |_| Ok(())).unwrap()
     }
 
     fn files(&self) -> usize {
@@ -75,10 +82,7 @@ fn extra_files_are_removed_without_disk_space() {
         assert_eq!(member.files(), written.min(4));
     }
     assert_eq!(member.snapshots.purgeable().unwrap().index, 4);
-    let space = Space::new(member.data_dir.path().to_owned(), member.wal.clone());
-    let Snapshots { paths, options, .. } = &member.snapshots;
-    let restarted = Snapshots::open(paths.clone(), options.clone(), space.with_margin(u64::MAX));
-    member.snapshots = restarted.unwrap().keeping(4);
+    member.snapshots = member.reopened(u64::MAX, None).keeping(4);
     assert!(!member.snapshots.prepare(&member.store).unwrap());
     assert_eq!(member.files(), 2);
     assert!(member.snapshots.newest(member.store.applied()).unwrap().path.exists());
@@ -267,11 +271,11 @@ fn a_lost_file_is_replaced_once_there_is_disk_space() {
     let older = member.store.applied();
     member.put();
     let applied = member.store.applied();
-    member.snapshots.replace_lost_file(&member.store, older).unwrap();
+    member.snapshots.replace_lost_file(&member.store, older, 0).unwrap();
     assert_eq!(member.snapshots.newest(applied).unwrap().applied, older);
 
     member.snapshots.space = space(&member, u64::MAX);
-    member.snapshots.replace_lost_file(&member.store, applied).unwrap();
+    member.snapshots.replace_lost_file(&member.store, applied, 0).unwrap();
     let newest = member.snapshots.newest(applied).unwrap();
     assert_eq!(newest.applied, applied);
     assert!(member.snapshots.needs_replacement() && !newest.path.exists());
@@ -280,4 +284,41 @@ fn a_lost_file_is_replaced_once_there_is_disk_space() {
     let repaired = member.snapshots.repair(&newest.path, &member.store);
     assert_eq!(repaired.unwrap(), RepairOutcome::Replaced);
     assert!(!member.snapshots.needs_replacement() && newest.path.exists());
+}
+
+#[test]
+fn a_file_that_the_replay_of_the_log_reaches_is_not_lost() {
+    let (member, engine_after_crash) = (Member::new(0), Member::new(0));
+    engine_after_crash.put();
+    let purged = engine_after_crash.store.applied();
+    (0..3).for_each(|_| member.put());
+    assert!(member.snapshots.prepare(&member.store).unwrap());
+    member.snapshots.replace_lost_file(&engine_after_crash.store, purged, 3).unwrap();
+    assert_eq!(member.files(), 1);
+    member.snapshots.replace_lost_file(&engine_after_crash.store, purged, 2).unwrap();
+    assert_eq!(member.files(), 2);
+}
+
+#[test]
+fn damaged_files_are_set_aside_at_the_start() {
+    let flip = |bytes: &mut Vec<u8>, text: &[u8], offset: usize| {
+        let start = bytes.windows(text.len()).position(|it| it == text).unwrap();
+        bytes[start + offset] ^= 0x40;
+    };
+    for damage in ["truncated", "another term", "checksum of the only file"] {
+        let member = Member::new(0);
+        member.put();
+        assert!(member.snapshots.prepare(&member.store).unwrap());
+        let (applied, mut purged) = (member.store.applied(), None);
+        let path = member.snapshots.newest(applied).unwrap().path;
+        let mut bytes = std::fs::read(&path).unwrap();
+        match damage {
+            "truncated" => bytes.truncate(5000),
+            "another term" => flip(&mut bytes, b"term\0\0\0", 11),
+            _ => (*bytes.last_mut().unwrap(), purged) = (!bytes[bytes.len() - 1], Some(applied)),
+        }
+        std::fs::write(&path, bytes).unwrap();
+        assert!(member.reopened(0, purged).newest(applied).is_none(), "{damage}");
+        assert!(!path.exists() && path.with_added_extension("damaged").exists(), "{damage}");
+    }
 }
