@@ -183,12 +183,13 @@ pub(crate) fn expect_running(node: &mut Node, when: &str) -> Result<()> {
     bail!(violation(format!("the member ended by itself {when}")))
 }
 
-/// Fails if kvd's own code has panicked. No fault excuses that, unlike a panic of sled at damaged files.
+/// Fails if kvd's own code or openraft has panicked. No fault excuses that, unlike a panic of sled at
+/// damaged files.
 pub(crate) fn expect_no_panic(node: &Node) -> Result<()> {
     let is_own_panic = |line: &&str| {
-        ["server/", "store/", "lib/", "proto/"]
-            .iter()
-            .any(|it| line.contains(&format!("panicked at {it}")))
+        let Some((_, file)) = line.split_once("panicked at ") else { return false };
+        ["server/", "store/", "lib/", "proto/"].iter().any(|it| file.starts_with(it))
+            || ["/openraft-", "/validit-"].iter().any(|it| file.contains(it))
     };
     match node.log().lines().find(is_own_panic) {
         Some(line) => bail!(violation(format!("a member has panicked: {line}"))),

@@ -335,7 +335,7 @@ impl TestRunner<'_> {
                 result.subtests += count("    --- PASS: ");
                 let skips = output.lines().filter(|line| line.contains("--- SKIP: "));
                 result.skipped.extend(skips.map(|line| line.trim().to_owned()));
-                result.passed += 1;
+                result.passed += usize::from(!output.contains(&format!("--- SKIP: {name} ")));
                 println!("ok    {name} ({seconds:.1} s)");
                 return Ok(());
             }

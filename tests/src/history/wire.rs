@@ -215,6 +215,10 @@ pub async fn read(client: &mut Client, query: Query) -> Result<(Read, bool), Fai
     for kv in &answer.kvs {
         found.push(entry(kv, true).map_err(|error| Failure::invalid_response(&error))?);
     }
+    if answer.more && (limit == 0 || found.len() as i64 != limit) {
+        let error = anyhow::anyhow!("`more` after {} keys, with the limit {limit}", found.len());
+        return Err(Failure::invalid_response(&error));
+    }
     let last = match (answer.more, found.last()) {
         (true, Some((key, _))) => *key,
         _ => last,

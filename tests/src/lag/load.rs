@@ -33,6 +33,7 @@ struct History {
 struct KeyHistory {
     /// Number of the last acknowledged write.
     last: u64,
+    acknowledged: u64,
     /// Numbers of the writes without an answer, any of which may have been applied last.
     unanswered_writes: BTreeSet<u64>,
 }
@@ -68,7 +69,12 @@ impl Load {
         let mut unanswered = 0;
         for (key, history) in keys {
             unanswered += history.unanswered_writes.len() as u64;
-            let found = value(client, &key).await?;
+            let (found, version) = read(client, &key).await?;
+            let sent = history.acknowledged + history.unanswered_writes.len() as u64;
+            ensure!(
+                (history.acknowledged..=sent).contains(&version),
+                "{key} has the version {version}, but {history:?}",
+            );
             ensure!(
                 found == history.last || history.unanswered_writes.contains(&found),
                 "{key} holds write {found}, but {history:?}",
@@ -78,14 +84,15 @@ impl Load {
     }
 }
 
-/// Returns the number of the write that a key's value comes from, or 0 if there is no such key.
-async fn value(client: &mut Client, key: &str) -> Result<u64> {
+/// Returns the number of the write that a key's value comes from, and the key's version. Both are 0 if
+/// there is no such key.
+async fn read(client: &mut Client, key: &str) -> Result<(u64, u64)> {
     let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
     let answer = client.kv.range(request).await?.into_inner();
-    let Some(kv) = answer.kvs.first() else { return Ok(0) };
-    let value = kv.parse()?.value;
-    let digits = value.split(|byte| *byte == b' ').next().unwrap_or_default();
-    Ok(std::str::from_utf8(digits)?.parse()?)
+    let Some(kv) = answer.kvs.first() else { return Ok((0, 0)) };
+    let kv = kv.parse()?;
+    let digits = kv.value.split(|byte| *byte == b' ').next().unwrap_or_default();
+    Ok((std::str::from_utf8(digits)?.parse()?, kv.version.try_into()?))
 }
 
 struct Writer {
@@ -109,6 +116,7 @@ impl WorkloadClient for Writer {
             bail!("no answer");
         };
         key_history.last = self.writes;
+        key_history.acknowledged += 1;
         history.acknowledged += 1;
         let header = answer.into_inner().header.context("an answer has a header")?;
         history.revision = history.revision.max(header.revision);

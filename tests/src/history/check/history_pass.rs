@@ -4,7 +4,9 @@
 use std::collections::HashMap;
 
 use super::Summary;
-use crate::history::data::{Entry, Key, Outcome, Read, Revision, Round, Write, key_text};
+use crate::history::data::{
+    Entry, Key, Operation, Outcome, Read, Revision, Round, Write, key_text,
+};
 use crate::history::model::State;
 
 pub(super) struct HistoryPass<'a> {
@@ -101,15 +103,20 @@ impl<'a> HistoryPass<'a> {
         if let Some(write) = self.by_revision.get(&revision.number) {
             return Some(write);
         }
-        // There are only deletions, and no write was acknowledged at this revision: take any
-        // unanswered write with the same effect.
+        // There are only deletions, and no write was acknowledged at this revision: take an
+        // unanswered write with the same effect. The narrowest one explains the fewest other revisions.
         let same = |write: &&Write| {
             write.outcome == Outcome::Unknown
                 && write.floor < revision.number
                 && !self.found.contains_key(&write.id)
                 && before.effect(write, revision.number) == revision.events
         };
-        self.open.iter().chain(&self.round.writes).find(same)
+        let width = |operation: &Operation| match *operation {
+            Operation::Delete { first, last } => last.abs_diff(first),
+            Operation::Put { .. } => 0,
+        };
+        let candidates = self.open.iter().chain(&self.round.writes).filter(same);
+        candidates.min_by_key(|write| write.operations.iter().map(width).max())
     }
 
     /// Compares the answers at `revision` with the state.

@@ -72,7 +72,12 @@ impl WorkloadClient for Reader {
                 Ok(())
             }
             Err(failure) if self.is_compacted_since(&failure, query.at) => Ok(()),
-            Err(failure) if failure.is_invalid || failure.is_compacted() => {
+            // A client has seen the revision of each read, so a linearizable one must find it.
+            Err(failure)
+                if failure.is_invalid
+                    || failure.is_compacted()
+                    || failure.is_future() && !query.serializable =>
+            {
                 let what = format!("member {} to {query:?}: {failure}", member + 1);
                 self.0.context.history().round.findings.push(what);
                 Ok(())
@@ -271,8 +276,13 @@ impl WorkloadClient for RangeWatcher {
             };
             match update {
                 Ok(WatchUpdate::Revisions(revisions)) => watch.seen.extend(revisions),
-                // The start was compacted in the meantime.
-                Ok(WatchUpdate::Compacted(_)) => break Ok(()),
+                Ok(WatchUpdate::Compacted(at)) => {
+                    let requested = self.0.shared.revisions.compaction.load(Ordering::SeqCst);
+                    break match at <= requested {
+                        true => Ok(()),
+                        false => Err(anyhow::anyhow!("no client has compacted up to {at}")),
+                    };
+                }
                 Err(error) => break Err(error),
             }
         };
