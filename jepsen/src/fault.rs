@@ -20,8 +20,8 @@ const DRAWS_MAX: usize = 1000;
 /// Minimum number of members for [`Fault::Bridge`] and [`Fault::Ring`]. With fewer, one side of a
 /// bridge is a single member, and a ring of three is a full mesh.
 const RING_MEMBERS_MIN: usize = 5;
-/// Range of the pauses of [`Fault::Doze`], in ms.
-const DOZE_MS: std::ops::Range<f64> = 100.0..60_000.0;
+/// Range of the pauses of [`Fault::PauseFor`], in ms.
+const PAUSE_MS: std::ops::Range<f64> = 100.0..60_000.0;
 
 /// Fault in a running cluster. Members are given by their index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -38,10 +38,10 @@ pub(crate) enum Fault {
     /// Restarts all running members, one after the other.
     RestartEach,
     /// Restarts the member as another version.
-    Exchange(usize),
+    SwitchVersion(usize),
     Pause(usize),
     /// Pauses the member for this many ms.
-    Doze(usize, u64),
+    PauseFor(usize, u64),
     /// Cuts the member off from all others, in both directions.
     CutOff(usize),
     /// Cuts the member off and reconnects it, several times.
@@ -49,9 +49,9 @@ pub(crate) enum Fault {
     /// Drops what the first member sends to the second.
     Cut(usize, usize),
     /// Drops all that the others send to the member, but not what it sends.
-    Deafen(usize),
+    DropIncoming(usize),
     /// Drops all that the member sends to the others, but not what they send.
-    Mute(usize),
+    DropOutgoing(usize),
     /// Splits the others into two halves that are connected only through this member; needs five
     /// members or more.
     Bridge(usize),
@@ -62,17 +62,17 @@ pub(crate) enum Fault {
     /// more.
     Ring,
     /// Closes all connections of the member, which may open new ones.
-    HangUp(usize),
+    ResetConnections(usize),
     /// Delays all that the member sends and receives.
     Delay(usize),
     /// Corrupts some of the bytes that the member sends and receives.
-    Noise(usize),
+    CorruptBytes(usize),
     /// Drops some of the member's packets.
     Loss(usize),
     /// Duplicates some of the member's packets.
-    Echo(usize),
+    Duplicate(usize),
     /// Reorders the member's packets.
-    Shuffle(usize),
+    Reorder(usize),
     /// Each fsync of the member takes 100 ms longer, and its other system calls are slow as well.
     SlowDisk(usize),
     /// The member's fsyncs hang.
@@ -94,11 +94,11 @@ pub(crate) enum Fault {
     /// Makes the member's clock run this many percent too fast, or too slow if negative.
     Drift(usize, i32),
     /// Gives the member a new certificate, and closes its connections so that it is used.
-    Renew(usize),
+    RenewCertificate(usize),
     /// Removes the member, deletes its data and adds it again.
     Replace(usize),
     /// Like `Replace`, but the member joins as a learner and gets its vote when it has caught up.
-    Relearn(usize),
+    ReplaceAsLearner(usize),
     /// Deletes the member's data, and replaces it with `kvd join`. The other faults go on meanwhile.
     Rejoin(usize),
     MoveLeader(usize),
@@ -139,15 +139,15 @@ impl ClusterCapabilities {
     pub(crate) fn allows(self, fault: Fault) -> bool {
         match fault {
             Fault::PowerCut(_) | Fault::PowerCutAll => self.has_disks,
-            Fault::Exchange(_) => self.has_versions,
+            Fault::SwitchVersion(_) => self.has_versions,
             Fault::Bridge(_) | Fault::Ring => self.members >= RING_MEMBERS_MIN,
-            Fault::Loss(_) | Fault::Echo(_) | Fault::Shuffle(_) => self.has_packets,
+            Fault::Loss(_) | Fault::Duplicate(_) | Fault::Reorder(_) => self.has_packets,
             Fault::Rejoin(_) => self.has_tokens,
-            Fault::Renew(_) => self.has_certificates,
+            Fault::RenewCertificate(_) => self.has_certificates,
             // etcd does not detect corrupted bytes, and its members crash because of them. Its
             // files are never damaged. Go reads the time directly from the kernel, so the clock of
             // etcd cannot be changed.
-            Fault::Noise(_)
+            Fault::CorruptBytes(_)
             | Fault::BadLog(_)
             | Fault::OldData(_)
             | Fault::Clock(..)
@@ -165,7 +165,7 @@ impl Fault {
         let hours = *[-9000, -3, 1, 700].choose(rng).expect("there are some");
         let percent = *[-50, -5, 5, 100].choose(rng).expect("there are some");
         // Log-uniform: short pauses are as likely as long ones.
-        let doze = rng.random_range(DOZE_MS.start.ln()..DOZE_MS.end.ln()).exp() as u64;
+        let doze = rng.random_range(PAUSE_MS.start.ln()..PAUSE_MS.end.ln()).exp() as u64;
         let faults = [
             (16, Self::Kill(one)),
             (4, Self::KillMost(one)),
@@ -174,23 +174,23 @@ impl Fault {
             (4, Self::PowerCutAll),
             (8, Self::Restart(one)),
             (3, Self::RestartEach),
-            (12, Self::Exchange(one)),
+            (12, Self::SwitchVersion(one)),
             (13, Self::Pause(one)),
-            (2, Self::Doze(one, doze)),
+            (2, Self::PauseFor(one, doze)),
             (9, Self::CutOff(one)),
             (5, Self::Flap(one)),
             (7, Self::Cut(one, other)),
-            (6, Self::Deafen(one)),
-            (6, Self::Mute(one)),
+            (6, Self::DropIncoming(one)),
+            (6, Self::DropOutgoing(one)),
             (6, Self::Bridge(one)),
             (5, Self::Halves(one)),
             (4, Self::Ring),
-            (5, Self::HangUp(one)),
+            (5, Self::ResetConnections(one)),
             (6, Self::Delay(one)),
-            (8, Self::Noise(one)),
+            (8, Self::CorruptBytes(one)),
             (7, Self::Loss(one)),
-            (3, Self::Echo(one)),
-            (5, Self::Shuffle(one)),
+            (3, Self::Duplicate(one)),
+            (5, Self::Reorder(one)),
             (5, Self::SlowDisk(one)),
             (3, Self::StuckDisk(one)),
             (2, Self::BadWrite(one)),
@@ -201,9 +201,9 @@ impl Fault {
             (3, Self::OldData(one)),
             (4, Self::Clock(one, hours)),
             (3, Self::Drift(one, percent)),
-            (8, Self::Renew(one)),
+            (8, Self::RenewCertificate(one)),
             (3, Self::Replace(one)),
-            (3, Self::Relearn(one)),
+            (3, Self::ReplaceAsLearner(one)),
             (40, Self::Rejoin(one)),
             (7, Self::MoveLeader(one)),
             (3, Self::Alarm(one)),
@@ -226,9 +226,9 @@ impl Fault {
             Self::Kill(member)
             | Self::PowerCut(member)
             | Self::Restart(member)
-            | Self::Exchange(member)
+            | Self::SwitchVersion(member)
             | Self::Pause(member)
-            | Self::Doze(member, _)
+            | Self::PauseFor(member, _)
             | Self::SlowDisk(member)
             | Self::StuckDisk(member)
             | Self::BadWrite(member)
@@ -241,7 +241,10 @@ impl Fault {
 
     /// True if all other faults are healed first: an operator does this only in a healthy cluster.
     pub(crate) fn heals_first(self) -> bool {
-        matches!(self, Self::Replace(_) | Self::Relearn(_) | Self::BadLog(_) | Self::OldData(_))
+        matches!(
+            self,
+            Self::Replace(_) | Self::ReplaceAsLearner(_) | Self::BadLog(_) | Self::OldData(_)
+        )
     }
 
     /// True if the fault is over once it was injected, with nothing left to heal.
@@ -250,15 +253,15 @@ impl Fault {
             self,
             Self::Restart(_)
                 | Self::RestartEach
-                | Self::Exchange(_)
-                | Self::Doze(..)
+                | Self::SwitchVersion(_)
+                | Self::PauseFor(..)
                 | Self::Flap(_)
-                | Self::HangUp(_)
+                | Self::ResetConnections(_)
                 | Self::BadLog(_)
                 | Self::OldData(_)
-                | Self::Renew(_)
+                | Self::RenewCertificate(_)
                 | Self::Replace(_)
-                | Self::Relearn(_)
+                | Self::ReplaceAsLearner(_)
                 | Self::MoveLeader(_)
                 | Self::Alarm(_)
                 | Self::Maintain(_)
@@ -365,7 +368,8 @@ mod tests {
             ..PLAIN
         });
         let more: Vec<_> = all.iter().filter(|kind| !plain.contains(kind)).collect();
-        let possible = "Bridge Echo Exchange Loss PowerCut PowerCutAll Renew Ring Shuffle";
+        let possible = "Bridge Duplicate Loss PowerCut PowerCutAll RenewCertificate Reorder Ring \
+                        SwitchVersion";
         assert_eq!(more, possible.split(' ').collect::<Vec<_>>());
         assert!(plain.iter().all(|kind| all.contains(kind)));
     }

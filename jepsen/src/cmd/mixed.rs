@@ -28,7 +28,7 @@ Examples:
   kvjepsen mixed                                  a minute, a new seed
   kvjepsen mixed --minutes 30 --seed 42
   kvjepsen mixed --members 5
-  kvjepsen mixed --only Noise --only Kill
+  kvjepsen mixed --only CorruptBytes --only Kill
   kvjepsen mixed --history rounds && kvjepsen history rounds/1.jsonl --html round.html
   kvjepsen mixed --target etcd                    test etcd instead, to check the checker";
 

@@ -29,9 +29,9 @@ const REPLACEMENTS: &str = "leases --minutes 1 --only Replace --only MoveLeader"
 const AUTH: &str = "auth --minutes 1";
 const APPEND: &str = "append --minutes 1";
 const LAG: &str = "lag --minutes 1";
-const SPLITS: &str = "mixed --minutes 1 --only CutOff --only Mute --only KillAll";
+const SPLITS: &str = "mixed --minutes 1 --only CutOff --only DropOutgoing --only KillAll";
 const RETURNS: &str = "mixed --minutes 1 --only CutOff --only KillMost";
-const HANG_UPS: &str = "mixed --minutes 1 --only HangUp --only Flap";
+const HANG_UPS: &str = "mixed --minutes 1 --only ResetConnections --only Flap";
 
 /// Injected bugs, by the names of `store::mutants::Bug`, each with the run that must find it.
 const BUGS: [(&str, &str); 29] = [
@@ -43,24 +43,24 @@ const BUGS: [(&str, &str); 29] = [
     ("AppliesTwiceAfterRestart", CRASH),
     ("LosesRowAtCheckpoint", CRASH),
     ("CompactsLiveRow", CRASH),
-    ("ReadsWhatIsCompacted", CRASH),
-    ("ReadsThePresentForThePast", CRASH),
+    ("ReadsCompactedRevision", CRASH),
+    ("IgnoresReadRevision", CRASH),
     ("GuardsAlwaysHold", CRASH),
     ("LeavesOperationOut", CRASH),
     ("DeletesOneTooFew", CRASH),
     ("VersionsOutliveDeletion", CRASH),
-    ("NestedTransactionsNeedNothing", AUTH),
+    ("NestedTxnSkipsAuth", AUTH),
     ("SnapshotWithoutLeases", REPLACEMENTS),
     ("SnapshotSkipsEntry", MIXED),
-    ("VotesForEverybody", RETURNS),
+    ("GrantsAllVotes", RETURNS),
     ("CountsAbsentVotes", SPLITS),
     ("LeaderReadsWithoutQuorum", RETURNS),
     ("FollowerReadsWithoutLeader", APPEND),
-    ("SendsAgainWhatMayHaveArrived", HANG_UPS),
+    ("ResendsProposals", HANG_UPS),
     ("SkipsRevisionCatchingUp", CRASH),
     ("RepeatsRevisionCaughtUp", MIXED),
     ("ProgressAheadOfEvents", CRASH),
-    ("JumpsInSilence", LAG),
+    ("SnapshotSkipsEvents", LAG),
     ("NewLeaderEndsLeases", LEASES),
     ("ForgetsRenewals", LEASES),
     ("LocksWithoutWaiting", LEASES),

@@ -41,25 +41,25 @@ pub(super) async fn inject_network_fault(cluster: &Cluster, fault: Fault, rng: &
         Fault::CutOff(member) => cluster.cut_off(member),
         Fault::Flap(member) => flap(cluster, member, rng).await,
         Fault::Cut(from, to) => cluster.cut(from, to),
-        Fault::Deafen(member) => others(member).for_each(|other| cluster.cut(other, member)),
-        Fault::Mute(member) => others(member).for_each(|other| cluster.cut(member, other)),
+        Fault::DropIncoming(member) => others(member).for_each(|other| cluster.cut(other, member)),
+        Fault::DropOutgoing(member) => others(member).for_each(|other| cluster.cut(member, other)),
         Fault::Bridge(member) => partition(cluster, &others(member).collect::<Vec<_>>()),
         Fault::Halves(member) => {
             partition(cluster, &others(member).chain([member]).collect::<Vec<_>>());
         }
         Fault::Ring => ring(cluster),
-        Fault::HangUp(member) => cluster.reset_connections(member),
+        Fault::ResetConnections(member) => cluster.reset_connections(member),
         Fault::Delay(member) => cluster.add_fault(member, NetworkFault::Delay(up_to(DELAY_MS))),
-        Fault::Noise(member) => {
+        Fault::CorruptBytes(member) => {
             cluster.add_fault(member, NetworkFault::Corruption(NOISE_PER_MILLE))
         }
         Fault::Loss(member) => {
             cluster.add_fault(member, NetworkFault::Loss(rng.random_range(LOSS_PER_MILLE)))
         }
-        Fault::Echo(member) => {
+        Fault::Duplicate(member) => {
             cluster.add_fault(member, NetworkFault::Duplication(DUPLICATES_PER_MILLE))
         }
-        Fault::Shuffle(member) => {
+        Fault::Reorder(member) => {
             cluster.add_fault(member, NetworkFault::Reordering(up_to(REORDER_MS)))
         }
         _ => unreachable!("{fault:?} is not a network fault"),

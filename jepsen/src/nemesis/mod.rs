@@ -151,12 +151,12 @@ impl Nemesis {
                 }
             }
             Fault::Pause(member) => cluster.pause(member)?,
-            Fault::Doze(member, millis) => {
+            Fault::PauseFor(member, millis) => {
                 cluster.pause(member)?;
                 tokio::time::sleep(Duration::from_millis(millis)).await;
                 cluster.resume(member)?;
             }
-            Fault::Exchange(member) => return self.switch_version(cluster, member),
+            Fault::SwitchVersion(member) => return self.switch_version(cluster, member),
             Fault::BadLog(member) => self.corrupt_log(cluster, member, rng).await?,
             Fault::OldData(member) => return self.restore_old_data(cluster, member, rng).await,
             Fault::Clock(member, hours) => {
@@ -167,11 +167,11 @@ impl Nemesis {
                 let Some(clock) = &self.clocks[member] else { return Ok(false) };
                 clock.set(&format!("+0 x{:.2}", 1.0 + f64::from(percent) / 100.0))?;
             }
-            Fault::Renew(member) => {
+            Fault::RenewCertificate(member) => {
                 cluster.renew_certificate(member)?;
                 cluster.reset_connections(member);
             }
-            Fault::Replace(member) | Fault::Relearn(member) => {
+            Fault::Replace(member) | Fault::ReplaceAsLearner(member) => {
                 self.heal_before_replacement(cluster, member, rng).await?;
                 self.kill_and_check(cluster, member)?;
                 let as_voter = matches!(fault, Fault::Replace(_));

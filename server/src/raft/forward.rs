@@ -133,7 +133,7 @@ pub fn send(
                 Ok(ProposeResponse { refused }) => refused,
                 Err(error)
                     if matches!(error, CallError::NotSent(_))
-                        || injected(Bug::SendsAgainWhatMayHaveArrived) =>
+                        || injected(Bug::ResendsProposals) =>
                 {
                     (0..numbers.len() as u32).map(|at| refused(at, Reason::NotLeader)).collect()
                 }

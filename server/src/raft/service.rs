@@ -269,7 +269,7 @@ impl peer_server::Peer for PeerService {
         let voting = self.context.elections.vote(requested_vote.leader_id.term);
         let mut response = self.raft.vote(request).await.map_err(stopped)?;
         voting.answered(response.vote_granted);
-        if injected(Bug::VotesForEverybody) {
+        if injected(Bug::GrantsAllVotes) {
             (response.vote, response.vote_granted) = (requested_vote, true);
         }
         Ok(Response::new(wire::vote_response(&response)))
@@ -285,7 +285,7 @@ impl peer_server::Peer for PeerService {
         let mut response = self.raft.pre_vote(request).await.map_err(stopped)?;
         response.vote_granted =
             response.vote_granted && self.context.elections.may_grant_pre_vote(from, last);
-        if injected(Bug::VotesForEverybody) {
+        if injected(Bug::GrantsAllVotes) {
             (response.vote, response.vote_granted) = (requested_vote, true);
         }
         Ok(Response::new(wire::vote_response(&response)))

@@ -296,7 +296,7 @@ impl StateMachine {
         self.snapshots.installed(path, &store);
         let old_store = self.store_handle.replace(store);
         self.authorizer.refresh();
-        if !injected(Bug::JumpsInSilence) {
+        if !injected(Bug::SnapshotSkipsEvents) {
             self.hub.reset_to_revision(revision);
         }
         self.store_handle.notify_applied();

@@ -179,10 +179,10 @@ impl RangeWork {
             return Err(Refusal::FutureRevision);
         }
         let revision = match request.revision {
-            1.. if !injected(Bug::ReadsThePresentForThePast) => request.revision,
+            1.. if !injected(Bug::IgnoresReadRevision) => request.revision,
             _ => current,
         };
-        if revision < compacted && !injected(Bug::ReadsWhatIsCompacted) {
+        if revision < compacted && !injected(Bug::ReadsCompactedRevision) {
             return Err(Refusal::Compacted);
         }
         let plan = RangePlan { bytes_max, ..RangePlan::new(request, revision, current) };

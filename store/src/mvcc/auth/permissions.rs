@@ -120,7 +120,7 @@ fn add_txn<'r>(request: &'r TxnRequest, needs: &mut Vec<Need<'r>>) {
             Some(Request::RequestRange(request)) => needs.push(Need::of_range(request)),
             Some(Request::RequestPut(request)) => add_put(request, needs),
             Some(Request::RequestDeleteRange(request)) => add_delete(request, needs),
-            Some(Request::RequestTxn(_)) if injected(Bug::NestedTransactionsNeedNothing) => {}
+            Some(Request::RequestTxn(_)) if injected(Bug::NestedTxnSkipsAuth) => {}
             Some(Request::RequestTxn(request)) => add_txn(request, needs),
             None => {}
         }
