@@ -255,6 +255,7 @@ impl Snapshots {
         tracing::info!(index = applied.index, bytes = saved.bytes, "snapshot file written");
         let written = SnapshotInfo { path, applied, membership };
         let purgeable = snapshot::prune(&self.paths.snap, self.kept_files, &written.path)?;
+        snapshot::remove_damaged(&self.paths.snap)?;
         let mut state = self.lock();
         // openraft gets the newest file: it must not write one itself, as there may be no space for it.
         let prepared = state.prepared.take().map(|_| written.clone());
@@ -395,18 +396,18 @@ impl Snapshots {
             Err(error) => return Err(Fatal::io("rename", path, error)),
         };
         let written = self.write_if_room(store);
-        if !matches!(written, Ok(Some(_))) && is_renamed {
-            std::fs::rename(&damaged_path, path)
-                .map_err(|error| Fatal::io("rename", &damaged_path, error))?;
+        // Another thread may have written a file meanwhile, and removed this one.
+        if !matches!(written, Ok(Some(_)))
+            && is_renamed
+            && let Err(error) = std::fs::rename(&damaged_path, path)
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(Fatal::io("rename", &damaged_path, error));
         }
         let Some(written) = written? else {
             self.lock().damaged = Some(path.to_owned());
             return Ok(RepairOutcome::NoRoom);
         };
-        if is_renamed {
-            std::fs::remove_file(&damaged_path)
-                .map_err(|error| Fatal::io("remove", &damaged_path, error))?;
-        }
         let index = written.applied.index;
         tracing::warn!(what, index, "a snapshot file was damaged; it was replaced by a new one");
         Ok(RepairOutcome::Replaced)

@@ -26,7 +26,8 @@ mod tests;
 pub use load::{copy, load, mount};
 pub use read::{Changes, Checksum, Snapshot};
 pub use save::{
-    Saved, file_name, list, open_listed, prune, remove_unfinished, save, set_aside, unfinished_name,
+    Saved, file_name, list, open_listed, prune, remove_damaged, remove_unfinished, save, set_aside,
+    unfinished_name,
 };
 pub use source::{
     Change, INITIAL_LOG_ID, RESTORE_REVISION_BUMP, Source, State, WithBumpedRevision,

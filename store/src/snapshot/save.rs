@@ -275,16 +275,30 @@ pub fn open_listed(path: &Path, applied: LogId, checksum: Checksum) -> Result<Sn
 /// Renames a damaged file, because it would otherwise count as one of the two to keep.
 pub fn set_aside(path: &Path, error: &Fatal) -> Result<(), Fatal> {
     let aside = path.with_added_extension("damaged");
-    tracing::warn!(%error, aside = %aside.display(), "a snapshot file is damaged");
+    // Without the remedy, which is for a file that a user has given.
+    let what = match error {
+        Fatal::Damaged { what, .. } => what.clone(),
+        other => other.to_string(),
+    };
+    tracing::warn!(what, aside = %aside.display(), "a snapshot file is damaged");
     std::fs::rename(path, &aside).map_err(|source| Fatal::io("rename", path, source))
+}
+
+/// Removes the files of [`set_aside`]. To be called after a new file was written.
+pub fn remove_damaged(dir: &Path) -> Result<(), Fatal> {
+    remove_with_suffix(dir, ".db.damaged")
 }
 
 /// Removes unfinished files that a crash has left.
 pub fn remove_unfinished(dir: &Path) -> Result<(), Fatal> {
+    remove_with_suffix(dir, UNFINISHED_SUFFIX)
+}
+
+fn remove_with_suffix(dir: &Path, suffix: &str) -> Result<(), Fatal> {
     for entry in std::fs::read_dir(dir).map_err(|source| Fatal::io("list", dir, source))? {
         let path = entry.map_err(|source| Fatal::io("list", dir, source))?.path();
         let name = path.file_name().and_then(|name| name.to_str());
-        if name.is_some_and(|name| name.ends_with(UNFINISHED_SUFFIX)) {
+        if name.is_some_and(|name| name.ends_with(suffix)) {
             std::fs::remove_file(&path).map_err(|source| Fatal::io("remove", &path, source))?;
         }
     }

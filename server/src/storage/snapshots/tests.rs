@@ -320,5 +320,7 @@ fn damaged_files_are_set_aside_at_the_start() {
         std::fs::write(&path, bytes).unwrap();
         assert!(member.reopened(0, purged).newest(applied).is_none(), "{damage}");
         assert!(!path.exists() && path.with_added_extension("damaged").exists(), "{damage}");
+        assert!(member.snapshots.prepare(&member.store).unwrap());
+        assert!(path.exists() && member.files() == 1, "{damage}");
     }
 }
