@@ -16,6 +16,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use harness::{ExpectedFiles, NodeOptions, Target, check_files};
 use rand::Rng;
+use rustix::process::Signal;
 
 use crate::crash_test::{CrashTest, expect_running, small_limits, start_failure, violation};
 use crate::image::{self, Ballast, Image};
@@ -226,7 +227,11 @@ impl FullDiskTest<'_> {
         // The member may exit if the disk becomes full during a checkpoint, so this waits until
         // none runs.
         self.wait_idle()?;
-        let ballast = self.ballast(0)?;
+        // A disk that becomes full can make a checkpoint due.
+        self.crash_test.node.signal(Signal::STOP)?;
+        let ballast = self.ballast(0);
+        self.crash_test.node.signal(Signal::CONT)?;
+        let ballast = ballast?;
         let history = self.fill(ClientOptions::default())?;
         self.probe_full(history, "full from outside, to the last byte")?;
         if self.refused_snapshots == 0 {

@@ -268,9 +268,13 @@ impl MaintenanceThread {
         }
     }
 
-    /// Allows the raft thread to purge the log.
-    fn purge(&self, upto: u64) {
+    /// Allows the raft thread to purge the log. If there was no room for a checkpoint, a purge beyond
+    /// the engine leaves one copy of these entries, so it has to free a segment for the log.
+    fn purge(&self, purgeable: u64) {
         let full = self.shared.admission.disk.is_full();
+        let in_engine = self.store().checkpointed().index.min(purgeable);
+        let gain = self.wal.bytes_after(in_engine).saturating_sub(self.wal.bytes_after(purgeable));
+        let upto = if gain < self.wal.segment_bytes() { in_engine } else { purgeable };
         if upto == 0 {
             return;
         }
