@@ -35,7 +35,7 @@ use crate::limits;
 use crate::net::budget::{self, BudgetExhausted};
 use crate::net::connection::{ConnectionHandler, ConnectionInfo, ServedProtocols};
 use crate::net::gzip;
-use crate::net::http2::{RequestHead, UnaryCall};
+use crate::net::http2::{AboveStreamLimit, RequestHead, UnaryCall};
 use crate::net::metered::TrafficMeter;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
@@ -80,6 +80,9 @@ impl ConnectionHandler for Services {
             return self.pages.respond(self, request, info);
         }
         info.meter.set_counter(|| &METRICS.clients);
+        if request.extensions().get::<AboveStreamLimit>().is_some() {
+            return error_response(BudgetExhausted.into());
+        }
         let mut request = request.map(|body| RequestBody::Incoming(ReceivedBody::new(body)));
         if let Err(exhausted) = count_headers(&mut request) {
             return error_response(exhausted.into());
@@ -126,9 +129,6 @@ impl Services {
         let Some(method) = Method::of(request.uri().path()) else {
             return error_response(status::unknown_method(request.uri().path()));
         };
-        if budget::STREAMS.is_exceeded() {
-            return error_response(BudgetExhausted.into());
-        }
         method.started(api::client_version(request.headers()));
         let span = CallSpan::start(&request);
         let (now, unary) = (Instant::now(), matches!(method.kind(), MethodKind::Unary));

@@ -11,7 +11,7 @@ use super::services::{Services, is_grpc};
 use crate::api::{self, KvResult, Writer};
 use crate::auth::Client;
 use crate::limits;
-use crate::net::budget::{self, BudgetShare};
+use crate::net::budget::BudgetShare;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::http2::{RequestHead, UnaryBody, UnaryCall, UnaryResponse};
 use crate::net::response_buffer::{self, ReservedMemory};
@@ -44,7 +44,6 @@ impl Services {
             matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc)
                 && is_grpc(&head.headers)
                 && head.bytes <= limits::HEADER_BYTES_UNCOUNTED
-                && !budget::STREAMS.is_exceeded()
                 && !spans::are_recorded()
                 && self.check(&head.headers, path).is_ok();
         let method = Method::of(path).filter(|_| is_served)?;

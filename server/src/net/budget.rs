@@ -109,6 +109,12 @@ impl BudgetShare {
         Ok(())
     }
 
+    /// True if the budget would not be exceeded if this part had the size.
+    pub fn has_room_for(&self, size: usize) -> bool {
+        let others = self.budget.used.load(Relaxed) - self.size;
+        others + size <= self.budget.max.load(Relaxed)
+    }
+
     /// Sets the size of this part, even beyond the budget.
     pub fn force_resize(&mut self, size: usize) {
         self.budget.used.fetch_add(size, Relaxed);

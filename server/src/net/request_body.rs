@@ -57,7 +57,7 @@ pub enum RequestBody {
     /// The whole body in one buffer.
     Whole(Option<Bytes>),
     /// Messages of a stream, and the budget of the buffer that they are read into.
-    Messages(mpsc::Receiver<Bytes>, BudgetShare),
+    Messages(mpsc::Receiver<Result<Bytes, Status>>, BudgetShare),
     /// A stream whose messages are counted.
     Counted(Box<(RequestBody, Method, MessageScanner)>),
     /// Messages that may be compressed.
@@ -65,7 +65,7 @@ pub enum RequestBody {
 }
 
 impl RequestBody {
-    pub fn pieces(pieces: mpsc::Receiver<Bytes>) -> RequestBody {
+    pub fn pieces(pieces: mpsc::Receiver<Result<Bytes, Status>>) -> RequestBody {
         RequestBody::Messages(pieces, budget::READ_BUFFERS.claim())
     }
 
@@ -92,6 +92,7 @@ impl Body for RequestBody {
             RequestBody::Whole(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
             RequestBody::Messages(pieces, buffer) => {
                 let Some(piece) = ready!(pieces.poll_recv(cx)) else { return Poll::Ready(None) };
+                let piece = piece?;
                 let bytes = piece.len();
                 if bytes > limits::READ_BUFFER_BYTES_UNCOUNTED.max(buffer.size())
                     && let Err(exhausted) = buffer.resize(bytes)

@@ -124,6 +124,17 @@ async fn headers_that_are_too_large() {
     member.check_recovery("heads").await;
 }
 
+#[tokio::test]
+async fn a_stream_with_too_large_a_message_gets_the_error() {
+    let member = AttackedMember::start(&["--max-request-bytes=1000"]);
+    let endpoint = member.node.endpoint();
+    let create = format!(r#"{{"create_request":{{"key":"{}"}}}}"#, "YWFh".repeat(400_000));
+    let mut refused = HttpRequest::post(&endpoint, "/v3/watch", &create).send().unwrap();
+    let line = refused.line().unwrap();
+    assert!(line.contains(r#""code":8"#), "{line}");
+    member.check_recovery("a large message of a stream").await;
+}
+
 const STREAMS: usize = 10;
 /// Window of a stream. The answer to the create request fits, but the first event does not.
 const WINDOW_BYTES: u16 = 1 << 10;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::Read as _;
 use std::net::TcpStream;
 
-use harness::{Client, WAIT_TIMEOUT};
+use harness::Client;
 use proto::etcdserverpb::StatusRequest;
 
 use super::{AttackedMember, has_goaway, send, shut_down, wait_closed};
@@ -51,19 +51,8 @@ async fn half_open_streams() {
         assert_eq!(code, [0, 0, 0, 7], "REFUSED_STREAM");
         connections.push(stream);
     }
-    // Streams are counted after each turn of their connection, so one more is accepted.
-    let mut stream = member.connect_http2(&[]);
-    assert!(send(&mut stream, &open(1)));
-    connections.push(stream);
     let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
-    let first_error = async {
-        loop {
-            if let Err(status) = client.maintenance.status(StatusRequest {}).await {
-                return status;
-            }
-        }
-    };
-    let refusal = tokio::time::timeout(WAIT_TIMEOUT, first_error).await.expect("a call is refused");
+    let refusal = client.maintenance.status(StatusRequest {}).await.unwrap_err();
     assert_eq!(refusal.message(), "etcdserver: too many requests");
     println!("{STREAMS_MAX} half-open streams: {} MB", member.peak_bytes() >> 20);
     shut_down(connections);

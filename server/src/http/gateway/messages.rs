@@ -205,9 +205,11 @@ mod tests {
     use crate::net::request_body::RequestBody;
 
     /// Returns a stream that has sent this, with a time limit of zero for each message.
-    async fn stream(sent: &'static str) -> (JsonValues<RequestBody>, mpsc::Sender<Bytes>) {
+    async fn stream(
+        sent: &'static str,
+    ) -> (JsonValues<RequestBody>, mpsc::Sender<Result<Bytes, Status>>) {
         let (sender, pieces) = mpsc::channel(1);
-        sender.send(sent.into()).await.unwrap();
+        sender.send(Ok(sent.into())).await.unwrap();
         let body = ReceivedBody::within(RequestBody::pieces(pieces), Duration::ZERO);
         (JsonValues::new(body, 1 << 20, true), sender)
     }
@@ -227,9 +229,9 @@ mod tests {
                 assert_eq!(ended.unwrap_err().code(), tonic::Code::DeadlineExceeded);
             }
         }
-        more.send("\n{\"ID\":\"2\"}".into()).await.unwrap();
+        more.send(Ok("\n{\"ID\":\"2\"}".into())).await.unwrap();
         assert!(idle.next(kind).await.unwrap().is_some());
-        more.send("{".into()).await.unwrap();
+        more.send(Ok("{".into())).await.unwrap();
         let ended = idle.next(kind).await.unwrap_err();
         assert_eq!(ended.code(), tonic::Code::DeadlineExceeded);
     }

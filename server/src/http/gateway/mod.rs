@@ -33,12 +33,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use hyper::body::Body;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use self::messages::{GatewayCall, JsonValues, call, framed};
 use crate::http::services::Services;
 use crate::limits;
-use crate::net::budget::{self, BudgetShare};
+use crate::net::budget::{self, BudgetExhausted, BudgetShare};
+use crate::net::http2::AboveStreamLimit;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
 use crate::net::write_rate::WriteRate;
@@ -65,6 +66,9 @@ pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
         let mut response = reply::error(&Status::unimplemented("Method Not Allowed"));
         *response.status_mut() = http::StatusCode::NOT_IMPLEMENTED;
         return Box::pin(std::future::ready(Ok(response)));
+    }
+    if request.extensions().get::<AboveStreamLimit>().is_some() {
+        return refused(BudgetExhausted.into());
     }
     let deadline = match deadline_of(request.headers()) {
         Ok(deadline) => deadline,
@@ -120,18 +124,23 @@ async fn call_service(
 }
 
 /// Passes on the messages of a stream as they arrive. An invalid message ends the stream, as in etcd.
+/// A message that is refused for a limit ends the call with that error.
 async fn forward_messages(
     mut values: JsonValues,
     call: Arc<GatewayCall>,
-    sender: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<Result<Bytes, Status>>,
 ) {
     loop {
         let message = match count_message(values.next(&call.request).await) {
             Ok(Some(message)) => message,
             Ok(None) => return,
+            Err(status) if status.code() == Code::ResourceExhausted => {
+                // The call may have ended.
+                return drop(sender.send(Err(status)).await);
+            }
             Err(status) => return tracing::debug!("gateway: {}", status.message()),
         };
-        if sender.send(message).await.is_err() {
+        if sender.send(Ok(message)).await.is_err() {
             return;
         }
     }

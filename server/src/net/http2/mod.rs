@@ -48,6 +48,11 @@ pub use respond::UnaryBody;
 /// A unary gRPC call whose request has arrived completely.
 pub type UnaryCall = Pin<Box<dyn Future<Output = UnaryResponse> + Send>>;
 
+/// Extension of a request whose stream was opened above `limits::STREAMS_MAX`. The services refuse such
+/// calls. They still serve pages, so that health checks work.
+#[derive(Clone, Copy)]
+pub struct AboveStreamLimit;
+
 /// Response to a unary call.
 pub enum UnaryResponse {
     /// A message with its gRPC header, of a successful call.

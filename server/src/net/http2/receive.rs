@@ -7,6 +7,7 @@ use std::time::Instant;
 use http::{Request, Response, StatusCode, Uri};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::AboveStreamLimit;
 use super::body::BodyQueue;
 use super::connection::{Connection, ConnectionError, Phase};
 use super::frame::{
@@ -133,8 +134,9 @@ where
         }
         stream.receive_window -= length;
         stream.is_receiving = !is_last;
-        if let StreamState::Opened(head) = &stream.state {
-            let call = is_last.then(|| self.handler.serve_unary(head, data, &self.info)).flatten();
+        if let StreamState::Opened { head, is_above_limit } = &stream.state {
+            let is_unary = is_last && !is_above_limit;
+            let call = is_unary.then(|| self.handler.serve_unary(head, data, &self.info)).flatten();
             if let Some(call) = call {
                 stream.state = StreamState::Unary(call);
                 self.return_connection_window(length);
@@ -244,7 +246,7 @@ where
             is_receiving: !is_last,
             is_blocked: false,
             body: None,
-            state: StreamState::Opened(head),
+            state: StreamState::Opened { head, is_above_limit: self.streams.is_at_limit() },
         });
         self.opened.push(slot);
     }
@@ -261,9 +263,12 @@ where
     /// Begins a call whose request may not be complete. `polls` is false if data follows at once.
     fn begin_call(&mut self, slot: usize, polls: bool) {
         let Some(stream) = self.streams.open.get_mut(slot) else { return };
-        let StreamState::Opened(head) = &stream.state else { return };
+        let StreamState::Opened { head, is_above_limit } = &stream.state else { return };
         let body = BodyQueue::new(slot, self.streams.woken.clone());
-        let request = request(head, Incoming::Http2(body.reader()));
+        let mut request = request(head, Incoming::Http2(body.reader()));
+        if *is_above_limit {
+            request.extensions_mut().insert(AboveStreamLimit);
+        }
         if !stream.is_receiving && polls {
             body.complete();
         }

@@ -37,7 +37,7 @@ where
         let Some((stream, waker)) = self.streams.at(slot) else { return };
         let mut cx = Context::from_waker(waker);
         let progress = match &mut stream.state {
-            StreamState::Opened(_) => Progress::Pending,
+            StreamState::Opened { .. } => Progress::Pending,
             StreamState::Unary(call) => match call.as_mut().poll(&mut cx) {
                 Poll::Ready(response) => Progress::Unary(response),
                 Poll::Pending => Progress::Pending,

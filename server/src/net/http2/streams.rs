@@ -41,7 +41,11 @@ pub(super) struct Stream {
 
 pub(super) enum StreamState {
     /// The call begins with its first data, or when all that has arrived is processed.
-    Opened(Arc<RequestHead>),
+    Opened {
+        head: Arc<RequestHead>,
+        /// Decided when the stream is opened, so that later streams cannot cause its refusal.
+        is_above_limit: bool,
+    },
     Unary(UnaryCall),
     Call(Answer),
     Response(ResponseBody),
@@ -160,6 +164,11 @@ impl Streams {
     /// The stream in this slot, and the waker for its call.
     pub(super) fn at(&mut self, slot: usize) -> Option<(&mut Stream, &Waker)> {
         Some((self.open.get_mut(slot)?, &self.wakers.get(slot)?.1))
+    }
+
+    /// True if all connections together have so many streams that the next one is above the limit.
+    pub(super) fn is_at_limit(&self) -> bool {
+        self.budget.as_ref().is_some_and(|(_, share)| !share.has_room_for(self.open.len() + 1))
     }
 
     /// Counts the open streams of all connections. Returns false if this connection has opened more

@@ -9,7 +9,7 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Body as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Connection, RequestHead, UnaryCall, UnaryResponse};
+use super::{AboveStreamLimit, Connection, RequestHead, UnaryCall, UnaryResponse};
 use crate::limits;
 use crate::net::connection::{
     ConnectionHandler, ConnectionInfo, ConnectionOptions, ListenerConfig, ServedProtocols,
@@ -19,24 +19,23 @@ use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, RequestBody};
 
 /// Returns the body of each request. A call of `/wait` has no end, and one of `/unary` is a unary call
-/// if it is complete.
+/// if it is complete. A call above the limit of streams is refused.
 #[derive(Clone)]
 pub struct EchoService;
 
 impl ConnectionHandler for EchoService {
     fn serve(&self, request: Request<Incoming>, _info: &ConnectionInfo) -> Answer {
         Box::pin(async move {
+            if request.extensions().get::<AboveStreamLimit>().is_some() {
+                return Ok(empty_response(StatusCode::TOO_MANY_REQUESTS));
+            }
             if request.uri().path() == "/wait" {
                 std::future::pending::<()>().await;
             }
             let mut body = request.into_body();
             let mut data = BytesMut::new();
             while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-                let Ok(frame) = frame else {
-                    let mut response = Response::new(tonic::body::Body::empty());
-                    *response.status_mut() = StatusCode::BAD_REQUEST;
-                    return Ok(response);
-                };
+                let Ok(frame) = frame else { return Ok(empty_response(StatusCode::BAD_REQUEST)) };
                 data.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
             }
             Ok(Response::new(tonic::body::Body::new(RequestBody::Whole(Some(data.freeze())))))
@@ -57,6 +56,12 @@ impl ConnectionHandler for EchoService {
     fn meter() -> TrafficMeter {
         TrafficMeter::default()
     }
+}
+
+fn empty_response(status: StatusCode) -> Response<tonic::body::Body> {
+    let mut response = Response::new(tonic::body::Body::empty());
+    *response.status_mut() = status;
+    response
 }
 
 /// Returns the server's side of a connection whose preface was read.

@@ -68,12 +68,44 @@ fn ended_streams_leave_the_budget_of_an_idle_connection() {
     let (mut client, mut server) = connect();
     server.streams = Streams::new(Some(&ONE));
     client.open(1, "/echo");
-    client.open(3, "/echo");
     turn(&mut server);
-    assert!(ONE.is_exceeded());
+    assert!(!ONE.claim().has_room_for(1));
     client.send(kind::DATA, flag::END_STREAM, 1, b"last");
     turn(&mut server);
-    assert!(!ONE.is_exceeded());
+    assert!(ONE.claim().has_room_for(1));
+}
+
+#[test]
+fn only_the_streams_above_the_limit_of_all_connections_are_refused() {
+    static THREE: Budget = Budget::new(3);
+    let (mut client, mut server) = connect();
+    server.streams = Streams::new(Some(&THREE));
+    let mut other_connection = THREE.claim();
+    other_connection.force_resize(1);
+    for stream in [1, 3, 5] {
+        client.open(stream, "/wait");
+    }
+    client.open(7, "/unary");
+    // A response would wait for the window, and keep its stream open.
+    server.send_window = 0;
+    client.send(kind::DATA, flag::END_STREAM, 7, b"message");
+    turn(&mut server);
+    let open: Vec<u32> = server.streams.open.iter().map(|(_, stream)| stream.id).collect();
+    assert_eq!(open, [1, 3]);
+}
+
+#[test]
+fn later_streams_of_other_connections_do_not_cause_a_refusal() {
+    static TWO: Budget = Budget::new(2);
+    let (_client, mut server) = connect();
+    server.streams = Streams::new(Some(&TWO));
+    let mut head = Vec::new();
+    frame::write(&mut head, kind::HEADERS, flag::END_HEADERS, 1, b"\x83\x86\x04\x05/wait");
+    server.process(&head).unwrap();
+    let mut other_connection = TWO.claim();
+    other_connection.force_resize(2);
+    turn(&mut server);
+    assert_eq!(server.streams.open.len(), 1);
 }
 
 #[test]
