@@ -161,7 +161,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::AuthEnable(request.into_inner())).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
@@ -170,7 +170,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthDisableRequest>,
     ) -> Result<Response<pb::AuthDisableResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::AuthDisable(request.into_inner())).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
@@ -179,7 +179,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::UserDelete(request.into_inner())).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
@@ -188,7 +188,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::UserGrantRole(request.into_inner())).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
@@ -197,7 +197,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::UserRevokeRole(request.into_inner())).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
@@ -206,7 +206,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let request = request.into_inner();
         check_length(&request.name)?;
         let header = self.change(&client, Op::RoleAdd(request)).await?;
@@ -217,7 +217,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::RoleDelete(request.into_inner())).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
@@ -226,7 +226,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::RoleGrantPermission(request.into_inner())).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
@@ -235,7 +235,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let header = self.change(&client, Op::RoleRevokePermission(request.into_inner())).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
     }
@@ -251,7 +251,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let begin = Instant::now();
         let barrier = self.barrier().await;
         METRICS.requests.auth_status[usize::from(barrier.is_ok())].record(begin.elapsed());
@@ -267,7 +267,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
         check_length(&name)?;
         let no_password = options.is_some_and(|options| options.no_password);
@@ -284,7 +284,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } =
             request.into_inner();
         let password_hash = match password.is_empty() {
@@ -301,7 +301,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let name = request.into_inner().name;
         let read = |auth: &State| {
             auth.user(&name).map(|user| user.roles.clone()).ok_or(Refusal::UserNotFound)
@@ -314,7 +314,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let read = |auth: &State| Ok(auth.user_names().map(str::to_owned).collect());
         let users = self.read(&client, root_only, read).await?;
         Ok(Response::new(pb::AuthUserListResponse { header: self.header(), users }))
@@ -324,7 +324,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let name = request.into_inner().role;
         let read = |auth: &State| match auth.role(&name) {
             None => Err(Refusal::RoleNotFound),
@@ -340,7 +340,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
-        let client = self.authorizer().client(&request);
+        let client = Client::of(&request);
         let read = |auth: &State| Ok(auth.role_names().map(str::to_owned).collect());
         let roles = self.read(&client, root_only, read).await?;
         Ok(Response::new(pb::AuthRoleListResponse { header: self.header(), roles }))

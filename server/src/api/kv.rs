@@ -111,7 +111,7 @@ impl Kv {
 
     fn writer<T>(&self, request: &Request<T>) -> Writer {
         let writes = request.extensions().get().cloned().unwrap_or_default();
-        Writer { client: self.replica.authorizer().client(request), writes }
+        Writer { client: Client::of(request), writes }
     }
 
     async fn propose(&self, writer: &Writer, op: Op) -> KvResult<StoreResponse> {
@@ -321,7 +321,7 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let client = self.replica.authorizer().client(&request);
+        let client = Client::of(&request);
         self.serve_range(&client, request.get_ref()).await.map(with_reservation)
     }
 
@@ -331,7 +331,7 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeStream>, Status> {
-        let client = self.replica.authorizer().client(&request);
+        let client = Client::of(&request);
         let range = request.into_inner();
         check::range(&range).map_err(status::refused)?;
         check::range_stream(&range).map_err(Status::unimplemented)?;

@@ -81,7 +81,7 @@ impl lease_server::Lease for Lease {
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         // Checked here and not by the access table, because locks and elections grant leases as well.
         let authorizer = self.replica.authorizer();
-        authorizer.check_user(&authorizer.client(&request)).await?;
+        authorizer.check_user(&Client::of(&request)).await?;
         let request = request.into_inner();
         let StoreResponse::LeaseGrant(mut response) = self.grant(request).await? else {
             wrong_response()
@@ -95,7 +95,7 @@ impl lease_server::Lease for Lease {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let authorizer = self.replica.authorizer();
-        let client = authorizer.client(&request);
+        let client = Client::of(&request);
         authorizer.check_user(&client).await?;
         let caller = authorizer.caller(&client).await?;
         let op = Op::LeaseRevoke(request.into_inner());
@@ -181,7 +181,7 @@ impl lease_server::Lease for Lease {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let authorizer = self.replica.authorizer();
-        let client = authorizer.client(&request);
+        let client = Client::of(&request);
         authorizer.check_user(&client).await?;
         let leases = self.replica.leases();
         let needs: Vec<Need<'_>> = leases.iter().map(|id| Need::ReadKeysOf(*id)).collect();

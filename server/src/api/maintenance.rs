@@ -22,6 +22,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::snapshot::{SnapshotData, SnapshotSender};
 use super::{Identity, disk, status, wrong_response};
+use crate::auth::Client;
 use crate::net::budget;
 use crate::raft::requests::Admin;
 use crate::replica::Replica;
@@ -143,7 +144,7 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
         let authorizer = self.replica.authorizer();
-        let client = authorizer.client(&request);
+        let client = Client::of(&request);
         let request = request.into_inner();
         if request.action() == AlarmAction::Get {
             authorizer.check_user(&client).await?;

@@ -6,6 +6,7 @@ use store::mvcc::Need;
 use tonic::{Request, Response, Status};
 
 use super::{Identity, kv};
+use crate::auth::Client;
 use crate::net::response_buffer;
 use crate::replica::Replica;
 
@@ -27,7 +28,7 @@ impl usage_server::Usage for Usage {
         request: Request<PrefixesRequest>,
     ) -> Result<Response<PrefixesResponse>, Status> {
         let authorizer = self.replica.authorizer();
-        let client = authorizer.client(&request);
+        let client = Client::of(&request);
         let request = request.into_inner();
         let (key, end) = store::mvcc::prefix_range(&request.prefix);
         let authorized_at =

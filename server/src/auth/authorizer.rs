@@ -58,14 +58,6 @@ impl Authorizer {
         self.is_enabled.store(self.store.load().auth_enabled(), Ordering::Release);
     }
 
-    /// Returns the credentials of a call, or none while authentication is disabled.
-    pub fn client<T>(&self, request: &Request<T>) -> Client {
-        match self.is_enabled() {
-            true => Client::of(request),
-            false => Client::default(),
-        }
-    }
-
     /// Returns the user to be proposed with the client's commands. `None` if the client has no
     /// credentials, or while authentication is disabled.
     pub async fn caller(&self, client: &Client) -> Result<Option<Caller>, Denied> {
@@ -148,7 +140,8 @@ impl Authorizer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommonName(pub Arc<str>);
 
-/// Credentials as the client sent them, unchecked.
+/// Credentials as the client sent them, unchecked. They are kept while authentication is disabled: a
+/// member that lags may enable it before the call is authorized.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
     pub token: Option<String>,

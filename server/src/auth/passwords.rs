@@ -95,6 +95,30 @@ mod tests {
         assert_eq!(passwords.hash(long).await, Err(PasswordError::TooLong));
     }
 
+    /// The runtime has one thread, on which the test has to continue.
+    #[tokio::test]
+    async fn passwords_are_hashed_on_other_threads_and_only_a_few_at_a_time() {
+        let passwords = Arc::new(Passwords::new(4));
+        let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+        let (mut hashes, mut releases) = (tokio::task::JoinSet::new(), Vec::new());
+        for _ in 0..=limits::PASSWORD_HASHES_MAX {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            releases.push(release);
+            let (passwords, started) = (passwords.clone(), started.clone());
+            let work = move || {
+                started.send(std::thread::current().id()).unwrap();
+                released.recv_timeout(std::time::Duration::from_secs(60)).is_ok()
+            };
+            hashes.spawn(async move { passwords.run_queued(work).await });
+        }
+        for _ in 0..limits::PASSWORD_HASHES_MAX {
+            assert_ne!(starts.recv().await.unwrap(), std::thread::current().id());
+        }
+        assert_eq!((passwords.permits.available_permits(), starts.len()), (0, 0));
+        releases.iter().for_each(|release| release.send(()).unwrap());
+        assert!(hashes.join_all().await.iter().all(|hashed| *hashed == Ok(true)));
+    }
+
     #[tokio::test]
     async fn a_password_hash_of_etcd_is_accepted() {
         let passwords = Passwords::new(4);

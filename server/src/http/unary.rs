@@ -49,11 +49,7 @@ impl Services {
         let method = Method::of(path).filter(|_| is_served)?;
         let start = CallStart { method, at: Instant::now(), is_timed: self.extensive_metrics };
         let kv = self.kv_service.clone();
-        // Credentials have no effect while authentication is disabled.
-        let client = match self.replica.authorizer().is_enabled() {
-            true => Client::with_name(&head.headers, self.common_name(info).as_ref()),
-            false => Client::default(),
-        };
+        let client = Client::with_name(&head.headers, self.common_name(info).as_ref());
         let writer = |client| Writer { client, writes: info.writes.clone() };
         let call: UnaryCall = match name {
             "Range" => {

@@ -32,6 +32,13 @@ async fn a_token_is_valid_at_every_member() {
     let mut clients = clients(&cluster).await;
     populate(&mut clients[0]).await;
     enable(&mut clients[0]).await;
+    // As in etcd, a member that has not enabled authentication yet proposes writes without a user.
+    for client in &mut clients {
+        assert_eq!(
+            get(client, "k1").await.unwrap_err().message(),
+            "etcdserver: user name is empty"
+        );
+    }
     for round in 0..10 {
         let request = pb::AuthenticateRequest { name: "both".into(), password: "both".into() };
         let answer = clients[round % 3].auth.authenticate(request).await.unwrap();
