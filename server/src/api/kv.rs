@@ -218,14 +218,17 @@ async fn retry_until_memory_is_free<T, F: Future<Output = KvResult<T>>>(
 ) -> KvResult<T> {
     let (mut deadline, mut pause) = (None, limits::BUDGET_CHECK_INTERVAL);
     loop {
-        let refused = match read().await {
-            Err(status) if status.code() == Code::ResourceExhausted => status,
+        match read().await {
+            Err(status) if status.code() == Code::ResourceExhausted => {}
             read => return read,
-        };
+        }
         let now = tokio::time::Instant::now();
         let deadline = *deadline.get_or_insert(now + limits::RESPONSE_MEMORY_WAIT_MAX);
         let room = budget::RESPONSES.wait_for_room(pause);
-        tokio::time::timeout_at(deadline, room).await.map_err(|_| refused)?;
+        if tokio::time::timeout_at(deadline, room).await.is_err() {
+            // The response may need less than half of the budget.
+            return read().await;
+        }
         // A very large response fails even with room, and each attempt reads much of it.
         pause *= 2;
     }
