@@ -250,6 +250,10 @@ pub const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Delay between a compaction and the comparison of its hash, so that the other members can apply it, too.
 pub const COMPACTION_CHECK_DELAY: Duration = Duration::from_secs(1);
 
+/// Longest time for which the leader waits for the hash of a late member, if there is no majority
+/// without it.
+pub const LATE_HASH_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// Time limit for another member to hash its data.
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -10,7 +10,8 @@
 //!   they differ.
 //!
 //! Only hashes of the same revision and the same compaction are compared. A member that cannot
-//! return such a hash is skipped.
+//! return such a hash is skipped. If the hashes differ and a majority needs its hash, the leader
+//! repeats the request for a while, because the member may be late.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,7 +114,7 @@ impl CorruptionChecker {
             if !self.leads() {
                 return;
             }
-            let peers = self.request_hashes(hash.hash_revision).await;
+            let peers = self.hashes_to_compare(hash).await;
             match self.evaluate(hash, &peers) {
                 HashComparison::Equal { all: true } => {
                     (self.agreed_revision, self.compaction_compared) = (hash.hash_revision, true);
@@ -130,7 +131,7 @@ impl CorruptionChecker {
             return;
         }
         if let Some(own) = own_hash(self.context.store_handle.load()).await {
-            let peers = self.request_hashes(own.hash_revision).await;
+            let peers = self.hashes_to_compare(own).await;
             self.evaluate(own, &peers);
         }
     }
@@ -173,6 +174,11 @@ impl CorruptionChecker {
         let members =
             self.context.store_handle.load().members().into_iter().map(|member| member.id);
         members.filter(|id| *id != self.context.member_id).collect()
+    }
+
+    async fn hashes_to_compare(&self, own: HashKv) -> Vec<(u64, Option<HashKv>)> {
+        let request = || self.request_hashes(own.hash_revision);
+        wait_for_majority(own, limits::LATE_HASH_WAIT_MAX, request).await
     }
 
     /// Asks all other members at once for their hash at a revision. `None` for those without one.
@@ -236,6 +242,29 @@ impl CorruptionChecker {
         let (raft, proposal) = (self.raft.clone(), Proposal::new(&Command::from(op)));
         // If the proposal is lost, the next comparison makes another.
         tokio::spawn(async move { raft.client_write_ff(proposal, None).await });
+    }
+}
+
+/// Requests the hashes of the other members until they decide which data is wrong, or all members have
+/// returned one, or `limit` has passed.
+async fn wait_for_majority<F>(
+    own: HashKv,
+    limit: Duration,
+    request: impl Fn() -> F,
+) -> Vec<(u64, Option<HashKv>)>
+where
+    F: Future<Output = Vec<(u64, Option<HashKv>)>>,
+{
+    let deadline = Instant::now() + limit;
+    loop {
+        let peers = request().await;
+        let have_all =
+            peers.iter().all(|(_, hash)| hash.is_some_and(|it| is_comparable(&own, &it)));
+        let is_unclear = compare_hashes((0, own), &peers) == HashComparison::Unclear;
+        if have_all || !is_unclear || Instant::now() >= deadline {
+            return peers;
+        }
+        tokio::time::sleep(limits::COMPACTION_CHECK_DELAY).await;
     }
 }
 
@@ -350,6 +379,19 @@ mod tests {
         ] {
             assert_eq!(compare_hashes(own, &peers), expected, "{peers:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_late_member_is_asked_again_if_a_majority_needs_it() {
+        let before = HashKv { is_of_compaction: false, ..hash(7) };
+        let answers = std::cell::RefCell::new([Some(before), Some(hash(7))].into_iter());
+        let late = async || vec![(2, Some(hash(8))), (3, answers.borrow_mut().next().unwrap())];
+        let peers = wait_for_majority(hash(7), limits::FOREVER, late).await;
+        assert_eq!(compare_hashes((1, hash(7)), &peers), HashComparison::Diverging(vec![2]));
+
+        let silent = async || vec![(2, Some(hash(8))), (3, None)];
+        let peers = wait_for_majority(hash(7), Duration::ZERO, silent).await;
+        assert_eq!(compare_hashes((1, hash(7)), &peers), HashComparison::Unclear);
     }
 
     #[test]
