@@ -233,16 +233,24 @@ impl Replica {
     }
 
     /// Checks a command that did not fit again, and raises the alarm if it still does not. Old
-    /// versions count until the compaction has removed them. On a full disk it cannot.
+    /// versions count until the compaction has removed them. On a full disk it cannot. On a slow disk
+    /// the client has to try again.
     async fn check_quota_after_compaction(
         &self,
         op: &command::Op,
     ) -> Result<QuotaDecision, Unavailable> {
-        let ReplicaContext { admission, quota, member_id, .. } = &*self.shared;
+        let ReplicaContext { admission, quota, member_id, options, .. } = &*self.shared;
         let removal = self.wait_compacted(self.store().compacted());
-        let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
+        let limit = match admission.disk.is_full() {
+            true => limits::FULL_DISK_COMPACTION_WAIT_MAX,
+            false => options.timeout,
+        };
+        let is_removed = tokio::time::timeout(limit, removal).await.is_ok();
         let decision = quota.check(&self.store(), admission.waiting_bytes(), op);
         let QuotaDecision::Full(refused_bytes) = decision else { return Ok(decision) };
+        if !is_removed && !admission.disk.is_full() {
+            return Err(Unavailable::TooManyRequests);
+        }
         quota.raise(self, *member_id, refused_bytes).await;
         Err(Unavailable::NoSpace)
     }
