@@ -32,6 +32,8 @@ pub struct RaftStatus {
     pub vote: u64,
     /// When this leader became known.
     pub elected: Option<Instant>,
+    /// When this member last lost a leader without knowing the next.
+    pub lost: Option<Instant>,
     /// True if this member has no vote.
     pub is_learner: bool,
 }

@@ -33,7 +33,7 @@ pub async fn watch_leader(replica: Replica) {
         // member later.
         let is_named =
             status.leader == 0 || members.iter().any(|member| member.id == status.leader);
-        if is_named && let Some(event) = leaders.check(status, Instant::now()) {
+        while is_named && let Some(event) = leaders.check(status, Instant::now()) {
             event.log(&members);
         }
         // A change without a line is logged at a later check.
@@ -56,23 +56,28 @@ struct Leaders {
     logged: u64,
     /// Time at which the last leader was lost, until the next one is logged.
     lost_at: Option<Instant>,
+    /// [`RaftStatus::lost`] at the last line.
+    logged_loss: Option<Instant>,
     limit: LineLimit,
 }
 
 impl Leaders {
     fn new(now: Instant) -> Self {
-        Self { logged: 0, lost_at: Some(now), limit: LineLimit::new(now) }
+        Self { logged: 0, lost_at: Some(now), logged_loss: None, limit: LineLimit::new(now) }
     }
 
     fn check(&mut self, status: RaftStatus, now: Instant) -> Option<LeaderEvent> {
-        let RaftStatus { leader, term, elected, .. } = status;
+        let RaftStatus { leader, term, elected, lost, .. } = status;
+        // The next leader may have been elected since the last check.
+        let leader = if self.logged != 0 && lost != self.logged_loss { 0 } else { leader };
         if leader == 0 {
-            self.lost_at.get_or_insert(now);
+            self.lost_at.get_or_insert(lost.unwrap_or(now));
         }
         if leader == self.logged || !self.limit.take(now) {
             return None;
         }
         let before = std::mem::replace(&mut self.logged, leader);
+        self.logged_loss = lost;
         if leader == 0 {
             return Some(LeaderEvent::Lost { id: before, term });
         }
@@ -277,6 +282,20 @@ mod tests {
         assert_eq!(check(0, 2, 5), None, "a campaign is not logged");
         assert_eq!(check(8, 3, 9), elected(8, 3, 4700));
         assert_eq!(check(9, 4, 20), elected(9, 4, 0), "handed over");
+    }
+
+    #[test]
+    fn a_leader_that_is_lost_between_two_checks_is_logged() {
+        let start = Instant::now();
+        let at = |seconds| Some(start + Duration::from_secs(seconds));
+        let mut leaders = Leaders::new(start);
+        let first = RaftStatus { leader: 7, term: 1, ..RaftStatus::default() };
+        assert!(leaders.check(first, start).is_some());
+        let second = RaftStatus { leader: 8, term: 2, lost: at(1), elected: at(3), ..first };
+        let events = std::iter::from_fn(|| leaders.check(second, start + Duration::from_secs(4)));
+        let without_leader = Duration::from_secs(2);
+        let elected = LeaderEvent::Elected { id: 8, term: 2, without_leader };
+        assert_eq!(events.collect::<Vec<_>>(), [LeaderEvent::Lost { id: 7, term: 2 }, elected]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ const SLOW_SYNC_US: u64 = 512_000;
 
 /// Logs that the disk is slow, at most once every [`limits::SLOW_DISK_INTERVAL`].
 pub async fn watch_disk(wal: Wal) {
-    let mut disk = SlowDisk::new(Instant::now());
+    let mut disk = SlowDisk::default();
     let mut interval = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -35,14 +35,15 @@ pub async fn watch_disk(wal: Wal) {
 /// Number of syncs in each bucket of the log's histogram.
 type Counts = [u64; FLUSH_BUCKETS_US.len() + 1];
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SlowDisk {
     /// Counts at the last line.
     logged: Counts,
     logged_at: Option<Instant>,
-    /// Number of syncs at the last check, and the time since when none has ended although entries wait.
+    /// Number of syncs at the last check.
     seen: u64,
-    waiting_since: Instant,
+    /// First of the checks at which entries have waited and no sync has ended.
+    waiting_since: Option<Instant>,
 }
 
 /// Slow syncs since the last line.
@@ -57,16 +58,11 @@ struct SlowSyncs {
 }
 
 impl SlowDisk {
-    fn new(now: Instant) -> Self {
-        Self { logged: Counts::default(), logged_at: None, seen: 0, waiting_since: now }
-    }
-
     fn check(&mut self, counts: &Counts, is_waiting: bool, now: Instant) -> Option<SlowSyncs> {
         let total = counts.iter().sum();
-        if !is_waiting || total != self.seen {
-            (self.seen, self.waiting_since) = (total, now);
-        }
-        let waiting = now - self.waiting_since;
+        let since = self.waiting_since.filter(|_| total == self.seen).unwrap_or(now);
+        (self.seen, self.waiting_since) = (total, is_waiting.then_some(since));
+        let waiting = self.waiting_since.map_or(Duration::ZERO, |since| now - since);
         let new = |at: usize| counts[at] - self.logged[at];
         let first_slow = 1 + FLUSH_BUCKETS_US.partition_point(|bound| *bound < SLOW_SYNC_US);
         let slow = first_slow..counts.len();
@@ -90,7 +86,7 @@ mod tests {
     #[test]
     fn slow_syncs_are_logged_once_a_minute() {
         let start = Instant::now();
-        let mut disk = SlowDisk::new(start);
+        let mut disk = SlowDisk::default();
         let mut counts = Counts::default();
         let mut lines = Vec::new();
         for second in 0..300 {
@@ -109,13 +105,14 @@ mod tests {
     #[test]
     fn a_hanging_sync_is_logged_before_it_returns() {
         let start = Instant::now();
-        let mut disk = SlowDisk::new(start);
+        let mut disk = SlowDisk::default();
         let mut counts = Counts::default();
         counts[3] = 5;
         let mut check = |counts: &Counts, is_waiting, milliseconds| {
             disk.check(counts, is_waiting, start + Duration::from_millis(milliseconds))
         };
-        assert_eq!(check(&counts, false, 10_000), None, "an idle member");
+        assert_eq!(check(&counts, false, 5_000), None, "an idle member");
+        assert_eq!(check(&counts, true, 10_000), None, "a late check during a fast sync");
         assert_eq!(check(&counts, true, 10_500), None);
         let waiting = Duration::from_millis(1000);
         let hangs = SlowSyncs { syncs: 0, longest_over: Duration::ZERO, waiting };

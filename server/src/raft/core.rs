@@ -478,7 +478,9 @@ impl RaftDriver {
                     Some(Instant::now())
                 }
             };
-            let new_status = RaftStatus { term, leader, vote, elected, is_learner };
+            let is_lost = leader == 0 && status.leader != 0;
+            let lost = if is_lost { Some(Instant::now()) } else { status.lost };
+            let new_status = RaftStatus { term, leader, vote, elected, lost, is_learner };
             std::mem::replace(status, new_status) != new_status
         });
         self.proposals.extend(self.forwarded.take_stale(store.applied().term));

@@ -107,7 +107,7 @@ async fn a_slow_disk_is_logged_once_a_minute() {
     if !can_slow_disks() || !FaultyDisk::is_possible() {
         return;
     }
-    const SLOW: [&str; 2] = ["WARN slow disk", " longest_over_ms=512"];
+    const SLOW: [&str; 2] = ["WARN slow disk", " longest_over_ms="];
     let cluster = start(1);
     let started = Instant::now();
     let slow = DiskFault::Slow(Duration::from_millis(600));
@@ -118,5 +118,5 @@ async fn a_slow_disk_is_logged_once_a_minute() {
         put(&cluster, 0, "a", &count.to_string()).await;
     }
     let minutes = started.elapsed().as_secs() as usize / 60;
-    assert!(lines(&cluster, 0, &SLOW[..1]) <= 1 + minutes, "{}", cluster.node(0).log());
+    assert!(lines(&cluster, 0, &SLOW) <= 1 + minutes, "{}", cluster.node(0).log());
 }
