@@ -449,6 +449,9 @@ async fn transfer_leadership(shared: &ReplicaContext) {
     }
 }
 
+/// Longest time for which a stop waits for the last checkpoint and the file of the wear counter.
+const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// Threads and shared state behind the client runtimes.
 struct MemberParts {
     shared: Arc<ReplicaContext>,
@@ -471,9 +474,10 @@ impl MemberParts {
         self.waker.stop();
         let monitor = self.monitor;
         let saving = std::thread::Builder::new().spawn(move || monitor.wear.save());
-        wait_bounded(self.maintenance, Duration::from_millis(700));
+        let began = Instant::now();
+        wait_bounded(self.maintenance, STOP_WRITES_WAIT_MAX);
         if let Ok(saving) = saving {
-            wait_bounded(saving, Duration::from_millis(300));
+            wait_bounded(saving, STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
         }
         Ok(())
     }
