@@ -16,8 +16,8 @@ use crate::session::{CallKind, Session};
 
 /// TTL of the candidate's lease in seconds, as in etcdctl.
 const TTL: i64 = 60;
-/// Time limit for leaving the queue after an interrupt.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between the end of an observer's stream and its next one.
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 #[command(
@@ -81,9 +81,7 @@ async fn campaign(options: Options, name: Vec<u8>, value: Vec<u8>) -> Result<(),
         () = signals.next() => None,
     };
     let Some(elected) = elected else {
-        // If this fails, the key is deleted with the lease.
-        let leaving = leave(&mut session, &name, lease_session.lease);
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, leaving).await;
+        signals.clean_up(leave(&mut session, &name, lease_session.lease)).await;
         return Err(interrupted());
     };
     let expired = || Failure::server_error(Exit::Error, "elect: session expired");
@@ -150,7 +148,7 @@ async fn print_leaders(style: Style, session: &mut Session, name: Vec<u8>) -> Re
         check_permission(session, &name).await?;
         let endpoint = session.endpoint();
         print::kvctl_note(&format!("{endpoint} ended the stream of leaders; reconnecting"));
-        tokio::time::sleep(LEAVE_TIMEOUT).await;
+        tokio::time::sleep(RECONNECT_PAUSE).await;
         // The endpoints may all be unreachable; the next call tries again.
         let _ = session.reopen().await;
     }

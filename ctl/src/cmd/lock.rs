@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
 
 use clap::Args;
 use proto::etcdserverpb::RangeRequest;
@@ -16,9 +15,6 @@ use crate::operations::lease::{LeaseSession, Signals, interrupted};
 use crate::options::GlobalArgs;
 use crate::session::{CallKind, Session};
 use crate::{go, print};
-
-/// Time limit for leaving the queue after an interrupt.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 #[command(
@@ -99,8 +95,7 @@ async fn acquire(
     };
     let Some(locked) = locked else {
         let key = [&name[..], format!("/{:x}", lease_session.lease).as_bytes()].concat();
-        // If this fails, the key is deleted with the lease.
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, unlock(session, key)).await;
+        signals.clean_up(unlock(session, key)).await;
         return Err(interrupted());
     };
     locked.ok_or_else(|| Failure::server_error(Exit::Error, "mutex: session is expired"))

@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::arguments::extensions::EXTENSION_HEADING;
 use crate::failure::{Exit, Failure, connection_error, is_unavailable, server_text};
 use crate::options::Options;
+use crate::session::is_token_error;
 use crate::session::{CallKind, Connection, Session};
 use crate::{go, print};
 
@@ -158,6 +159,15 @@ impl Signals {
             _ = self.terminate.recv() => {}
         }
     }
+
+    /// Deletes a key after a signal, unless a second signal comes. If the call fails, the key is
+    /// deleted with its lease.
+    pub(crate) async fn clean_up(&mut self, deletion: impl Future) {
+        tokio::select! {
+            _ = deletion => {}
+            () = self.next() => {}
+        }
+    }
 }
 
 /// etcdctl's error for an interrupt while it waits.
@@ -178,6 +188,7 @@ pub(crate) async fn keep_alive_until_end(
 ) -> Result<(), Failure> {
     let mut deadline = Instant::now() + INITIAL_TTL;
     let mut stream = KeepAliveStream::open(session.connection(), id);
+    let mut has_failed = false;
     loop {
         let status = match tokio::time::timeout_at(deadline.into(), stream.next()).await {
             // There was no response within the TTL, so the lease has expired.
@@ -185,6 +196,7 @@ pub(crate) async fn keep_alive_until_end(
             Ok(Ok(response)) if response.ttl <= 0 => return Ok(()),
             Ok(Ok(response)) => {
                 on_response(&response)?;
+                has_failed = false;
                 let ttl = Duration::from_secs(response.ttl.unsigned_abs());
                 deadline = Instant::now() + ttl;
                 tokio::time::sleep(ttl / KEEPALIVES_PER_TTL).await;
@@ -195,7 +207,10 @@ pub(crate) async fn keep_alive_until_end(
         };
         let why = connection_error(&status).unwrap_or_else(|| server_text(&status));
         let endpoint = session.endpoint();
-        print::kvctl_note(&format!("{endpoint} did not renew the lease: {why}; retrying"));
+        // A token expires between two keepalives if its TTL is short. The next login replaces it.
+        if std::mem::replace(&mut has_failed, true) || !is_token_error(status.message()) {
+            print::kvctl_note(&format!("{endpoint} did not renew the lease: {why}; retrying"));
+        }
         tokio::time::sleep(RECONNECT_PAUSE).await;
         // All endpoints may be unreachable. The lease's TTL keeps running meanwhile.
         let _ = tokio::time::timeout_at(deadline.into(), session.reopen()).await;

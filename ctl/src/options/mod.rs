@@ -133,6 +133,8 @@ pub(crate) struct Options {
     /// The same timeout if the user has set it. Calls whose duration depends on the amount of data
     /// have no other limit.
     pub(crate) command_timeout_set: Option<Duration>,
+    /// True if the user has set one of the two timeouts.
+    pub(crate) has_set_timeout: bool,
     pub(crate) keepalive: Keepalive,
     pub(crate) request_bytes_max: usize,
     pub(crate) answer_bytes_max: usize,
@@ -216,6 +218,7 @@ impl GlobalArgs {
             },
             command_timeout: seconds(command_timeout, 5),
             command_timeout_set: command_timeout.map(|timeout| timeout.min(TIMEOUT_MAX)),
+            has_set_timeout: dial_timeout.or(command_timeout).is_some(),
             keepalive: Keepalive {
                 interval: seconds(keepalive_time, 2),
                 timeout: seconds(keepalive_timeout.filter(|timeout| !timeout.is_zero()), 6),

@@ -46,7 +46,7 @@ const RETRY_ADVICE: &str = "it answers now: try again";
 
 /// True if the server was found to respond, only too late.
 pub(crate) fn is_alive(cause: &Diagnosis) -> bool {
-    [RETRY_ADVICE, SLOW_SERVER_ADVICE].contains(&cause.advice.as_str())
+    [RETRY_ADVICE, SLOW_SERVER_ADVICE, QUORUM_ADVICE].contains(&cause.advice.as_str())
 }
 
 /// Returns the diagnosis for a change that was sent and not answered. It adds that the change may
@@ -249,8 +249,10 @@ async fn diagnose_clock(options: &Options, endpoint: &str, reason: &str) -> Opti
             "issue a new certificate for the server: its clock and this one agree",
         ));
     }
-    let (apart, behind) =
-        (text::humanize_duration(apart), if ours < theirs { "behind" } else { "ahead of" });
+    let (apart, behind) = (
+        text::humanize_measured_duration(apart),
+        if ours < theirs { "behind" } else { "ahead of" },
+    );
     let reason = format!("{reason}: this machine's clock is {apart} {behind} the server's");
     Some(Diagnosis { server_time: Some(theirs), ..Diagnosis::new(reason, CLOCK_ADVICE) })
 }

@@ -136,6 +136,12 @@ pub(super) fn non_member(answer: MemberAnswer, cluster: u64) -> UnreachableEndpo
 /// Time limit for the connection, and for the response. After it, kvctl checks whether the member
 /// is alive, and only then waits longer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns the time limit of a first attempt. A timeout that the user has set is not shortened.
+fn first_timeout(options: &Options, timeout: Duration) -> Duration {
+    if options.has_set_timeout { timeout } else { timeout.min(PROBE_TIMEOUT) }
+}
+
 /// Data of a server, or the reason why there is none. The outer error concerns the user, so every
 /// endpoint would return it.
 pub(super) type ProbeResult = Result<Result<MemberAnswer, UnreachableEndpoint>, Failure>;
@@ -178,7 +184,7 @@ pub(super) async fn probe_endpoint(options: Options, endpoint: String) -> ProbeR
 
 /// Connects to the only endpoint of the options.
 async fn connect(options: &Options) -> Result<Result<Session, Diagnosis>, Failure> {
-    let dial_timeout = options.dial_timeout.min(PROBE_TIMEOUT);
+    let dial_timeout = first_timeout(options, options.dial_timeout);
     let mut first = Options { dial_timeout, ..options.clone() };
     loop {
         let no_endpoint = match Session::reach(first.clone()).await {
@@ -210,7 +216,7 @@ pub(super) async fn status(
     options: &Options,
 ) -> Result<Result<StatusResponse, Diagnosis>, Failure> {
     let endpoint = session.endpoint();
-    let mut limit = response_timeout(options).min(PROBE_TIMEOUT);
+    let mut limit = first_timeout(options, response_timeout(options));
     loop {
         let mut maintenance = session.connection().maintenance();
         let call = maintenance.status(pb::StatusRequest {});

@@ -12,8 +12,8 @@ use std::error::Error;
 
 pub use encoding::{InvalidUtf16, decode, into_string, read, reader};
 pub use quantity::{
-    day, duration_error, humanize_bytes, humanize_duration, parse_bytes, parse_duration,
-    parse_size, parse_sum, time_unit,
+    day, duration_error, humanize_bytes, humanize_duration, humanize_measured_duration,
+    parse_bytes, parse_duration, parse_size, parse_sum, time_unit,
 };
 pub use service_file::service_variables;
 

@@ -151,13 +151,23 @@ pub fn day(seconds: i64) -> String {
 /// `47 hours`, `2 days`.
 #[must_use]
 pub fn humanize_duration(seconds: u64) -> String {
-    let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
-    let found = units.iter().find(|(length, _)| seconds >= 2 * length);
-    let (length, unit) = found.copied().unwrap_or((1, "seconds"));
+    let (length, unit) = unit_of_duration(seconds);
     match seconds / length {
         1 => "1 second".to_owned(),
         count => format!("{count} {unit}"),
     }
+}
+
+/// Formats a measured duration like [`humanize_duration`], but rounds to the nearest number of units.
+#[must_use]
+pub fn humanize_measured_duration(seconds: u64) -> String {
+    humanize_duration(seconds.saturating_add(unit_of_duration(seconds).0 / 2))
+}
+
+/// Returns the seconds and the name of the largest unit of which a duration has at least two.
+fn unit_of_duration(seconds: u64) -> (u64, &'static str) {
+    let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
+    units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "seconds"))
 }
 
 #[cfg(test)]
@@ -257,5 +267,7 @@ mod tests {
         for (seconds, text) in cases {
             assert_eq!(humanize_duration(seconds), text);
         }
+        let measured = [90, 3599, 2 * 86_400 - 1, 3 * 86_400 - 1].map(humanize_measured_duration);
+        assert_eq!(measured, ["90 seconds", "60 minutes", "2 days", "3 days"]);
     }
 }

@@ -82,8 +82,10 @@ pub(crate) async fn save(options: &Options, path: &Path) -> Result<String, Failu
         )));
     };
     // Opening a pipe blocks until it has a reader. Signals still end the process then.
+    // A file is created after the handlers, so that a signal does not leave it behind.
+    let signals = (!is_stream(path)).then(Signals::new);
     let (part, writer) = PartFile::create(path)?;
-    let mut signals = Signals::new()?;
+    let mut signals = signals.unwrap_or_else(Signals::new)?;
     log(
         "snapshot/v3_snapshot.go:83",
         "created temporary db file",

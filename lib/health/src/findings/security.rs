@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::{Finding, Severity, join_names};
 use crate::{ClockOffset, Survey, without_scheme};
-use text::{day, humanize_duration};
+use text::{day, humanize_duration, humanize_measured_duration};
 
 const DAY: i64 = 24 * 3600;
 /// Remaining time below which a certificate causes a warning, and below which that is urgent.
@@ -115,7 +115,7 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     if apart < CLOCKS_APART_S_MAX {
         return Vec::new();
     }
-    let apart = humanize_duration(apart.cast_unsigned());
+    let apart = humanize_measured_duration(apart.cast_unsigned());
     let what = format!("the clock of {late} is {apart} ahead of that of {early}");
     let why = "certificates and tokens may be valid at one and not at the other, and timestamps in \
                logs do not match";
