@@ -231,6 +231,9 @@ masked() {
     s/(remaining\(|\"ttl\":|\"TTL\" : )600/\1LEFT/"
 }"#;
 
+/// Makes `status` and `doctor` wait for a member that a busy machine delays.
+const LONG_TIMEOUTS: &str = "export ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s";
+
 /// Runs a shell line in a new directory.
 fn run(program: &Path, endpoints: &str, line: &str) -> Result<Output> {
     let dir = tempfile::tempdir()?;

@@ -163,9 +163,11 @@ fn the_grpc_timeout_header_limits_a_call() {
     assert_eq!(ask("200m", "/v3/lock/lock", lock), (504, late.to_owned()));
     let (status, lines) = ask("200m", "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
     let lines: Vec<&str> = lines.lines().collect();
-    assert_eq!((status, lines.len()), (200, 2), "{lines:?}");
-    assert!(lines[0].contains("created"), "{lines:?}");
-    assert_eq!(lines[1], format!(r#"{{"error":{late}}}"#));
+    // The deadline may pass before the watcher is created.
+    let (last, before) = lines.split_last().unwrap();
+    assert_eq!((status, before.len()), if before.is_empty() { (504, 0) } else { (200, 1) });
+    assert!(before.iter().all(|line| line.contains("created")), "{lines:?}");
+    assert!([late, &format!(r#"{{"error":{late}}}"#)].contains(last), "{lines:?}");
     let wrong = r#"{"code":3,"message":"invalid grpc-timeout: 5"}"#;
     assert_eq!(ask("5", "/v3/kv/range", r#"{"key":"YQ=="}"#), (400, wrong.to_owned()));
 }
@@ -288,12 +290,12 @@ impl Session {
                 }
             }
         }
-        let mut told: Vec<String> = body.lines().map(|line| self.normalize(line)).collect();
+        let mut normalized: Vec<String> = body.lines().map(|line| self.normalize(line)).collect();
         // etcd runs its checks in any order.
-        if told.iter().any(|line| line.starts_with("|[")) {
-            told.sort();
+        if normalized.iter().any(|line| line.starts_with("|[")) {
+            normalized.sort();
         }
-        for line in told {
+        for line in normalized {
             text.push_str(&line);
             text.push('\n');
         }
@@ -327,6 +329,12 @@ impl Session {
     fn replace(&self, name: &str, value: &mut Value) {
         match value {
             Value::Object(fields) => {
+                let seconds = |name| fields.get(name)?.as_str()?.parse::<i64>().ok();
+                if let (Some(left), Some(granted)) = (seconds("TTL"), seconds("grantedTTL"))
+                    && (1..=granted).contains(&left)
+                {
+                    fields["TTL"] = "N".into();
+                }
                 fields.iter_mut().for_each(|(name, field)| self.replace(name, field));
             }
             Value::Array(items) => {

@@ -59,10 +59,10 @@ impl RecordedFault {
     async fn record(self, target: Target) {
         let mut test = ClusterTest::new(Cluster::start(target, 3).unwrap(), 1);
         test.start_clients(WORKLOAD);
-        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await.unwrap();
         test.check().await.unwrap();
         test.start_clients(WORKLOAD);
-        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await.unwrap();
         let leader = test.cluster.leader().await.unwrap();
         let from = Moment::now();
         match self {
@@ -71,14 +71,14 @@ impl RecordedFault {
             Self::LeaderPaused => test.cluster.pause(leader).unwrap(),
         }
         test.add_faults(vec![Fault { what: format!("{self:?}"), from, until: None }]);
-        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await.unwrap();
         match self {
             Self::None => {}
             Self::LeaderKilled => test.cluster.start_again(leader).unwrap(),
             Self::LeaderPaused => test.cluster.resume(leader).unwrap(),
         }
         test.end_faults();
-        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await;
+        test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await.unwrap();
         test.check().await.unwrap();
         test.record(&self.path()).unwrap();
     }

@@ -2,7 +2,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use harness::Node;
 
@@ -63,7 +62,7 @@ impl Http2Connection {
 
     pub(super) fn connect_to(port: u16) -> Http2Connection {
         let connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        connection.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        connection.set_read_timeout(Some(harness::WAIT_TIMEOUT)).unwrap();
         connection.set_nodelay(true).unwrap();
         let mut http2 = Http2Connection(connection);
         http2.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());

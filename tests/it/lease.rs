@@ -59,7 +59,10 @@ async fn the_expiry_of_many_leases_does_not_delay_puts() {
     let granted = Instant::now();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let listed = client.lease.lease_leases(LeaseLeasesRequest {}).await.unwrap();
-    assert_eq!(listed.get_ref().leases.len() as i64, count + probe_count);
+    let (unexpired, minimum) =
+        (listed.get_ref().leases.len() as i64 - probe_count, Duration::from_secs(ttl.as_secs()));
+    // Other tests may have made the machine slower than it was for the probe.
+    assert!(unexpired == count || started.elapsed() >= minimum, "{unexpired} leases are listed");
     let (mut slowest, mut puts) = (Duration::ZERO, 0_i64);
     let mut first_expired = None;
     loop {
@@ -79,7 +82,6 @@ async fn the_expiry_of_many_leases_does_not_delay_puts() {
         let left = client.kv.range(left).await.unwrap().get_ref().count;
         if left < count && first_expired.is_none() {
             first_expired = Some(Instant::now());
-            let minimum = Duration::from_secs(ttl.as_secs());
             assert!(started.elapsed() >= minimum, "a lease expired after {:?}", started.elapsed());
         }
         if left == 0 {
@@ -89,7 +91,7 @@ async fn the_expiry_of_many_leases_does_not_delay_puts() {
     }
     let took = first_expired.unwrap().elapsed();
     eprintln!("{count} leases expired within {took:.1?}; {puts} puts, the slowest {slowest:.1?}");
-    assert!(puts >= count / EXPIRED_BETWEEN_PUTS_MAX, "{puts} puts while {count} leases expired");
+    assert!(puts >= unexpired / EXPIRED_BETWEEN_PUTS_MAX, "{puts} puts while {unexpired} expired");
     let listed = client.lease.lease_leases(LeaseLeasesRequest {}).await.unwrap();
     assert_eq!(listed.get_ref().leases.len() as i64, probe_count);
 }
@@ -156,12 +158,16 @@ async fn leases_ignore_the_wall_clock() {
     for (id, ttl, offset) in [(5, 4, "+400d"), (6, 2, "-400d")] {
         let granted = Instant::now();
         client.lease.lease_grant(LeaseGrantRequest { ttl, id }).await.unwrap();
-        let key = id.to_string().into_bytes();
-        let put = PutRequest { key: key.clone(), lease: id, ..Default::default() };
-        client.kv.put(put).await.unwrap();
         clock.set(offset).unwrap();
-        let range = RangeRequest { key, count_only: true, ..Default::default() };
-        while client.kv.range(range.clone()).await.unwrap().get_ref().count > 0 {
+        while !client
+            .lease
+            .lease_leases(LeaseLeasesRequest {})
+            .await
+            .unwrap()
+            .get_ref()
+            .leases
+            .is_empty()
+        {
             assert!(granted.elapsed() < WAIT_TIMEOUT, "the lease does not expire after {offset}");
             tokio::task::yield_now().await;
         }

@@ -278,9 +278,15 @@ async fn a_membership_change_that_timed_out_is_not_applied_later() {
     assert_eq!(cluster.members().await.unwrap().len(), 3);
 }
 
+/// Starts three members whose leader stays when a busy machine delays its heartbeats by a second.
+fn stable_cluster() -> Cluster {
+    let options = ClusterOptions::new(Target::from_env().unwrap(), 3);
+    Cluster::start_with(options.arg("--election-timeout=3000")).unwrap()
+}
+
 #[tokio::test]
 async fn a_failed_leader_transfer_is_an_error() {
-    let mut cluster = cluster(3);
+    let mut cluster = stable_cluster();
     put(&cluster, 0, "1").await;
     let leader = cluster.leader().await.unwrap();
     let to = (leader + 1) % 3;
@@ -383,7 +389,7 @@ async fn leadership_is_not_transferred_to_a_lagging_member() {
     if !FaultyDisk::is_possible() {
         return;
     }
-    let cluster = cluster(3);
+    let cluster = stable_cluster();
     put(&cluster, 0, "1").await;
     let leader = cluster.leader().await.unwrap();
     let late = (leader + 1) % 3;

@@ -227,8 +227,9 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     webhook.wait_for(&cluster, "member", Some(first_id), 1).await;
     assert_eq!(webhook.about("leader", None).last(), Some(&notification("problem", second)));
 
-    cluster.start_all().unwrap();
-    for id in [first_id, third_id] {
+    // The first member is the sender again before the third one returns.
+    for (member, id) in [(first, first_id), (third, third_id)] {
+        cluster.start_again(member).unwrap();
         webhook.wait_for(&cluster, "member", Some(id), 2).await;
     }
     let is_resolved =
@@ -378,9 +379,18 @@ async fn wear_is_counted_over_restarts() {
     let doctor = kvctl(&cluster, "doctor");
     assert!(doctor.contains("the card of n1 wears out: 850 GB written, "), "{doctor}");
     assert!(doctor.contains("a day; 85 % of 1.0 TB are used, the rest lasts 1"), "{doctor}");
-    kvctl(&cluster, "put key value");
-    let last = written(&cluster);
-    cluster.stop(0).unwrap();
+    // A stop waits for the file only for a second.
+    let deadline = std::time::Instant::now() + harness::WAIT_TIMEOUT;
+    let last = loop {
+        kvctl(&cluster, "put key value");
+        let last = written(&cluster);
+        cluster.stop(0).unwrap();
+        if std::fs::read_to_string(&file).unwrap() != old {
+            break last;
+        }
+        assert!(std::time::Instant::now() < deadline, "no stop saves the counter");
+        cluster.start_again(0).unwrap();
+    };
     cluster.start_again(0).unwrap();
     assert!(last > 850_000_000_000 && written(&cluster) >= last);
 }

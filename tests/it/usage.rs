@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::{
     Client, Cluster, ClusterOptions, Members, Node, Target, WAIT_TIMEOUT, workspace_binary,
 };
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use proto::kvdpb::usage_client::UsageClient;
 use proto::kvdpb::{PrefixUsage, PrefixesRequest, PrefixesResponse};
@@ -107,20 +107,17 @@ async fn write_some(client: &mut Client, random: &mut StdRng) {
     }
 }
 
-/// Puts keys with a lease, and waits until they have expired.
-async fn expire_leased_keys(client: &mut Client) {
-    let lease = LeaseGrantRequest { ttl: 1, id: 0 };
+/// Puts keys with a lease, and revokes it. An expiry is the same command.
+async fn revoke_leased_keys(client: &mut Client) {
+    let lease = LeaseGrantRequest { ttl: 3600, id: 0 };
     let lease = client.lease.lease_grant(lease).await.unwrap().into_inner().id;
     for name in 0..20 {
         let key = format!("/registry/leases/short/{name}").into_bytes();
         client.kv.put(PutRequest { key, lease, ..PutRequest::default() }).await.unwrap();
     }
     check(client).await;
-    let started = Instant::now();
-    while sums(client, "/registry/leases/short/", 0, 0).await.total.unwrap().keys > 0 {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "the lease does not expire");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    client.lease.lease_revoke(LeaseRevokeRequest { id: lease }).await.unwrap();
+    assert_eq!(sums(client, "/registry/leases/short/", 0, 0).await.total.unwrap().keys, 0);
 }
 
 #[tokio::test]
@@ -132,7 +129,7 @@ async fn prefix_sums_match_all_keys_after_every_change() {
         write_some(&mut client, &mut random).await;
         check(&client).await;
         if round == 0 {
-            expire_leased_keys(&mut client).await;
+            revoke_leased_keys(&mut client).await;
             check(&client).await;
         }
         let answer = client.kv.put(put(&mut random)).await.unwrap().into_inner();
@@ -264,7 +261,15 @@ async fn top_shows_write_rates() {
         }
     });
     let args = ["top", "--once", "--interval=200ms", "-w", "json"];
-    let json: serde_json::Value = serde_json::from_str(stdout(&kvctl(&node, &args))).unwrap();
+    // One slow sync can last for a whole interval.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let json = loop {
+        let json: serde_json::Value = serde_json::from_str(stdout(&kvctl(&node, &args))).unwrap();
+        if json["prefixes"][0]["writes_per_second"].as_f64() > Some(0.0) {
+            break json;
+        }
+        assert!(Instant::now() < deadline, "no interval has a write: {json}");
+    };
     writer.abort();
     let (first, last) = (&json["prefixes"][0], &json["prefixes"][1]);
     assert_eq!(
@@ -273,7 +278,6 @@ async fn top_shows_write_rates() {
     );
     assert_eq!(last["writes_per_second"], 0.0);
     let rate = first["writes_per_second"].as_f64().unwrap();
-    assert!(rate > 0.0);
     // 18 bytes for the key, 20 for the value, and [`VERSION_BYTES`].
     let bytes = first["written_bytes_per_second"].as_f64().unwrap();
     assert!((bytes / rate - 62.0).abs() < 0.01, "{bytes} / {rate}");

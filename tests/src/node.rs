@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{Client, Target, free_port};
@@ -22,6 +22,14 @@ pub const EXIT_PERMANENT: i32 = 78;
 const POLL_EVERY: Duration = Duration::from_millis(10);
 /// Number of lines of a log in an error message.
 const TAIL_LINES: usize = 20;
+
+/// True if a thread of the process is stopped, or the process has ended.
+fn has_suspended_thread(pid: u32) -> bool {
+    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return true };
+    threads.flatten().filter_map(|it| fs::read_to_string(it.path().join("stat")).ok()).any(|stat| {
+        stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['T', 't', 'Z']))
+    })
+}
 
 /// Returns the end of a log, for error messages.
 pub(crate) fn last_lines(log: &str) -> String {
@@ -287,9 +295,16 @@ impl Node {
         Ok(())
     }
 
-    /// Sends SIGSTOP, which suspends the process.
+    /// Sends SIGSTOP, which suspends the process. The other threads run until one has taken the
+    /// signal, so this waits for that.
     pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        let deadline = Instant::now() + STOP_WITHIN;
+        while !self.pid().is_none_or(has_suspended_thread) {
+            ensure!(Instant::now() < deadline, "{} ignores SIGSTOP", self.title());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
     }
 
     /// Sends SIGCONT, which continues the process after [`Node::pause`].

@@ -12,10 +12,10 @@ use clap::{Args, ValueEnum};
 use harness::history::check::Summary;
 use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
+use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, check_files};
 
 use crate::common::{CommonArgs, runtime};
-use crate::crash_test::violation;
+use crate::crash_test::Violation;
 use crate::print::progress;
 
 const EXAMPLES: &str = "\
@@ -126,9 +126,7 @@ impl Failover {
 
 /// Waits for writes sent after `moment`. Returns the time from then to the first acknowledgement.
 async fn wait_for_writes(test: &ClusterTest, moment: Instant) -> Result<Duration> {
-    let writes = test.client_pool().wait_writes(WRITES_PER_STEP, moment);
-    let first = tokio::time::timeout(WAIT_TIMEOUT, writes).await;
-    first.map_err(|_| violation(format!("no client can write for {WAIT_TIMEOUT:?}")))
+    Ok(test.client_pool().wait_writes(WRITES_PER_STEP, moment).await.map_err(Violation::of)?)
 }
 
 /// Median and maximum of some times.

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use harness::Members;
 use harness::history::check::Summary;
 use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
-use harness::{Members, WAIT_TIMEOUT};
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::common::{round_rng, runtime};
-use crate::crash_test::violation;
+use crate::crash_test::Violation;
 use crate::fault::ScheduledFault;
 use crate::fault_run::{
     FaultCounts, FaultRun, artifact_path, describe_round, save_failed_schedule,
@@ -159,10 +159,7 @@ impl Mixed {
         descriptions.extend(damaged);
         let healed_at = Instant::now();
         let writes = test.client_pool().wait_writes(WRITES_AFTER_HEAL, healed_at);
-        let Ok(first) = tokio::time::timeout(WAIT_TIMEOUT, writes).await else {
-            let message = format!("no client can write {WAIT_TIMEOUT:?} after all faults ended");
-            return Err(violation(message));
-        };
+        let first = writes.await.context("after all faults ended").map_err(Violation::of)?;
         total.longest_recovery = total.longest_recovery.max(first);
         let check_started = Instant::now();
         let summary = test.check().await?;

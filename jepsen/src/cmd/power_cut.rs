@@ -27,14 +27,14 @@ use harness::history::check::Summary;
 use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
 use harness::machine_faults::FaultyDisk;
-use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
+use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, check_files};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 use crate::common::{CommonArgs, runtime};
 use crate::crash_test::{
-    CrashPoint, CrashTest, expect_running, small_limits, start_failure, violation,
+    CrashPoint, CrashTest, Violation, expect_running, small_limits, start_failure, violation,
 };
 use crate::disks::{IMAGE_MIB, MemberDisks, verify_power_cut, wait_stopped};
 use crate::image::{self, Image};
@@ -261,9 +261,7 @@ impl ClusterPowerCutTest {
         self.cluster_test.cluster.start_all().map_err(|error| start_failure(&error))?;
         let took = started.elapsed();
         let writes = self.cluster_test.client_pool().wait_writes(WRITES_AFTER, started);
-        if tokio::time::timeout(WAIT_TIMEOUT, writes).await.is_err() {
-            return Err(violation(format!("no client can write {WAIT_TIMEOUT:?} after the start")));
-        }
+        writes.await.context("after the start").map_err(Violation::of)?;
         let summary = self.cluster_test.check().await?;
         let targets = if cut_members.len() > 1 {
             "all".to_owned()

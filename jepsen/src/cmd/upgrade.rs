@@ -13,7 +13,7 @@ use clap::Args;
 use harness::history::check::Summary;
 use harness::history::cluster_test::{ClusterTest, Violation};
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, WAIT_TIMEOUT, check_files};
+use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, check_files};
 use rand::seq::SliceRandom;
 
 use crate::common::{CommonArgs, round_rng, runtime};
@@ -142,7 +142,6 @@ async fn transfer_leadership(cluster: &Cluster, member: usize) -> Result<()> {
 /// Waits for writes that are sent after this call.
 async fn write_some(test: &ClusterTest) -> Result<()> {
     let writes = test.client_pool().wait_writes(WRITES_PER_STEP, Instant::now());
-    let written = tokio::time::timeout(WAIT_TIMEOUT, writes).await;
-    written.map_err(|_| violation(format!("no client can write for {WAIT_TIMEOUT:?}")))?;
+    writes.await.map_err(Violation::of)?;
     Ok(())
 }

@@ -150,6 +150,11 @@ mod tests {
     use super::*;
 
     const SOON: Duration = Duration::from_secs(1);
+    const LATE: Duration = limits::APPEND_TIMEOUT;
+
+    fn is_stalled_after(detector: &mut ReplicationStallDetector, time: Duration) -> bool {
+        detector.is_stalled(detector.last_progress_at + time)
+    }
 
     #[tokio::test]
     async fn a_peer_that_does_not_end_its_response_stream_is_stalled() {
@@ -157,16 +162,17 @@ mod tests {
         let sent = Arc::<AtomicU64>::default();
         let mut detector = ReplicationStallDetector::new(sent.clone(), 5, purge_rx);
         let mut requests = std::pin::pin!(count_requests(tokio_stream::iter([1, 2]), sent));
-        let late = Instant::now() + limits::APPEND_TIMEOUT + SOON;
         for upto in [6, 7] {
             assert!(requests.next().await.is_some());
             detector.answered(upto);
         }
-        assert!(!detector.is_stalled(late), "more requests can follow");
-        detector.last_progress_at = Instant::now();
+        assert!(!is_stalled_after(&mut detector, LATE), "more requests can follow");
         assert_eq!(requests.next().await, None);
-        assert!(!detector.is_stalled(Instant::now() + SOON));
-        assert!(detector.is_stalled(late), "the requests have ended, but the responses have not");
+        assert!(!is_stalled_after(&mut detector, SOON));
+        assert!(
+            is_stalled_after(&mut detector, LATE),
+            "the requests have ended, but the responses have not"
+        );
     }
 
     #[test]
@@ -174,31 +180,27 @@ mod tests {
         let (purge, purge_rx) = watch::channel(0);
         let sent = Arc::<AtomicU64>::default();
         let mut detector = ReplicationStallDetector::new(sent.clone(), 5, purge_rx);
-        let late = Instant::now() + limits::APPEND_TIMEOUT + SOON;
         detector.expect(5);
-        assert!(!detector.is_stalled(late), "nothing was sent");
+        assert!(!is_stalled_after(&mut detector, LATE), "nothing was sent");
 
-        detector.last_progress_at = Instant::now();
         detector.expect(6);
-        assert!(!detector.is_stalled(Instant::now() + SOON));
-        assert!(detector.is_stalled(late), "an entry should have been sent");
+        assert!(!is_stalled_after(&mut detector, SOON));
+        assert!(is_stalled_after(&mut detector, LATE), "an entry should have been sent");
 
-        detector.last_progress_at = Instant::now();
         sent.store(2, Ordering::Relaxed);
-        assert!(!detector.is_stalled(Instant::now() + SOON));
-        assert!(detector.is_stalled(late), "the follower does not respond");
+        assert!(!is_stalled_after(&mut detector, SOON));
+        assert!(is_stalled_after(&mut detector, LATE), "the follower does not respond");
         detector.answered(6);
-        assert!(!detector.is_stalled(Instant::now() + SOON), "the follower responds");
+        assert!(!is_stalled_after(&mut detector, SOON), "the follower responds");
         detector.answered(7);
-        assert!(!detector.is_stalled(late), "all requests have a response");
+        assert!(!is_stalled_after(&mut detector, LATE), "all requests have a response");
 
-        detector.last_progress_at = Instant::now();
         purge.send_replace(9);
         detector.answered(8);
-        assert!(!detector.is_stalled(Instant::now() + SOON));
-        assert!(detector.is_stalled(late), "the follower responds, but lags behind");
+        assert!(!is_stalled_after(&mut detector, SOON));
+        assert!(is_stalled_after(&mut detector, LATE), "the follower responds, but lags behind");
         detector.answered(9);
-        assert!(!detector.is_stalled(Instant::now() + SOON));
+        assert!(!is_stalled_after(&mut detector, SOON));
     }
 
     #[tokio::test]

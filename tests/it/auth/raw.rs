@@ -11,7 +11,9 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Methods that may wait for another client, and the time after which they count as waiting.
+const WAITING_METHODS: [&str; 3] = ["Lock/Lock", "Election/Campaign", "Election/Observe"];
+const WAITING_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct BytesCodec;
@@ -87,12 +89,15 @@ pub(super) async fn send(client: &Client, token: Option<&str>, path: &str, body:
     }
     let path: PathAndQuery = path.parse().unwrap();
     let is_watch = path.path() == "/etcdserverpb.Watch/Watch";
+    let may_wait = WAITING_METHODS.iter().any(|method| path.path().ends_with(method));
+    let (method, limit) =
+        (path.clone(), if may_wait { WAITING_AFTER } else { harness::WAIT_TIMEOUT });
     let call = async {
         let mut answers = grpc.streaming(request, path, BytesCodec).await?.into_inner();
         answers.message().await
     };
-    let Ok(answer) = tokio::time::timeout(RESPONSE_TIMEOUT, call).await else {
-        // The call waits, perhaps for a lock, so it was permitted.
+    let Ok(answer) = tokio::time::timeout(limit, call).await else {
+        assert!(may_wait, "{method} is not answered");
         return Verdict::Permitted;
     };
     match answer {

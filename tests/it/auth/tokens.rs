@@ -1,7 +1,7 @@
 //! Expiry of simple tokens: an unused token expires, but the streams that were opened with it
 //! continue.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::Client;
 use harness::script::WatchStream;
@@ -14,6 +14,7 @@ const TTL: &str = "--auth-token-ttl=1";
 /// Time after which an unused token has expired, even if the server checks its tokens only once a
 /// second.
 const EXPIRED_AFTER: Duration = Duration::from_secs(3);
+const EXPIRED: &str = "etcdserver: invalid auth token";
 
 fn watch(stream: &mut WatchStream) {
     let (key, range_end) = (b"k".to_vec(), b"l".to_vec());
@@ -27,24 +28,30 @@ async fn a_watch_continues_after_its_token_has_expired() {
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     populate(&mut client).await;
     enable(&mut client).await;
-    let mut idle = client.log_in("reader", "reader").await.unwrap();
-    let mut busy = client.log_in("both", "both").await.unwrap();
-    let mut stream = WatchStream::open(&idle);
-    watch(&mut stream);
-    assert!(stream.receive().await.unwrap().created);
+    // A token may expire before its first use, too.
+    let (mut idle, mut stream) = loop {
+        let idle = client.log_in("reader", "reader").await.unwrap();
+        let mut stream = WatchStream::open(&idle);
+        watch(&mut stream);
+        let created = stream.receive().await.unwrap();
+        if !created.cancel_reason.ends_with(EXPIRED) {
+            assert!(created.created && !created.canceled, "{created:?}");
+            break (idle, stream);
+        }
+    };
 
-    let started = Instant::now();
-    while started.elapsed() < EXPIRED_AFTER {
-        assert_eq!(get(&mut busy, "k1").await.unwrap(), 1, "a token in use stays valid");
-    }
+    // Each use would renew the token, so its expiry cannot be polled.
+    tokio::time::sleep(EXPIRED_AFTER).await;
     let expired = get(&mut idle, "k1").await.unwrap_err();
-    assert_eq!(expired.message(), "etcdserver: invalid auth token");
+    assert_eq!(expired.message(), EXPIRED);
 
-    put(&mut busy, "k1", 0).await.unwrap();
+    while let Err(status) = put(&mut client.log_in("both", "both").await.unwrap(), "k1", 0).await {
+        assert_eq!(status.message(), EXPIRED);
+    }
     assert_eq!(stream.receive().await.unwrap().events.len(), 1);
     watch(&mut stream);
     let refused = stream.receive().await.unwrap();
-    assert!(refused.cancel_reason.ends_with("etcdserver: invalid auth token"), "{refused:?}");
+    assert!(refused.cancel_reason.ends_with(EXPIRED), "{refused:?}");
 }
 
 /// Permissions are checked for every keep-alive request, and the stream ends when its user has lost

@@ -159,7 +159,7 @@ async fn a_failure_is_reported_and_leaves_the_older_backups() {
         .lines()
         .find_map(|line| line.strip_prefix("kvd_backup_failures_total ")?.parse::<u64>().ok());
     assert!(failures > Some(0), "{failures:?}");
-    let older = names(&moved).into_iter().find(|name| name.ends_with(".db")).unwrap();
+    let older = names(&moved).into_iter().rfind(|name| name.ends_with(".db")).unwrap();
     let status =
         run("kvutl", &["snapshot", "status", "-w", "json", moved.join(older).to_str().unwrap()]);
     assert!(status.contains(r#""totalKey":1"#), "{status}");

@@ -82,7 +82,7 @@ async fn a_leader_with_a_full_disk_refuses_forwarded_writes() {
     if target == Target::Etcd {
         return;
     }
-    let mut cluster = start();
+    let mut cluster = start_stable(three_members());
     let full = cluster.leader().await.unwrap();
     put(&cluster, full, "a", "1").await;
     cluster.kill(full).unwrap();
@@ -91,7 +91,7 @@ async fn a_leader_with_a_full_disk_refuses_forwarded_writes() {
     cluster.start_again(full).unwrap();
     cluster.move_leader(full).await.unwrap();
     let mut client = cluster.client((full + 1) % 3).await.unwrap();
-    let status = try_put(&mut client, "a", "2").await.unwrap_err();
+    let status = put_once(&mut client, "a", "2").await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");
     let delete = DeleteRangeRequest { key: b"a".into(), ..DeleteRangeRequest::default() };
@@ -110,7 +110,7 @@ async fn the_leader_ends_the_quota_alarm_of_a_member_that_is_down() {
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     let mut client = cluster.client(follower).await.unwrap();
-    while try_put(&mut client, "a", &"v".repeat(50_000)).await.is_ok() {}
+    while put_once(&mut client, "a", &"v".repeat(50_000)).await.is_ok() {}
     let has_warned =
         async || cluster.node(leader).log().contains("90 % of the quota").then_some(());
     cluster.wait("the leader has checked its quota", has_warned).await.unwrap();
@@ -118,7 +118,7 @@ async fn the_leader_ends_the_quota_alarm_of_a_member_that_is_down() {
     let mut client = cluster.client(leader).await.unwrap();
     let delete = DeleteRangeRequest { key: b"a".into(), ..DeleteRangeRequest::default() };
     let revision = client.kv.delete_range(delete).await.unwrap().get_ref().header.unwrap().revision;
-    assert_eq!(try_put(&mut client, "b", "").await.unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(put_once(&mut client, "b", "").await.unwrap_err().code(), Code::ResourceExhausted);
     client.kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
     let is_accepted = async || try_put(&mut client.clone(), "b", "").await.ok();
     cluster.wait("a put is accepted", is_accepted).await.unwrap();

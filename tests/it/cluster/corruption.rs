@@ -98,7 +98,7 @@ async fn a_compaction_detects_the_member_with_different_data() {
         let raised = async || alarms(&cluster, member).await;
         assert_eq!(cluster.wait("the alarm is raised", raised).await.unwrap(), [named]);
         let mut client = cluster.client(member).await.unwrap();
-        let refused = try_put(&mut client, "k", "v").await.unwrap_err();
+        let refused = put_once(&mut client, "k", "v").await.unwrap_err();
         assert_eq!(refused.code(), Code::DataLoss, "{refused}");
         let (key, serializable) = (b"other".to_vec(), true);
         let range = RangeRequest { key, serializable, ..RangeRequest::default() };

@@ -83,10 +83,10 @@ async fn later_requests_and_watchers_see_a_large_deletion_whole() {
         let resumed = watch_all(&mut client, deleted).await;
         for (number, revision) in (0..LATER).zip(deleted + 1..) {
             let key = format!("other/{number}");
-            assert_eq!(try_put(&mut client, &key, "v").await.unwrap(), revision);
+            assert_eq!(put_once(&mut client, &key, "v").await.unwrap(), revision);
             expected.push((EventType::Put, key, revision));
         }
-        assert_eq!(try_get(&mut client, &key(KEYS - 1)).await.unwrap(), None);
+        assert_eq!(get_once(&mut client, &key(KEYS - 1)).await.unwrap(), None);
         assert_receives(synced, &expected).await;
         assert_receives(resumed, &expected).await;
         cluster.wait_converged().await.unwrap();

@@ -34,7 +34,7 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
         ..ClientOptions::default()
     });
     wait_for_writes(&test).await;
-    test.client_pool().wait_reads(leader, BOUND_READERS).await;
+    test.client_pool().wait_reads(leader, BOUND_READERS).await.unwrap();
     let leads = async || match test.cluster.leader().await.ok()? == leader {
         true => Some(()),
         false => test.cluster.move_leader(leader).await.err().and(None),
@@ -48,7 +48,7 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
         wait_for_writes(&test).await;
     }
     test.cluster.resume(leader).unwrap();
-    test.client_pool().wait_reads(leader, 5 * BOUND_READERS).await;
+    test.client_pool().wait_reads(leader, 5 * BOUND_READERS).await.unwrap();
     wait_for_writes(&test).await;
     check(&mut test).await;
 }

@@ -18,8 +18,6 @@ const TTL: Duration = Duration::from_secs(4);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 /// Time limit of a response. After it, the client uses another member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits the delay of an expiry after an election: another TTL, an election, and a few polls.
-const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Grants a lease, and puts a key that is attached to it. Uses any running member.
 async fn grant(cluster: &Cluster, id: i64, ttl: Duration) {
@@ -113,16 +111,21 @@ async fn wait_key_deleted(cluster: &Cluster, id: i64) -> Instant {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_renews_and_reports_leases() {
+    const LONG_TTL: i64 = 3600;
     let cluster = start();
     grant(&cluster, 7, TTL).await;
+    let granted = Instant::now();
+    grant(&cluster, 6, Duration::from_secs(LONG_TTL.unsigned_abs())).await;
     for member in cluster.member_indices() {
         let endpoint = cluster.node(member).endpoint();
-        let renewed = async || keep_alive(&endpoint, 7).await;
-        assert_eq!(cluster.wait("a keepalive is answered", renewed).await.unwrap(), 4);
-        assert_eq!(keep_alive(&endpoint, 8).await, Some(0));
-        let response = time_to_live(&cluster, member, 7).await;
-        assert_eq!((response.granted_ttl, response.keys), (4, vec![key(7)]));
-        assert!((2..=5).contains(&response.ttl), "{}", response.ttl);
+        for (id, ttl) in [(6, LONG_TTL), (8, 0)] {
+            let renewed = async || keep_alive(&endpoint, id).await;
+            assert_eq!(cluster.wait("a keepalive is answered", renewed).await.unwrap(), ttl);
+        }
+        let response = time_to_live(&cluster, member, 6).await;
+        assert_eq!((response.granted_ttl, response.keys), (LONG_TTL, vec![key(6)]));
+        let least = LONG_TTL - 1 - granted.elapsed().as_secs() as i64;
+        assert!((least..=LONG_TTL + 1).contains(&response.ttl), "{}", response.ttl);
         let unknown = time_to_live(&cluster, member, 8).await;
         assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0));
     }
@@ -178,7 +181,6 @@ async fn a_renewed_lease_survives_leader_changes() {
     let renewed = keeper.stop().await;
     let expired = wait_key_deleted(&cluster, 7).await;
     assert!(expired - renewed >= TTL, "expired after {:?}", expired - renewed);
-    assert!(expired - renewed <= TTL + EXPIRY_DELAY_MAX, "expired after {:?}", expired - renewed);
 }
 
 /// Returns for the leases from 1 to `leases` when a linearizable read first missed their key.

@@ -36,7 +36,7 @@ async fn an_alarm_applies_to_all_members_and_survives_a_leader_change() {
     for member in cluster.member_indices() {
         assert_eq!(alarms(&cluster, member).await.unwrap(), [alarm]);
         let mut client = cluster.client(member).await.unwrap();
-        let refused = try_put(&mut client, "k", "v").await.unwrap_err();
+        let refused = put_once(&mut client, "k", "v").await.unwrap_err();
         assert_eq!(
             (refused.code(), refused.message()),
             (Code::DataLoss, "etcdserver: corrupt cluster")
@@ -45,13 +45,13 @@ async fn an_alarm_applies_to_all_members_and_survives_a_leader_change() {
             // The corrupt member itself would refuse the read.
             assert_eq!(get(&cluster, member, "k").await, None);
         }
-        let status = cluster.status(member).await.unwrap();
+        let status = cluster.wait_status(member).await.unwrap();
         assert_eq!(status.errors, [format!("memberID:{member_id} alarm:CORRUPT")]);
     }
     cluster.kill(leader).unwrap();
     cluster.leader_of(&others).await.unwrap();
     let mut client = cluster.client(others[0]).await.unwrap();
-    assert_eq!(try_put(&mut client, "k", "v").await.unwrap_err().code(), Code::DataLoss);
+    assert_eq!(put_once(&mut client, "k", "v").await.unwrap_err().code(), Code::DataLoss);
     change_alarm(&cluster, others[0], AlarmAction::Deactivate, alarm).await;
     put(&cluster, others[1], "k", "v").await;
     cluster.start_again(leader).unwrap();
@@ -70,7 +70,7 @@ async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
     let value = "v".repeat(64 << 10);
     let mut revision = 0;
     for key in 0.. {
-        match try_put(&mut client, &format!("k{key}"), &value).await {
+        match put_once(&mut client, &format!("k{key}"), &value).await {
             Ok(at) => revision = at,
             Err(refused) => {
                 assert_eq!(refused.code(), Code::ResourceExhausted);
@@ -85,7 +85,7 @@ async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
         assert!(alarms(&cluster, member).await.unwrap().contains(&alarm));
         let mut client = cluster.client(member).await.unwrap();
         for (key, value) in [("new", ""), ("k0", &value), ("k0", "")] {
-            let refused = try_put(&mut client, key, value).await.unwrap_err();
+            let refused = put_once(&mut client, key, value).await.unwrap_err();
             assert_eq!(refused.code(), Code::ResourceExhausted);
         }
     }

@@ -31,11 +31,18 @@ use tonic::{Request, Status};
 /// Default of `--election-timeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// `--election-timeout` of tests that must have no election.
+const STABLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Number of writes that must succeed between two steps of a test.
 const WRITES_PER_STEP: usize = 100;
 
+fn three_members() -> ClusterOptions {
+    ClusterOptions::new(Target::from_env().unwrap(), 3)
+}
+
 fn start_test() -> ClusterTest {
-    start_test_with(ClusterOptions::new(Target::from_env().unwrap(), 3))
+    start_test_with(three_members())
 }
 
 fn start_test_with(options: ClusterOptions) -> ClusterTest {
@@ -46,14 +53,11 @@ fn start_test_with(options: ClusterOptions) -> ClusterTest {
 /// Waits until [`WRITES_PER_STEP`] writes that are sent after the call are acknowledged. Returns
 /// the time to the first acknowledgement.
 async fn wait_for_writes(test: &ClusterTest) -> Duration {
-    let writes = test.client_pool().wait_writes(WRITES_PER_STEP, Instant::now());
-    match tokio::time::timeout(WAIT_TIMEOUT, writes).await {
+    match test.client_pool().wait_writes(WRITES_PER_STEP, Instant::now()).await {
         Ok(first) => first,
-        Err(_) => panic!(
-            "no client writes\n{}\n{}",
-            test.cluster.describe().await,
-            test.cluster.log_tails()
-        ),
+        Err(error) => {
+            panic!("{error}\n{}\n{}", test.cluster.describe().await, test.cluster.log_tails())
+        }
     }
 }
 
@@ -103,12 +107,26 @@ fn start() -> Cluster {
     Cluster::start(target, 3).unwrap_or_else(|error| panic!("{error:#}"))
 }
 
+/// Starts a cluster whose leader stays when a busy machine delays its heartbeats by a second or two.
+fn start_stable(options: ClusterOptions) -> Cluster {
+    let timeout = format!("--election-timeout={}", STABLE_ELECTION_TIMEOUT.as_millis());
+    Cluster::start_with(options.arg(timeout)).unwrap_or_else(|error| panic!("{error:#}"))
+}
+
+/// Limits a call that may get no answer.
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let answer = tokio::time::timeout(3 * ELECTION_TIMEOUT, call).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+}
+
+async fn put_once(client: &mut Client, key: &str, value: &str) -> Result<i64, Status> {
+    let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+    Ok(client.kv.put(put).await?.into_inner().header.unwrap().revision)
+}
+
 /// Puts a key with a timeout.
 async fn try_put(client: &mut Client, key: &str, value: &str) -> Result<i64, Status> {
-    let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
-    let mut request = Request::new(put);
-    request.set_timeout(3 * ELECTION_TIMEOUT);
-    Ok(client.kv.put(request).await?.into_inner().header.unwrap().revision)
+    with_timeout(put_once(client, key, value)).await
 }
 
 /// Puts a key at one member, and retries until it succeeds. Returns the revision.
@@ -122,8 +140,11 @@ async fn put(cluster: &Cluster, member: usize, key: &str, value: &str) -> i64 {
 
 /// Reads a key by a linearizable read with a timeout.
 async fn try_get(client: &mut Client, key: &str) -> Result<Option<String>, Status> {
-    let mut request = Request::new(RangeRequest { key: key.into(), ..RangeRequest::default() });
-    request.set_timeout(3 * ELECTION_TIMEOUT);
+    with_timeout(get_once(client, key)).await
+}
+
+async fn get_once(client: &mut Client, key: &str) -> Result<Option<String>, Status> {
+    let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
     let answer = client.kv.range(request).await?.into_inner();
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
     Ok(answer.kvs.first().map(|kv| text(&kv.parse().unwrap().value)))

@@ -23,9 +23,7 @@ async fn every_member_serves_reads_and_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_follower_returns_without_an_election() {
-    // A busy machine may delay heartbeats by a second, which would start an election.
-    let options = ClusterOptions::new(Target::from_env().unwrap(), 3);
-    let cluster = Cluster::start_with(options.arg("--election-timeout=4000")).unwrap();
+    let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     put(&cluster, leader, "a", "1").await;
@@ -123,7 +121,7 @@ async fn a_paused_leader_returns_no_stale_reads() {
     let mut readers = Vec::new();
     for _ in 0..READERS {
         let mut reader = cluster.client(old).await.unwrap();
-        assert_eq!(try_get(&mut reader, "a").await.unwrap().as_deref(), Some("1"));
+        assert_eq!(get_once(&mut reader, "a").await.unwrap().as_deref(), Some("1"));
         readers.push(reader);
     }
     cluster.pause(old).unwrap();
@@ -205,7 +203,7 @@ async fn requests_that_require_a_leader_fail_without_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_cut_off_from_the_leader_starts_no_election() {
-    let cluster = start();
+    let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     put(&cluster, leader, "a", "1").await;
@@ -215,7 +213,7 @@ async fn a_follower_cut_off_from_the_leader_starts_no_election() {
     let has_no_leader = async || (cluster.status(follower).await?.leader == 0).then_some(());
     cluster.wait("the follower has no leader", has_no_leader).await.unwrap();
     let started = Instant::now();
-    while started.elapsed() < 3 * ELECTION_TIMEOUT {
+    while started.elapsed() < 2 * STABLE_ELECTION_TIMEOUT {
         put(&cluster, leader, "a", "2").await;
         assert_eq!(cluster.term(leader).await.unwrap(), term, "pre-vote keeps the term");
     }

@@ -6,23 +6,23 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
-/// The options are a second longer: the member begins to count before the connection is accepted.
-const OPEN_MIN: Duration = Duration::from_secs(5);
+/// Value of the options. The member begins to count when it connects, which is after the kill.
+const OPEN_MIN: Duration = Duration::from_secs(6);
 
 /// Replaces the leader of two members by `serve`, which returns when its connection is closed.
-/// Returns the time for which the follower kept its first connection open.
+/// Returns the time from the kill until the follower closed its first connection.
 async fn time_until_closed(args: [&str; 2], serve: impl AsyncFnOnce(TcpStream)) -> Duration {
     let options = ClusterOptions::new(Target::Kvd, 2).arg(args[0]).arg(args[1]);
     let mut cluster = Cluster::start_with(options).unwrap();
     let leader = cluster.leader().await.unwrap();
+    let killed = Instant::now();
     cluster.kill(leader).unwrap();
     let port = cluster.node(leader).options().peer_port;
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let connection = async {
         let (stream, _) = listener.accept().await.unwrap();
-        let accepted = Instant::now();
         serve(stream).await;
-        accepted.elapsed()
+        killed.elapsed()
     };
     tokio::time::timeout(WAIT_TIMEOUT, connection).await.expect("the connection stays open")
 }

@@ -56,12 +56,12 @@ async fn messages_for_another_member_are_refused() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let cluster = start();
+    let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
     put(&cluster, leader, "a", "1").await;
     let term = cluster.term(leader).await.unwrap();
     for member in cluster.member_indices() {
-        let header = cluster.status(member).await.unwrap().header.unwrap();
+        let header = cluster.wait_status(member).await.unwrap().header.unwrap();
         let other = cluster.id((member + 1) % 3).await.unwrap();
         let valid = Identity {
             cluster_id: header.cluster_id,

@@ -141,7 +141,7 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
         }
         let (mut peak, sent) = (0, cluster.snapshots_sent(leader));
         for _ in 0..ROUNDS {
-            let before = cluster.status(leader).await.unwrap().raft_index;
+            let before = cluster.wait_status(leader).await.unwrap().raft_index;
             write_and_compact(&cluster, leader).await;
             for member in [leader, (leader + 2) % 3] {
                 let written = async || {
@@ -223,7 +223,7 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
-    let mut cluster = Cluster::start_with(small_log()).unwrap_or_else(|error| panic!("{error:#}"));
+    let mut cluster = start_stable(small_log());
     for is_killed in [false, true] {
         let leader = cluster.leader().await.unwrap();
         let (absent, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -233,7 +233,7 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
             let value = "v".repeat(VALUE_BYTES);
             put(&cluster, leader, &format!("large/{key}"), &value).await;
         }
-        let last = cluster.status(leader).await.unwrap().raft_index;
+        let last = cluster.wait_status(leader).await.unwrap().raft_index;
         while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
             write_and_compact(&cluster, leader).await;
         }
@@ -262,7 +262,7 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
 
 /// Returns the first messages of a snapshot transfer, from a sender that the member does not know.
 async fn first_pieces(cluster: &Cluster, member: usize, bytes: u64) -> Vec<SnapshotPiece> {
-    let header = cluster.status(member).await.unwrap().header.unwrap();
+    let header = cluster.wait_status(member).await.unwrap().header.unwrap();
     let (cluster_id, from, to) = (header.cluster_id, 7, header.member_id);
     let head = SnapshotHead {
         identity: Some(Identity { cluster_id, from, to, ..Identity::default() }),
@@ -346,7 +346,7 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     let (absent, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(absent).unwrap();
     write_and_compact(&cluster, leader).await;
-    let last = cluster.status(leader).await.unwrap().raft_index;
+    let last = cluster.wait_status(leader).await.unwrap().raft_index;
     while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
         write_and_compact(&cluster, leader).await;
     }
@@ -399,7 +399,7 @@ async fn a_lost_snapshot_from_the_leader_is_replaced_at_the_start() {
     cluster.kill(absent).unwrap();
     let own_files = snapshots(&cluster, absent);
     write_and_compact(&cluster, leader).await;
-    let last = cluster.status(leader).await.unwrap().raft_index;
+    let last = cluster.wait_status(leader).await.unwrap().raft_index;
     while [leader, (leader + 2) % 3].iter().any(|member| cluster.purged(*member) < last) {
         write_and_compact(&cluster, leader).await;
     }

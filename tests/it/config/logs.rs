@@ -35,7 +35,10 @@ fn rotated(target: Target, dir: &Path) -> Vec<String> {
     }
     let lines = fs::read_to_string(&path).unwrap();
     let last = lines.lines().last().unwrap_or_default();
-    assert!(node.log().contains(last), "both outputs have {last}");
+    while !node.log().contains(last) {
+        assert!(Instant::now() < deadline, "only the file has {last}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
     names()
 }
 

@@ -141,7 +141,7 @@ async fn a_start_defragments_above_the_threshold() {
         cluster.start_again(0).unwrap();
         let logged = async || (cluster.node(0).log().matches(line).count() == lines).then_some(());
         cluster.wait(line, logged).await.unwrap();
-        sizes.push(cluster.status(0).await.unwrap().db_size);
+        sizes.push(cluster.wait_status(0).await.unwrap().db_size);
     }
     assert!(sizes[1] <= sizes[0] - (2 << 20), "{sizes:?}");
 }

@@ -96,13 +96,16 @@ fn an_interrupted_snapshot_leaves_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snap.db");
     let save = |command: &str| {
-        let line = format!("ETCDCTL_ENDPOINTS={slow} {command} snapshot save {}", file.display());
+        let line = format!("export ETCDCTL_ENDPOINTS={slow}; file={}; {command}", file.display());
         let output = session.run(&line).unwrap();
         assert_eq!(output.status.code(), Some(5), "{output:?}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{command}");
     };
-    save("ctl --command-timeout 1s");
-    save("timeout --preserve-status --signal=INT 1 $CTL");
+    save("ctl --command-timeout 1s snapshot save $file");
+    save(
+        "$CTL snapshot save $file & until [ -e $file.part ] || ! kill -0 $!; do sleep 0.01; done; \
+         kill -INT $!; wait $!",
+    );
 }
 
 /// A running `kvctl make-mirror`. Dropping it ends the process.

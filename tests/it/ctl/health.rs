@@ -12,7 +12,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, StatusRequest};
 use serde_json::Value;
 
-use super::run;
+use super::{LONG_TIMEOUTS, run};
 
 fn kvctl() -> PathBuf {
     workspace_binary("kvctl").unwrap()
@@ -24,7 +24,8 @@ fn address(node: &Node) -> String {
 
 /// Returns the exit code of a line, and its output.
 fn run_line(endpoints: &str, line: &str) -> (i32, String) {
-    let output = run(&kvctl(), endpoints, line).unwrap();
+    let timeouts = if line.contains("-timeout") { "" } else { LONG_TIMEOUTS };
+    let output = run(&kvctl(), endpoints, &format!("{timeouts}\n{line}")).unwrap();
     assert!(output.stderr.is_empty(), "{line}: {output:?}");
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
 }

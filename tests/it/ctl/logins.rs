@@ -5,8 +5,8 @@ use std::process::Command;
 
 use harness::{Cluster, ClusterOptions, Members, Node, NodeOptions, Target, workspace_binary};
 
-use super::run;
 use super::watch_process::WatchProcess;
+use super::{LONG_TIMEOUTS, run};
 
 fn address(node: &Node) -> String {
     node.endpoint().trim_start_matches("http://").to_owned()
@@ -32,7 +32,8 @@ async fn a_learner_among_the_endpoints_does_not_prevent_logins() {
     let both = format!("{},{}", address(cluster.node(learner)), address(cluster.node(0)));
     // The reports include learners.
     let check_reports = |user: &str| {
-        let screen = succeed(&both, &format!("ctl status {user}; ctl doctor {user}; true"));
+        let screen =
+            succeed(&both, &format!("{LONG_TIMEOUTS}; ctl status {user}; ctl doctor {user}; true"));
         assert!(screen.contains(": 2 of 2 members answer, n1 leads"), "{screen}");
         assert!(screen.ends_with("members that answered: 2\n"), "{screen}");
     };

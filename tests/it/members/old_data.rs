@@ -56,11 +56,9 @@ async fn a_follower_that_lost_acknowledged_entries_is_replaced() {
     let log = wait_for_exit(&mut cluster, follower, EXIT_PERMANENT);
     assert!(log.contains("has lost acknowledged writes"), "{log}");
     assert!(log.contains(&format!("kvctl member remove {id:x}")), "{log}");
-    let other_log = cluster.node(leader).log_tail();
-    assert!(
-        other_log.contains("has lost acknowledged writes"),
-        "the leader does not log it: {other_log}"
-    );
+    let has_logged =
+        async || cluster.node(leader).log().contains("has lost acknowledged writes").then_some(());
+    cluster.wait("the leader logs the loss", has_logged).await.unwrap();
     // Without the follower there is no majority for an older state.
     cluster.start_again(other).unwrap();
     wait_for(&cluster, other, "new").await;

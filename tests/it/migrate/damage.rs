@@ -145,10 +145,11 @@ async fn a_killed_restore_can_be_repeated() {
             std::thread::yield_now();
         }
         child.kill().unwrap();
-        if !child.wait().unwrap().success() {
+        child.wait().unwrap();
+        if data.join("UNFINISHED").exists() {
             break;
         }
-        // The command has ended before the kill.
+        // The directory was complete before the kill.
         fs::remove_dir_all(&data).unwrap();
     }
     node.spawn().unwrap();

@@ -24,8 +24,8 @@ async fn check_repair(member: &mut Member, words: &[&str]) {
     for word in words {
         assert!(verdict.contains(word), "{word}: {verdict}");
     }
-    let told = succeeds(&["repair", &dir]);
-    assert!(told.lines().last().unwrap().starts_with(&format!("{dir} is sound: ")), "{told}");
+    let printed = succeeds(&["repair", &dir]);
+    assert!(printed.lines().last().unwrap().starts_with(&format!("{dir} is sound: ")), "{printed}");
     member.check_unchanged().await;
     let sound = succeeds(&["check", &dir]);
     assert!(sound.contains(" is sound: "), "{sound}");
@@ -140,8 +140,11 @@ async fn log_damage_before_the_applied_index_loses_nothing() {
     let (code, verdict) = stdout_of(&["check", &dir]);
     let advice = format!("; 'kvutl repair {dir}' shows what can be recovered\n");
     assert!(code == 1 && verdict.ends_with(&advice), "{verdict}");
-    let told = succeeds(&["repair", &dir]);
-    assert!(told.contains("the log was rewritten") && told.contains(" is sound: "), "{told}");
+    let printed = succeeds(&["repair", &dir]);
+    assert!(
+        printed.contains("the log was rewritten") && printed.contains(" is sound: "),
+        "{printed}"
+    );
     member.check_unchanged().await;
     succeeds(&["check", &dir]);
 }
@@ -169,8 +172,11 @@ async fn a_damaged_log_is_truncated_only_with_yes() {
     );
     assert!(contents(Path::new(&dir)) == before, "nothing was changed");
 
-    let told = succeeds(&["repair", "--yes", &dir]);
-    assert!(told.contains("revisions are increased by 1000000000") && told.contains(" is sound: "));
+    let printed = succeeds(&["repair", "--yes", &dir]);
+    assert!(
+        printed.contains("revisions are increased by 1000000000")
+            && printed.contains(" is sound: ")
+    );
     member.node.start_again().unwrap();
     let (bytes, revision) = get(&member.node, "txn").await;
     assert!(bytes == Some(2000) && revision > 1_000_000_000, "{bytes:?} at {revision}");
@@ -206,8 +212,8 @@ async fn data_in_db_beyond_the_log_is_kept() {
     fs::write(&segment, old).unwrap();
     let dir = dir.to_str().unwrap();
     assert!(stdout_of(&["check", dir]).1.contains("its end is lost"));
-    let told = succeeds(&["repair", "--yes", dir]);
-    assert!(told.contains(" is sound: "), "{told}");
+    let printed = succeeds(&["repair", "--yes", dir]);
+    assert!(printed.contains(" is sound: "), "{printed}");
     node.start_again().unwrap();
     assert_eq!(get(&node, "late").await.0, Some(1));
 }
@@ -226,8 +232,8 @@ async fn a_member_without_snapshots_is_repaired_from_its_log() {
     fs::remove_dir_all(node.member_dir().join("db")).unwrap();
     flip_log(&node, &[b'3'; 60]);
     let dir = node.data_dir();
-    let told = succeeds(&["repair", "--yes", dir.to_str().unwrap()]);
-    assert!(told.contains("all later entries are lost"), "{told}");
+    let printed = succeeds(&["repair", "--yes", dir.to_str().unwrap()]);
+    assert!(printed.contains("all later entries are lost"), "{printed}");
     node.start_again().unwrap();
     assert_eq!(get(&node, "first").await.0, Some(1000));
     assert_eq!(get(&node, "third").await.0, None);

@@ -83,6 +83,11 @@ pub trait Members: Sized {
         tokio::time::timeout(STATUS_TIMEOUT, request).await.ok()?
     }
 
+    /// Response of a running member to Status, however slow the member is.
+    async fn wait_status(&self, member: usize) -> Result<StatusResponse> {
+        self.wait("it reports its status", async || self.status(member).await).await
+    }
+
     /// ID of a running member.
     async fn id(&self, member: usize) -> Result<u64> {
         self.wait("it reports its ID", async || Some(self.status(member).await?.header?.member_id))
@@ -102,7 +107,7 @@ pub trait Members: Sized {
 
     /// Raft term of a member.
     async fn term(&self, member: usize) -> Result<u64> {
-        self.wait("it reports its term", async || Some(self.status(member).await?.raft_term)).await
+        Ok(self.wait_status(member).await?.raft_term)
     }
 
     async fn hash_kv(&self, member: usize, revision: i64) -> Result<HashKvResponse> {

@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::WAIT_TIMEOUT;
 use crate::history::data::Round;
 use crate::history::wire::Failure;
 use crate::history::write_generator::{ClientOptions, WriteGenerator};
@@ -150,7 +152,11 @@ impl ClientPool {
 
     /// Waits until `count` writes that were sent after `moment` are acknowledged. Returns the time
     /// from `moment` to the first of these acknowledgements.
-    pub async fn wait_writes(&self, count: usize, moment: Instant) -> Duration {
+    ///
+    /// # Errors
+    /// If that takes longer than [`WAIT_TIMEOUT`].
+    pub async fn wait_writes(&self, count: usize, moment: Instant) -> Result<Duration> {
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         loop {
             let write_acknowledged = self.shared.calls.write_acknowledged.notified();
             let times = self.times();
@@ -158,9 +164,10 @@ impl ClientPool {
             if later.clone().count() >= count
                 && let Some(first) = later.next()
             {
-                return later.fold(first, Instant::min) - moment;
+                return Ok(later.fold(first, Instant::min) - moment);
             }
-            write_acknowledged.await;
+            let is_in_time = tokio::time::timeout_at(deadline, write_acknowledged).await.is_ok();
+            ensure!(is_in_time, "{count} writes are not acknowledged within {WAIT_TIMEOUT:?}");
         }
     }
 
@@ -176,10 +183,15 @@ impl ClientPool {
     }
 
     /// Waits until a member has answered `count` more reads.
-    pub async fn wait_reads(&self, member: usize, count: u64) {
+    ///
+    /// # Errors
+    /// If that takes longer than [`WAIT_TIMEOUT`].
+    pub async fn wait_reads(&self, member: usize, count: u64) -> Result<()> {
         let mut read = self.shared.calls.read[member].subscribe();
         let target = *read.borrow() + count;
-        read.wait_for(|read| *read >= target).await.expect("the pool has the sender");
+        let answered = timeout(WAIT_TIMEOUT, read.wait_for(|read| *read >= target));
+        ensure!(answered.await.is_ok(), "{count} reads are not answered within {WAIT_TIMEOUT:?}");
+        Ok(())
     }
 
     /// Returns how many writes were refused for lack of space.

@@ -46,9 +46,12 @@ impl Member {
 
     /// Lists the files as a start does.
     fn reopened(&self, margin: u64, purged: Option<LogId>) -> Snapshots {
-        let space = Space::new(self.data_dir.path().to_owned(), self.wal.clone());
         let (paths, options) = (self.snapshots.paths.clone(), self.snapshots.options.clone());
-        Snapshots::open(paths, options, space.with_margin(margin), purged, |_| Ok(())).unwrap()
+        Snapshots::open(paths, options, self.space(margin), purged, |_| Ok(())).unwrap()
+    }
+
+    fn space(&self, margin: u64) -> Space {
+        Space::new(self.data_dir.path().to_owned(), self.wal.clone()).with_margin(margin)
     }
 
     fn files(&self) -> usize {
@@ -215,21 +218,18 @@ fn a_damaged_snapshot_is_replaced() {
 #[test]
 fn a_damaged_snapshot_is_kept_without_disk_space() {
     let mut member = Member::new(0);
-    let space = |member: &Member, margin| {
-        Space::new(member.data_dir.path().to_owned(), member.wal.clone()).with_margin(margin)
-    };
     member.put();
     assert!(member.snapshots.prepare(&member.store).unwrap());
     let path = member.snapshots.newest(member.store.applied()).unwrap().path;
     std::fs::write(&path, "damaged").unwrap();
     assert!(!member.snapshots.is_damaged(&path), "the file has not been checked yet");
-    member.snapshots.space = space(&member, u64::MAX);
+    member.snapshots.space = member.space(u64::MAX);
     assert_eq!(member.snapshots.repair(&path, &member.store).unwrap(), RepairOutcome::NoRoom);
     assert_eq!(member.snapshots.newest(member.store.applied()).unwrap().path, path);
     assert!(path.exists() && member.snapshots.is_damaged(&path));
     assert_eq!(member.files(), 1);
 
-    member.snapshots.space = space(&member, 0);
+    member.snapshots.space = member.space(0);
     assert_eq!(member.snapshots.repair(&path, &member.store).unwrap(), RepairOutcome::Replaced);
     assert!(!member.snapshots.is_damaged(&path));
 }
@@ -263,9 +263,6 @@ fn a_current_file_that_is_damaged_is_written_again() {
 #[test]
 fn a_lost_file_is_replaced_once_there_is_disk_space() {
     let mut member = Member::new(0);
-    let space = |member: &Member, margin| {
-        Space::new(member.data_dir.path().to_owned(), member.wal.clone()).with_margin(margin)
-    };
     member.put();
     assert!(member.snapshots.prepare(&member.store).unwrap());
     let older = member.store.applied();
@@ -274,13 +271,13 @@ fn a_lost_file_is_replaced_once_there_is_disk_space() {
     member.snapshots.replace_lost_file(&member.store, older, 0).unwrap();
     assert_eq!(member.snapshots.newest(applied).unwrap().applied, older);
 
-    member.snapshots.space = space(&member, u64::MAX);
+    member.snapshots.space = member.space(u64::MAX);
     member.snapshots.replace_lost_file(&member.store, applied, 0).unwrap();
     let newest = member.snapshots.newest(applied).unwrap();
     assert_eq!(newest.applied, applied);
     assert!(member.snapshots.needs_replacement() && !newest.path.exists());
 
-    member.snapshots.space = space(&member, 0);
+    member.snapshots.space = member.space(0);
     let repaired = member.snapshots.repair(&newest.path, &member.store);
     assert_eq!(repaired.unwrap(), RepairOutcome::Replaced);
     assert!(!member.snapshots.needs_replacement() && newest.path.exists());
