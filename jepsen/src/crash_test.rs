@@ -134,22 +134,33 @@ impl CrashTest {
         }
     }
 
-    /// Checks the running member against all that was acknowledged or seen. If the member ends
-    /// during the check, it may be called again with the same history.
+    /// Checks the running member against all that was acknowledged or seen.
     pub(crate) fn check(
         &mut self,
         history: &mut ClientHistory,
         rng: &mut StdRng,
     ) -> Result<Summary> {
+        self.try_check(history, rng)?
+    }
+
+    /// As [`Self::check`]. The outer error is that of a failed call: if the member has ended, the check
+    /// may be repeated with the same history. The inner error is a wrong answer.
+    pub(crate) fn try_check(
+        &mut self,
+        history: &mut ClientHistory,
+        rng: &mut StdRng,
+    ) -> Result<Result<Summary>> {
         let endpoint = self.node.endpoint();
         let round = &mut history.round;
         round.compacted = 0;
         round.replayed.clear();
-        let inspected = self.runtime.block_on(inspect(&endpoint, round, &self.shared_state, rng));
-        if let Err(error) = inspected {
-            return Err(violation(format!("the member does not answer correctly: {error:#}")));
+        match self.runtime.block_on(inspect(&endpoint, round, &self.shared_state, rng)) {
+            Ok(()) => Ok(self.checker.check_round(round).map_err(|it| Violation(it).into())),
+            Err(error) if wire::is_failure(&error) => {
+                Err(violation(format!("the member does not answer: {error:#}")))
+            }
+            Err(error) => Ok(Err(violation(format!("the member answers wrongly: {error:#}")))),
         }
-        self.checker.check_round(round).map_err(|problems| Violation(problems).into())
     }
 
     /// Kills the member and keeps its files. Returns the end of its log and the path, for messages.

@@ -51,7 +51,7 @@ pub(crate) struct FaultRun {
     /// them while other faults go on; needs root
     #[arg(long, conflicts_with_all = ["tls", "proxies", "other_program", "target"])]
     pub(crate) join: bool,
-    /// Binary of another version of the server; members switch between the two versions
+    /// Binary of an earlier release of the server; members switch between the two versions
     #[arg(long, value_name = "FILE")]
     other_program: Option<PathBuf>,
     /// Connect the members through proxies; by default, a run as root uses a network namespace of
@@ -110,7 +110,10 @@ pub(crate) fn save_failed_schedule(command: &str, seed: u64, steps: &[ScheduledF
     let path = artifact_path(command, seed, "schedule");
     if save_steps(&path, steps).is_ok() {
         let path = path.display();
-        progress(&format!("kvjepsen shrink {command} {path} finds the faults that cause it"));
+        progress(&format!(
+            "kvjepsen shrink {command} {path} -- FLAGS finds the faults that cause it; FLAGS are \
+             those of this run, without --minutes and --schedule"
+        ));
     }
 }
 

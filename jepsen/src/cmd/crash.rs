@@ -286,13 +286,14 @@ fn restart(
     loop {
         let log_before = crash_test.node.log().len();
         let checked = match crash_test.node.start_again() {
-            Ok(()) => crash_test.check(history, rng),
+            Ok(()) => crash_test.try_check(history, rng),
             Err(error) => Err(start_failure(&error)),
         };
         // The log also has what earlier processes have written before they were killed.
         expect_no_panic(&crash_test.node)?;
         match checked {
-            Ok(summary) => return Ok((summary, restarts)),
+            // No damage excuses a wrong answer.
+            Ok(summary) => return Ok((summary?, restarts)),
             Err(_)
                 if suspect
                     && restarts < RESTARTS_MAX

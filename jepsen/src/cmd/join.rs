@@ -38,6 +38,8 @@ const KEYS_PER_TXN: u64 = 100;
 /// [`PADDING_PUTS`] puts.
 const PADDING_BYTES: usize = 512 << 10;
 const PADDING_PUTS: usize = 256;
+/// Limits the padding to 32 GiB.
+const PADDING_ROUNDS_MAX: usize = 256;
 const WRITERS: u64 = 10;
 /// Number of entries that a member may be behind the leader and still count as caught up, as
 /// clients write all the time.
@@ -178,7 +180,10 @@ fn key(number: u64) -> Vec<u8> {
 async fn purge_logs(cluster: &Cluster, leader: usize) -> Result<()> {
     let last = cluster.status(leader).await.context("the leader answers")?.raft_index;
     let mut client = cluster.client(leader).await?;
-    while cluster.member_indices().any(|member| cluster.purged(member) < last) {
+    for _ in 0..PADDING_ROUNDS_MAX {
+        if cluster.member_indices().all(|member| cluster.purged(member) >= last) {
+            return Ok(());
+        }
         let mut revision = 0;
         for _ in 0..PADDING_PUTS {
             let (key, value) = (b"padding".to_vec(), vec![b'v'; PADDING_BYTES]);
@@ -187,7 +192,7 @@ async fn purge_logs(cluster: &Cluster, leader: usize) -> Result<()> {
         }
         client.kv.compact(CompactionRequest { revision, physical: true }).await?;
     }
-    Ok(())
+    bail!(violation(format!("the logs are not purged up to index {last}")))
 }
 
 /// Resets the peak memory use of a member's process, `VmHWM:`.

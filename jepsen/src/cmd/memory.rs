@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use harness::{Client, Node, NodeOptions, Target};
+use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -172,6 +172,7 @@ async fn write(
             value: value.clone(),
             ..PutRequest::default()
         };
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match client.kv.put(request.clone()).await.map_err(Failure::from) {
                 Ok(answer) => {
@@ -179,7 +180,7 @@ async fn write(
                     state.revision.fetch_max(header.revision, Ordering::Relaxed);
                     break;
                 }
-                Err(refusal) if refusal.is_busy() => {
+                Err(refusal) if refusal.is_busy() && Instant::now() < deadline => {
                     state.busy.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }

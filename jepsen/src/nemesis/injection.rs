@@ -124,7 +124,7 @@ impl Nemesis {
         member: usize,
         rng: &mut StdRng,
     ) -> Result<bool> {
-        if self.has_versions {
+        if self.earlier_program.is_some() {
             return Ok(false);
         }
         self.heal(cluster, rng).await?;

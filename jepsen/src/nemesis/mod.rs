@@ -55,7 +55,8 @@ pub(crate) struct Nemesis {
     failing_disks: BTreeMap<usize, usize>,
     /// For each member, the binary of the version that it does not run.
     other_programs: Vec<Option<PathBuf>>,
-    has_versions: bool,
+    /// Binary of an earlier release, if members switch between two versions.
+    earlier_program: Option<PathBuf>,
     /// Disks of the members; without them, the power cannot be cut.
     member_disks: Option<MemberDisks>,
 }
@@ -82,14 +83,13 @@ impl Nemesis {
             cluster.member_indices().map(|_| FileCorruptor::for_cluster_member()).collect();
         let other_programs = cluster.member_indices().map(|_| other_version.cloned()).collect();
         let (disk_faults, failing_disks) = (BTreeMap::new(), BTreeMap::new());
-        let has_versions = other_version.is_some();
         Ok(Self {
             corruptors,
             clocks,
             disk_faults,
             failing_disks,
             other_programs,
-            has_versions,
+            earlier_program: other_version.cloned(),
             member_disks,
         })
     }
@@ -102,7 +102,7 @@ impl Nemesis {
             has_packets: cluster.has_packets(),
             has_disks: self.member_disks.is_some(),
             has_certificates: cluster.has_certificates(),
-            has_versions: self.has_versions,
+            has_versions: self.earlier_program.is_some(),
             has_tokens: cluster.has_tokens(),
         }
     }
@@ -264,7 +264,7 @@ impl Nemesis {
         self.stop(cluster, member)?;
         let program = &mut cluster.node_mut(member).options_mut().program;
         std::mem::swap(program, &mut self.other_programs[member]);
-        if self.other_programs[member].is_none() {
+        if *program == self.earlier_program {
             prepare_for_earlier_release(&cluster.node(member).data_dir())?;
         }
         cluster.spawn(member).map(|()| true)

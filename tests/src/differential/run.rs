@@ -203,6 +203,8 @@ impl ServerPair {
             Step::WatchProgress { stream } => self.progress(*stream).await?,
             Step::WatchClose { stream } => {
                 self.compare_streams().await?;
+                // Events that are not expected would arrive before the progress report.
+                self.progress(*stream).await?;
                 self.streams.remove(stream);
                 self.left.streams.remove(stream);
                 self.right.streams.remove(stream);
@@ -213,6 +215,9 @@ impl ServerPair {
         }
         if last || index % COMPARE_EVERY == COMPARE_EVERY - 1 {
             self.compare_streams().await?;
+        }
+        if last {
+            self.progress_of_all().await?;
         }
         Ok(())
     }
@@ -400,6 +405,10 @@ impl ServerPair {
             self.streams.get(&CANARY_STREAM).and_then(|expected| expected.watchers.keys().next());
         let id = *canary.context("the canary was just created")?;
         self.watch_cancel(CANARY_STREAM, id).await?;
+        self.progress_of_all().await
+    }
+
+    async fn progress_of_all(&mut self) -> Result<()> {
         let streams: Vec<usize> = self.streams.keys().copied().collect();
         for stream in streams {
             self.progress(stream).await?;

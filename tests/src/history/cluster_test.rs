@@ -16,7 +16,7 @@ use crate::history::client_pool::{ClientPool, SharedState};
 use crate::history::data::{Fault, Moment, Operation, Read, Round, Write};
 use crate::history::inspect::inspect;
 use crate::history::record;
-use crate::history::wire::{self, Failure, Query};
+use crate::history::wire::{self, Query, is_failure};
 use crate::history::write_generator::ClientOptions;
 use crate::{Cluster, Members, WAIT_TIMEOUT};
 
@@ -223,12 +223,6 @@ impl<C: Members> ClusterTest<C> {
 /// Returns true if no answer is newer than the fence.
 fn is_fenced(round: &Round) -> bool {
     round.reads.iter().all(|read| read.at.is_some() || read.revision <= round.fence)
-}
-
-/// Returns true if a call has failed, as opposed to an answer that cannot be right.
-fn is_failure(error: &anyhow::Error) -> bool {
-    let failure = error.chain().find_map(|cause| cause.downcast_ref::<Failure>());
-    failure.is_some_and(|failure| !failure.is_invalid)
 }
 
 /// Number of calls and events of each kind.

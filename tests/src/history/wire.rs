@@ -93,12 +93,22 @@ impl From<Status> for Failure {
     }
 }
 
+/// Returns true if a call has failed, as opposed to an answer that cannot be right.
+pub fn is_failure(error: &anyhow::Error) -> bool {
+    let failure = error.chain().find_map(|cause| cause.downcast_ref::<Failure>());
+    failure.is_some_and(|failure| !failure.is_invalid)
+}
+
 /// Waits for the response, at most [`CALL_TIMEOUT`].
 async fn with_timeout<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Failure> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(result) => Ok(result?.into_inner()),
+    in_time(call).await.map(Response::into_inner)
+}
+
+async fn in_time<T>(wait: impl Future<Output = Result<T, Status>>) -> Result<T, Failure> {
+    match tokio::time::timeout(CALL_TIMEOUT, wait).await {
+        Ok(result) => Ok(result?),
         Err(_) => Err(Failure::no_response(&format!("no answer in {CALL_TIMEOUT:?}"))),
     }
 }
@@ -139,7 +149,7 @@ pub async fn compact(client: &mut Client, revision: i64, physical: bool) -> Resu
 pub async fn snapshot(client: &mut Client) -> Result<usize, Failure> {
     let mut stream = with_timeout(client.maintenance.snapshot(SnapshotRequest {})).await?;
     let mut bytes = 0;
-    while let Some(message) = stream.message().await? {
+    while let Some(message) = in_time(stream.message()).await? {
         bytes += message.blob.len();
     }
     Ok(bytes)
@@ -323,9 +333,8 @@ impl Watcher {
                 );
                 return Ok(WatchUpdate::Compacted(at));
             }
-            if answer.canceled {
-                return Err(Failure::no_response(&answer.cancel_reason).into());
-            }
+            // No client cancels a watcher, and all of their requests are valid.
+            ensure!(!answer.canceled, "the watcher was canceled: {:?}", answer.cancel_reason);
             if !answer.events.is_empty() {
                 return Ok(WatchUpdate::Revisions(self.revisions(&answer)?));
             }

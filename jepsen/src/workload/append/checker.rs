@@ -5,6 +5,8 @@ use std::collections::HashSet;
 use adya::history::{Mop, OpType, ReadValue};
 use adya::{History, Opts, Valid, Workload};
 
+use super::ListTexts;
+
 /// Returns the anomalies that `adya` finds in a history. A history that it cannot decide is
 /// reported as well. Elements that no client appended are checked separately, because `adya`
 /// ignores them.
@@ -54,6 +56,17 @@ fn never_appended(history: &History) -> Option<String> {
     })
 }
 
+/// Reports the lists that do not begin with their earlier elements. They may have more: a transaction
+/// without an answer can be applied in a later round.
+pub(super) fn lost_elements(earlier: &ListTexts, later: &ListTexts) -> Vec<String> {
+    let problem = |(list, before): (&u64, &String)| {
+        let after = later.get(list).map_or("", String::as_str);
+        let is_kept = format!("{after} ").starts_with(&format!("{before} "));
+        (!is_kept).then(|| format!("list {list} is [{after}], and was [{before}] a round before"))
+    };
+    earlier.iter().filter_map(problem).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use harness::history::data::Moment;
@@ -88,6 +101,15 @@ mod tests {
             ("ok", "[[:r 1 [1 2 5]] [:r 2 [3]]]"),
         ];
         assert!(problems(&good).is_empty(), "{:?}", problems(&good));
+    }
+
+    #[test]
+    fn lists_of_earlier_rounds_may_only_grow() {
+        let lists = |text: &str| ListTexts::from([(0, text.to_owned())]);
+        let lost = |later: &ListTexts| lost_elements(&lists("1 2"), later).len();
+        assert_eq!(["1 2", "1 2 3"].map(|text| lost(&lists(text))), [0, 0]);
+        assert_eq!(["1", "1 23", "2 1"].map(|text| lost(&lists(text))), [1, 1, 1]);
+        assert_eq!(lost(&ListTexts::new()), 1);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! Each element is appended once, so a read of a list shows the order of the appends. From this a
 //! published checker, which does not rely on revisions, finds out whether the history is strictly
 //! serializable. The lists are sets as well: an element whose append was acknowledged must not be
-//! missing.
+//! missing. The lists of earlier rounds must keep their elements.
 
 mod checker;
 
@@ -26,7 +26,7 @@ use rand::rngs::StdRng;
 
 use super::Workload;
 use crate::export::edn::{self, Call};
-use checker::check;
+use checker::{check, lost_elements};
 
 /// Required average; a run with fewer proves too little, and fails.
 const TRANSACTIONS_PER_ROUND_MIN: u64 = 30;
@@ -36,6 +36,9 @@ const WRITERS: u64 = 8;
 const LISTS: u64 = 3;
 const ELEMENTS_PER_LIST_SET: u64 = 300;
 const STEPS_MAX: usize = 4;
+
+/// The elements of each list, separated by spaces.
+type ListTexts = BTreeMap<u64, String>;
 
 /// History of the workload.
 #[derive(Default)]
@@ -48,6 +51,8 @@ pub struct AppendHistory {
     pub(crate) conflicts: u64,
     pub(crate) unanswered: u64,
     calls: Vec<Call>,
+    /// All lists at the end of the last round.
+    earlier_lists: ListTexts,
     /// History of the last round, in Jepsen's format.
     pub(crate) edn_text: String,
 }
@@ -113,13 +118,16 @@ impl Workload for AppendWorkload {
             let mut client = cluster.any_client().await.ok()?;
             read_all(&mut client, lists.clone()).await.ok()
         });
-        let last = last.await?;
+        let (last, texts) = last.await?;
         let mut history = context.history();
         let mut calls = std::mem::take(&mut history.calls);
         calls.push(last);
         calls.sort_by_key(|call| call.sent);
         history.edn_text = edn::render(&calls);
-        Ok(check(&history.edn_text))
+        let mut problems = check(&history.edn_text);
+        problems.extend(lost_elements(&history.earlier_lists, &texts));
+        history.earlier_lists = texts;
+        Ok(problems)
     }
 
     fn summarize(history: &AppendHistory, rounds: u64) -> Result<String> {
@@ -270,13 +278,13 @@ fn render(steps: &[MicroOperation], answers: &[ResponseOp]) -> String {
     format!("[{}]", texts.join(" "))
 }
 
-/// Reads all lists at one revision.
-async fn read_all(client: &mut Client, lists: std::ops::Range<u64>) -> Result<Call> {
-    let (key, range_end) = (key(lists.start), key(lists.end));
+/// Reads the lists of all rounds at one revision. The call has only `lists`.
+async fn read_all(client: &mut Client, lists: std::ops::Range<u64>) -> Result<(Call, ListTexts)> {
+    let (key, range_end) = (key(0), key(lists.end));
     let request = RangeRequest { key, range_end, ..RangeRequest::default() };
     let sent = Moment::now();
     let answer = with_timeout(client.kv.range(request)).await?.into_inner();
-    let mut texts: BTreeMap<u64, String> = BTreeMap::new();
+    let mut texts = ListTexts::new();
     for kv in &answer.kvs {
         let kv = kv.parse()?;
         let name = std::str::from_utf8(&kv.key)?.strip_prefix("lists/").context("a list's key")?;
@@ -288,12 +296,6 @@ async fn read_all(client: &mut Client, lists: std::ops::Range<u64>) -> Result<Ca
     let found: Vec<String> = lists.map(|list| read(list, &text(list))).collect();
     let [invoked_value, completed_value] =
         [invoked_value, found].map(|steps| format!("[{}]", steps.join(" ")));
-    Ok(Call {
-        sent,
-        ended: Some(Moment::now()),
-        completion: "ok",
-        function: "txn",
-        invoked_value,
-        completed_value,
-    })
+    let (ended, completion, function) = (Some(Moment::now()), "ok", "txn");
+    Ok((Call { sent, ended, completion, function, invoked_value, completed_value }, texts))
 }

@@ -7,7 +7,7 @@
 //!
 //! Times alone do not cover requests that were in flight when the permission was revoked. So root
 //! writes a key right after each revocation and right before the next grant: no write of the user
-//! may have a revision between these two.
+//! may have a revision between these two. Root reads the keys, too, for writes without an answer.
 //!
 //! A change of permissions without an answer may be applied at any time. So root continues with a
 //! new role and new keys.
@@ -176,8 +176,7 @@ impl RootClient {
                 with_timeout(client.auth.role_revoke_permission(revoke)).await?;
                 first_marker = write_marker(client).await?;
             } else {
-                let span = (first_marker, write_marker(client).await?);
-                self.context.history().roles.entry(number).or_default().closed.push(span);
+                self.end_revoked_span(client, number, first_marker).await?;
                 let (key, range_end) = (key.clone(), range_end.clone());
                 let perm = Some(Permission { perm_type: Type::Readwrite.into(), key, range_end });
                 let grant = AuthRoleGrantPermissionRequest { name: role.clone(), perm };
@@ -185,6 +184,21 @@ impl RootClient {
             }
             (since, is_granted) = (Moment::now(), !is_granted);
             self.context.history().changes += 1;
+        }
+        Ok(())
+    }
+
+    /// Writes the second marker, and records the keys of the role that were written since the first.
+    async fn end_revoked_span(&self, client: &mut Client, number: u64, first: i64) -> Result<()> {
+        let last = write_marker(client).await?;
+        self.context.history().roles.entry(number).or_default().closed.push((first, last));
+        let (key, range_end) = (prefix(number), range_end_of(number));
+        let read = RangeRequest { key, range_end, min_mod_revision: first, ..Default::default() };
+        for kv in with_timeout(client.kv.range(read)).await?.into_inner().kvs {
+            let at = Interval { from: Moment(0), until: Moment::now() };
+            let revision = Some(kv.parse()?.mod_revision);
+            let attempt = Attempt { what: "a stored key".into(), at, is_allowed: true, revision };
+            self.context.history().roles.entry(number).or_default().attempts.push(attempt);
         }
         Ok(())
     }

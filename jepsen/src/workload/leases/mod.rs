@@ -47,6 +47,7 @@ const ELECTIONS: std::ops::Range<u64> = 3..LOCKS;
 const TTL: std::ops::Range<i64> = 1..11;
 /// Time limit for a client to acquire a lock.
 const LOCK_WITHIN: Duration = Duration::from_secs(4);
+const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 const PAUSE: Duration = Duration::from_millis(20);
 /// Number of writes between two compactions.
 const WRITES_PER_COMPACTION: i64 = 16;
@@ -212,6 +213,9 @@ impl WorkloadClient for LockClient {
         let (until, renewals, ended) = (sent.after(ttl), 0, None);
         let mut lease = Lease { id: granted.id, until, renewals, ended };
         let used = self.hold_lock(client, &mut lease, ttl).await;
+        if used.as_ref().is_err_and(|error| format!("{error:#}").contains(LEASE_NOT_FOUND)) {
+            lease.end("a call was refused because the lease does not exist");
+        }
         self.context.history().leases.push(lease);
         used
     }
