@@ -59,7 +59,7 @@ class Rust:
 
 
 class Python:
-    # The `etcd3` of PyPI is of 2020, and its generated code rejects protobuf 4 and later.
+    # PyPI's `etcd3` dates from 2020, and its generated code rejects protobuf 4 and later.
     # `etcd-sdk-python` (August 2025) is its successor: the same classes, as the module `pyetcd`,
     # with new generated code. `aetcd` (June 2026), another fork, is newer but has no TLS.
     library = "etcd-sdk-python 0.0.7"

@@ -22,7 +22,7 @@ import languages
 import servers
 
 SHAPES = [(1, False), (3, False), (1, True), (3, True)]
-# Time limit of one suite on one cluster, ten times as long as needed.
+# Time limit of one suite on one cluster. It is ten times the time that a suite needs.
 SUITE_SECONDS_MAX = 600
 RESULT = re.compile(r"^passed (\d+) of (\d+)$")
 

@@ -15,7 +15,7 @@ import urllib.request
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 READY_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 20
-# Below the range of local ports that the kernel gives to outgoing connections.
+# These ports are below the range that the kernel assigns to outgoing connections.
 PORTS = range(15_000, 32_000)
 taken = set()
 

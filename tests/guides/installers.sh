@@ -1,6 +1,6 @@
-# The same as setup.sh, for installers that configure etcd with variables: kOps' etcd-manager and Bitnami's chart.
+# Setup and checks, as in setup.sh, for kOps' etcd-manager and Bitnami's chart, which configure etcd with variables.
 
-# with_variables MACHINE COMMANDS: runs them with the variables in ~/variables, and the programs of the image.
+# with_variables MACHINE COMMANDS: runs the commands with the variables in ~/variables and the programs of the image.
 with_variables() { on "$1" "set -a; source ~/variables; PATH=/usr/local/bin/image:\$PATH; $2"; }
 
 # start_etcd MACHINE [VARIABLES] [FLAGS]

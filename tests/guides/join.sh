@@ -1,6 +1,7 @@
-# What there is before each guide with `kvd init`, and what has to be true when its commands were run.
+# Setup and checks for the guides with `kvd init`.
+# NAME_before runs before the commands of a guide, and NAME_after checks their result.
 
-# Machines on which kvd finds systemd, and on which `K1…` is the token that was printed last.
+# Creates machines on which kvd detects systemd. In arguments of kvd, `K1…` is replaced by the last printed token.
 with_systemd() { # HOW-MANY
   local n root
   fresh "$1"
@@ -23,7 +24,7 @@ END
   done
 }
 
-# Waits until the cluster has this many members and all vote.
+# Waits until the cluster has this many members and all are voters.
 until_voters() { # HOW-MANY
   until_true pi1 "[ \"\$(kvctl member list | cut -d, -f2,6 | uniq -c | xargs)\" = '$1 started, false' ]"
 }
@@ -114,13 +115,13 @@ scheduled_backups_before() {
 
 scheduled_backups_after() {
   until_true pi1 "kvctl backups | grep 'pi2  */mnt/usb/kvd/kvd-'"
-  # The stick is full. A backup that is removed meanwhile frees space, which the loop takes again.
+  # Fills the USB stick. The loop fills it again if the removal of a backup frees space.
   until_true pi2 "cat /dev/zero >>/mnt/usb/other || true; { kvctl status || true; } | grep 'its disk is full'" 2>/dev/null
   on pi2 "kvutl snapshot status /mnt/usb/kvd/*.db && ! ls /mnt/usb/kvd/*.unfinished"
-  # The stick is pulled, and the directory exists below its mount point, too.
+  # Unmounts the USB stick. The backup directory also exists in the empty mount point.
   on pi2 "systemctl stop kvd && umount /mnt/usb && mkdir /mnt/usb/kvd && systemctl start kvd"
   until_true pi1 "{ kvctl status || true; } | grep 'no disk is mounted at /mnt/usb'"
-  # A new card in that machine has no line for the stick in its fstab.
+  # pi2 gets a new SD card, whose fstab has no line for the USB stick.
   on pi1 "kvctl member token create"
   on pi3 "kvd join pi1 --token K1…"
   until_voters 3
@@ -137,7 +138,7 @@ back_to_backup_before() {
   on pi2 "mkdir -p /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
   until_true pi1 "kvctl backups | grep /mnt/usb"
   on pi1 "kvctl put greeting later"
-  # A newer backup that is damaged changes nothing.
+  # kvd restore refuses a newer backup that is damaged, and does not change the data.
   on pi2 "cp -r /mnt/usb/kvd damaged && echo damaged >damaged/kvd-1-29990101T000000Z-r9.db
     { kvd restore damaged 2>&1 || true; } | grep 'Use another snapshot'
     { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'no backup is that old'
@@ -172,7 +173,7 @@ status_page_after() {
   on pi1 "$curl --cert kvd.p12:kvd --cert-type P12 | grep -o 'Certificate ends</dt><dd>20' | wc -l | grep -x 3"
 }
 
-# The name of the target leads to the member's own machine, where nothing listens.
+# The host name of the notification target resolves to the member's own machine, which refuses the connection.
 notifications_before() {
   local n
   joined 3

@@ -1,6 +1,6 @@
-# The same as setup.sh, for kubeadm and distributions of Kubernetes.
+# Setup and checks, as in setup.sh, for kubeadm and distributions of Kubernetes.
 
-# A control plane node, or three, with etcd or its image of kvd, in which there are objects.
+# Starts one or three control plane nodes with etcd, or with the given image of kvd, and writes some objects.
 nodes() { # HOW-MANY [IMAGE]
   local n
   for ((n = 1; n <= $1; n++)); do
@@ -19,7 +19,7 @@ nodes() { # HOW-MANY [IMAGE]
 etcdctl='etcdctl --cacert /etc/kubernetes/pki/etcd/ca.crt --cert /etc/kubernetes/pki/etcd/healthcheck-client.crt \
   --key /etc/kubernetes/pki/etcd/healthcheck-client.key'
 
-# The API server of a node runs again, and all that it was ever told to be written is there.
+# Checks that the API server of a node writes again, and that all of its acknowledged writes exist.
 api_server_goes_on() { # MACHINE
   local count
   count=$(on "$1" "cat /var/log/acknowledged")
@@ -49,7 +49,7 @@ one_node_after() { on_kvd 1; }
 
 one_node_back() { back_on_etcd 1; }
 
-# The API servers go on with what etcd had.
+# Checks that all nodes run kvd with the data of etcd, and that the API servers still write.
 on_kvd() { # HOW-MANY
   local n
   for ((n = 1; n <= $1; n++)); do
@@ -59,7 +59,7 @@ on_kvd() { # HOW-MANY
   for ((n = 1; n <= $1; n++)); do api_server_goes_on pi$n; done
 }
 
-# Etcd runs again, and its clients notice that the past has changed.
+# Checks that all nodes run etcd again with the data, at a bumped revision, so that clients notice the restore.
 back_on_etcd() { # HOW-MANY
   local n
   until_true pi1 "$etcdctl endpoint health --cluster"
@@ -88,13 +88,13 @@ upgrade_image_after() {
   for n in 1 2 3; do api_server_goes_on pi$n; done
 }
 
-# A service that is there, and does as much as the guide needs.
+# Installs a systemd unit that replaces a service in tests. The unit does only what the guide needs.
 stand_in() { # MACHINE NAME DIRECTORY COMMAND
   printf '[Service]\nWorkingDirectory=%s\nExecStart=%s\n' "$3" "$4" >"$lan/$1/root/etc/systemd/system/$2.service"
   on "$1" "mkdir -p $3"
 }
 
-# A distribution that uses the datastore in its configuration file.
+# Creates a machine with a mock distribution, which writes to the datastore in its configuration file.
 distribution() { # NAME FILE
   fresh 1
   stand_in pi1 "$1" / "external-datastore $2"
@@ -116,7 +116,7 @@ rke2_after() { uses_kvd; }
 k3s_sqlite_before() {
   fresh 1
   on pi1 "mkdir -p /etc/rancher/k3s"
-  # What is in k3s when it was never told of a datastore.
+  # k3s runs kine if it has no configured datastore.
   stand_in pi1 k3s /var/lib/rancher/k3s/server "kine 127.0.0.1:2399"
   on pi1 "systemctl start k3s"
   until_true pi1 "etcdctl --endpoints http://127.0.0.1:2399 get /registry/health"
@@ -133,7 +133,7 @@ k3s_sqlite_back() {
   until_true pi1 "etcdctl --endpoints http://127.0.0.1:2399 get /registry/a | grep 'of k3s'"
 }
 
-# Runs an etcd on such a directory until a command has succeeded.
+# Runs etcd on the given data directory until the command succeeds.
 with_etcd() { # NAME DIRECTORY COMMAND
   on pi1 "etcd --name $1 --data-dir $2 --listen-peer-urls http://10.0.0.1:2380 \
     --initial-advertise-peer-urls http://10.0.0.1:2380 --initial-cluster $1=http://10.0.0.1:2380 \
@@ -202,7 +202,7 @@ talos_before() {
   on pi1 "end \$(pgrep -x etcd)"
 }
 
-# kvd takes over the data, for which Talos gives no list of members. A second node joins as a learner.
+# kvd takes over the data of etcd, although Talos passes no list of members. A second node joins as a learner.
 talos_after() {
   local id
   talos_etcd pi1 /usr/local/bin/image ''
@@ -215,7 +215,7 @@ talos_after() {
   until_true pi2 "$talosctl get key | grep of-etcd"
 }
 
-# The file that RKE2 writes for etcd, without TLS.
+# Writes the configuration file of etcd as RKE2 does, without TLS.
 rke2_file() { # DIRECTORY PORT MORE
   on pi1 "mkdir -p $1 && cat >$1/config" <<END
 name: pi1-1f2e3d4c
@@ -239,7 +239,8 @@ rke2_image_before() {
   rke2_file /db/etcd 2379 'initial-cluster: pi1-1f2e3d4c=http://127.0.0.1:2380'
 }
 
-# With that file, kvd runs, also when RKE2 resets the cluster. The etcd that RKE2 starts on a copy of the data does not.
+# kvd runs with RKE2's configuration file, also when RKE2 resets the cluster.
+# The etcd that RKE2 starts on a copy of the data fails.
 rke2_image_after() {
   local image=/usr/local/bin/image/etcd
   on pi1 "$image --config-file=/db/etcd/config >/var/log/etcd.log 2>&1 & pid=\$!

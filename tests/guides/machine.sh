@@ -1,6 +1,7 @@
-# What a machine does that runs neither systemd nor a kubelet: it starts what their files say.
+# Shell functions that replace systemd and the kubelet on a test machine.
+# They start the commands of unit files and manifests.
 
-# Waits until a process has said that it serves clients, or fails with what it said instead.
+# Waits until a process logs that it serves clients. If the process exits first, prints its log and fails.
 until_ready() { # PID LOG
   until grep -q 'ready to serve client requests' "$2"; do
     kill -0 "$1" 2>/dev/null || { cat "$2" >&2; return 1; }
@@ -30,7 +31,7 @@ systemctl() {
       [ ! -e "/etc/default/$name" ] || source "/etc/default/$name"
       command=$(sed -n 's/^ExecStart=//p' "$unit")
       : >"$log"
-      # As systemd does, words are split and nothing else.
+      # Like systemd, this only splits $FLAGS into words.
       (cd "$(sed -n 's/^WorkingDirectory=//p' "$unit")" && eval "exec setsid ${command/\$FLAGS/$FLAGS}") \
         >>"$log" 2>&1 </dev/null &
       echo $! >"$pid"
@@ -39,8 +40,8 @@ systemctl() {
   esac
 }
 
-# Runs the command of a static pod as long as its manifest is there, and again when the manifest has changed or the
-# process has ended. The image of kvd has programs under the names of etcd's, and has to be imported first.
+# Runs the command of a static pod while its manifest exists, and restarts it when the manifest changes or the process
+# exits. The image of kvd has programs with etcd's names, and must be imported first.
 kubelet() { # NAME
   local manifest=/etc/kubernetes/manifests/$1.yaml seen image programs pid
   while :; do
@@ -71,7 +72,7 @@ kubeadm() {
   mv ~/kubernetes /etc/kubernetes
 }
 
-# The machines share the numbers of processes, and each has mounts of its own.
+# Finds only processes of this machine. The machines share a PID namespace, but each has its own mount namespace.
 pgrep() { command pgrep --ns $$ --nslist mnt "$@"; }
 
 # scp [-r] FROM NAME:PATH

@@ -1,8 +1,8 @@
-# Machines for the guides. Each has a network and a disk of its own, in namespaces that end with this
-# script; what is written stays in memory. Nothing is simulated but the two that start processes, systemd
-# and the kubelet: `machine.sh` does what they do with unit files and manifests.
+# Creates the machines for the guides. Each has its own network and disk, in namespaces that end with this script.
+# Written files stay in memory. Only systemd and the kubelet are simulated: `machine.sh` starts the commands of unit
+# files and manifests.
 #
-# To be run as process 1 of new namespaces, with the folder that has `bin/` and `machine.sh`.
+# Run this script as PID 1 of new namespaces. Its argument is the folder with `bin/` and `machine.sh`.
 set -euo pipefail
 given=$1
 
@@ -32,13 +32,13 @@ machine() {
   on "$1" "hostname $1; ip link set lo up; ip addr add $2/24 dev eth0; ip link set eth0 up"
 }
 
-# on NAME COMMANDS: as root in a new shell there.
+# on NAME COMMANDS: runs the commands as root in a new shell on the machine.
 on() {
   nsenter --target "$(cat "$lan/$1/pid")" --mount --net --uts --root \
     env -C /root -i HOME=/root "PATH=$PATH" TERM=dumb bash -euo pipefail -c "source /machine.sh; $2"
 }
 
-# give NAME FILE PATH: puts one of the given files there.
+# give NAME FILE PATH: copies a file from the folder `$given` to PATH on the machine.
 give() {
   mkdir -p "$(dirname "$lan/$1/root$3")"
   cp -r "$given/$2" "$lan/$1/root$3"

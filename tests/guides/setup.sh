@@ -1,10 +1,10 @@
-# What there is before each guide, and what has to be true when its commands were run.
+# Setup and checks for the guides. NAME_before runs before the commands of a guide, and NAME_after checks their result.
 
 until_true() { # MACHINE COMMAND
   until on "$1" "$2" >/dev/null 2>&1; do sleep 0.1; done
 }
 
-# Machines with kvd installed.
+# Creates machines with kvd installed.
 fresh() { # HOW-MANY
   local n
   for ((n = 1; n <= $1; n++)); do
@@ -76,7 +76,7 @@ stopped_leader_after() {
   on pi$((leader % 3 + 1)) 'kvctl --endpoints http://127.0.0.1:2379 --command-timeout 30s put key value'
 }
 
-# KVD_RELEASE_BEFORE is the server of an older release. Without it, this release plays that part.
+# KVD_RELEASE_BEFORE is the server of an older release. If it is not set, the test uses this release.
 release_before_before() {
   members
   cp "${KVD_RELEASE_BEFORE:-$given/bin/kvd}" "$lan/pi1/root/root/kvd"
@@ -95,7 +95,7 @@ monitoring_before() {
 
 monitoring_after() { on pi1 "kvctl status" | grep '1 of 1 members'; }
 
-# Three members of kvd, in which there are five keys.
+# Starts a cluster of three kvd members, and writes five keys.
 members() {
   local all=pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380 n jobs=
   for n in 1 2 3; do
@@ -150,7 +150,7 @@ dead_member_after() {
 
 lost_quorum_before() {
   members
-  # Nobody can log in any more afterwards.
+  # Enables auth, so that no client can log in after the quorum is lost.
   on pi1 "$kvctl user add root:secret && $kvctl auth enable"
   kvctl+=' --user root:secret'
   for n in 2 3; do on pi$n "kill -9 \$(cat /run/kvd.pid); rm -rf /run/kvd.pid /var/lib/kvd"; done

@@ -14,7 +14,7 @@
 
   <dependencyManagement>
     <dependencies>
-      <!-- Without this, parts of two versions would mix: gRPC brings 4.1, and Vert.x needs 4.2. -->
+      <!-- Pins one version of Netty: gRPC depends on 4.1, and Vert.x needs 4.2. -->
       <dependency>
         <groupId>io.netty</groupId>
         <artifactId>netty-bom</artifactId>

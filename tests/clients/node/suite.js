@@ -305,7 +305,7 @@ const tests = {
     const actions = etcd3.AlarmAction;
     assert.deepEqual((await alarm(actions.Get)).alarms, []);
     assert.equal((await alarm(actions.Activate)).alarms.length, 1);
-    // A separate client, because the library avoids a member for a while after this error.
+    // The put uses a new client: after this error, the library avoids the member for a while.
     const put = connect().put("alarm").value("1").exec();
     await refused(put, etcd3.GRPCResourceExhastedError, "database space exceeded");
     await client.delete().key("alarm");

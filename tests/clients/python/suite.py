@@ -192,7 +192,7 @@ def watch_filters_and_cancel(client):
     client.cancel_watch(watch)
     client.put("filter", "2")
     client.delete("filter")
-    # On the same stream, so that no event of the first watch can arrive after this one.
+    # This watch uses the same stream, so no event of the first watch can arrive after its event.
     other = queue.Queue()
     client.add_watch_callback("filter/end", other.put)
     client.put("filter/end", "1")

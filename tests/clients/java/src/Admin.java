@@ -72,7 +72,7 @@ final class Admin {
         long revision = Data.put(client, "hash", "1").getHeader().getRevision();
         Set<Integer> hashes = new HashSet<>();
         for (String endpoint : Suite.ENDPOINTS) {
-            // A linearizable read: after it the member has applied the put.
+            // After this linearizable read, the member has applied the put.
             Data.get(Suite.open(Suite.builder(List.of(endpoint))), "hash");
             hashes.add(Suite.soon(maintenance.hashKV(endpoint, revision)).getHash());
             Suite.soon(maintenance.defragmentMember(endpoint));

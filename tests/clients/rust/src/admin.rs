@@ -35,7 +35,7 @@ pub async fn hashes(target: Target) {
     let mut hashes = Vec::new();
     for endpoint in &target.endpoints {
         let mut member = Client::connect([endpoint], Some(target.options())).await.unwrap();
-        // A linearizable read: after it the member has applied the put.
+        // After this linearizable read, the member has applied the put.
         member.get("hash", None).await.unwrap();
         let answer = member.hash_kv(put.header().unwrap().revision()).await.unwrap();
         hashes.push((answer.hash(), answer.compact_version()));

@@ -176,7 +176,7 @@ pub async fn watch_keys(target: Target) {
     let mut stream = client.watch("watch/", Some(options)).await.unwrap();
     let created = soon(stream.message()).await.unwrap().unwrap();
     assert!(created.created());
-    // A second watch on the same stream, of deletes only.
+    // A second watch on the same stream gets only delete events.
     let filters = vec![WatchFilterType::NoPut];
     let options = WatchOptions::new().with_filters(filters);
     stream.watch("watch/a", Some(options)).await.unwrap();
