@@ -1,4 +1,4 @@
-// Users, roles and permissions, as clientv3 uses them. Each test ends with access for everybody.
+// Users, roles and permissions, as clientv3 uses them. Each test leaves authentication disabled.
 
 package clients
 
@@ -22,49 +22,50 @@ const (
 	readWrite = clientv3.PermissionType(clientv3.PermReadWrite)
 )
 
-// Does something until it works, or an attempt whose outcome is unknown has done it: members may be
-// killed meanwhile, and who has a password must not be half there.
-func insist(t *testing.T, done error, do func(context.Context) error) {
+// retryUntilApplied repeats a request until it succeeds or returns alreadyApplied. That error shows that an
+// earlier attempt with an unknown outcome was applied. Members may be killed meanwhile, and no user may be
+// left partly set up.
+func retryUntilApplied(t *testing.T, alreadyApplied error, request func(context.Context) error) {
 	t.Helper()
 	eventually(t, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
-		if err := do(ctx); !errors.Is(err, done) {
+		if err := request(ctx); !errors.Is(err, alreadyApplied) {
 			return err
 		}
 		return nil
 	})
 }
 
-// Enables access control, with root and those users that `users` names, all with their names as
-// passwords; a user has the role of the same name.
-func (p *place) enableAuth(t *testing.T, users ...string) *clientv3.Client {
+// enableAuth adds root and the given users, enables authentication and returns a client for root. The
+// password and the role of each user are the same as its name.
+func (f *fixture) enableAuth(t *testing.T, users ...string) *clientv3.Client {
 	t.Helper()
 	for _, name := range append([]string{"root"}, users...) {
-		insist(t, rpctypes.ErrRoleAlreadyExist, func(ctx context.Context) error {
-			_, err := p.RoleAdd(ctx, name)
+		retryUntilApplied(t, rpctypes.ErrRoleAlreadyExist, func(ctx context.Context) error {
+			_, err := f.RoleAdd(ctx, name)
 			return err
 		})
-		insist(t, rpctypes.ErrUserAlreadyExist, func(ctx context.Context) error {
-			_, err := p.UserAdd(ctx, name, name)
+		retryUntilApplied(t, rpctypes.ErrUserAlreadyExist, func(ctx context.Context) error {
+			_, err := f.UserAdd(ctx, name, name)
 			return err
 		})
-		insist(t, nil, func(ctx context.Context) error {
-			_, err := p.UserGrantRole(ctx, name, name)
+		retryUntilApplied(t, nil, func(ctx context.Context) error {
+			_, err := f.UserGrantRole(ctx, name, name)
 			return err
 		})
 	}
 	t.Cleanup(func() { disableAuth(t) })
-	insist(t, rpctypes.ErrUserEmpty, func(ctx context.Context) error {
-		_, err := p.AuthEnable(ctx)
+	retryUntilApplied(t, rpctypes.ErrUserEmpty, func(ctx context.Context) error {
+		_, err := f.AuthEnable(ctx)
 		return err
 	})
 	return connectAs(t, "root")
 }
 
-// Whatever a test has left of users and roles must not be in the next one's way.
+// disableAuth disables authentication and removes all users and roles, so that the next test finds none.
 func disableAuth(t *testing.T) {
-	insist(t, rpctypes.ErrAuthNotEnabled, func(ctx context.Context) error {
+	retryUntilApplied(t, rpctypes.ErrAuthNotEnabled, func(ctx context.Context) error {
 		config := clientv3.Config{Endpoints: endpoints(), Username: "root", Password: "root", DialTimeout: dialTimeout, Logger: zap.NewNop()}
 		root, err := clientv3.New(config)
 		if err != nil {
@@ -79,7 +80,7 @@ func disableAuth(t *testing.T) {
 
 func removeUsers(t *testing.T) {
 	client := connect(t)
-	insist(t, nil, func(ctx context.Context) error {
+	retryUntilApplied(t, nil, func(ctx context.Context) error {
 		users, err := client.UserList(ctx)
 		if err != nil {
 			return err
@@ -108,221 +109,221 @@ func connectAs(t *testing.T, name string) *clientv3.Client {
 }
 
 func TestAuthUsersAndRoles(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	t.Cleanup(func() { removeUsers(t) })
-	_, err := p.UserAdd(p.ctx, "one", "secret")
+	_, err := f.UserAdd(f.ctx, "one", "secret")
 	must(t, err)
-	_, err = p.UserAdd(p.ctx, "one", "secret")
-	fails(t, err, rpctypes.ErrUserAlreadyExist)
-	_, err = p.UserAdd(p.ctx, "", "secret")
-	fails(t, err, rpctypes.ErrUserEmpty)
-	_, err = p.RoleAdd(p.ctx, "role")
+	_, err = f.UserAdd(f.ctx, "one", "secret")
+	expectError(t, err, rpctypes.ErrUserAlreadyExist)
+	_, err = f.UserAdd(f.ctx, "", "secret")
+	expectError(t, err, rpctypes.ErrUserEmpty)
+	_, err = f.RoleAdd(f.ctx, "role")
 	must(t, err)
-	_, err = p.RoleAdd(p.ctx, "role")
-	fails(t, err, rpctypes.ErrRoleAlreadyExist)
-	_, err = p.RoleGrantPermission(p.ctx, "role", "a", "b", readWrite)
+	_, err = f.RoleAdd(f.ctx, "role")
+	expectError(t, err, rpctypes.ErrRoleAlreadyExist)
+	_, err = f.RoleGrantPermission(f.ctx, "role", "a", "b", readWrite)
 	must(t, err)
-	_, err = p.RoleGrantPermission(p.ctx, "role", "c", "", read)
+	_, err = f.RoleGrantPermission(f.ctx, "role", "c", "", read)
 	must(t, err)
-	role, err := p.RoleGet(p.ctx, "role")
+	role, err := f.RoleGet(f.ctx, "role")
 	must(t, err)
 	equal(t, "permissions", len(role.Perm), 2)
 	equal(t, "permission", role.Perm[0].PermType, authpb.READWRITE)
-	equal(t, "its range", string(role.Perm[0].Key)+string(role.Perm[0].RangeEnd), "ab")
-	_, err = p.UserGrantRole(p.ctx, "one", "role")
+	equal(t, "range of the permission", string(role.Perm[0].Key)+string(role.Perm[0].RangeEnd), "ab")
+	_, err = f.UserGrantRole(f.ctx, "one", "role")
 	must(t, err)
-	_, err = p.UserGrantRole(p.ctx, "one", "none")
-	fails(t, err, rpctypes.ErrRoleNotFound)
-	user, err := p.UserGet(p.ctx, "one")
+	_, err = f.UserGrantRole(f.ctx, "one", "none")
+	expectError(t, err, rpctypes.ErrRoleNotFound)
+	user, err := f.UserGet(f.ctx, "one")
 	must(t, err)
 	equal(t, "roles", fmt.Sprint(user.Roles), "[role]")
-	users, err := p.UserList(p.ctx)
+	users, err := f.UserList(f.ctx)
 	must(t, err)
 	equal(t, "listed", slices.Contains(users.Users, "one"), true)
 
-	_, err = p.UserChangePassword(p.ctx, "one", "other")
+	_, err = f.UserChangePassword(f.ctx, "one", "other")
 	must(t, err)
-	_, err = p.UserRevokeRole(p.ctx, "one", "role")
+	_, err = f.UserRevokeRole(f.ctx, "one", "role")
 	must(t, err)
-	_, err = p.UserRevokeRole(p.ctx, "one", "role")
-	fails(t, err, rpctypes.ErrRoleNotGranted)
-	_, err = p.RoleRevokePermission(p.ctx, "role", "a", "b")
+	_, err = f.UserRevokeRole(f.ctx, "one", "role")
+	expectError(t, err, rpctypes.ErrRoleNotGranted)
+	_, err = f.RoleRevokePermission(f.ctx, "role", "a", "b")
 	must(t, err)
-	_, err = p.RoleRevokePermission(p.ctx, "role", "a", "b")
-	fails(t, err, rpctypes.ErrPermissionNotGranted)
-	_, err = p.RoleDelete(p.ctx, "role")
+	_, err = f.RoleRevokePermission(f.ctx, "role", "a", "b")
+	expectError(t, err, rpctypes.ErrPermissionNotGranted)
+	_, err = f.RoleDelete(f.ctx, "role")
 	must(t, err)
-	_, err = p.RoleGet(p.ctx, "role")
-	fails(t, err, rpctypes.ErrRoleNotFound)
-	_, err = p.UserDelete(p.ctx, "one")
+	_, err = f.RoleGet(f.ctx, "role")
+	expectError(t, err, rpctypes.ErrRoleNotFound)
+	_, err = f.UserDelete(f.ctx, "one")
 	must(t, err)
-	_, err = p.UserGet(p.ctx, "one")
-	fails(t, err, rpctypes.ErrUserNotFound)
+	_, err = f.UserGet(f.ctx, "one")
+	expectError(t, err, rpctypes.ErrUserNotFound)
 }
 
 func TestAuthNeedsRoot(t *testing.T) {
-	p := newPlace(t)
-	_, err := p.AuthEnable(p.ctx)
-	fails(t, err, rpctypes.ErrRootUserNotExist)
-	_, err = p.UserAdd(p.ctx, "root", "root")
+	f := newFixture(t)
+	_, err := f.AuthEnable(f.ctx)
+	expectError(t, err, rpctypes.ErrRootUserNotExist)
+	_, err = f.UserAdd(f.ctx, "root", "root")
 	must(t, err)
 	t.Cleanup(func() { removeUsers(t) })
-	_, err = p.AuthEnable(p.ctx)
-	fails(t, err, rpctypes.ErrRootRoleNotExist)
-	status, err := p.AuthStatus(p.ctx)
+	_, err = f.AuthEnable(f.ctx)
+	expectError(t, err, rpctypes.ErrRootRoleNotExist)
+	status, err := f.AuthStatus(f.ctx)
 	must(t, err)
 	equal(t, "enabled", status.Enabled, false)
-	_, err = p.Authenticate(p.ctx, "root", "root")
-	fails(t, err, rpctypes.ErrAuthNotEnabled)
+	_, err = f.Authenticate(f.ctx, "root", "root")
+	expectError(t, err, rpctypes.ErrAuthNotEnabled)
 }
 
 func TestAuthEnabled(t *testing.T) {
-	p := newPlace(t)
-	p.put(t, "a", "1")
-	root := p.enableAuth(t, "guest")
-	_, err := p.Get(p.ctx, p.key("a"))
-	fails(t, err, rpctypes.ErrUserEmpty)
-	wrong := clientv3.Config{Endpoints: endpoints(), Username: "root", Password: "wrong", DialTimeout: dialTimeout}
-	_, err = clientv3.New(wrong)
-	fails(t, err, rpctypes.ErrAuthFailed)
-	_, err = root.Authenticate(p.ctx, "guest", "wrong")
-	fails(t, err, rpctypes.ErrAuthFailed)
-	token, err := root.Authenticate(p.ctx, "guest", "guest")
+	f := newFixture(t)
+	f.put(t, "a", "1")
+	root := f.enableAuth(t, "guest")
+	_, err := f.Get(f.ctx, f.key("a"))
+	expectError(t, err, rpctypes.ErrUserEmpty)
+	wrongPassword := clientv3.Config{Endpoints: endpoints(), Username: "root", Password: "wrong", DialTimeout: dialTimeout}
+	_, err = clientv3.New(wrongPassword)
+	expectError(t, err, rpctypes.ErrAuthFailed)
+	_, err = root.Authenticate(f.ctx, "guest", "wrong")
+	expectError(t, err, rpctypes.ErrAuthFailed)
+	token, err := root.Authenticate(f.ctx, "guest", "guest")
 	must(t, err)
 	if token.Token == "" {
-		t.Fatal("no token")
+		t.Fatal("Authenticate returned no token")
 	}
-	status, err := root.AuthStatus(p.ctx)
+	status, err := root.AuthStatus(f.ctx)
 	must(t, err)
 	equal(t, "enabled", status.Enabled, true)
-	_, err = root.Get(p.ctx, p.key("a"))
+	_, err = root.Get(f.ctx, f.key("a"))
 	must(t, err)
 
 	guest := connectAs(t, "guest")
-	_, err = guest.Get(p.ctx, p.key("a"))
-	fails(t, err, rpctypes.ErrPermissionDenied)
-	_, err = guest.UserAdd(p.ctx, "other", "other")
-	fails(t, err, rpctypes.ErrPermissionDenied)
-	_, err = guest.UserGet(p.ctx, "guest")
+	_, err = guest.Get(f.ctx, f.key("a"))
+	expectError(t, err, rpctypes.ErrPermissionDenied)
+	_, err = guest.UserAdd(f.ctx, "other", "other")
+	expectError(t, err, rpctypes.ErrPermissionDenied)
+	_, err = guest.UserGet(f.ctx, "guest")
 	must(t, err)
-	_, err = guest.UserGet(p.ctx, "root")
-	fails(t, err, rpctypes.ErrPermissionDenied)
-	_, err = root.UserDelete(p.ctx, "root")
-	fails(t, err, rpctypes.ErrInvalidAuthMgmt)
+	_, err = guest.UserGet(f.ctx, "root")
+	expectError(t, err, rpctypes.ErrPermissionDenied)
+	_, err = root.UserDelete(f.ctx, "root")
+	expectError(t, err, rpctypes.ErrInvalidAuthMgmt)
 }
 
 func TestAuthPermissions(t *testing.T) {
-	p := newPlace(t)
-	lease := p.grant(t, 600)
-	p.put(t, "secret", "1", clientv3.WithLease(lease))
-	p.put(t, "in/a", "1")
-	root := p.enableAuth(t, "guest")
-	prefix := p.key("in/")
-	_, err := root.RoleGrantPermission(p.ctx, "guest", prefix, clientv3.GetPrefixRangeEnd(prefix), readWrite)
+	f := newFixture(t)
+	lease := f.grant(t, 600)
+	f.put(t, "secret", "1", clientv3.WithLease(lease))
+	f.put(t, "in/a", "1")
+	root := f.enableAuth(t, "guest")
+	prefix := f.key("in/")
+	_, err := root.RoleGrantPermission(f.ctx, "guest", prefix, clientv3.GetPrefixRangeEnd(prefix), readWrite)
 	must(t, err)
-	_, err = root.RoleGrantPermission(p.ctx, "guest", p.key("read"), "", read)
+	_, err = root.RoleGrantPermission(f.ctx, "guest", f.key("read"), "", read)
 	must(t, err)
-	_, err = root.RoleGrantPermission(p.ctx, "guest", p.key("write"), "", write)
+	_, err = root.RoleGrantPermission(f.ctx, "guest", f.key("write"), "", write)
 	must(t, err)
 	guest := connectAs(t, "guest")
 
 	allowed := func(err error) { t.Helper(); must(t, err) }
-	denied := func(err error) { t.Helper(); fails(t, err, rpctypes.ErrPermissionDenied) }
-	_, err = guest.Put(p.ctx, prefix+"b", "1")
+	denied := func(err error) { t.Helper(); expectError(t, err, rpctypes.ErrPermissionDenied) }
+	_, err = guest.Put(f.ctx, prefix+"b", "1")
 	allowed(err)
-	_, err = guest.Get(p.ctx, prefix, clientv3.WithPrefix())
+	_, err = guest.Get(f.ctx, prefix, clientv3.WithPrefix())
 	allowed(err)
-	_, err = guest.Get(p.ctx, p.prefix, clientv3.WithPrefix())
+	_, err = guest.Get(f.ctx, f.prefix, clientv3.WithPrefix())
 	denied(err)
-	_, err = guest.Get(p.ctx, p.key("read"))
+	_, err = guest.Get(f.ctx, f.key("read"))
 	allowed(err)
-	_, err = guest.Put(p.ctx, p.key("read"), "1")
+	_, err = guest.Put(f.ctx, f.key("read"), "1")
 	denied(err)
-	_, err = guest.Put(p.ctx, p.key("write"), "1")
+	_, err = guest.Put(f.ctx, f.key("write"), "1")
 	allowed(err)
-	_, err = guest.Put(p.ctx, p.key("write"), "1", clientv3.WithPrevKV())
+	_, err = guest.Put(f.ctx, f.key("write"), "1", clientv3.WithPrevKV())
 	denied(err)
-	_, err = guest.Get(p.ctx, p.key("write"))
+	_, err = guest.Get(f.ctx, f.key("write"))
 	denied(err)
-	_, err = guest.Delete(p.ctx, p.key("secret"))
+	_, err = guest.Delete(f.ctx, f.key("secret"))
 	denied(err)
-	_, err = guest.Txn(p.ctx).If(clientv3.Compare(clientv3.Value(p.key("secret")), "=", "1")).Commit()
+	_, err = guest.Txn(f.ctx).If(clientv3.Compare(clientv3.Value(f.key("secret")), "=", "1")).Commit()
 	denied(err)
-	_, err = guest.Txn(p.ctx).Then(clientv3.OpGet(prefix), clientv3.OpPut(p.key("secret"), "2")).Commit()
+	_, err = guest.Txn(f.ctx).Then(clientv3.OpGet(prefix), clientv3.OpPut(f.key("secret"), "2")).Commit()
 	denied(err)
-	_, err = guest.Revoke(p.ctx, lease)
+	_, err = guest.Revoke(f.ctx, lease)
 	denied(err)
-	refused := next(t, "the answer to a watch", guest.Watch(p.ctx, p.key("secret")))
+	refused := next(t, "the watch response", guest.Watch(f.ctx, f.key("secret")))
 	equal(t, "the watch is canceled", refused.Canceled, true)
 
-	// A watch is judged by what the member knows that it is asked of, which may be a little behind.
+	// A member authorizes a watch against its local state, which may lag behind the leader's.
 	var watched clientv3.WatchChan
 	eventually(t, func() error {
-		watched = guest.Watch(p.ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		watched = guest.Watch(f.ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 		response := next(t, "the watch", watched)
 		return response.Err()
 	})
-	_, err = guest.Delete(p.ctx, prefix+"b")
+	_, err = guest.Delete(f.ctx, prefix+"b")
 	allowed(err)
 	equal(t, "event", next(t, "the delete", watched).Events[0].Type, clientv3.EventTypeDelete)
 
-	_, err = root.RoleRevokePermission(p.ctx, "guest", prefix, clientv3.GetPrefixRangeEnd(prefix))
+	_, err = root.RoleRevokePermission(f.ctx, "guest", prefix, clientv3.GetPrefixRangeEnd(prefix))
 	must(t, err)
-	_, err = guest.Put(p.ctx, prefix+"b", "2")
+	_, err = guest.Put(f.ctx, prefix+"b", "2")
 	denied(err)
 }
 
-// A client asks for a new token by itself when its own is not valid any more.
+// TestAuthTokenIsRefreshed checks that a client requests a new token when its token becomes invalid.
 func TestAuthTokenIsRefreshed(t *testing.T) {
-	p := newPlace(t)
-	root := p.enableAuth(t, "guest")
-	_, err := root.RoleGrantPermission(p.ctx, "guest", p.key("a"), "", readWrite)
+	f := newFixture(t)
+	root := f.enableAuth(t, "guest")
+	_, err := root.RoleGrantPermission(f.ctx, "guest", f.key("a"), "", readWrite)
 	must(t, err)
 	guest := connectAs(t, "guest")
-	_, err = guest.Put(p.ctx, p.key("a"), "1")
+	_, err = guest.Put(f.ctx, f.key("a"), "1")
 	must(t, err)
-	// Whatever changes who may do what makes simple tokens of users invalid, or of an old revision.
-	_, err = root.UserChangePassword(p.ctx, "guest", "changed")
+	// A change of users or permissions invalidates simple tokens, or makes their auth revision stale.
+	_, err = root.UserChangePassword(f.ctx, "guest", "changed")
 	must(t, err)
-	_, err = guest.Put(p.ctx, p.key("a"), "2")
+	_, err = guest.Put(f.ctx, f.key("a"), "2")
 	if err == nil {
-		t.Fatal("a user whose password was changed goes on")
+		t.Fatal("a put succeeded after the user's password was changed")
 	}
-	_, err = root.UserChangePassword(p.ctx, "guest", "guest")
+	_, err = root.UserChangePassword(f.ctx, "guest", "guest")
 	must(t, err)
 	eventually(t, func() error {
-		_, err := guest.Put(p.ctx, p.key("a"), "3")
+		_, err := guest.Put(f.ctx, f.key("a"), "3")
 		return err
 	})
 	for i := range 5 {
-		_, err = root.RoleAdd(p.ctx, fmt.Sprint("more", i))
+		_, err = root.RoleAdd(f.ctx, fmt.Sprint("more", i))
 		must(t, err)
-		_, err = guest.Put(p.ctx, p.key("a"), fmt.Sprint(i))
+		_, err = guest.Put(f.ctx, f.key("a"), fmt.Sprint(i))
 		must(t, err)
-		_, err = root.Get(p.ctx, p.key("a"))
+		_, err = root.Get(f.ctx, f.key("a"))
 		must(t, err)
 	}
 }
 
 func TestAuthDisabled(t *testing.T) {
-	p := newPlace(t)
-	root := p.enableAuth(t, "guest")
+	f := newFixture(t)
+	root := f.enableAuth(t, "guest")
 	guest := connectAs(t, "guest")
-	_, err := guest.Get(p.ctx, p.key("a"))
-	fails(t, err, rpctypes.ErrPermissionDenied)
-	_, err = guest.AuthDisable(p.ctx)
-	fails(t, err, rpctypes.ErrPermissionDenied)
-	_, err = root.AuthDisable(p.ctx)
+	_, err := guest.Get(f.ctx, f.key("a"))
+	expectError(t, err, rpctypes.ErrPermissionDenied)
+	_, err = guest.AuthDisable(f.ctx)
+	expectError(t, err, rpctypes.ErrPermissionDenied)
+	_, err = root.AuthDisable(f.ctx)
 	must(t, err)
-	// Clients with tokens, and those without, do all again.
+	// All requests are permitted again, with a token or without.
 	eventually(t, func() error {
-		ctx, cancel := context.WithTimeout(p.ctx, 5*time.Second)
+		ctx, cancel := context.WithTimeout(f.ctx, 5*time.Second)
 		defer cancel()
-		_, err := guest.Put(ctx, p.key("a"), "1")
+		_, err := guest.Put(ctx, f.key("a"), "1")
 		return err
 	})
-	p.expect(t, "a=1", "a")
-	status, err := p.AuthStatus(p.ctx)
+	f.expect(t, "a=1", "a")
+	status, err := f.AuthStatus(f.ctx)
 	must(t, err)
 	equal(t, "enabled", status.Enabled, false)
 }

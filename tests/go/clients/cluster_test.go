@@ -1,11 +1,11 @@
-// The cluster under test, and small things that all tests need.
+// Connections to the cluster under test, and helpers for all tests.
 //
-// `tests/go/run` starts it and says in the environment where it is:
+// `tests/go/run` starts the cluster and sets this variable:
 //
-//	KVD_SUITE_ENDPOINTS  client URLs of all members, with commas between them
+//	KVD_SUITE_ENDPOINTS  client URLs of all members, separated by commas
 //
-// Each test keeps to keys of its own, but some change users, alarms or compact, so that none runs
-// beside another.
+// Each test has its own key prefix. Some tests change users or alarms, or compact, so no tests run in
+// parallel.
 package clients
 
 import (
@@ -23,10 +23,10 @@ import (
 
 const (
 	dialTimeout = 10 * time.Second
-	// How long anything may take that must happen at some time.
-	patience = 30 * time.Second
-	// How long a test may take that waits for nothing in particular.
-	testWithin = 60 * time.Second
+	// waitTimeout limits the wait for a condition or a message.
+	waitTimeout = 30 * time.Second
+	// testTimeout limits the context of a fixture.
+	testTimeout = 60 * time.Second
 )
 
 func TestMain(m *testing.M) {
@@ -41,28 +41,28 @@ func endpoints() []string {
 	return strings.Split(os.Getenv("KVD_SUITE_ENDPOINTS"), ",")
 }
 
-// A test's own part of the cluster.
-type place struct {
+// fixture holds the client, the context and the key prefix of one test.
+type fixture struct {
 	*clientv3.Client
 	ctx context.Context
-	// What all its keys begin with.
+	// prefix begins every key of the test.
 	prefix string
 }
 
-func newPlace(t *testing.T) *place {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	client := connect(t)
-	ctx, cancel := context.WithTimeout(t.Context(), testWithin)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	p := &place{Client: client, ctx: ctx, prefix: fmt.Sprintf("%s-%d/", t.Name(), time.Now().UnixNano())}
-	return p
+	f := &fixture{Client: client, ctx: ctx, prefix: fmt.Sprintf("%s-%d/", t.Name(), time.Now().UnixNano())}
+	return f
 }
 
-func connect(t *testing.T, change ...func(*clientv3.Config)) *clientv3.Client {
+func connect(t *testing.T, overrides ...func(*clientv3.Config)) *clientv3.Client {
 	t.Helper()
 	config := clientv3.Config{Endpoints: endpoints(), DialTimeout: dialTimeout, Logger: zap.NewNop()}
-	for _, change := range change {
-		change(&config)
+	for _, override := range overrides {
+		override(&config)
 	}
 	client, err := clientv3.New(config)
 	must(t, err)
@@ -75,35 +75,35 @@ func connectTo(t *testing.T, endpoint string) *clientv3.Client {
 	return connect(t, func(config *clientv3.Config) { config.Endpoints = []string{endpoint} })
 }
 
-func (p *place) key(name string) string { return p.prefix + name }
+func (f *fixture) key(name string) string { return f.prefix + name }
 
-func (p *place) put(t *testing.T, name, value string, options ...clientv3.OpOption) *clientv3.PutResponse {
+func (f *fixture) put(t *testing.T, name, value string, options ...clientv3.OpOption) *clientv3.PutResponse {
 	t.Helper()
-	response, err := p.Put(p.ctx, p.key(name), value, options...)
+	response, err := f.Put(f.ctx, f.key(name), value, options...)
 	must(t, err)
 	return response
 }
 
-func (p *place) get(t *testing.T, name string, options ...clientv3.OpOption) *clientv3.GetResponse {
+func (f *fixture) get(t *testing.T, name string, options ...clientv3.OpOption) *clientv3.GetResponse {
 	t.Helper()
-	response, err := p.Get(p.ctx, p.key(name), options...)
+	response, err := f.Get(f.ctx, f.key(name), options...)
 	must(t, err)
 	return response
 }
 
-// Keys without the test's prefix and values, as in `a=1 b=2`.
-func (p *place) shown(response *clientv3.GetResponse) string {
-	var shown []string
+// format returns the keys without the test's prefix, and their values, as in `a=1 b=2`.
+func (f *fixture) format(response *clientv3.GetResponse) string {
+	var pairs []string
 	for _, pair := range response.Kvs {
-		shown = append(shown, strings.TrimPrefix(string(pair.Key), p.prefix)+"="+string(pair.Value))
+		pairs = append(pairs, strings.TrimPrefix(string(pair.Key), f.prefix)+"="+string(pair.Value))
 	}
-	return strings.Join(shown, " ")
+	return strings.Join(pairs, " ")
 }
 
-func (p *place) expect(t *testing.T, want, name string, options ...clientv3.OpOption) *clientv3.GetResponse {
+func (f *fixture) expect(t *testing.T, want, name string, options ...clientv3.OpOption) *clientv3.GetResponse {
 	t.Helper()
-	response := p.get(t, name, options...)
-	equal(t, "keys", p.shown(response), want)
+	response := f.get(t, name, options...)
+	equal(t, "keys", f.format(response), want)
 	return response
 }
 
@@ -121,30 +121,30 @@ func equal[T comparable](t *testing.T, what string, got, want T) {
 	}
 }
 
-func fails(t *testing.T, err, want error) {
+func expectError(t *testing.T, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Fatalf("got error %v, want %v", err, want)
 	}
 }
 
-// Tries until it works, and fails with the last error when it does not.
+// eventually calls try until it succeeds. After waitTimeout, the test fails with the last error.
 func eventually(t *testing.T, try func() error) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for {
 		err := try()
 		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %v", patience, err)
+			t.Fatalf("timed out after %v: %v", waitTimeout, err)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// Waits for something to come out of a channel.
+// next receives one value. The test fails if the channel is closed or waitTimeout passes.
 func next[T any](t *testing.T, what string, from <-chan T) T {
 	t.Helper()
 	select {
@@ -153,16 +153,16 @@ func next[T any](t *testing.T, what string, from <-chan T) T {
 			t.Fatalf("%s: the channel is closed", what)
 		}
 		return value
-	case <-time.After(patience):
-		t.Fatalf("%s: nothing within %v", what, patience)
+	case <-time.After(waitTimeout):
+		t.Fatalf("%s: received nothing within %v", what, waitTimeout)
 		panic("unreachable")
 	}
 }
 
-// Waits for a channel to be closed, whatever else comes out of it before.
-func closed[T any](t *testing.T, what string, channel <-chan T) {
+// waitClosed discards values until the channel is closed. The test fails after waitTimeout.
+func waitClosed[T any](t *testing.T, what string, channel <-chan T) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		select {
 		case _, ok := <-channel:
@@ -170,7 +170,7 @@ func closed[T any](t *testing.T, what string, channel <-chan T) {
 				return
 			}
 		case <-deadline:
-			t.Fatalf("%s: not closed within %v", what, patience)
+			t.Fatalf("%s: not closed within %v", what, waitTimeout)
 		}
 	}
 }

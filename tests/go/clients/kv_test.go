@@ -12,200 +12,200 @@ import (
 )
 
 func TestPutOptions(t *testing.T) {
-	p := newPlace(t)
-	if first := p.put(t, "a", "1", clientv3.WithPrevKV()); first.PrevKv != nil {
-		t.Fatalf("a new key had %v before", first.PrevKv)
+	f := newFixture(t)
+	if first := f.put(t, "a", "1", clientv3.WithPrevKV()); first.PrevKv != nil {
+		t.Fatalf("a new key has the previous value %v", first.PrevKv)
 	}
-	second := p.put(t, "a", "2", clientv3.WithPrevKV())
-	equal(t, "value before", string(second.PrevKv.Value), "1")
-	equal(t, "version before", second.PrevKv.Version, 1)
+	second := f.put(t, "a", "2", clientv3.WithPrevKV())
+	equal(t, "previous value", string(second.PrevKv.Value), "1")
+	equal(t, "previous version", second.PrevKv.Version, 1)
 
-	lease, err := p.Grant(p.ctx, 600)
+	lease, err := f.Grant(f.ctx, 600)
 	must(t, err)
-	p.put(t, "a", "3", clientv3.WithLease(lease.ID))
-	p.put(t, "a", "", clientv3.WithIgnoreValue(), clientv3.WithLease(lease.ID))
-	kept := p.expect(t, "a=3", "a").Kvs[0]
+	f.put(t, "a", "3", clientv3.WithLease(lease.ID))
+	f.put(t, "a", "", clientv3.WithIgnoreValue(), clientv3.WithLease(lease.ID))
+	kept := f.expect(t, "a=3", "a").Kvs[0]
 	equal(t, "lease", kept.Lease, int64(lease.ID))
 	equal(t, "version", kept.Version, 4)
-	p.put(t, "a", "5", clientv3.WithIgnoreLease())
-	equal(t, "lease after WithIgnoreLease", p.expect(t, "a=5", "a").Kvs[0].Lease, int64(lease.ID))
-	p.put(t, "a", "6")
-	equal(t, "lease after a plain put", p.get(t, "a").Kvs[0].Lease, 0)
+	f.put(t, "a", "5", clientv3.WithIgnoreLease())
+	equal(t, "lease after WithIgnoreLease", f.expect(t, "a=5", "a").Kvs[0].Lease, int64(lease.ID))
+	f.put(t, "a", "6")
+	equal(t, "lease after a plain put", f.get(t, "a").Kvs[0].Lease, 0)
 
-	_, err = p.Put(p.ctx, p.key("none"), "", clientv3.WithIgnoreValue())
-	fails(t, err, rpctypes.ErrKeyNotFound)
-	_, err = p.Put(p.ctx, p.key("none"), "x", clientv3.WithIgnoreLease())
-	fails(t, err, rpctypes.ErrKeyNotFound)
-	_, err = p.Put(p.ctx, p.key("a"), "value", clientv3.WithIgnoreValue())
-	fails(t, err, rpctypes.ErrValueProvided)
-	_, err = p.Put(p.ctx, p.key("a"), "x", clientv3.WithLease(1))
-	fails(t, err, rpctypes.ErrLeaseNotFound)
-	_, err = p.Put(p.ctx, "", "x")
-	fails(t, err, rpctypes.ErrEmptyKey)
-	_, err = p.Put(p.ctx, p.key("large"), strings.Repeat("x", 1600<<10))
-	fails(t, err, rpctypes.ErrRequestTooLarge)
-	p.expect(t, "a=6", "", clientv3.WithPrefix())
+	_, err = f.Put(f.ctx, f.key("none"), "", clientv3.WithIgnoreValue())
+	expectError(t, err, rpctypes.ErrKeyNotFound)
+	_, err = f.Put(f.ctx, f.key("none"), "x", clientv3.WithIgnoreLease())
+	expectError(t, err, rpctypes.ErrKeyNotFound)
+	_, err = f.Put(f.ctx, f.key("a"), "value", clientv3.WithIgnoreValue())
+	expectError(t, err, rpctypes.ErrValueProvided)
+	_, err = f.Put(f.ctx, f.key("a"), "x", clientv3.WithLease(1))
+	expectError(t, err, rpctypes.ErrLeaseNotFound)
+	_, err = f.Put(f.ctx, "", "x")
+	expectError(t, err, rpctypes.ErrEmptyKey)
+	_, err = f.Put(f.ctx, f.key("large"), strings.Repeat("x", 1600<<10))
+	expectError(t, err, rpctypes.ErrRequestTooLarge)
+	f.expect(t, "a=6", "", clientv3.WithPrefix())
 }
 
 func TestGetRanges(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	for _, name := range []string{"a", "b", "b/1", "b/2", "c", "d"} {
-		p.put(t, name, "v")
+		f.put(t, name, "v")
 	}
-	p.expect(t, "b=v", "b")
-	p.expect(t, "b=v b/1=v b/2=v", "b", clientv3.WithPrefix())
-	p.expect(t, "b=v b/1=v b/2=v c=v", "b", clientv3.WithRange(p.key("d")))
-	p.expect(t, "", "d", clientv3.WithRange(p.key("b")))
-	p.expect(t, "", "missing")
-	from := p.get(t, "c", clientv3.WithFromKey(), clientv3.WithLimit(2))
-	equal(t, "from key", p.shown(from), "c=v d=v")
+	f.expect(t, "b=v", "b")
+	f.expect(t, "b=v b/1=v b/2=v", "b", clientv3.WithPrefix())
+	f.expect(t, "b=v b/1=v b/2=v c=v", "b", clientv3.WithRange(f.key("d")))
+	f.expect(t, "", "d", clientv3.WithRange(f.key("b")))
+	f.expect(t, "", "missing")
+	from := f.get(t, "c", clientv3.WithFromKey(), clientv3.WithLimit(2))
+	equal(t, "from key", f.format(from), "c=v d=v")
 
-	keys := p.get(t, "b", clientv3.WithPrefix(), clientv3.WithKeysOnly())
-	equal(t, "keys only", p.shown(keys), "b= b/1= b/2=")
+	keys := f.get(t, "b", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	equal(t, "keys only", f.format(keys), "b= b/1= b/2=")
 	if keys.Kvs[0].ModRevision == 0 {
-		t.Fatal("keys come with their revisions")
+		t.Fatal("a keys-only range returned no mod revision")
 	}
-	count := p.get(t, "b", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	count := f.get(t, "b", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	equal(t, "count", count.Count, 3)
-	equal(t, "keys beside the count", len(count.Kvs), 0)
-	p.expect(t, "a=v b=v b/1=v b/2=v c=v d=v", "", clientv3.WithPrefix(), clientv3.WithSerializable())
-	_, err := p.Get(p.ctx, "")
-	fails(t, err, rpctypes.ErrEmptyKey)
+	equal(t, "keys of a count-only range", len(count.Kvs), 0)
+	f.expect(t, "a=v b=v b/1=v b/2=v c=v d=v", "", clientv3.WithPrefix(), clientv3.WithSerializable())
+	_, err := f.Get(f.ctx, "")
+	expectError(t, err, rpctypes.ErrEmptyKey)
 }
 
 func TestGetPages(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	const keys, page = 57, 10
 	for i := range keys {
-		p.put(t, fmt.Sprintf("%03d", i), "v")
+		f.put(t, fmt.Sprintf("%03d", i), "v")
 	}
-	first := p.get(t, "", clientv3.WithPrefix(), clientv3.WithLimit(page))
+	first := f.get(t, "", clientv3.WithPrefix(), clientv3.WithLimit(page))
 	revision := first.Header.Revision
-	// What is written now is on no page of that revision.
-	p.put(t, "0305", "late")
-	_, err := p.Delete(p.ctx, p.key("050"))
+	// Later writes do not appear in the pages of that revision.
+	f.put(t, "0305", "late")
+	_, err := f.Delete(f.ctx, f.key("050"))
 	must(t, err)
 
-	end := clientv3.GetPrefixRangeEnd(p.prefix)
+	end := clientv3.GetPrefixRangeEnd(f.prefix)
 	seen, response := len(first.Kvs), first
 	for response.More {
-		left := int64(keys - seen)
+		remaining := int64(keys - seen)
 		last := string(response.Kvs[len(response.Kvs)-1].Key)
-		response, err = p.Get(p.ctx, last+"\x00", clientv3.WithRange(end), clientv3.WithLimit(page), clientv3.WithRev(revision))
+		response, err = f.Get(f.ctx, last+"\x00", clientv3.WithRange(end), clientv3.WithLimit(page), clientv3.WithRev(revision))
 		must(t, err)
-		equal(t, "count of what is left", response.Count, left)
+		equal(t, "count of the remaining keys", response.Count, remaining)
 		for i, pair := range response.Kvs {
-			equal(t, "key", string(pair.Key), p.key(fmt.Sprintf("%03d", seen+i)))
+			equal(t, "key", string(pair.Key), f.key(fmt.Sprintf("%03d", seen+i)))
 		}
 		seen += len(response.Kvs)
 	}
 	equal(t, "keys on all pages", seen, keys)
-	equal(t, "count at first", first.Count, keys)
+	equal(t, "count of the first page", first.Count, keys)
 }
 
 func TestGetSorted(t *testing.T) {
-	p := newPlace(t)
-	p.put(t, "b", "1")
-	p.put(t, "a", "3")
-	p.put(t, "c", "2")
-	p.put(t, "b", "9")
+	f := newFixture(t)
+	f.put(t, "b", "1")
+	f.put(t, "a", "3")
+	f.put(t, "c", "2")
+	f.put(t, "b", "9")
 	for _, by := range []struct {
-		target         clientv3.SortTarget
-		ascends, falls string
+		target                clientv3.SortTarget
+		ascending, descending string
 	}{
 		{clientv3.SortByKey, "a=3 b=9 c=2", "c=2 b=9 a=3"},
 		{clientv3.SortByValue, "c=2 a=3 b=9", "b=9 a=3 c=2"},
 		{clientv3.SortByCreateRevision, "b=9 a=3 c=2", "c=2 a=3 b=9"},
 		{clientv3.SortByModRevision, "a=3 c=2 b=9", "b=9 c=2 a=3"},
 	} {
-		p.expect(t, by.ascends, "", clientv3.WithPrefix(), clientv3.WithSort(by.target, clientv3.SortAscend))
-		p.expect(t, by.falls, "", clientv3.WithPrefix(), clientv3.WithSort(by.target, clientv3.SortDescend))
+		f.expect(t, by.ascending, "", clientv3.WithPrefix(), clientv3.WithSort(by.target, clientv3.SortAscend))
+		f.expect(t, by.descending, "", clientv3.WithPrefix(), clientv3.WithSort(by.target, clientv3.SortDescend))
 	}
-	version := p.get(t, "", clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByVersion, clientv3.SortDescend), clientv3.WithLimit(1))
-	equal(t, "most often written", p.shown(version), "b=9")
+	version := f.get(t, "", clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByVersion, clientv3.SortDescend), clientv3.WithLimit(1))
+	equal(t, "key with the highest version", f.format(version), "b=9")
 
 	for want, options := range map[string][]clientv3.OpOption{
 		"b=9": clientv3.WithFirstCreate(), "c=2": clientv3.WithLastCreate(),
 		"a=3": clientv3.WithFirstKey(),
 	} {
-		p.expect(t, want, "", options...)
+		f.expect(t, want, "", options...)
 	}
-	p.expect(t, "a=3", "", clientv3.WithFirstRev()...)
-	p.expect(t, "b=9", "", clientv3.WithLastRev()...)
-	p.expect(t, "c=2", "", clientv3.WithLastKey()...)
+	f.expect(t, "a=3", "", clientv3.WithFirstRev()...)
+	f.expect(t, "b=9", "", clientv3.WithLastRev()...)
+	f.expect(t, "c=2", "", clientv3.WithLastKey()...)
 }
 
 func TestGetByRevision(t *testing.T) {
-	p := newPlace(t)
-	first := p.put(t, "a", "1").Header.Revision
-	second := p.put(t, "a", "2").Header.Revision
-	created := p.put(t, "b", "3").Header.Revision
-	p.expect(t, "a=1", "a", clientv3.WithRev(first))
-	old := p.expect(t, "a=2", "", clientv3.WithPrefix(), clientv3.WithRev(second))
+	f := newFixture(t)
+	first := f.put(t, "a", "1").Header.Revision
+	second := f.put(t, "a", "2").Header.Revision
+	created := f.put(t, "b", "3").Header.Revision
+	f.expect(t, "a=1", "a", clientv3.WithRev(first))
+	old := f.expect(t, "a=2", "", clientv3.WithPrefix(), clientv3.WithRev(second))
 	if old.Header.Revision < created {
-		t.Fatalf("the header says %d of now, which is %d or later", old.Header.Revision, created)
+		t.Fatalf("the header has revision %d, want the current one, at least %d", old.Header.Revision, created)
 	}
 	all := clientv3.WithPrefix()
-	p.expect(t, "b=3", "", all, clientv3.WithMinModRev(created))
-	p.expect(t, "a=2", "", all, clientv3.WithMaxModRev(second))
-	p.expect(t, "b=3", "", all, clientv3.WithMinCreateRev(second))
-	p.expect(t, "a=2", "", all, clientv3.WithMaxCreateRev(first))
-	_, err := p.Get(p.ctx, p.key("a"), clientv3.WithRev(created+1_000_000))
-	fails(t, err, rpctypes.ErrFutureRev)
+	f.expect(t, "b=3", "", all, clientv3.WithMinModRev(created))
+	f.expect(t, "a=2", "", all, clientv3.WithMaxModRev(second))
+	f.expect(t, "b=3", "", all, clientv3.WithMinCreateRev(second))
+	f.expect(t, "a=2", "", all, clientv3.WithMaxCreateRev(first))
+	_, err := f.Get(f.ctx, f.key("a"), clientv3.WithRev(created+1_000_000))
+	expectError(t, err, rpctypes.ErrFutureRev)
 }
 
 func TestDelete(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	for _, name := range []string{"a", "b1", "b2", "c", "d"} {
-		p.put(t, name, name)
+		f.put(t, name, name)
 	}
-	one, err := p.Delete(p.ctx, p.key("a"), clientv3.WithPrevKV())
+	one, err := f.Delete(f.ctx, f.key("a"), clientv3.WithPrevKV())
 	must(t, err)
 	equal(t, "deleted", one.Deleted, 1)
-	equal(t, "value before", string(one.PrevKvs[0].Value), "a")
-	none, err := p.Delete(p.ctx, p.key("a"))
+	equal(t, "previous value", string(one.PrevKvs[0].Value), "a")
+	none, err := f.Delete(f.ctx, f.key("a"))
 	must(t, err)
 	equal(t, "deleted again", none.Deleted, 0)
-	equal(t, "revision of nothing", none.Header.Revision, one.Header.Revision)
-	prefix, err := p.Delete(p.ctx, p.key("b"), clientv3.WithPrefix(), clientv3.WithPrevKV())
+	equal(t, "revision after deleting a missing key", none.Header.Revision, one.Header.Revision)
+	prefix, err := f.Delete(f.ctx, f.key("b"), clientv3.WithPrefix(), clientv3.WithPrevKV())
 	must(t, err)
 	equal(t, "deleted by prefix", prefix.Deleted, 2)
-	equal(t, "their values", len(prefix.PrevKvs), 2)
-	span, err := p.Delete(p.ctx, p.key("c"), clientv3.WithRange(p.key("d")))
+	equal(t, "previous values", len(prefix.PrevKvs), 2)
+	span, err := f.Delete(f.ctx, f.key("c"), clientv3.WithRange(f.key("d")))
 	must(t, err)
 	equal(t, "deleted by range", span.Deleted, 1)
-	p.expect(t, "d=d", "", clientv3.WithPrefix())
-	// A key that comes again begins anew.
-	p.put(t, "a", "again")
-	equal(t, "version", p.get(t, "a").Kvs[0].Version, 1)
+	f.expect(t, "d=d", "", clientv3.WithPrefix())
+	// A key that is created again starts at version 1.
+	f.put(t, "a", "again")
+	equal(t, "version", f.get(t, "a").Kvs[0].Version, 1)
 }
 
 func TestCompact(t *testing.T) {
-	p := newPlace(t)
-	first := p.put(t, "a", "1").Header.Revision
-	p.put(t, "b", "1")
-	second := p.put(t, "a", "2").Header.Revision
-	compacted, err := p.Compact(p.ctx, second, clientv3.WithCompactPhysical())
+	f := newFixture(t)
+	first := f.put(t, "a", "1").Header.Revision
+	f.put(t, "b", "1")
+	second := f.put(t, "a", "2").Header.Revision
+	compacted, err := f.Compact(f.ctx, second, clientv3.WithCompactPhysical())
 	must(t, err)
 	if compacted.Header.Revision < second {
-		t.Fatalf("compacting made the revision %d of %d", compacted.Header.Revision, second)
+		t.Fatalf("the compaction returned revision %d, want at least %d", compacted.Header.Revision, second)
 	}
-	_, err = p.Get(p.ctx, p.key("a"), clientv3.WithRev(first))
-	fails(t, err, rpctypes.ErrCompacted)
-	p.expect(t, "a=2 b=1", "", clientv3.WithPrefix(), clientv3.WithRev(second))
-	_, err = p.Compact(p.ctx, second)
-	fails(t, err, rpctypes.ErrCompacted)
-	_, err = p.Compact(p.ctx, second+1_000_000)
-	fails(t, err, rpctypes.ErrFutureRev)
+	_, err = f.Get(f.ctx, f.key("a"), clientv3.WithRev(first))
+	expectError(t, err, rpctypes.ErrCompacted)
+	f.expect(t, "a=2 b=1", "", clientv3.WithPrefix(), clientv3.WithRev(second))
+	_, err = f.Compact(f.ctx, second)
+	expectError(t, err, rpctypes.ErrCompacted)
+	_, err = f.Compact(f.ctx, second+1_000_000)
+	expectError(t, err, rpctypes.ErrFutureRev)
 }
 
 func TestEveryMemberReadsWhatWasWritten(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	for round := range 20 {
 		value := fmt.Sprint(round)
-		revision := p.put(t, "a", value).Header.Revision
+		revision := f.put(t, "a", value).Header.Revision
 		for _, endpoint := range endpoints() {
-			response, err := connectTo(t, endpoint).Get(p.ctx, p.key("a"))
+			response, err := connectTo(t, endpoint).Get(f.ctx, f.key("a"))
 			must(t, err)
 			equal(t, "value at "+endpoint, string(response.Kvs[0].Value), value)
 			equal(t, "revision at "+endpoint, response.Kvs[0].ModRevision, revision)

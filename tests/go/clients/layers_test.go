@@ -1,5 +1,4 @@
-// What clientv3 builds on top of its calls: namespaces, mirrors, order, leased caches, and the
-// interface for Kubernetes.
+// The packages that wrap clientv3: namespace, mirror, ordering, leasing and kubernetes.
 
 package clients
 
@@ -21,51 +20,51 @@ import (
 )
 
 func TestNamespace(t *testing.T) {
-	p := newPlace(t)
-	inside := connect(t)
-	inside.KV = namespace.NewKV(inside.KV, p.prefix)
-	inside.Watcher = namespace.NewWatcher(inside.Watcher, p.prefix)
-	inside.Lease = namespace.NewLease(inside.Lease, p.prefix)
+	f := newFixture(t)
+	namespaced := connect(t)
+	namespaced.KV = namespace.NewKV(namespaced.KV, f.prefix)
+	namespaced.Watcher = namespace.NewWatcher(namespaced.Watcher, f.prefix)
+	namespaced.Lease = namespace.NewLease(namespaced.Lease, f.prefix)
 
-	watched := inside.Watch(p.ctx, "a", clientv3.WithCreatedNotify(), clientv3.WithPrevKV())
+	watched := namespaced.Watch(f.ctx, "a", clientv3.WithCreatedNotify(), clientv3.WithPrevKV())
 	next(t, "the watch", watched)
-	lease, err := inside.Grant(p.ctx, 600)
+	lease, err := namespaced.Grant(f.ctx, 600)
 	must(t, err)
-	_, err = inside.Put(p.ctx, "a", "1", clientv3.WithLease(lease.ID))
+	_, err = namespaced.Put(f.ctx, "a", "1", clientv3.WithLease(lease.ID))
 	must(t, err)
-	p.expect(t, "a=1", "a")
+	f.expect(t, "a=1", "a")
 	equal(t, "watched key", string(next(t, "the put", watched).Events[0].Kv.Key), "a")
-	keys, err := inside.TimeToLive(p.ctx, lease.ID, clientv3.WithAttachedKeys())
+	keys, err := namespaced.TimeToLive(f.ctx, lease.ID, clientv3.WithAttachedKeys())
 	must(t, err)
 	equal(t, "attached key", string(keys.Keys[0]), "a")
-	all, err := inside.Get(p.ctx, "", clientv3.WithFromKey())
+	all, err := namespaced.Get(f.ctx, "", clientv3.WithFromKey())
 	must(t, err)
 	equal(t, "keys of the namespace", all.Count, 1)
-	moved, err := inside.Txn(p.ctx).
+	moved, err := namespaced.Txn(f.ctx).
 		If(clientv3util.KeyExists("a"), clientv3util.KeyMissing("b")).
 		Then(clientv3.OpDelete("a", clientv3.WithPrevKV()), clientv3.OpPut("b", "2")).
 		Commit()
 	must(t, err)
 	equal(t, "moved", moved.Succeeded, true)
 	equal(t, "deleted key", string(moved.Responses[0].GetResponseDeleteRange().PrevKvs[0].Key), "a")
-	gone := next(t, "the delete", watched).Events[0]
-	equal(t, "key before", string(gone.PrevKv.Key), "a")
-	p.expect(t, "b=2", "", clientv3.WithPrefix())
+	deletion := next(t, "the delete", watched).Events[0]
+	equal(t, "previous key", string(deletion.PrevKv.Key), "a")
+	f.expect(t, "b=2", "", clientv3.WithPrefix())
 }
 
 func TestMirror(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	const keys = 2500
 	for from := 0; from < keys; from += 100 {
 		var puts []clientv3.Op
 		for i := from; i < from+100; i++ {
-			puts = append(puts, clientv3.OpPut(p.key(fmt.Sprintf("%05d", i)), fmt.Sprint(i)))
+			puts = append(puts, clientv3.OpPut(f.key(fmt.Sprintf("%05d", i)), fmt.Sprint(i)))
 		}
-		_, err := p.Txn(p.ctx).Then(puts...).Commit()
+		_, err := f.Txn(f.ctx).Then(puts...).Commit()
 		must(t, err)
 	}
-	syncer := mirror.NewSyncer(p.Client, p.prefix, 0)
-	base, errs := syncer.SyncBase(p.ctx)
+	syncer := mirror.NewSyncer(f.Client, f.prefix, 0)
+	base, errs := syncer.SyncBase(f.ctx)
 	copied := map[string]string{}
 	for response := range base {
 		for _, pair := range response.Kvs {
@@ -74,12 +73,12 @@ func TestMirror(t *testing.T) {
 	}
 	must(t, <-errs)
 	equal(t, "keys", len(copied), keys)
-	updates := syncer.SyncUpdates(p.ctx)
-	p.put(t, "00000", "changed")
-	_, err := p.Delete(p.ctx, p.key("00001"))
+	updates := syncer.SyncUpdates(f.ctx)
+	f.put(t, "00000", "changed")
+	_, err := f.Delete(f.ctx, f.key("00001"))
 	must(t, err)
-	p.put(t, "end", "end")
-	for copied[p.key("end")] == "" {
+	f.put(t, "end", "end")
+	for copied[f.key("end")] == "" {
 		response := next(t, "updates", updates)
 		must(t, response.Err())
 		for _, event := range response.Events {
@@ -90,24 +89,25 @@ func TestMirror(t *testing.T) {
 			}
 		}
 	}
-	original := p.get(t, "", clientv3.WithPrefix())
+	original := f.get(t, "", clientv3.WithPrefix())
 	equal(t, "keys of the mirror", len(copied), int(original.Count))
 	for _, pair := range original.Kvs {
 		equal(t, string(pair.Key), copied[string(pair.Key)], string(pair.Value))
 	}
 }
 
-// Reads in order from whichever member answers, if need be by asking the next one.
+// TestOrdering checks that serializable reads never return an older revision. The client switches to the next
+// endpoint if a member lags.
 func TestOrdering(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	client := connect(t)
 	kv := ordering.NewKV(client.KV, ordering.NewOrderViolationSwitchEndpointClosure(client))
 	var last int64
 	for i := range 50 {
-		p.put(t, "a", fmt.Sprint(i))
-		response, err := kv.Get(p.ctx, p.key("a"), clientv3.WithSerializable())
+		f.put(t, "a", fmt.Sprint(i))
+		response, err := kv.Get(f.ctx, f.key("a"), clientv3.WithSerializable())
 		if errors.Is(err, ordering.ErrNoGreaterRev) {
-			// A follower is behind what was read before, and the others were already asked.
+			// The follower is behind an earlier read, and the client has tried the other endpoints.
 			continue
 		}
 		must(t, err)
@@ -117,74 +117,74 @@ func TestOrdering(t *testing.T) {
 		last = response.Header.Revision
 	}
 	if last == 0 {
-		t.Fatal("nothing was read")
+		t.Fatal("no read succeeded")
 	}
 }
 
 func TestLeasing(t *testing.T) {
-	p := newPlace(t)
-	cached, closeCached, err := leasing.NewKV(connect(t), p.key("leases/"))
+	f := newFixture(t)
+	cached, closeCached, err := leasing.NewKV(connect(t), f.key("leases/"))
 	must(t, err)
 	defer closeCached()
-	other, closeOther, err := leasing.NewKV(connect(t), p.key("leases/"))
+	other, closeOther, err := leasing.NewKV(connect(t), f.key("leases/"))
 	must(t, err)
 	defer closeOther()
-	p.put(t, "a", "1")
+	f.put(t, "a", "1")
 	for i := range 10 {
-		response, err := cached.Get(p.ctx, p.key("a"))
+		response, err := cached.Get(f.ctx, f.key("a"))
 		must(t, err)
-		equal(t, "own value", string(response.Kvs[0].Value), fmt.Sprint(i+1))
-		// The other owner must take the key's lease away from the cache before it writes.
-		_, err = other.Put(p.ctx, p.key("a"), fmt.Sprint(i+2))
+		equal(t, "cached value", string(response.Kvs[0].Value), fmt.Sprint(i+1))
+		// The other client must revoke the cache's lease on the key before it writes.
+		_, err = other.Put(f.ctx, f.key("a"), fmt.Sprint(i+2))
 		must(t, err)
 	}
-	_, err = cached.Delete(p.ctx, p.key("a"))
+	_, err = cached.Delete(f.ctx, f.key("a"))
 	must(t, err)
-	gone, err := other.Get(p.ctx, p.key("a"))
+	afterDelete, err := other.Get(f.ctx, f.key("a"))
 	must(t, err)
-	equal(t, "keys", len(gone.Kvs), 0)
+	equal(t, "keys", len(afterDelete.Kvs), 0)
 }
 
 func TestKubernetesInterface(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	client, err := kubernetes.New(clientv3.Config{Endpoints: endpoints(), DialTimeout: dialTimeout})
 	must(t, err)
 	defer client.Close()
-	key := p.key("a")
-	created, err := client.OptimisticPut(p.ctx, key, []byte("1"), 0, kubernetes.PutOptions{})
+	key := f.key("a")
+	created, err := client.OptimisticPut(f.ctx, key, []byte("1"), 0, kubernetes.PutOptions{})
 	must(t, err)
 	equal(t, "created", created.Succeeded, true)
-	again, err := client.OptimisticPut(p.ctx, key, []byte("x"), 0, kubernetes.PutOptions{GetOnFailure: true})
+	again, err := client.OptimisticPut(f.ctx, key, []byte("x"), 0, kubernetes.PutOptions{GetOnFailure: true})
 	must(t, err)
 	equal(t, "created again", again.Succeeded, false)
-	equal(t, "what is there", again.KV.ModRevision, created.Revision)
-	changed, err := client.OptimisticPut(p.ctx, key, []byte("2"), created.Revision, kubernetes.PutOptions{})
+	equal(t, "current mod revision", again.KV.ModRevision, created.Revision)
+	changed, err := client.OptimisticPut(f.ctx, key, []byte("2"), created.Revision, kubernetes.PutOptions{})
 	must(t, err)
 	equal(t, "changed", changed.Succeeded, true)
-	got, err := client.Kubernetes.Get(p.ctx, key, kubernetes.GetOptions{Revision: created.Revision})
+	got, err := client.Kubernetes.Get(f.ctx, key, kubernetes.GetOptions{Revision: created.Revision})
 	must(t, err)
 	equal(t, "old value", string(got.KV.Value), "1")
-	list, err := client.List(p.ctx, p.prefix, kubernetes.ListOptions{Limit: 1})
+	list, err := client.List(f.ctx, f.prefix, kubernetes.ListOptions{Limit: 1})
 	must(t, err)
 	equal(t, "count", list.Count, 1)
-	count, err := client.Count(p.ctx, p.prefix, kubernetes.CountOptions{})
+	count, err := client.Count(f.ctx, f.prefix, kubernetes.CountOptions{})
 	must(t, err)
 	equal(t, "counted", count, 1)
-	stale, err := client.OptimisticDelete(p.ctx, key, created.Revision, kubernetes.DeleteOptions{GetOnFailure: true})
+	stale, err := client.OptimisticDelete(f.ctx, key, created.Revision, kubernetes.DeleteOptions{GetOnFailure: true})
 	must(t, err)
-	equal(t, "deleted what has changed", stale.Succeeded, false)
-	equal(t, "what is there", string(stale.KV.Value), "2")
-	deleted, err := client.OptimisticDelete(p.ctx, key, changed.Revision, kubernetes.DeleteOptions{})
+	equal(t, "deleted with a stale revision", stale.Succeeded, false)
+	equal(t, "current value", string(stale.KV.Value), "2")
+	deleted, err := client.OptimisticDelete(f.ctx, key, changed.Revision, kubernetes.DeleteOptions{})
 	must(t, err)
 	equal(t, "deleted", deleted.Succeeded, true)
-	equal(t, "one revision more", deleted.Revision, changed.Revision+1)
+	equal(t, "revision of the delete", deleted.Revision, changed.Revision+1)
 }
 
-// A client that was told of one member finds the others.
+// TestClientSyncsEndpoints checks that a client with one endpoint discovers the other members.
 func TestClientSyncsEndpoints(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	client := connectTo(t, endpoints()[0])
-	ctx, cancel := context.WithTimeout(p.ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(f.ctx, 10*time.Second)
 	defer cancel()
 	must(t, client.Sync(ctx))
 	equal(t, "endpoints", len(client.Endpoints()), len(endpoints()))

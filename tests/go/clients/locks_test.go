@@ -14,91 +14,91 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-func (p *place) session(t *testing.T, options ...concurrency.SessionOption) *concurrency.Session {
+func (f *fixture) session(t *testing.T, options ...concurrency.SessionOption) *concurrency.Session {
 	t.Helper()
-	session, err := concurrency.NewSession(p.Client, options...)
+	session, err := concurrency.NewSession(f.Client, options...)
 	must(t, err)
 	return session
 }
 
 func TestSession(t *testing.T) {
-	p := newPlace(t)
-	session := p.session(t, concurrency.WithTTL(5))
-	p.put(t, "a", "1", clientv3.WithLease(session.Lease()))
+	f := newFixture(t)
+	session := f.session(t, concurrency.WithTTL(5))
+	f.put(t, "a", "1", clientv3.WithLease(session.Lease()))
 	must(t, session.Close())
-	closed(t, "the session", session.Done())
-	p.expect(t, "", "a")
+	waitClosed(t, "the session", session.Done())
+	f.expect(t, "", "a")
 
-	orphan := p.session(t, concurrency.WithTTL(600))
+	orphan := f.session(t, concurrency.WithTTL(600))
 	orphan.Orphan()
-	closed(t, "the orphan", orphan.Done())
-	adopted := p.session(t, concurrency.WithLease(orphan.Lease()))
+	waitClosed(t, "the orphan", orphan.Done())
+	adopted := f.session(t, concurrency.WithLease(orphan.Lease()))
 	equal(t, "lease", adopted.Lease(), orphan.Lease())
-	_, err := p.Revoke(p.ctx, adopted.Lease())
+	_, err := f.Revoke(f.ctx, adopted.Lease())
 	must(t, err)
-	closed(t, "the session whose lease is gone", adopted.Done())
+	waitClosed(t, "the session with the revoked lease", adopted.Done())
 }
 
 func TestMutex(t *testing.T) {
-	p := newPlace(t)
-	first, second := p.session(t), p.session(t)
-	one, two := concurrency.NewMutex(first, p.prefix), concurrency.NewMutex(second, p.prefix)
-	must(t, one.Lock(p.ctx))
-	equal(t, "owner", p.holds(t, one.IsOwner()), true)
-	fails(t, two.TryLock(p.ctx), concurrency.ErrLocked)
+	f := newFixture(t)
+	first, second := f.session(t), f.session(t)
+	one, two := concurrency.NewMutex(first, f.prefix), concurrency.NewMutex(second, f.prefix)
+	must(t, one.Lock(f.ctx))
+	equal(t, "owner", f.evaluate(t, one.IsOwner()), true)
+	expectError(t, two.TryLock(f.ctx), concurrency.ErrLocked)
 	locked := make(chan error, 1)
-	go func() { locked <- two.Lock(p.ctx) }()
+	go func() { locked <- two.Lock(f.ctx) }()
 	eventually(t, func() error {
-		if waiting := p.get(t, "", clientv3.WithPrefix(), clientv3.WithCountOnly()).Count; waiting != 2 {
-			return fmt.Errorf("%d keys wait", waiting)
+		if waiting := f.get(t, "", clientv3.WithPrefix(), clientv3.WithCountOnly()).Count; waiting != 2 {
+			return fmt.Errorf("the mutex has %d keys, want 2", waiting)
 		}
 		return nil
 	})
 	select {
 	case err := <-locked:
-		t.Fatalf("two own the mutex: %v", err)
+		t.Fatalf("the second Lock returned while the mutex was held: %v", err)
 	default:
 	}
-	must(t, one.Unlock(p.ctx))
+	must(t, one.Unlock(f.ctx))
 	must(t, next(t, "the second owner", locked))
-	equal(t, "owner", p.holds(t, two.IsOwner()), true)
-	// Its owner's end ends it.
+	equal(t, "owner", f.evaluate(t, two.IsOwner()), true)
+	// Closing the owner's session releases the mutex.
 	must(t, second.Close())
-	must(t, one.TryLock(p.ctx))
-	must(t, one.Unlock(p.ctx))
-	p.expect(t, "", "", clientv3.WithPrefix())
+	must(t, one.TryLock(f.ctx))
+	must(t, one.Unlock(f.ctx))
+	f.expect(t, "", "", clientv3.WithPrefix())
 }
 
 func TestMutexGivesUp(t *testing.T) {
-	p := newPlace(t)
-	first, second := p.session(t), p.session(t)
-	one, two := concurrency.NewMutex(first, p.prefix), concurrency.NewMutex(second, p.prefix)
-	must(t, one.Lock(p.ctx))
-	ctx, cancel := context.WithTimeout(p.ctx, 200*time.Millisecond)
+	f := newFixture(t)
+	first, second := f.session(t), f.session(t)
+	one, two := concurrency.NewMutex(first, f.prefix), concurrency.NewMutex(second, f.prefix)
+	must(t, one.Lock(f.ctx))
+	ctx, cancel := context.WithTimeout(f.ctx, 200*time.Millisecond)
 	defer cancel()
 	if err := two.Lock(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("waiting in vain ended with %v", err)
+		t.Fatalf("Lock of a held mutex returned %v, want a deadline error", err)
 	}
-	equal(t, "keys of those who wait", p.get(t, "", clientv3.WithPrefix()).Count, 1)
+	equal(t, "keys of the mutex after the timeout", f.get(t, "", clientv3.WithPrefix()).Count, 1)
 }
 
 func TestMutexExcludes(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	const workers, rounds = 5, 4
-	var inside, most atomic.Int64
+	var owners, maxOwners atomic.Int64
 	done := make(chan error, workers)
 	for range workers {
-		session := p.session(t)
+		session := f.session(t)
 		go func() {
-			mutex := concurrency.NewMutex(session, p.prefix)
+			mutex := concurrency.NewMutex(session, f.prefix)
 			for range rounds {
-				if err := mutex.Lock(p.ctx); err != nil {
+				if err := mutex.Lock(f.ctx); err != nil {
 					done <- err
 					return
 				}
-				most.Store(max(most.Load(), inside.Add(1)))
-				inside.Add(-1)
-				if err := mutex.Unlock(p.ctx); err != nil {
+				maxOwners.Store(max(maxOwners.Load(), owners.Add(1)))
+				owners.Add(-1)
+				if err := mutex.Unlock(f.ctx); err != nil {
 					done <- err
 					return
 				}
@@ -109,43 +109,43 @@ func TestMutexExcludes(t *testing.T) {
 	for range workers {
 		must(t, next(t, "a worker", done))
 	}
-	equal(t, "owners at once", most.Load(), 1)
+	equal(t, "concurrent owners", maxOwners.Load(), 1)
 }
 
 func TestElection(t *testing.T) {
-	p := newPlace(t)
-	first, second := p.session(t), p.session(t)
-	one, two := concurrency.NewElection(first, p.prefix), concurrency.NewElection(second, p.prefix)
-	if _, err := one.Leader(p.ctx); !errors.Is(err, concurrency.ErrElectionNoLeader) {
-		t.Fatalf("nobody leads, and the answer is %v", err)
+	f := newFixture(t)
+	first, second := f.session(t), f.session(t)
+	one, two := concurrency.NewElection(first, f.prefix), concurrency.NewElection(second, f.prefix)
+	if _, err := one.Leader(f.ctx); !errors.Is(err, concurrency.ErrElectionNoLeader) {
+		t.Fatalf("Leader before the first campaign returned %v, want ErrElectionNoLeader", err)
 	}
-	observed := one.Observe(p.ctx)
-	leads := func(value string) {
+	observed := one.Observe(f.ctx)
+	expectLeader := func(value string) {
 		t.Helper()
 		for string(next(t, "the leader", observed).Kvs[0].Value) != value {
 			continue
 		}
-		leader, err := two.Leader(p.ctx)
+		leader, err := two.Leader(f.ctx)
 		must(t, err)
 		equal(t, "leader", string(leader.Kvs[0].Value), value)
 	}
-	must(t, one.Campaign(p.ctx, "one"))
-	leads("one")
+	must(t, one.Campaign(f.ctx, "one"))
+	expectLeader("one")
 	elected := make(chan error, 1)
-	go func() { elected <- two.Campaign(p.ctx, "two") }()
-	must(t, one.Proclaim(p.ctx, "one again"))
-	leads("one again")
-	resumed := concurrency.ResumeElection(first, p.prefix, one.Key(), one.Rev())
-	must(t, resumed.Proclaim(p.ctx, "one resumed"))
-	leads("one resumed")
-	must(t, one.Resign(p.ctx))
+	go func() { elected <- two.Campaign(f.ctx, "two") }()
+	must(t, one.Proclaim(f.ctx, "one again"))
+	expectLeader("one again")
+	resumed := concurrency.ResumeElection(first, f.prefix, one.Key(), one.Rev())
+	must(t, resumed.Proclaim(f.ctx, "one resumed"))
+	expectLeader("one resumed")
+	must(t, one.Resign(f.ctx))
 	must(t, next(t, "the second leader", elected))
-	leads("two")
-	if err := one.Proclaim(p.ctx, "no more"); !errors.Is(err, concurrency.ErrElectionNotLeader) {
-		t.Fatalf("who resigned may not proclaim, and the answer is %v", err)
+	expectLeader("two")
+	if err := one.Proclaim(f.ctx, "no more"); !errors.Is(err, concurrency.ErrElectionNotLeader) {
+		t.Fatalf("Proclaim after Resign returned %v, want ErrElectionNotLeader", err)
 	}
 	must(t, second.Close())
-	if _, err := one.Leader(p.ctx); !errors.Is(err, concurrency.ErrElectionNoLeader) {
-		t.Fatalf("the leader is gone, and the answer is %v", err)
+	if _, err := one.Leader(f.ctx); !errors.Is(err, concurrency.ErrElectionNoLeader) {
+		t.Fatalf("Leader after the session was closed returned %v, want ErrElectionNoLeader", err)
 	}
 }

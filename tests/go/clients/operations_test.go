@@ -1,4 +1,4 @@
-// What operators ask: status, members, alarms, hashes, snapshots, defragmentation.
+// The Maintenance and Cluster services: status, members, alarms, hashes, snapshots, defragmentation.
 
 package clients
 
@@ -15,13 +15,13 @@ import (
 )
 
 func TestStatus(t *testing.T) {
-	p := newPlace(t)
-	revision := p.put(t, "a", "1").Header.Revision
+	f := newFixture(t)
+	revision := f.put(t, "a", "1").Header.Revision
 	leaders := map[uint64]bool{}
 	members := map[uint64]bool{}
 	for _, endpoint := range endpoints() {
 		eventually(t, func() error {
-			status, err := p.Status(p.ctx, endpoint)
+			status, err := f.Status(f.ctx, endpoint)
 			if err != nil {
 				return err
 			}
@@ -31,7 +31,7 @@ func TestStatus(t *testing.T) {
 			}
 			if !strings.HasPrefix(status.Version, "3.") || status.DbSize <= 0 || status.RaftTerm == 0 ||
 				status.RaftAppliedIndex > status.RaftIndex || status.IsLearner || len(status.Errors) != 0 {
-				return fmt.Errorf("%s says %v", endpoint, status)
+				return fmt.Errorf("%s returned the status %v", endpoint, status)
 			}
 			return nil
 		})
@@ -43,38 +43,38 @@ func TestStatus(t *testing.T) {
 }
 
 func TestMemberList(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	for _, endpoint := range endpoints() {
-		response, err := connectTo(t, endpoint).MemberList(p.ctx)
+		response, err := connectTo(t, endpoint).MemberList(f.ctx)
 		must(t, err)
 		equal(t, "members", len(response.Members), len(endpoints()))
 		var urls []string
 		for _, member := range response.Members {
 			urls = append(urls, member.ClientURLs...)
 			if member.ID == 0 || member.Name == "" || len(member.PeerURLs) == 0 || member.IsLearner {
-				t.Fatalf("a member is %v", member)
+				t.Fatalf("a member is incomplete or a learner: %v", member)
 			}
 		}
 		for _, wanted := range endpoints() {
 			equal(t, wanted+" is listed", strings.Contains(strings.Join(urls, " "), wanted), true)
 		}
 	}
-	_, err := p.MemberRemove(p.ctx, 1)
-	fails(t, err, rpctypes.ErrMemberNotFound)
-	_, err = p.MemberPromote(p.ctx, 1)
-	fails(t, err, rpctypes.ErrMemberNotFound)
+	_, err := f.MemberRemove(f.ctx, 1)
+	expectError(t, err, rpctypes.ErrMemberNotFound)
+	_, err = f.MemberPromote(f.ctx, 1)
+	expectError(t, err, rpctypes.ErrMemberNotFound)
 }
 
 func TestHashKVIsTheSameOnEveryMember(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	for i := range 50 {
-		p.put(t, fmt.Sprint(i%7), fmt.Sprint(i))
+		f.put(t, fmt.Sprint(i%7), fmt.Sprint(i))
 	}
-	revision := p.put(t, "end", "end").Header.Revision
+	revision := f.put(t, "end", "end").Header.Revision
 	hashes := map[uint32]bool{}
 	for _, endpoint := range endpoints() {
 		eventually(t, func() error {
-			response, err := p.HashKV(p.ctx, endpoint, revision)
+			response, err := f.HashKV(f.ctx, endpoint, revision)
 			if err == nil {
 				hashes[response.Hash] = true
 			}
@@ -82,74 +82,74 @@ func TestHashKVIsTheSameOnEveryMember(t *testing.T) {
 		})
 	}
 	equal(t, "different hashes", len(hashes), 1)
-	other := p.put(t, "end", "other").Header.Revision
+	other := f.put(t, "end", "other").Header.Revision
 	eventually(t, func() error {
-		response, err := p.HashKV(p.ctx, endpoints()[0], other)
+		response, err := f.HashKV(f.ctx, endpoints()[0], other)
 		if err == nil && hashes[response.Hash] {
-			err = fmt.Errorf("the hash of another state is the same")
+			err = fmt.Errorf("the hash did not change after a put")
 		}
 		return err
 	})
 }
 
 func TestAlarmsAreNone(t *testing.T) {
-	p := newPlace(t)
-	alarms, err := p.AlarmList(p.ctx)
+	f := newFixture(t)
+	alarms, err := f.AlarmList(f.ctx)
 	must(t, err)
 	equal(t, "alarms", len(alarms.Alarms), 0)
-	_, err = p.AlarmDisarm(p.ctx, &clientv3.AlarmMember{})
+	_, err = f.AlarmDisarm(f.ctx, &clientv3.AlarmMember{})
 	must(t, err)
 }
 
 func TestSnapshot(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	value := strings.Repeat("snapshot", 100)
 	for i := range 100 {
-		p.put(t, fmt.Sprint(i), value)
+		f.put(t, fmt.Sprint(i), value)
 	}
-	response, err := p.SnapshotWithVersion(p.ctx)
+	response, err := f.SnapshotWithVersion(f.ctx)
 	must(t, err)
 	defer response.Snapshot.Close()
 	file, err := io.ReadAll(response.Snapshot)
 	must(t, err)
 	if !strings.HasPrefix(response.Version, "3.") {
-		t.Fatalf("a snapshot of version %q", response.Version)
+		t.Fatalf("the snapshot has version %q, want 3.x", response.Version)
 	}
-	if len(file) < 100*len(value) || !bytes.Contains(file, []byte(p.key("7"))) {
-		t.Fatalf("%d bytes hold not what was put", len(file))
+	if len(file) < 100*len(value) || !bytes.Contains(file, []byte(f.key("7"))) {
+		t.Fatalf("the snapshot of %d bytes lacks the written data", len(file))
 	}
-	// The file ends with its digest, as etcdutl wants it.
+	// The file ends with its SHA-256 digest, as etcdutl requires.
 	body := len(file) - sha256.Size
 	digest := sha256.Sum256(file[:body])
-	equal(t, "bytes after whole pages", body%512, 0)
+	equal(t, "length without the digest, modulo 512", body%512, 0)
 	equal(t, "digest", fmt.Sprintf("%x", file[body:]), fmt.Sprintf("%x", digest))
 }
 
 func TestDefragment(t *testing.T) {
-	p := newPlace(t)
-	p.put(t, "a", "1")
+	f := newFixture(t)
+	f.put(t, "a", "1")
 	for _, endpoint := range endpoints() {
-		_, err := p.Defragment(p.ctx, endpoint)
+		_, err := f.Defragment(f.ctx, endpoint)
 		must(t, err)
 	}
-	p.expect(t, "a=1", "a")
+	f.expect(t, "a=1", "a")
 }
 
 func TestMoveLeader(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	if len(endpoints()) == 1 {
-		status, err := p.Status(p.ctx, endpoints()[0])
+		status, err := f.Status(f.ctx, endpoints()[0])
 		must(t, err)
-		_, err = p.MoveLeader(p.ctx, status.Leader+1)
+		_, err = f.MoveLeader(f.ctx, status.Leader+1)
 		if err == nil {
-			t.Fatal("a member that is not there leads")
+			t.Fatal("MoveLeader to an unknown member succeeded")
 		}
 		return
 	}
 	byID := map[uint64]string{}
 	var leader uint64
 	for _, endpoint := range endpoints() {
-		status, err := p.Status(p.ctx, endpoint)
+		status, err := f.Status(f.ctx, endpoint)
 		must(t, err)
 		byID[status.Header.MemberId], leader = endpoint, status.Leader
 	}
@@ -157,18 +157,18 @@ func TestMoveLeader(t *testing.T) {
 		if target == leader {
 			continue
 		}
-		_, err := connectTo(t, endpoint).MoveLeader(p.ctx, target)
-		fails(t, err, rpctypes.ErrNotLeader)
-		_, err = connectTo(t, byID[leader]).MoveLeader(p.ctx, target)
+		_, err := connectTo(t, endpoint).MoveLeader(f.ctx, target)
+		expectError(t, err, rpctypes.ErrNotLeader)
+		_, err = connectTo(t, byID[leader]).MoveLeader(f.ctx, target)
 		must(t, err)
 		eventually(t, func() error {
-			status, err := p.Status(p.ctx, endpoint)
+			status, err := f.Status(f.ctx, endpoint)
 			if err == nil && status.Leader != target {
-				err = fmt.Errorf("%x leads, not %x", status.Leader, target)
+				err = fmt.Errorf("the leader is %x, want %x", status.Leader, target)
 			}
 			return err
 		})
 		break
 	}
-	p.put(t, "a", "1")
+	f.put(t, "a", "1")
 }

@@ -18,38 +18,39 @@ var isolations = map[string]concurrency.Isolation{
 	"ReadCommitted":        concurrency.ReadCommitted,
 }
 
-const accounts, each = 5, 100
+const accounts, initialBalance = 5, 100
 
-// Transactions read from any member without asking the others, at some levels only that way. Only
-// the member that wrote is sure to have read it.
-func newPlaceAtOneMember(t *testing.T) *place {
-	p := newPlace(t)
-	p.Client = connectTo(t, endpoints()[0])
-	return p
+// newSingleEndpointFixture returns a fixture that uses only the first member. An STM makes serializable
+// reads, at some isolation levels no others. Only the member that acknowledged a write is sure to have
+// applied it.
+func newSingleEndpointFixture(t *testing.T) *fixture {
+	f := newFixture(t)
+	f.Client = connectTo(t, endpoints()[0])
+	return f
 }
 
-// Moves money between accounts. Nothing is lost where a transaction's reads are of one moment.
-func (p *place) transfer(isolation concurrency.Isolation, worker, times int) error {
+// transfer moves money between accounts. The sum is constant if each transaction reads a consistent state.
+func (f *fixture) transfer(isolation concurrency.Isolation, worker, times int) error {
 	for i := range times {
-		from, to := p.key(fmt.Sprint((worker+i)%accounts)), p.key(fmt.Sprint((worker+2*i+1)%accounts))
+		from, to := f.key(fmt.Sprint((worker+i)%accounts)), f.key(fmt.Sprint((worker+2*i+1)%accounts))
 		if from == to {
 			continue
 		}
 		move := func(stm concurrency.STM) error {
-			rich, err := strconv.Atoi(stm.Get(from))
+			fromBalance, err := strconv.Atoi(stm.Get(from))
 			if err != nil {
 				return err
 			}
-			poor, err := strconv.Atoi(stm.Get(to))
+			toBalance, err := strconv.Atoi(stm.Get(to))
 			if err != nil {
 				return err
 			}
-			amount := rich / 2
-			stm.Put(from, strconv.Itoa(rich-amount))
-			stm.Put(to, strconv.Itoa(poor+amount))
+			amount := fromBalance / 2
+			stm.Put(from, strconv.Itoa(fromBalance-amount))
+			stm.Put(to, strconv.Itoa(toBalance+amount))
 			return nil
 		}
-		if _, err := concurrency.NewSTM(p.Client, move, concurrency.WithIsolation(isolation), concurrency.WithAbortContext(p.ctx)); err != nil {
+		if _, err := concurrency.NewSTM(f.Client, move, concurrency.WithIsolation(isolation), concurrency.WithAbortContext(f.ctx)); err != nil {
 			return err
 		}
 	}
@@ -59,29 +60,29 @@ func (p *place) transfer(isolation concurrency.Isolation, worker, times int) err
 func TestSTMTransfers(t *testing.T) {
 	for name, isolation := range isolations {
 		if name == "ReadCommitted" {
-			// It may lose updates, which is what it is for.
+			// This level permits lost updates.
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
-			p := newPlaceAtOneMember(t)
+			f := newSingleEndpointFixture(t)
 			for i := range accounts {
-				p.put(t, fmt.Sprint(i), fmt.Sprint(each))
+				f.put(t, fmt.Sprint(i), fmt.Sprint(initialBalance))
 			}
 			const workers = 4
 			done := make(chan error, workers)
 			for worker := range workers {
-				go func() { done <- p.transfer(isolation, worker, 10) }()
+				go func() { done <- f.transfer(isolation, worker, 10) }()
 			}
 			for range workers {
 				must(t, next(t, "a worker", done))
 			}
 			sum := 0
-			for _, pair := range p.get(t, "", clientv3.WithPrefix()).Kvs {
+			for _, pair := range f.get(t, "", clientv3.WithPrefix()).Kvs {
 				value, err := strconv.Atoi(string(pair.Value))
 				must(t, err)
 				sum += value
 			}
-			equal(t, "sum", sum, accounts*each)
+			equal(t, "sum", sum, accounts*initialBalance)
 		})
 	}
 }
@@ -89,55 +90,56 @@ func TestSTMTransfers(t *testing.T) {
 func TestSTMReadsAndWrites(t *testing.T) {
 	for name, isolation := range isolations {
 		t.Run(name, func(t *testing.T) {
-			p := newPlaceAtOneMember(t)
-			p.put(t, "a", "1")
-			p.put(t, "b", "2")
-			var own string
+			f := newSingleEndpointFixture(t)
+			f.put(t, "a", "1")
+			f.put(t, "b", "2")
+			var readBack string
 			apply := func(stm concurrency.STM) error {
-				if stm.Rev(p.key("a")) == 0 || stm.Rev(p.key("none")) != 0 {
-					return fmt.Errorf("revisions are wrong")
+				if stm.Rev(f.key("a")) == 0 || stm.Rev(f.key("none")) != 0 {
+					return fmt.Errorf("Rev is 0 for an existing key, or not 0 for a missing key")
 				}
-				stm.Put(p.key("a"), stm.Get(p.key("a"))+stm.Get(p.key("b")))
-				own = stm.Get(p.key("a"))
-				stm.Del(p.key("b"))
+				stm.Put(f.key("a"), stm.Get(f.key("a"))+stm.Get(f.key("b")))
+				readBack = stm.Get(f.key("a"))
+				stm.Del(f.key("b"))
 				return nil
 			}
-			response, err := concurrency.NewSTM(p.Client, apply, concurrency.WithIsolation(isolation),
-				concurrency.WithPrefetch(p.key("a"), p.key("b")))
+			response, err := concurrency.NewSTM(f.Client, apply, concurrency.WithIsolation(isolation),
+				concurrency.WithPrefetch(f.key("a"), f.key("b")))
 			must(t, err)
 			equal(t, "succeeded", response.Succeeded, true)
-			equal(t, "its own write", own, "12")
-			p.expect(t, "a=12", "", clientv3.WithPrefix())
+			equal(t, "read of the transaction's own write", readBack, "12")
+			f.expect(t, "a=12", "", clientv3.WithPrefix())
 		})
 	}
 }
 
-// Another writes what a transaction has read; whether it is tried again depends on the level.
+// TestSTMConflicts overwrites a key that a transaction has read. The isolation level decides whether the
+// transaction is retried.
 func TestSTMConflicts(t *testing.T) {
 	for name, isolation := range isolations {
 		t.Run(name, func(t *testing.T) {
-			p := newPlaceAtOneMember(t)
-			p.put(t, "read", "old")
-			tries := 0
+			f := newSingleEndpointFixture(t)
+			f.put(t, "read", "old")
+			attempts := 0
 			apply := func(stm concurrency.STM) error {
-				tries++
-				value := stm.Get(p.key("read"))
-				if tries == 1 {
-					if _, err := p.Put(p.ctx, p.key("read"), "new"); err != nil {
+				attempts++
+				value := stm.Get(f.key("read"))
+				if attempts == 1 {
+					if _, err := f.Put(f.ctx, f.key("read"), "new"); err != nil {
 						return err
 					}
 				}
-				stm.Put(p.key("written"), value)
+				stm.Put(f.key("written"), value)
 				return nil
 			}
-			_, err := concurrency.NewSTM(p.Client, apply, concurrency.WithIsolation(isolation))
+			_, err := concurrency.NewSTM(f.Client, apply, concurrency.WithIsolation(isolation))
 			must(t, err)
 			if isolation == concurrency.ReadCommitted {
-				equal(t, "tries", tries, 1)
-				p.expect(t, "written=old", "written")
+				equal(t, "attempts", attempts, 1)
+				f.expect(t, "written=old", "written")
 			} else {
-				equal(t, "tries", tries, 2)
-				p.expect(t, "written=new", "written")
+				equal(t, "attempts", attempts, 2)
+				f.expect(t, "written=new", "written")
 			}
 		})
 	}

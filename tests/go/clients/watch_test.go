@@ -1,4 +1,4 @@
-// Watches: what they deliver, from when, and how they end.
+// Watches: events, start revisions, progress and cancellation.
 
 package clients
 
@@ -13,22 +13,22 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// A watch, and those of its events that were not looked at yet.
-type watching struct {
-	*place
+// testWatcher is a watch with the events that were received but not yet checked.
+type testWatcher struct {
+	*fixture
 	channel clientv3.WatchChan
 	events  []*clientv3.Event
 }
 
-// Watches, and waits until the watch is there.
-func (p *place) watch(t *testing.T, name string, options ...clientv3.OpOption) *watching {
+// watch starts a watch and waits until it is created.
+func (f *fixture) watch(t *testing.T, name string, options ...clientv3.OpOption) *testWatcher {
 	t.Helper()
-	channel := p.Watch(p.ctx, p.key(name), append(options, clientv3.WithCreatedNotify())...)
+	channel := f.Watch(f.ctx, f.key(name), append(options, clientv3.WithCreatedNotify())...)
 	equal(t, "created", next(t, "the watch", channel).Created, true)
-	return &watching{place: p, channel: channel}
+	return &testWatcher{fixture: f, channel: channel}
 }
 
-func (w *watching) next(t *testing.T) *clientv3.Event {
+func (w *testWatcher) next(t *testing.T) *clientv3.Event {
 	t.Helper()
 	for len(w.events) == 0 {
 		response := next(t, "an event", w.channel)
@@ -40,32 +40,32 @@ func (w *watching) next(t *testing.T) *clientv3.Event {
 	return event
 }
 
-// The next events must be these: `PUT a=1` or `DELETE a`.
-func (w *watching) expect(t *testing.T, want ...string) {
+// expect checks the next events, each written as `PUT a=1` or `DELETE a`.
+func (w *testWatcher) expect(t *testing.T, want ...string) {
 	t.Helper()
 	for _, want := range want {
 		event := w.next(t)
-		shown := fmt.Sprint(event.Type, " ", strings.TrimPrefix(string(event.Kv.Key), w.prefix))
+		got := fmt.Sprint(event.Type, " ", strings.TrimPrefix(string(event.Kv.Key), w.prefix))
 		if event.Type == clientv3.EventTypePut {
-			shown += "=" + string(event.Kv.Value)
+			got += "=" + string(event.Kv.Value)
 		}
-		equal(t, "event", shown, want)
+		equal(t, "event", got, want)
 	}
 }
 
 func TestWatchRanges(t *testing.T) {
-	p := newPlace(t)
-	one := p.watch(t, "b")
-	prefix := p.watch(t, "b", clientv3.WithPrefix())
-	span := p.watch(t, "b", clientv3.WithRange(p.key("c")))
-	from := p.watch(t, "c", clientv3.WithFromKey())
+	f := newFixture(t)
+	one := f.watch(t, "b")
+	prefix := f.watch(t, "b", clientv3.WithPrefix())
+	span := f.watch(t, "b", clientv3.WithRange(f.key("c")))
+	from := f.watch(t, "c", clientv3.WithFromKey())
 	for _, name := range []string{"a", "b", "b1", "c"} {
-		p.put(t, name, "v")
+		f.put(t, name, "v")
 	}
-	_, err := p.Delete(p.ctx, p.key("b"))
+	_, err := f.Delete(f.ctx, f.key("b"))
 	must(t, err)
-	p.put(t, "b", "end")
-	p.put(t, "d", "end")
+	f.put(t, "b", "end")
+	f.put(t, "d", "end")
 	one.expect(t, "PUT b=v", "DELETE b", "PUT b=end")
 	prefix.expect(t, "PUT b=v", "PUT b1=v", "DELETE b", "PUT b=end")
 	span.expect(t, "PUT b=v", "PUT b1=v", "DELETE b", "PUT b=end")
@@ -73,61 +73,61 @@ func TestWatchRanges(t *testing.T) {
 }
 
 func TestWatchPrevKV(t *testing.T) {
-	p := newPlace(t)
-	w := p.watch(t, "a", clientv3.WithPrevKV())
-	p.put(t, "a", "1")
-	p.put(t, "a", "2")
-	deleted, err := p.Delete(p.ctx, p.key("a"))
+	f := newFixture(t)
+	w := f.watch(t, "a", clientv3.WithPrevKV())
+	f.put(t, "a", "1")
+	f.put(t, "a", "2")
+	deleted, err := f.Delete(f.ctx, f.key("a"))
 	must(t, err)
 
 	created := w.next(t)
 	equal(t, "create", created.IsCreate(), true)
 	if created.PrevKv != nil {
-		t.Fatalf("a new key had %v before", created.PrevKv)
+		t.Fatalf("a new key has the previous value %v", created.PrevKv)
 	}
 	changed := w.next(t)
 	equal(t, "modify", changed.IsModify(), true)
-	equal(t, "value before", string(changed.PrevKv.Value), "1")
-	gone := w.next(t)
-	equal(t, "type", gone.Type, clientv3.EventTypeDelete)
-	equal(t, "value before the delete", string(gone.PrevKv.Value), "2")
-	equal(t, "revision of the delete", gone.Kv.ModRevision, deleted.Header.Revision)
-	equal(t, "value", len(gone.Kv.Value), 0)
+	equal(t, "previous value", string(changed.PrevKv.Value), "1")
+	deletion := w.next(t)
+	equal(t, "type", deletion.Type, clientv3.EventTypeDelete)
+	equal(t, "previous value of the delete", string(deletion.PrevKv.Value), "2")
+	equal(t, "revision of the delete", deletion.Kv.ModRevision, deleted.Header.Revision)
+	equal(t, "value", len(deletion.Kv.Value), 0)
 }
 
 func TestWatchFromThePast(t *testing.T) {
-	p := newPlace(t)
-	first := p.put(t, "a", "0").Header.Revision
+	f := newFixture(t)
+	first := f.put(t, "a", "0").Header.Revision
 	var want []string
 	for i := range 300 {
-		p.put(t, "a", fmt.Sprint(i))
+		f.put(t, "a", fmt.Sprint(i))
 		want = append(want, fmt.Sprint("PUT a=", i))
 	}
-	w := p.watch(t, "a", clientv3.WithRev(first+1))
-	p.put(t, "a", "live")
+	w := f.watch(t, "a", clientv3.WithRev(first+1))
+	f.put(t, "a", "live")
 	w.expect(t, append(want, "PUT a=live")...)
 }
 
 func TestWatchFromTheFuture(t *testing.T) {
-	p := newPlace(t)
-	now := p.put(t, "a", "now").Header.Revision
-	w := p.watch(t, "a", clientv3.WithRev(now+3))
+	f := newFixture(t)
+	now := f.put(t, "a", "now").Header.Revision
+	w := f.watch(t, "a", clientv3.WithRev(now+3))
 	for i := 1; i <= 4; i++ {
-		p.put(t, "a", fmt.Sprint(i))
+		f.put(t, "a", fmt.Sprint(i))
 	}
 	first := w.next(t)
 	if first.Kv.ModRevision < now+3 {
-		t.Fatalf("an event of revision %d, watched from %d", first.Kv.ModRevision, now+3)
+		t.Fatalf("an event has revision %d, before the start revision %d", first.Kv.ModRevision, now+3)
 	}
 }
 
 func TestWatchFilters(t *testing.T) {
-	p := newPlace(t)
-	noPuts := p.watch(t, "", clientv3.WithPrefix(), clientv3.WithFilterPut())
-	noDeletes := p.watch(t, "", clientv3.WithPrefix(), clientv3.WithFilterDelete())
+	f := newFixture(t)
+	noPuts := f.watch(t, "", clientv3.WithPrefix(), clientv3.WithFilterPut())
+	noDeletes := f.watch(t, "", clientv3.WithPrefix(), clientv3.WithFilterDelete())
 	for _, name := range []string{"a", "b"} {
-		p.put(t, name, "v")
-		_, err := p.Delete(p.ctx, p.key(name))
+		f.put(t, name, "v")
+		_, err := f.Delete(f.ctx, f.key(name))
 		must(t, err)
 	}
 	noPuts.expect(t, "DELETE a", "DELETE b")
@@ -135,14 +135,14 @@ func TestWatchFilters(t *testing.T) {
 }
 
 func TestWatchTxnIsOneResponse(t *testing.T) {
-	p := newPlace(t)
-	w := p.watch(t, "", clientv3.WithPrefix())
+	f := newFixture(t)
+	w := f.watch(t, "", clientv3.WithPrefix())
 	const keys = 100
 	var puts []clientv3.Op
 	for i := range keys {
-		puts = append(puts, clientv3.OpPut(p.key(fmt.Sprintf("%03d", i)), "v"))
+		puts = append(puts, clientv3.OpPut(f.key(fmt.Sprintf("%03d", i)), "v"))
 	}
-	done, err := p.Txn(p.ctx).Then(puts...).Commit()
+	done, err := f.Txn(f.ctx).Then(puts...).Commit()
 	must(t, err)
 	response := next(t, "the events", w.channel)
 	equal(t, "events", len(response.Events), keys)
@@ -152,48 +152,48 @@ func TestWatchTxnIsOneResponse(t *testing.T) {
 }
 
 func TestWatchFragments(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	value := strings.Repeat("x", 500<<10)
-	first := p.put(t, "start", "v").Header.Revision
+	first := f.put(t, "start", "v").Header.Revision
 	const keys = 8
 	for i := range keys {
-		p.put(t, fmt.Sprint(i), value)
+		f.put(t, fmt.Sprint(i), value)
 	}
-	w := p.watch(t, "", clientv3.WithPrefix(), clientv3.WithFragment(), clientv3.WithRev(first+1))
+	w := f.watch(t, "", clientv3.WithPrefix(), clientv3.WithFragment(), clientv3.WithRev(first+1))
 	for i := range keys {
 		event := w.next(t)
-		equal(t, "key", string(event.Kv.Key), p.key(fmt.Sprint(i)))
+		equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
 		equal(t, "length", len(event.Kv.Value), len(value))
 	}
 }
 
 func TestWatchCompacted(t *testing.T) {
-	// Others may hear of the compaction a little later.
-	p := newPlaceAtOneMember(t)
-	first := p.put(t, "a", "1").Header.Revision
-	second := p.put(t, "a", "2").Header.Revision
-	_, err := p.Compact(p.ctx, second)
+	// Other members may apply the compaction later.
+	f := newSingleEndpointFixture(t)
+	first := f.put(t, "a", "1").Header.Revision
+	second := f.put(t, "a", "2").Header.Revision
+	_, err := f.Compact(f.ctx, second)
 	must(t, err)
-	channel := p.Watch(p.ctx, p.key("a"), clientv3.WithRev(first))
+	channel := f.Watch(f.ctx, f.key("a"), clientv3.WithRev(first))
 	response := next(t, "the end of the watch", channel)
-	fails(t, response.Err(), rpctypes.ErrCompacted)
+	expectError(t, response.Err(), rpctypes.ErrCompacted)
 	equal(t, "canceled", response.Canceled, true)
-	equal(t, "where history begins", response.CompactRevision, second)
-	closed(t, "the watch", channel)
-	p.put(t, "a", "3")
-	again := p.watch(t, "a", clientv3.WithRev(second))
+	equal(t, "compact revision", response.CompactRevision, second)
+	waitClosed(t, "the watch", channel)
+	f.put(t, "a", "3")
+	again := f.watch(t, "a", clientv3.WithRev(second))
 	again.expect(t, "PUT a=2", "PUT a=3")
 }
 
 func TestWatchProgress(t *testing.T) {
-	p := newPlace(t)
-	// Of its own, since progress is that of all watches of a stream.
-	ctx := clientv3.WithRequireLeader(p.ctx)
-	revision := p.put(t, "a", "1").Header.Revision
-	channel := p.Watch(ctx, p.key("a"), clientv3.WithCreatedNotify())
+	f := newFixture(t)
+	// This context gives the watch its own stream, because progress covers all watches of a stream.
+	ctx := clientv3.WithRequireLeader(f.ctx)
+	revision := f.put(t, "a", "1").Header.Revision
+	channel := f.Watch(ctx, f.key("a"), clientv3.WithCreatedNotify())
 	next(t, "the watch", channel)
 	for {
-		must(t, p.RequestProgress(ctx))
+		must(t, f.RequestProgress(ctx))
 		response := next(t, "progress", channel)
 		must(t, response.Err())
 		if response.IsProgressNotify() && response.Header.Revision >= revision {
@@ -203,19 +203,19 @@ func TestWatchProgress(t *testing.T) {
 }
 
 func TestWatchProgressIsNotAheadOfEvents(t *testing.T) {
-	p := newPlace(t)
-	ctx := clientv3.WithRequireLeader(p.ctx)
+	f := newFixture(t)
+	ctx := clientv3.WithRequireLeader(f.ctx)
 	const writes = 200
-	channel := p.Watch(ctx, p.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	channel := f.Watch(ctx, f.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	next(t, "the watch", channel)
 	done := make(chan error, 1)
 	go func() {
 		for i := range writes {
-			if _, err := p.Put(p.ctx, p.key("a"), fmt.Sprint(i)); err != nil {
+			if _, err := f.Put(f.ctx, f.key("a"), fmt.Sprint(i)); err != nil {
 				done <- err
 				return
 			}
-			if err := p.RequestProgress(ctx); err != nil {
+			if err := f.RequestProgress(ctx); err != nil {
 				done <- err
 				return
 			}
@@ -232,11 +232,11 @@ func TestWatchProgressIsNotAheadOfEvents(t *testing.T) {
 			response = received
 		case err := <-done:
 			must(t, err)
-			// A receive from nil is never ready: all is written, and the events are still to come.
+			// The writer has finished, and events are still due. A nil channel disables this case.
 			done = nil
 			continue
-		case <-time.After(patience):
-			t.Fatalf("no events and no progress within %v", patience)
+		case <-time.After(waitTimeout):
+			t.Fatalf("no events and no progress within %v", waitTimeout)
 		}
 		must(t, response.Err())
 		if response.IsProgressNotify() {
@@ -253,9 +253,9 @@ func TestWatchProgressIsNotAheadOfEvents(t *testing.T) {
 }
 
 func TestWatchPeriodicProgress(t *testing.T) {
-	p := newPlace(t)
-	revision := p.put(t, "a", "1").Header.Revision
-	w := p.watch(t, "a", clientv3.WithProgressNotify())
+	f := newFixture(t)
+	revision := f.put(t, "a", "1").Header.Revision
+	w := f.watch(t, "a", clientv3.WithProgressNotify())
 	for {
 		response := next(t, "progress", w.channel)
 		must(t, response.Err())
@@ -266,36 +266,36 @@ func TestWatchPeriodicProgress(t *testing.T) {
 }
 
 func TestWatchRequiresLeader(t *testing.T) {
-	p := newPlace(t)
-	channel := p.Watch(clientv3.WithRequireLeader(p.ctx), p.key("a"), clientv3.WithCreatedNotify())
+	f := newFixture(t)
+	channel := f.Watch(clientv3.WithRequireLeader(f.ctx), f.key("a"), clientv3.WithCreatedNotify())
 	next(t, "the watch", channel)
-	p.put(t, "a", "1")
-	w := &watching{place: p, channel: channel}
+	f.put(t, "a", "1")
+	w := &testWatcher{fixture: f, channel: channel}
 	w.expect(t, "PUT a=1")
 }
 
 func TestWatchCanceled(t *testing.T) {
-	p := newPlace(t)
-	ctx, cancel := context.WithCancel(p.ctx)
-	leaving := p.Watch(ctx, p.key("a"), clientv3.WithCreatedNotify())
-	next(t, "the watch", leaving)
-	staying := p.watch(t, "a")
+	f := newFixture(t)
+	ctx, cancel := context.WithCancel(f.ctx)
+	canceled := f.Watch(ctx, f.key("a"), clientv3.WithCreatedNotify())
+	next(t, "the watch", canceled)
+	remaining := f.watch(t, "a")
 	cancel()
-	closed(t, "the watch that was canceled", leaving)
-	p.put(t, "a", "1")
-	staying.expect(t, "PUT a=1")
+	waitClosed(t, "the watch that was canceled", canceled)
+	f.put(t, "a", "1")
+	remaining.expect(t, "PUT a=1")
 }
 
 func TestWatchMany(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	const watches, keys = 100, 5
-	var all []*watching
+	var all []*testWatcher
 	for range watches {
-		all = append(all, p.watch(t, "", clientv3.WithPrefix()))
+		all = append(all, f.watch(t, "", clientv3.WithPrefix()))
 	}
 	var want []string
 	for i := range keys {
-		p.put(t, fmt.Sprint(i), "v")
+		f.put(t, fmt.Sprint(i), "v")
 		want = append(want, fmt.Sprintf("PUT %d=v", i))
 	}
 	for _, w := range all {
@@ -303,20 +303,21 @@ func TestWatchMany(t *testing.T) {
 	}
 }
 
-// The client goes on at another member where it was; with members being killed it must as well.
+// TestWatchResumesElsewhere checks that a watch misses no event when the client switches to another member.
+// This must also hold while members are being killed.
 func TestWatchResumesElsewhere(t *testing.T) {
-	p := newPlace(t)
+	f := newFixture(t)
 	watcher := connectTo(t, endpoints()[0])
-	channel := watcher.Watch(p.ctx, p.key("a"), clientv3.WithCreatedNotify())
+	channel := watcher.Watch(f.ctx, f.key("a"), clientv3.WithCreatedNotify())
 	next(t, "the watch", channel)
-	w := &watching{place: p, channel: channel}
+	w := &testWatcher{fixture: f, channel: channel}
 	var want []string
 	for i := range 30 {
 		if i == 10 {
 			all := endpoints()
 			watcher.SetEndpoints(all[len(all)-1])
 		}
-		p.put(t, "a", fmt.Sprint(i))
+		f.put(t, "a", fmt.Sprint(i))
 		want = append(want, fmt.Sprint("PUT a=", i))
 	}
 	w.expect(t, want...)
