@@ -1,6 +1,6 @@
-// The same published tests through the API server's watch cache, which is how it serves nearly
-// everything: lists and gets come from what one watch has told it, and a consistent list asks the
-// server for progress until the cache is as new as the store.
+// The published storage tests, run through the API server's watch cache, which serves nearly all reads. One
+// watch fills the cache, and the cache serves lists and gets. For a consistent list, the cache requests
+// progress until it has reached the revision of the store.
 
 package kubernetes
 
@@ -26,28 +26,28 @@ import (
 
 const nodeField = "spec.nodeName"
 
-// A store with a cache before it.
-type cached struct {
-	*setup
+// cacheFixture is a store with a watch cache in front of it.
+type cacheFixture struct {
+	*fixture
 	storage.Interface
 	cache *cacher.Cacher
 }
 
-// How a cache finds its objects.
-type shape struct {
+// cacheOptions selects the key function and the indexes of a cache.
+type cacheOptions struct {
 	clusterScoped bool
 	indexed       bool
 }
 
-func newCached(t *testing.T) *cached {
-	return newCachedWith(t, shape{})
+func newCacheFixture(t *testing.T) *cacheFixture {
+	return newCacheFixtureWith(t, cacheOptions{})
 }
 
-func newCachedWith(t *testing.T, shape shape) *cached {
+func newCacheFixtureWith(t *testing.T, options cacheOptions) *cacheFixture {
 	t.Helper()
-	s := newSetupWith(t, options{prefix: "/registry"})
+	s := newFixtureWith(t, storeOptions{prefix: "/registry"})
 	key := storage.NamespaceKeyFunc
-	if shape.clusterScoped {
+	if options.clusterScoped {
 		key = storage.NoNamespaceKeyFunc
 	}
 	config := cacher.Config{
@@ -64,7 +64,7 @@ func newCachedWith(t *testing.T, shape shape) *cached {
 		Codec:               s.store.codec,
 		Clock:               clock.RealClock{},
 	}
-	if shape.indexed {
+	if options.indexed {
 		config.IndexerFuncs = storage.IndexerFuncs{nodeField: func(object runtime.Object) string {
 			return object.(*example.Pod).Spec.NodeName
 		}}
@@ -80,11 +80,11 @@ func newCachedWith(t *testing.T, shape shape) *cached {
 	cache, err := cacher.NewCacherFromConfig(config)
 	must(t, err)
 	t.Cleanup(cache.Stop)
-	// Until then it refuses everything.
+	// The cache rejects all requests until it is ready.
 	must(t, cache.Wait(s.ctx))
 	delegator := cacher.NewCacheDelegator(cache, s.store.Interface)
 	t.Cleanup(delegator.Stop)
-	return &cached{setup: s, Interface: delegator, cache: cache}
+	return &cacheFixture{fixture: s, Interface: delegator, cache: cache}
 }
 
 func podAttributes(object runtime.Object) (labels.Set, fields.Set, error) {
@@ -101,247 +101,248 @@ func podAttributes(object runtime.Object) (labels.Set, fields.Set, error) {
 	}, nil
 }
 
-// Compacts, and lets the cache forget what it had of before.
-func (c *cached) compact(ctx context.Context, t *testing.T, resourceVersion string) {
+// compact compacts the store and the history of the cache.
+func (c *cacheFixture) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
-	c.setup.compact(ctx, t, resourceVersion)
+	c.fixture.compact(ctx, t, resourceVersion)
 	must(t, c.cache.Compact(resourceVersion))
 }
 
-// The cache asks only now and then how far the store is compacted.
-func (c *cached) compactAndWait(ctx context.Context, t *testing.T, resourceVersion string) {
+// compactAndWait also waits until the cache has the compact revision, which it polls periodically.
+func (c *cacheFixture) compactAndWait(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	c.compact(ctx, t, resourceVersion)
-	eventually(t, patience, func() error {
-		if known := c.Interface.CompactRevision(); fmt.Sprint(known) != resourceVersion {
-			return fmt.Errorf("the cache knows of a compaction at %d, not %s", known, resourceVersion)
+	eventually(t, waitTimeout, func() error {
+		if revision := c.Interface.CompactRevision(); fmt.Sprint(revision) != resourceVersion {
+			return fmt.Errorf("the cache has the compact revision %d, want %s", revision, resourceVersion)
 		}
 		return nil
 	})
 }
 
-// A store whose creations return when the cache has them.
-type patient struct {
+// createWaitingStore is a store in which Create returns only when the cache has the object.
+type createWaitingStore struct {
 	storage.Interface
 }
 
-func (p patient) Create(ctx context.Context, key string, object, out runtime.Object, ttl uint64) error {
-	if err := p.Interface.Create(ctx, key, object, out, ttl); err != nil {
+func (s createWaitingStore) Create(ctx context.Context, key string, object, out runtime.Object, ttl uint64) error {
+	if err := s.Interface.Create(ctx, key, object, out, ttl); err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		known := newPod()
-		err := p.Get(ctx, key, storage.GetOptions{ResourceVersion: "0"}, known)
-		if err == nil && equality.Semantic.DeepEqual(known, out) {
+	for deadline := time.Now().Add(waitTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+		cached := newPod()
+		err := s.Get(ctx, key, storage.GetOptions{ResourceVersion: "0"}, cached)
+		if err == nil && equality.Semantic.DeepEqual(cached, out) {
 			return nil
 		}
 		if err != nil && !storage.IsNotFound(err) {
 			return err
 		}
 	}
-	return fmt.Errorf("the cache does not hear of %s", key)
+	return fmt.Errorf("the cache did not receive %s", key)
 }
 
-// What those tests take that need nothing but a store.
-func overCache(t *testing.T) (context.Context, *testing.T, storage.Interface) {
-	c := newCached(t)
+// cacheTestArgs returns the arguments for a published test that needs only a store.
+func cacheTestArgs(t *testing.T) (context.Context, *testing.T, storage.Interface) {
+	c := newCacheFixture(t)
 	return c.ctx, t, c.Interface
 }
 
-func overPatientCache(t *testing.T) (context.Context, *testing.T, storage.Interface) {
-	c := newCached(t)
-	return c.ctx, t, patient{c.Interface}
+func waitingCacheTestArgs(t *testing.T) (context.Context, *testing.T, storage.Interface) {
+	c := newCacheFixture(t)
+	return c.ctx, t, createWaitingStore{c.Interface}
 }
 
-func uncounted(*testing.T, uint64, uint64) {}
+func ignoreReadCounts(*testing.T, uint64, uint64) {}
 
-// Lists at an old revision come from snapshots of the cache, and from the server.
-func withSnapshotsAndWithout(t *testing.T, test func(*testing.T, bool)) {
+// withAndWithoutSnapshots runs a test twice. A list at an old revision is served once by the server, and once
+// from a snapshot of the cache.
+func withAndWithoutSnapshots(t *testing.T, test func(*testing.T, bool)) {
 	for _, snapshots := range []bool{false, true} {
 		t.Run(fmt.Sprintf("Snapshots=%v", snapshots), func(t *testing.T) {
-			gate(t, features.ListFromCacheSnapshot, snapshots)
+			setFeatureGate(t, features.ListFromCacheSnapshot, snapshots)
 			test(t, snapshots)
 		})
 	}
 }
 
 func TestCacheList(t *testing.T) {
-	withSnapshotsAndWithout(t, func(t *testing.T, _ bool) {
-		c := newCached(t)
+	withAndWithoutSnapshots(t, func(t *testing.T, _ bool) {
+		c := newCacheFixture(t)
 		storagetesting.RunTestList(c.ctx, t, c.Interface, c.compact, true, c.lists)
 	})
 }
 
 func TestCacheConsistentList(t *testing.T) {
-	withSnapshotsAndWithout(t, func(t *testing.T, snapshots bool) {
-		c := newCached(t)
-		storagetesting.RunTestConsistentList(c.ctx, t, c.Interface, c.raiseRevision, true, true, snapshots)
+	withAndWithoutSnapshots(t, func(t *testing.T, snapshots bool) {
+		c := newCacheFixture(t)
+		storagetesting.RunTestConsistentList(c.ctx, t, c.Interface, c.increaseRevision, true, true, snapshots)
 	})
 }
 
 func TestCacheGetListNonRecursive(t *testing.T) {
-	withSnapshotsAndWithout(t, func(t *testing.T, _ bool) {
-		c := newCached(t)
-		storagetesting.RunTestGetListNonRecursive(c.ctx, t, c.raiseRevision, c.Interface)
+	withAndWithoutSnapshots(t, func(t *testing.T, _ bool) {
+		c := newCacheFixture(t)
+		storagetesting.RunTestGetListNonRecursive(c.ctx, t, c.increaseRevision, c.Interface)
 	})
 }
 
 func TestCacheCompactRevision(t *testing.T) {
-	gate(t, features.ListFromCacheSnapshot, true)
-	c := newCached(t)
-	storagetesting.RunTestCompactRevision(c.ctx, t, c.Interface, c.raiseRevision, c.compactAndWait)
+	setFeatureGate(t, features.ListFromCacheSnapshot, true)
+	c := newCacheFixture(t)
+	storagetesting.RunTestCompactRevision(c.ctx, t, c.Interface, c.increaseRevision, c.compactAndWait)
 }
 
 func TestCacheListContinuation(t *testing.T) {
-	c := newCached(t)
-	storagetesting.RunTestListContinuation(c.ctx, t, c.Interface, uncounted)
+	c := newCacheFixture(t)
+	storagetesting.RunTestListContinuation(c.ctx, t, c.Interface, ignoreReadCounts)
 }
 
 func TestCacheListContinuationWithFilter(t *testing.T) {
-	c := newCached(t)
-	storagetesting.RunTestListContinuationWithFilter(c.ctx, t, c.Interface, uncounted)
+	c := newCacheFixture(t)
+	storagetesting.RunTestListContinuationWithFilter(c.ctx, t, c.Interface, ignoreReadCounts)
 }
 
 func TestCacheNamespaceScopedList(t *testing.T) {
-	c := newCachedWith(t, shape{indexed: true})
+	c := newCacheFixtureWith(t, cacheOptions{indexed: true})
 	storagetesting.RunTestNamespaceScopedList(c.ctx, t, c.Interface)
 }
 
 func TestCacheClusterScopedWatch(t *testing.T) {
-	c := newCachedWith(t, shape{indexed: true, clusterScoped: true})
+	c := newCacheFixtureWith(t, cacheOptions{indexed: true, clusterScoped: true})
 	storagetesting.RunTestClusterScopedWatch(c.ctx, t, c.Interface)
 }
 
 func TestCacheNamespaceScopedWatch(t *testing.T) {
-	c := newCachedWith(t, shape{indexed: true})
+	c := newCacheFixtureWith(t, cacheOptions{indexed: true})
 	storagetesting.RunTestNamespaceScopedWatch(c.ctx, t, c.Interface)
 }
 
 func TestCacheWatchDispatchBookmarkEvents(t *testing.T) {
-	c := newCached(t)
+	c := newCacheFixture(t)
 	storagetesting.RunTestWatchDispatchBookmarkEvents(c.ctx, t, c.Interface, true)
 }
 
 func TestCacheWatchBookmarksWithCorrectResourceVersion(t *testing.T) {
-	storagetesting.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(overCache(t))
+	storagetesting.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(cacheTestArgs(t))
 }
 
 func TestFreshCacheWatchSemantics(t *testing.T) {
-	storagetesting.RunWatchSemantics(overPatientCache(t))
+	storagetesting.RunWatchSemantics(waitingCacheTestArgs(t))
 }
 
 func TestCacheWatchSemanticInitialEventsExtended(t *testing.T) {
-	storagetesting.RunWatchSemanticInitialEventsExtended(overPatientCache(t))
+	storagetesting.RunWatchSemanticInitialEventsExtended(waitingCacheTestArgs(t))
 }
 
 func TestCacheWatchListMatchSingle(t *testing.T) {
-	storagetesting.RunWatchListMatchSingle(overPatientCache(t))
+	storagetesting.RunWatchListMatchSingle(waitingCacheTestArgs(t))
 }
 
 func TestCacheCreateWithTTL(t *testing.T) {
-	storagetesting.RunTestCreateWithTTL(overCache(t))
+	storagetesting.RunTestCreateWithTTL(cacheTestArgs(t))
 }
 
 func TestCacheCreateWithKeyExist(t *testing.T) {
-	storagetesting.RunTestCreateWithKeyExist(overCache(t))
+	storagetesting.RunTestCreateWithKeyExist(cacheTestArgs(t))
 }
 
 func TestCacheGet(t *testing.T) {
-	storagetesting.RunTestGet(overCache(t))
+	storagetesting.RunTestGet(cacheTestArgs(t))
 }
 
 func TestCacheUnconditionalDelete(t *testing.T) {
-	storagetesting.RunTestUnconditionalDelete(overCache(t))
+	storagetesting.RunTestUnconditionalDelete(cacheTestArgs(t))
 }
 
 func TestCacheConditionalDelete(t *testing.T) {
-	storagetesting.RunTestConditionalDelete(overCache(t))
+	storagetesting.RunTestConditionalDelete(cacheTestArgs(t))
 }
 
 func TestCacheDeleteWithSuggestion(t *testing.T) {
-	storagetesting.RunTestDeleteWithSuggestion(overCache(t))
+	storagetesting.RunTestDeleteWithSuggestion(cacheTestArgs(t))
 }
 
 func TestCacheDeleteWithSuggestionAndConflict(t *testing.T) {
-	storagetesting.RunTestDeleteWithSuggestionAndConflict(overCache(t))
+	storagetesting.RunTestDeleteWithSuggestionAndConflict(cacheTestArgs(t))
 }
 
 func TestCacheDeleteWithConflict(t *testing.T) {
-	storagetesting.RunTestDeleteWithConflict(overCache(t))
+	storagetesting.RunTestDeleteWithConflict(cacheTestArgs(t))
 }
 
 func TestCacheDeleteWithSuggestionOfDeletedObject(t *testing.T) {
-	storagetesting.RunTestDeleteWithSuggestionOfDeletedObject(overCache(t))
+	storagetesting.RunTestDeleteWithSuggestionOfDeletedObject(cacheTestArgs(t))
 }
 
 func TestCacheValidateDeletionWithSuggestion(t *testing.T) {
-	storagetesting.RunTestValidateDeletionWithSuggestion(overCache(t))
+	storagetesting.RunTestValidateDeletionWithSuggestion(cacheTestArgs(t))
 }
 
 func TestCacheValidateDeletionWithOnlySuggestionValid(t *testing.T) {
-	storagetesting.RunTestValidateDeletionWithOnlySuggestionValid(overCache(t))
+	storagetesting.RunTestValidateDeletionWithOnlySuggestionValid(cacheTestArgs(t))
 }
 
 func TestCachePreconditionalDeleteWithSuggestion(t *testing.T) {
-	storagetesting.RunTestPreconditionalDeleteWithSuggestion(overCache(t))
+	storagetesting.RunTestPreconditionalDeleteWithSuggestion(cacheTestArgs(t))
 }
 
 func TestCachePreconditionalDeleteWithOnlySuggestionPass(t *testing.T) {
-	storagetesting.RunTestPreconditionalDeleteWithOnlySuggestionPass(overCache(t))
+	storagetesting.RunTestPreconditionalDeleteWithOnlySuggestionPass(cacheTestArgs(t))
 }
 
 func TestCacheGetListRecursivePrefix(t *testing.T) {
-	storagetesting.RunTestGetListRecursivePrefix(overCache(t))
+	storagetesting.RunTestGetListRecursivePrefix(cacheTestArgs(t))
 }
 
 func TestCacheListPaging(t *testing.T) {
-	storagetesting.RunTestListPaging(overCache(t))
+	storagetesting.RunTestListPaging(cacheTestArgs(t))
 }
 
 func TestCacheKeySchema(t *testing.T) {
-	storagetesting.RunTestKeySchema(overCache(t))
+	storagetesting.RunTestKeySchema(cacheTestArgs(t))
 }
 
 func TestCacheGuaranteedUpdateWithTTL(t *testing.T) {
-	storagetesting.RunTestGuaranteedUpdateWithTTL(overCache(t))
+	storagetesting.RunTestGuaranteedUpdateWithTTL(cacheTestArgs(t))
 }
 
 func TestCacheGuaranteedUpdateWithConflict(t *testing.T) {
-	storagetesting.RunTestGuaranteedUpdateWithConflict(overCache(t))
+	storagetesting.RunTestGuaranteedUpdateWithConflict(cacheTestArgs(t))
 }
 
 func TestCacheGuaranteedUpdateWithSuggestionAndConflict(t *testing.T) {
-	storagetesting.RunTestGuaranteedUpdateWithSuggestionAndConflict(overCache(t))
+	storagetesting.RunTestGuaranteedUpdateWithSuggestionAndConflict(cacheTestArgs(t))
 }
 
 func TestCacheWatch(t *testing.T) {
-	storagetesting.RunTestWatch(overCache(t))
+	storagetesting.RunTestWatch(cacheTestArgs(t))
 }
 
 func TestCacheDeleteTriggerWatch(t *testing.T) {
-	storagetesting.RunTestDeleteTriggerWatch(overCache(t))
+	storagetesting.RunTestDeleteTriggerWatch(cacheTestArgs(t))
 }
 
 func TestCacheWatchFromNonZero(t *testing.T) {
-	storagetesting.RunTestWatchFromNonZero(overCache(t))
+	storagetesting.RunTestWatchFromNonZero(cacheTestArgs(t))
 }
 
 func TestCacheDelayedWatchDelivery(t *testing.T) {
-	storagetesting.RunTestDelayedWatchDelivery(overCache(t))
+	storagetesting.RunTestDelayedWatchDelivery(cacheTestArgs(t))
 }
 
 func TestCacheWatcherTimeout(t *testing.T) {
-	storagetesting.RunTestWatcherTimeout(overCache(t))
+	storagetesting.RunTestWatcherTimeout(cacheTestArgs(t))
 }
 
 func TestCacheWatchDeleteEventObjectHaveLatestRV(t *testing.T) {
-	storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(overCache(t))
+	storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(cacheTestArgs(t))
 }
 
 func TestCacheWatchInitializationSignal(t *testing.T) {
-	storagetesting.RunTestWatchInitializationSignal(overCache(t))
+	storagetesting.RunTestWatchInitializationSignal(cacheTestArgs(t))
 }
 
 func TestCacheSendInitialEventsBackwardCompatibility(t *testing.T) {
-	storagetesting.RunSendInitialEventsBackwardCompatibility(overCache(t))
+	storagetesting.RunSendInitialEventsBackwardCompatibility(cacheTestArgs(t))
 }

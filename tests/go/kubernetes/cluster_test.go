@@ -1,13 +1,12 @@
-// The cluster under test, and small things that all tests need.
+// Connections to the cluster under test, and helpers for all tests.
 //
-// `tests/go/run` starts it and says in the environment where it is:
+// `tests/go/run` starts the cluster and sets these variables:
 //
-//	KVD_SUITE_ENDPOINTS  client URLs of all members, with commas between them
-//	KVD_SUITE_KILLS      1: members are being killed and started again
+//	KVD_SUITE_ENDPOINTS  client URLs of all members, separated by commas
+//	KVD_SUITE_KILLS      1 if members are being killed and restarted
 //
-// Each test deletes ALL keys first, which stands for the new server that each test of the API
-// server's own starts. That is why these tests run nowhere by default. Tests whose names begin with
-// TestFresh have a cluster of their own, in which nothing was written, and nothing compacted.
+// Each test deletes ALL keys first, where the API server's own tests would start a new server. The endpoints
+// therefore have no default. A test named TestFresh... gets a new cluster without writes or compactions.
 package kubernetes
 
 import (
@@ -25,8 +24,8 @@ import (
 
 const (
 	dialTimeout = 20 * time.Second
-	// How long anything may take that must happen at some time.
-	patience = 30 * time.Second
+	// waitTimeout limits the wait for a condition or a message.
+	waitTimeout = 30 * time.Second
 )
 
 func TestMain(m *testing.M) {
@@ -41,16 +40,16 @@ func endpoints() []string {
 	return strings.Split(os.Getenv("KVD_SUITE_ENDPOINTS"), ",")
 }
 
-// A client as the API server has one for each resource.
+// connect returns a client like the one that the API server has for each resource.
 func connect(t *testing.T) *kubernetes.Client {
 	t.Helper()
 	return connectTo(t, endpoints())
 }
 
-func connectTo(t *testing.T, where []string) *kubernetes.Client {
+func connectTo(t *testing.T, urls []string) *kubernetes.Client {
 	t.Helper()
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints:            where,
+		Endpoints:            urls,
 		DialTimeout:          dialTimeout,
 		DialKeepAliveTime:    30 * time.Second,
 		DialKeepAliveTimeout: 10 * time.Second,
@@ -58,11 +57,11 @@ func connectTo(t *testing.T, where []string) *kubernetes.Client {
 	})
 	must(t, err)
 	t.Cleanup(func() { client.Close() })
-	client.Kubernetes = persistentIfKilled(client.Kubernetes)
+	client.Kubernetes = withRetriesIfKilling(client.Kubernetes)
 	return client
 }
 
-// One client to each member, for what must hold on every one.
+// connectEach returns one client for each member.
 func connectEach(t *testing.T) []*kubernetes.Client {
 	t.Helper()
 	var clients []*kubernetes.Client
@@ -72,10 +71,9 @@ func connectEach(t *testing.T) []*kubernetes.Client {
 	return clients
 }
 
-// Deletes all keys.
-func empty(t *testing.T, client *clientv3.Client) {
+func deleteAllKeys(t *testing.T, client *clientv3.Client) {
 	t.Helper()
-	eventually(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		_, err := client.Delete(ctx, "\x00", clientv3.WithFromKey())
@@ -97,23 +95,23 @@ func equal[T comparable](t *testing.T, what string, got, want T) {
 	}
 }
 
-// Tries until it works, and fails with the last error when it does not.
-func eventually(t *testing.T, within time.Duration, try func() error) {
+// eventually calls try until it succeeds. After the timeout, the test fails with the last error.
+func eventually(t *testing.T, timeout time.Duration, try func() error) {
 	t.Helper()
-	deadline := time.Now().Add(within)
+	deadline := time.Now().Add(timeout)
 	for {
 		err := try()
 		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %v", within, err)
+			t.Fatalf("timed out after %v: %v", timeout, err)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// Waits for something to come out of a channel.
+// next receives one value. The test fails if the channel is closed or waitTimeout passes.
 func next[T any](t *testing.T, what string, from <-chan T) T {
 	t.Helper()
 	select {
@@ -122,8 +120,8 @@ func next[T any](t *testing.T, what string, from <-chan T) T {
 			t.Fatalf("%s: the channel is closed", what)
 		}
 		return value
-	case <-time.After(patience):
-		t.Fatalf("%s: nothing within %v", what, patience)
+	case <-time.After(waitTimeout):
+		t.Fatalf("%s: received nothing within %v", what, waitTimeout)
 		panic("unreachable")
 	}
 }

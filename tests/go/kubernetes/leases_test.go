@@ -1,4 +1,4 @@
-// Leases, as events and the API servers' own records use them.
+// Leases, as the API server uses them for Event objects and for its masterleases keys.
 
 package kubernetes
 
@@ -25,7 +25,7 @@ func grant(t *testing.T, client *kubernetes.Client, seconds int64) clientv3.Leas
 	return lease.ID
 }
 
-func putWith(t *testing.T, client *kubernetes.Client, key string, revision int64, lease clientv3.LeaseID) int64 {
+func putWithLease(t *testing.T, client *kubernetes.Client, key string, revision int64, lease clientv3.LeaseID) int64 {
 	t.Helper()
 	options := kubernetes.PutOptions{GetOnFailure: true, LeaseID: lease}
 	response, err := client.OptimisticPut(t.Context(), key, []byte("v"), revision, options)
@@ -34,7 +34,8 @@ func putWith(t *testing.T, client *kubernetes.Client, key string, revision int64
 	return response.Revision
 }
 
-// Creates one, also if an attempt whose outcome is unknown has done so already.
+// createEvent creates an Event key and retries after errors. It also succeeds if an earlier attempt with an
+// unknown outcome has created the key.
 func createEvent(ctx context.Context, client *kubernetes.Client, key string, lease clientv3.LeaseID) error {
 	options := kubernetes.PutOptions{LeaseID: lease, GetOnFailure: true}
 	for attempt := 0; ; attempt++ {
@@ -43,17 +44,17 @@ func createEvent(ctx context.Context, client *kubernetes.Client, key string, lea
 		case err != nil && attempt < 20:
 			continue
 		case err == nil && !created.Succeeded && attempt == 0:
-			return errors.New("it was there before")
+			return errors.New("the key already exists")
 		default:
 			return err
 		}
 	}
 }
 
-// L1: nobody keeps an event's lease alive and nobody revokes it. It expires, not early, and takes its
-// thousand keys along, with events that carry what they were.
+// L1: TestEventsExpire checks a lease that is neither renewed nor revoked. It expires, not before its TTL,
+// and its 1,000 keys are deleted. Each delete event has the previous value.
 func TestEventsExpire(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	const prefix, keys, writers, seconds = "/registry/events/", 1000, 8, 8
 	watch := client.Watch(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	next(t, "the watch", watch)
@@ -71,58 +72,59 @@ func TestEventsExpire(t *testing.T) {
 		})
 	}
 	group.Wait()
-	living := map[string]bool{}
+	existing := map[string]bool{}
 	for deleted := 0; deleted < keys; {
 		response := next(t, "events", watch)
 		must(t, response.Err())
 		for _, event := range response.Events {
 			key := string(event.Kv.Key)
 			if event.Type == mvccpb.PUT {
-				living[key] = true
+				existing[key] = true
 				continue
 			}
-			if lived := time.Since(granted); lived < seconds*time.Second {
-				t.Fatalf("an event has expired after %v", lived)
+			if elapsed := time.Since(granted); elapsed < seconds*time.Second {
+				t.Fatalf("an Event key expired early, after %v", elapsed)
 			}
-			equal(t, key+" was there", living[key], true)
-			equal(t, "value before", string(event.PrevKv.Value), "event")
-			equal(t, "lease before", event.PrevKv.Lease, int64(lease))
-			delete(living, key)
+			equal(t, key+" existed", existing[key], true)
+			equal(t, "previous value", string(event.PrevKv.Value), "event")
+			equal(t, "previous lease", event.PrevKv.Lease, int64(lease))
+			delete(existing, key)
 			deleted++
 		}
 	}
 	count, err := client.Count(t.Context(), prefix, kubernetes.CountOptions{})
 	must(t, err)
-	equal(t, "events that are left", count, 0)
+	equal(t, "remaining Event keys", count, 0)
 }
 
-// L2: a record that was put again with a new lease outlives the old one.
-func TestRecordOutlivesItsOldLease(t *testing.T) {
-	client := emptied(t)
+// L2: TestKeyOutlivesDetachedLease checks that a key put again with a new lease outlives its old lease.
+func TestKeyOutlivesDetachedLease(t *testing.T) {
+	client := connectAndClear(t)
 	const key = "/registry/masterleases/127.0.0.1"
 	old, renewed := grant(t, client, 2), grant(t, client, 600)
-	first := putWith(t, client, key, 0, old)
-	second := putWith(t, client, key, first, renewed)
-	eventually(t, patience, func() error {
-		left, err := client.TimeToLive(t.Context(), old)
-		if err == nil && left.TTL != -1 {
-			err = fmt.Errorf("the old lease has %d s left", left.TTL)
+	first := putWithLease(t, client, key, 0, old)
+	second := putWithLease(t, client, key, first, renewed)
+	eventually(t, waitTimeout, func() error {
+		ttl, err := client.TimeToLive(t.Context(), old)
+		if err == nil && ttl.TTL != -1 {
+			err = fmt.Errorf("the old lease has %d s left", ttl.TTL)
 		}
 		return err
 	})
 	got, err := client.Kubernetes.Get(t.Context(), key, kubernetes.GetOptions{})
 	must(t, err)
-	equal(t, "revision of the record", got.KV.ModRevision, second)
+	equal(t, "revision of the key", got.KV.ModRevision, second)
 	equal(t, "revision of the store", got.Revision, second)
 	equal(t, "lease", got.KV.Lease, int64(renewed))
 }
 
-// L3: a put without a lease detaches; one with a lease that nobody granted undoes its transaction.
+// L3: TestLeaseZeroDetaches checks that a put without a lease detaches the key, and that a put with an
+// unknown lease rolls back its transaction.
 func TestLeaseZeroDetaches(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	lease := grant(t, client, 600)
-	first := putWith(t, client, "/registry/a", 0, lease)
-	second := putWith(t, client, "/registry/a", first, 0)
+	first := putWithLease(t, client, "/registry/a", 0, lease)
+	second := putWithLease(t, client, "/registry/a", first, 0)
 	_, err := client.Revoke(t.Context(), lease)
 	must(t, err)
 	got, err := client.Kubernetes.Get(t.Context(), "/registry/a", kubernetes.GetOptions{})
@@ -137,7 +139,7 @@ func TestLeaseZeroDetaches(t *testing.T) {
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{put("/registry/a", 0), put("/registry/b", int64(lease))}}
 	_, err = pb.NewKVClient(client.ActiveConnection()).Txn(t.Context(), txn)
 	equal(t, "code", status.Code(err), codes.NotFound)
-	equal(t, "text", status.Convert(err).Message(), "etcdserver: requested lease not found")
+	equal(t, "message", status.Convert(err).Message(), "etcdserver: requested lease not found")
 	after, err := client.List(t.Context(), "/registry/", kubernetes.ListOptions{})
 	must(t, err)
 	equal(t, "keys", after.Count, 1)

@@ -1,4 +1,4 @@
-// The requests that an API server sends, one by one, and what it reads in the answers.
+// Each request that an API server sends, and the response fields that it reads.
 
 package kubernetes
 
@@ -20,15 +20,15 @@ import (
 	"k8s.io/apiserver/pkg/storage/etcd3"
 )
 
-// A cluster without keys, as each of these tests finds it.
-func emptied(t *testing.T) *kubernetes.Client {
+// connectAndClear returns a client after it has deleted all keys.
+func connectAndClear(t *testing.T) *kubernetes.Client {
 	t.Helper()
 	client := connect(t)
-	empty(t, client.Client)
+	deleteAllKeys(t, client.Client)
 	return client
 }
 
-// A8: the key must be new.
+// A8: create puts a key that must not exist, and returns the revision.
 func create(t *testing.T, client *kubernetes.Client, key, value string) int64 {
 	t.Helper()
 	response, err := client.Kubernetes.OptimisticPut(t.Context(), key, []byte(value), 0, kubernetes.PutOptions{})
@@ -37,7 +37,7 @@ func create(t *testing.T, client *kubernetes.Client, key, value string) int64 {
 	return response.Revision
 }
 
-// A9: the key must be as it was.
+// A9: update puts a key that must have the given mod revision, and returns the new revision.
 func update(t *testing.T, client *kubernetes.Client, key, value string, revision int64) int64 {
 	t.Helper()
 	options := kubernetes.PutOptions{GetOnFailure: true}
@@ -49,7 +49,7 @@ func update(t *testing.T, client *kubernetes.Client, key, value string, revision
 
 // A1, A6, A7.
 func TestRequestGet(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	first := create(t, client, "/registry/pods/ns/a", "1")
 	second := update(t, client, "/registry/pods/ns/a", "2", first)
 	old, err := client.Kubernetes.Get(t.Context(), "/registry/pods/ns/a", kubernetes.GetOptions{Revision: first})
@@ -64,9 +64,10 @@ func TestRequestGet(t *testing.T) {
 	}
 }
 
-// A2, A3, A4, A5: pages of one snapshot, with exact counts, while others write.
+// A2, A3, A4, A5: TestRequestList checks that all pages come from one revision and have exact counts, despite
+// a write between them.
 func TestRequestList(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	const prefix, pods = "/registry/pods/", 25
 	for i := range pods {
 		create(t, client, fmt.Sprintf("%sns/%02d", prefix, i), "v")
@@ -77,7 +78,7 @@ func TestRequestList(t *testing.T) {
 	for len(names) < pods {
 		response, err := client.List(t.Context(), prefix, page)
 		must(t, err)
-		equal(t, "keys that are left", response.Count, int64(pods-len(names)))
+		equal(t, "remaining keys", response.Count, int64(pods-len(names)))
 		if page.Revision == 0 {
 			page.Revision = response.Revision
 			create(t, client, prefix+"ns/zz", "late")
@@ -101,16 +102,17 @@ func TestRequestList(t *testing.T) {
 	}
 	compacted, err := client.Compact(t.Context(), page.Revision+1)
 	must(t, err)
-	equal(t, "compaction leaves the revision", compacted.Header.Revision, keys.Header.Revision)
+	equal(t, "revision after the compaction", compacted.Header.Revision, keys.Header.Revision)
 	_, err = client.List(t.Context(), prefix, page)
 	if !errors.Is(err, rpctypes.ErrCompacted) {
-		t.Fatalf("a page of a revision that is gone: %v", err)
+		t.Fatalf("a list at a compacted revision returned %v, want ErrCompacted", err)
 	}
 }
 
-// A8, A9, A10: what fails says what is there.
+// A8, A9, A10: TestRequestOptimisticWrites checks that a write with a stale revision fails and returns the
+// current key.
 func TestRequestOptimisticWrites(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	const key = "/registry/pods/ns/a"
 	first := create(t, client, key, "1")
 	again, err := client.OptimisticPut(t.Context(), key, []byte("x"), 0, kubernetes.PutOptions{})
@@ -119,76 +121,79 @@ func TestRequestOptimisticWrites(t *testing.T) {
 	second := update(t, client, key, "2", first)
 	stale, err := client.OptimisticPut(t.Context(), key, []byte("x"), first, kubernetes.PutOptions{GetOnFailure: true})
 	must(t, err)
-	equal(t, "updated what has changed", stale.Succeeded, false)
-	equal(t, "what is there", fmt.Sprint(string(stale.KV.Value), stale.KV.ModRevision), fmt.Sprint("2", second))
-	gone, err := client.OptimisticPut(t.Context(), "/registry/none", []byte("x"), first, kubernetes.PutOptions{GetOnFailure: true})
+	equal(t, "updated with a stale revision", stale.Succeeded, false)
+	equal(t, "current value and revision", fmt.Sprint(string(stale.KV.Value), stale.KV.ModRevision), fmt.Sprint("2", second))
+	missing, err := client.OptimisticPut(t.Context(), "/registry/none", []byte("x"), first, kubernetes.PutOptions{GetOnFailure: true})
 	must(t, err)
-	if gone.Succeeded || gone.KV != nil {
-		t.Fatalf("updated what is not there: %v", gone)
+	if missing.Succeeded || missing.KV != nil {
+		t.Fatalf("the update of a missing key succeeded or returned a key: %v", missing)
 	}
 	kept, err := client.OptimisticDelete(t.Context(), key, first, kubernetes.DeleteOptions{GetOnFailure: true})
 	must(t, err)
-	equal(t, "deleted what has changed", kept.Succeeded, false)
-	equal(t, "what is there", kept.KV.ModRevision, second)
+	equal(t, "deleted with a stale revision", kept.Succeeded, false)
+	equal(t, "current revision", kept.KV.ModRevision, second)
 	deleted, err := client.OptimisticDelete(t.Context(), key, second, kubernetes.DeleteOptions{GetOnFailure: true})
 	must(t, err)
 	equal(t, "deleted", deleted.Succeeded, true)
 	equal(t, "revision of the delete", deleted.Revision, second+1)
 }
 
-// A11, A12: of many API servers one wins each vote.
-func TestRequestCompactionVote(t *testing.T) {
-	client := emptied(t)
+// A11, A12: TestRequestConcurrentCompaction checks that one of several API servers wins each compare-and-swap
+// on compact_rev_key. The version of that key counts the rounds.
+func TestRequestConcurrentCompaction(t *testing.T) {
+	client := connectAndClear(t)
 	revision := create(t, client, "/registry/a", "1")
 	const servers, rounds = 5, 4
 	for round := range int64(rounds) {
-		winners := make(chan int64, servers)
+		compactRevisions := make(chan int64, servers)
 		var group sync.WaitGroup
 		for range servers {
-			own := connect(t)
+			ownClient := connect(t)
 			group.Go(func() {
-				votes, _, compacted, err := etcd3.Compact(t.Context(), own.Client, round, revision)
-				if err != nil || votes != round+1 {
-					t.Errorf("after vote %d there were %d: %v", round+1, votes, err)
+				keyVersion, _, compacted, err := etcd3.Compact(t.Context(), ownClient.Client, round, revision)
+				if err != nil || keyVersion != round+1 {
+					t.Errorf("after round %d, compact_rev_key has version %d: %v", round+1, keyVersion, err)
 				}
-				winners <- compacted
+				compactRevisions <- compacted
 			})
 		}
 		group.Wait()
-		close(winners)
-		for compacted := range winners {
+		close(compactRevisions)
+		for compacted := range compactRevisions {
 			equal(t, "compacted", compacted, revision)
 		}
-		vote, err := client.Client.Get(t.Context(), "compact_rev_key")
+		compactKey, err := client.Client.Get(t.Context(), "compact_rev_key")
 		must(t, err)
-		equal(t, "votes", vote.Kvs[0].Version, round+1)
-		revision = vote.Header.Revision
+		equal(t, "version of compact_rev_key", compactKey.Kvs[0].Version, round+1)
+		revision = compactKey.Header.Revision
 	}
 }
 
-// A13, A14: a lease has an id and its time; each endpoint says a version that is strict semver.
+// A13, A14: TestRequestLeaseAndStatus checks that a lease has an ID and the requested TTL, and that each
+// endpoint reports a strict semantic version.
 func TestRequestLeaseAndStatus(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	lease, err := client.Grant(t.Context(), 3660)
 	must(t, err)
 	equal(t, "time to live", lease.TTL, 3660)
 	if lease.ID <= 0 {
-		t.Fatalf("a lease has the id %d", lease.ID)
+		t.Fatalf("the lease has ID %d, want a positive ID", lease.ID)
 	}
 	for _, endpoint := range endpoints() {
-		answer, err := client.Status(t.Context(), endpoint)
+		response, err := client.Status(t.Context(), endpoint)
 		must(t, err)
-		parsed, err := version.ParseSemantic(answer.Version)
+		parsed, err := version.ParseSemantic(response.Version)
 		must(t, err)
-		if parsed.LessThan(version.MustParseSemantic("3.5.24")) || answer.DbSize <= 0 {
-			t.Fatalf("%s is of version %s and has %d bytes", endpoint, answer.Version, answer.DbSize)
+		if parsed.LessThan(version.MustParseSemantic("3.5.24")) || response.DbSize <= 0 {
+			t.Fatalf("%s reports version %s and database size %d", endpoint, response.Version, response.DbSize)
 		}
 	}
 }
 
-// A17: the whole range of one revision in pieces. A server that has no such call says so by code 12.
+// A17: TestRequestRangeStream checks that the messages hold the whole range at one revision. A server without
+// this RPC returns Unimplemented (code 12).
 func TestRequestRangeStream(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	const prefix, keys = "/registry/pods/", 137
 	var last int64
 	for i := range keys {
@@ -208,26 +213,26 @@ func TestRequestRangeStream(t *testing.T) {
 			return
 		}
 		must(t, err)
-		answer := message.GetRangeResponse()
-		for _, pair := range answer.GetKvs() {
+		response := message.GetRangeResponse()
+		for _, pair := range response.GetKvs() {
 			equal(t, "key", string(pair.Key), fmt.Sprintf("%s%03d", prefix, seen))
 			if seen == 0 {
 				create(t, client, prefix+"0000", "written meanwhile")
 			}
 			seen++
 		}
-		if answer.GetHeader() != nil {
+		if response.GetHeader() != nil {
 			equal(t, "keys", seen, keys)
-			equal(t, "count", answer.Count, keys)
-			equal(t, "revision", answer.Header.Revision, last)
+			equal(t, "count", response.Count, keys)
+			equal(t, "revision", response.Header.Revision, last)
 			return
 		}
 	}
 }
 
-// C4: what is too large is refused with a text and a code that become HTTP 413.
+// C4: TestRequestTooLarge checks the code and the message that the API server maps to HTTP 413.
 func TestRequestTooLarge(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	put := func(bytes int) error {
 		_, err := pb.NewKVClient(client.ActiveConnection()).Put(t.Context(), &pb.PutRequest{
 			Key: []byte("/registry/large"), Value: make([]byte, bytes),
@@ -235,7 +240,7 @@ func TestRequestTooLarge(t *testing.T) {
 		return err
 	}
 	must(t, put(1400<<10))
-	refused := status.Convert(put(1600 << 10))
-	equal(t, "code", refused.Code(), codes.InvalidArgument)
-	equal(t, "text", refused.Message(), "etcdserver: request is too large")
+	rejected := status.Convert(put(1600 << 10))
+	equal(t, "code", rejected.Code(), codes.InvalidArgument)
+	equal(t, "message", rejected.Message(), "etcdserver: request is too large")
 }

@@ -1,4 +1,4 @@
-// Revisions: facts on which objects break when they are wrong.
+// Guarantees about revisions. The API server uses revisions as the resource versions of objects.
 
 package kubernetes
 
@@ -25,16 +25,16 @@ func TestFreshStoreIsAtRevisionOne(t *testing.T) {
 	equal(t, "revision of the first write", create(t, connect(t), "/registry/pods/a", "1"), 2)
 }
 
-// What a transaction has written, and at which revision by its own answer.
-type written struct {
+// writeRecord is a write with the revision from its response.
+type writeRecord struct {
 	key      string
 	revision int64
 	deleted  bool
 }
 
-// Creates, updates and deletes a key of its own, over and over.
-func writeOwn(ctx context.Context, client *kubernetes.Client, key string, rounds int) ([]written, error) {
-	var all []written
+// cycleKey creates, updates and deletes a key in each round. The key must have no other writer.
+func cycleKey(ctx context.Context, client *kubernetes.Client, key string, rounds int) ([]writeRecord, error) {
+	var all []writeRecord
 	for round := range rounds {
 		var revision int64
 		for step := range 3 {
@@ -43,45 +43,45 @@ func writeOwn(ctx context.Context, client *kubernetes.Client, key string, rounds
 				return nil, fmt.Errorf("%s, round %d, step %d: %v, %v", key, round, step, put, err)
 			}
 			revision = put.Revision
-			all = append(all, written{key, revision, false})
+			all = append(all, writeRecord{key, revision, false})
 		}
 		stale, err := client.OptimisticDelete(ctx, key, revision-1, kubernetes.DeleteOptions{GetOnFailure: true})
 		if err != nil || stale.Succeeded || stale.KV.ModRevision != revision {
-			return nil, fmt.Errorf("%s, round %d: deleted what has changed: %v, %v", key, round, stale, err)
+			return nil, fmt.Errorf("%s, round %d: unexpected result of a delete with a stale revision: %v, %v", key, round, stale, err)
 		}
 		deleted, err := client.OptimisticDelete(ctx, key, revision, kubernetes.DeleteOptions{})
 		if err != nil || !deleted.Succeeded {
 			return nil, fmt.Errorf("%s, round %d: not deleted: %v, %v", key, round, deleted, err)
 		}
-		all = append(all, written{key, deleted.Revision, true})
+		all = append(all, writeRecord{key, deleted.Revision, true})
 	}
 	return all, nil
 }
 
-// T1, T2: a transaction's header, its key and its event carry one and the same revision, which no
-// other transaction has.
-func TestRevisionIsTheTransactionsOwn(t *testing.T) {
-	client := emptied(t)
+// T1, T2: TestEachTransactionHasUniqueRevision checks that the response header, the key and the event of a
+// transaction have the same revision, and that no other transaction has it.
+func TestEachTransactionHasUniqueRevision(t *testing.T) {
+	client := connectAndClear(t)
 	before, err := client.Client.Get(t.Context(), "/registry")
 	must(t, err)
 	const writers, rounds = 12, 6
 	watch := client.Watch(t.Context(), "/registry/", clientv3.WithPrefix(), clientv3.WithRev(before.Header.Revision+1))
-	byRevision, mutex := map[int64]written{}, sync.Mutex{}
+	byRevision, mutex := map[int64]writeRecord{}, sync.Mutex{}
 	var group sync.WaitGroup
 	for writer := range writers {
-		own := connect(t)
+		ownClient := connect(t)
 		group.Go(func() {
-			all, err := writeOwn(t.Context(), own, fmt.Sprintf("/registry/%d", writer), rounds)
+			all, err := cycleKey(t.Context(), ownClient, fmt.Sprintf("/registry/%d", writer), rounds)
 			if err != nil {
 				t.Error(err)
 			}
 			mutex.Lock()
 			defer mutex.Unlock()
-			for _, one := range all {
-				if other, ok := byRevision[one.revision]; ok {
-					t.Errorf("%v and %v have one revision", one, other)
+			for _, record := range all {
+				if other, ok := byRevision[record.revision]; ok {
+					t.Errorf("%v and %v have the same revision", record, other)
 				}
-				byRevision[one.revision] = one
+				byRevision[record.revision] = record
 			}
 		})
 	}
@@ -93,9 +93,9 @@ func TestRevisionIsTheTransactionsOwn(t *testing.T) {
 			t.Fatalf("the watch has ended: %v", response.Err())
 		}
 		for _, event := range response.Events {
-			own := byRevision[event.Kv.ModRevision]
+			want := byRevision[event.Kv.ModRevision]
 			delete(byRevision, event.Kv.ModRevision)
-			equal(t, "event", written{string(event.Kv.Key), event.Kv.ModRevision, event.Type == clientv3.EventTypeDelete}, own)
+			equal(t, "event", writeRecord{string(event.Kv.Key), event.Kv.ModRevision, event.Type == clientv3.EventTypeDelete}, want)
 			equal(t, "revision", event.Kv.ModRevision, expected)
 			expected++
 		}
@@ -103,11 +103,11 @@ func TestRevisionIsTheTransactionsOwn(t *testing.T) {
 }
 
 // T3.
-func TestReadsAndRefusalsLeaveTheRevision(t *testing.T) {
-	client := emptied(t)
+func TestNonWritingRequestsKeepRevision(t *testing.T) {
+	client := connectAndClear(t)
 	first := create(t, client, "/registry/a", "1")
 	now := update(t, client, "/registry/a", "2", first)
-	for name, do := range map[string]func() error{
+	for name, send := range map[string]func() error{
 		"get":     func() error { _, err := client.Client.Get(t.Context(), "/registry/a"); return err },
 		"list":    func() error { _, err := client.List(t.Context(), "/registry/", kubernetes.ListOptions{}); return err },
 		"grant":   func() error { _, err := client.Grant(t.Context(), 3660); return err },
@@ -116,45 +116,46 @@ func TestReadsAndRefusalsLeaveTheRevision(t *testing.T) {
 			_, err := client.OptimisticPut(t.Context(), "/registry/a", nil, first, kubernetes.PutOptions{GetOnFailure: true})
 			return err
 		},
-		"delete of nothing": func() error { _, err := client.Delete(t.Context(), "/registry/none"); return err },
+		"delete of a missing key": func() error { _, err := client.Delete(t.Context(), "/registry/none"); return err },
 	} {
-		must(t, do())
-		for _, each := range connectEach(t) {
-			response, err := each.Client.Get(t.Context(), "/registry/pods")
+		must(t, send())
+		for _, memberClient := range connectEach(t) {
+			response, err := memberClient.Client.Get(t.Context(), "/registry/pods")
 			must(t, err)
 			equal(t, "revision after "+name, response.Header.Revision, now)
 		}
 	}
 }
 
-// T5: the codes and texts of revisions that are gone, or not there yet.
+// T5: TestRevisionsOutOfRange checks the codes and messages for a compacted and a future revision.
 func TestRevisionsOutOfRange(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	first := create(t, client, "/registry/a", "1")
 	second := update(t, client, "/registry/a", "2", first)
 	third := update(t, client, "/registry/a", "3", second)
 	_, err := client.Compact(t.Context(), second)
 	must(t, err)
-	for _, each := range connectEach(t) {
+	for _, memberClient := range connectEach(t) {
 		read := func(revision int64) (*pb.RangeResponse, error) {
 			request := &pb.RangeRequest{Key: []byte("/registry/a"), Revision: revision}
-			return pb.NewKVClient(each.ActiveConnection()).Range(t.Context(), request)
+			return pb.NewKVClient(memberClient.ActiveConnection()).Range(t.Context(), request)
 		}
 		_, err := read(first)
-		equal(t, "code of what is gone", status.Code(err), codes.OutOfRange)
-		equal(t, "its text", status.Convert(err).Message(), "etcdserver: mvcc: required revision has been compacted")
+		equal(t, "code for a compacted revision", status.Code(err), codes.OutOfRange)
+		equal(t, "message", status.Convert(err).Message(), "etcdserver: mvcc: required revision has been compacted")
 		_, err = read(third + 100)
-		equal(t, "code of what is not there yet", status.Code(err), codes.OutOfRange)
-		equal(t, "its text", status.Convert(err).Message(), "etcdserver: mvcc: required revision is a future revision")
+		equal(t, "code for a future revision", status.Code(err), codes.OutOfRange)
+		equal(t, "message", status.Convert(err).Message(), "etcdserver: mvcc: required revision is a future revision")
 		kept, err := read(second)
 		must(t, err)
 		equal(t, "value at the compacted revision", string(kept.Kvs[0].Value), "2")
 	}
 }
 
-// T6: whichever member is asked, it knows what any member has acknowledged.
+// T6: TestEveryMemberReadsTheLastWrite checks that each member returns a write that any member has
+// acknowledged.
 func TestEveryMemberReadsTheLastWrite(t *testing.T) {
-	emptied(t)
+	connectAndClear(t)
 	clients := connectEach(t)
 	revision := create(t, clients[0], "/registry/a", "start")
 	for round := range 30 {

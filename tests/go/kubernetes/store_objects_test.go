@@ -1,7 +1,6 @@
-// The storage tests that k8s.io/apiserver publishes, over its own etcd3 store: objects and lists.
+// The storage tests that k8s.io/apiserver publishes, run on its etcd3 store: objects and lists.
 //
-// Nothing of them is here: each is named, and given what it asks for. complete_test.go sees to it
-// that none is missing.
+// This file only calls the tests with their arguments. coverage_test.go checks that none is missing.
 
 package kubernetes
 
@@ -21,277 +20,280 @@ import (
 	"k8s.io/apiserver/pkg/storage/value"
 )
 
-// What those tests take that need nothing but a store.
-func overStore(t *testing.T) (context.Context, *testing.T, storage.Interface) {
-	s := newSetup(t)
+// storeTestArgs returns the arguments for a published test that needs only a store.
+func storeTestArgs(t *testing.T) (context.Context, *testing.T, storage.Interface) {
+	s := newFixture(t)
 	return s.ctx, t, s.store
 }
 
 func TestStoreCreateWithTTL(t *testing.T) {
-	storagetesting.RunTestCreateWithTTL(overStore(t))
+	storagetesting.RunTestCreateWithTTL(storeTestArgs(t))
 }
 
 func TestStoreCreateWithKeyExist(t *testing.T) {
-	storagetesting.RunTestCreateWithKeyExist(overStore(t))
+	storagetesting.RunTestCreateWithKeyExist(storeTestArgs(t))
 }
 
 func TestStoreGet(t *testing.T) {
-	storagetesting.RunTestGet(overStore(t))
+	storagetesting.RunTestGet(storeTestArgs(t))
 }
 
 func TestStoreUnconditionalDelete(t *testing.T) {
-	storagetesting.RunTestUnconditionalDelete(overStore(t))
+	storagetesting.RunTestUnconditionalDelete(storeTestArgs(t))
 }
 
 func TestStoreConditionalDelete(t *testing.T) {
-	storagetesting.RunTestConditionalDelete(overStore(t))
+	storagetesting.RunTestConditionalDelete(storeTestArgs(t))
 }
 
 func TestStoreDeleteWithSuggestion(t *testing.T) {
-	storagetesting.RunTestDeleteWithSuggestion(overStore(t))
+	storagetesting.RunTestDeleteWithSuggestion(storeTestArgs(t))
 }
 
 func TestStoreDeleteWithSuggestionAndConflict(t *testing.T) {
-	storagetesting.RunTestDeleteWithSuggestionAndConflict(overStore(t))
+	storagetesting.RunTestDeleteWithSuggestionAndConflict(storeTestArgs(t))
 }
 
 func TestStoreDeleteWithConflict(t *testing.T) {
-	storagetesting.RunTestDeleteWithConflict(overStore(t))
+	storagetesting.RunTestDeleteWithConflict(storeTestArgs(t))
 }
 
 func TestStoreDeleteWithSuggestionOfDeletedObject(t *testing.T) {
-	storagetesting.RunTestDeleteWithSuggestionOfDeletedObject(overStore(t))
+	storagetesting.RunTestDeleteWithSuggestionOfDeletedObject(storeTestArgs(t))
 }
 
 func TestStoreValidateDeletionWithSuggestion(t *testing.T) {
-	storagetesting.RunTestValidateDeletionWithSuggestion(overStore(t))
+	storagetesting.RunTestValidateDeletionWithSuggestion(storeTestArgs(t))
 }
 
 func TestStoreValidateDeletionWithOnlySuggestionValid(t *testing.T) {
-	storagetesting.RunTestValidateDeletionWithOnlySuggestionValid(overStore(t))
+	storagetesting.RunTestValidateDeletionWithOnlySuggestionValid(storeTestArgs(t))
 }
 
 func TestStorePreconditionalDeleteWithSuggestion(t *testing.T) {
-	storagetesting.RunTestPreconditionalDeleteWithSuggestion(overStore(t))
+	storagetesting.RunTestPreconditionalDeleteWithSuggestion(storeTestArgs(t))
 }
 
 func TestStorePreconditionalDeleteWithOnlySuggestionPass(t *testing.T) {
-	storagetesting.RunTestPreconditionalDeleteWithOnlySuggestionPass(overStore(t))
+	storagetesting.RunTestPreconditionalDeleteWithOnlySuggestionPass(storeTestArgs(t))
 }
 
 func TestStoreGetListRecursivePrefix(t *testing.T) {
-	storagetesting.RunTestGetListRecursivePrefix(overStore(t))
+	storagetesting.RunTestGetListRecursivePrefix(storeTestArgs(t))
 }
 
 func TestStoreListPaging(t *testing.T) {
-	storagetesting.RunTestListPaging(overStore(t))
+	storagetesting.RunTestListPaging(storeTestArgs(t))
 }
 
 func TestStoreNamespaceScopedList(t *testing.T) {
-	storagetesting.RunTestNamespaceScopedList(overStore(t))
+	storagetesting.RunTestNamespaceScopedList(storeTestArgs(t))
 }
 
 func TestStoreKeySchema(t *testing.T) {
-	storagetesting.RunTestKeySchema(overStore(t))
+	storagetesting.RunTestKeySchema(storeTestArgs(t))
 }
 
 func TestStoreGuaranteedUpdateWithTTL(t *testing.T) {
-	storagetesting.RunTestGuaranteedUpdateWithTTL(overStore(t))
+	storagetesting.RunTestGuaranteedUpdateWithTTL(storeTestArgs(t))
 }
 
 func TestStoreGuaranteedUpdateWithConflict(t *testing.T) {
-	storagetesting.RunTestGuaranteedUpdateWithConflict(overStore(t))
+	storagetesting.RunTestGuaranteedUpdateWithConflict(storeTestArgs(t))
 }
 
 func TestStoreGuaranteedUpdateWithSuggestionAndConflict(t *testing.T) {
-	storagetesting.RunTestGuaranteedUpdateWithSuggestionAndConflict(overStore(t))
+	storagetesting.RunTestGuaranteedUpdateWithSuggestionAndConflict(storeTestArgs(t))
 }
 
 func TestStoreCreate(t *testing.T) {
-	s := newSetup(t)
-	storagetesting.RunTestCreate(s.ctx, t, s.store, s.storedPlainly)
+	s := newFixture(t)
+	storagetesting.RunTestCreate(s.ctx, t, s.store, s.checkStoredObject)
 }
 
 func TestStoreGuaranteedUpdate(t *testing.T) {
-	s := newSetup(t)
-	storagetesting.RunTestGuaranteedUpdate(s.ctx, t, s.store, s.storedPlainly)
+	s := newFixture(t)
+	storagetesting.RunTestGuaranteedUpdate(s.ctx, t, s.store, s.checkStoredObject)
 }
 
 func TestStoreGuaranteedUpdateChecksStoredData(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestGuaranteedUpdateChecksStoredData(s.ctx, t, s.store)
 }
 
 func TestStoreTransformationFailure(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestTransformationFailure(s.ctx, t, s.store)
 }
 
-// Lists are read as a stream where the server has that, and in pages.
-func bothWays(t *testing.T, test func(*testing.T)) {
+// withAndWithoutRangeStream runs a test twice: with lists in pages, and with RangeStream if the server
+// supports it.
+func withAndWithoutRangeStream(t *testing.T, test func(*testing.T)) {
 	for _, stream := range []bool{false, true} {
 		t.Run(fmt.Sprintf("RangeStream=%v", stream), func(t *testing.T) {
-			gate(t, features.EtcdRangeStream, stream)
+			setFeatureGate(t, features.EtcdRangeStream, stream)
 			test(t)
 		})
 	}
 }
 
 func TestStoreList(t *testing.T) {
-	bothWays(t, func(t *testing.T) {
-		s := newSetup(t)
+	withAndWithoutRangeStream(t, func(t *testing.T) {
+		s := newFixture(t)
 		storagetesting.RunTestList(s.ctx, t, s.store, s.compact, false, s.lists)
 	})
 }
 
 func TestStoreConsistentList(t *testing.T) {
-	bothWays(t, func(t *testing.T) {
-		s := newSetup(t)
-		storagetesting.RunTestConsistentList(s.ctx, t, s.store, s.raiseRevision, false, true, false)
+	withAndWithoutRangeStream(t, func(t *testing.T) {
+		s := newFixture(t)
+		storagetesting.RunTestConsistentList(s.ctx, t, s.store, s.increaseRevision, false, true, false)
 	})
 }
 
 func TestStoreGetListNonRecursive(t *testing.T) {
-	s := newSetup(t)
-	storagetesting.RunTestGetListNonRecursive(s.ctx, t, s.raiseRevision, s.store)
+	s := newFixture(t)
+	storagetesting.RunTestGetListNonRecursive(s.ctx, t, s.increaseRevision, s.store)
 }
 
-// For tests that count reads: neither the compactor's own, nor a stream that the server may not have.
-func onlyPages(t *testing.T) {
-	gate(t, features.ListFromCacheSnapshot, false)
-	gate(t, features.EtcdRangeStream, false)
+// usePagedReadsOnly is for tests that count reads. It disables the compactor's own reads, and
+// RangeStream, which the server may not support.
+func usePagedReadsOnly(t *testing.T) {
+	setFeatureGate(t, features.ListFromCacheSnapshot, false)
+	setFeatureGate(t, features.EtcdRangeStream, false)
 }
 
 func TestStoreListContinuation(t *testing.T) {
-	onlyPages(t)
-	s := newSetup(t)
-	storagetesting.RunTestListContinuation(s.ctx, t, s.store, s.readsAsFewAsPossible)
+	usePagedReadsOnly(t)
+	s := newFixture(t)
+	storagetesting.RunTestListContinuation(s.ctx, t, s.store, s.checkReadCounts)
 }
 
 func TestStoreListPaginationRareObject(t *testing.T) {
-	onlyPages(t)
-	s := newSetup(t)
-	storagetesting.RunTestListPaginationRareObject(s.ctx, t, s.store, s.readsAsFewAsPossible)
+	usePagedReadsOnly(t)
+	s := newFixture(t)
+	storagetesting.RunTestListPaginationRareObject(s.ctx, t, s.store, s.checkReadCounts)
 }
 
 func TestStoreListContinuationWithFilter(t *testing.T) {
-	onlyPages(t)
-	s := newSetup(t)
-	storagetesting.RunTestListContinuationWithFilter(s.ctx, t, s.store, s.readsAsFewAsPossible)
+	usePagedReadsOnly(t)
+	s := newFixture(t)
+	storagetesting.RunTestListContinuationWithFilter(s.ctx, t, s.store, s.checkReadCounts)
 }
 
 func TestStoreListInconsistentContinuation(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestListInconsistentContinuation(s.ctx, t, s.store, s.compact)
 }
 
 func TestStoreListResourceVersionMatch(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestListResourceVersionMatch(s.ctx, t, s.store)
 }
 
 func TestStoreCompactRevision(t *testing.T) {
-	// Only then does a store watch for the compactions of others.
-	gate(t, features.ListFromCacheSnapshot, true)
-	s := newSetup(t)
-	storagetesting.RunTestCompactRevision(s.ctx, t, s.store, s.raiseRevision, s.compact)
+	// The store watches for the compactions of other API servers only with this gate.
+	setFeatureGate(t, features.ListFromCacheSnapshot, true)
+	s := newFixture(t)
+	storagetesting.RunTestCompactRevision(s.ctx, t, s.store, s.increaseRevision, s.compact)
 }
 
 func TestStoreStats(t *testing.T) {
 	for _, sizes := range []bool{false, true} {
 		t.Run(fmt.Sprintf("Sizes=%v", sizes), func(t *testing.T) {
-			s := newSetup(t)
+			s := newFixture(t)
 			if sizes {
-				must(t, s.store.resize(s.podKeys))
+				must(t, s.store.enableSizeEstimation(s.podKeys))
 			}
 			storagetesting.RunTestStats(s.ctx, t, s.store, s.store.codec, s.store.transformer, sizes)
 		})
 	}
 }
 
-// An error as the store's own wrapper makes it of a value that cannot be read.
-func corruption(t *testing.T) error {
+// corruptObjectError returns the error that the store's transformer wrapper makes for an unreadable value.
+func corruptObjectError(t *testing.T) error {
 	t.Helper()
-	broken := etcd3.WithCorruptObjErrorHandlingTransformer(&breakable{broken: func() bool { return true }})
-	_, _, err := broken.TransformFromStorage(t.Context(), nil, value.DefaultContext("key"))
+	transformer := etcd3.WithCorruptObjErrorHandlingTransformer(&failingTransformer{shouldFail: func() bool { return true }})
+	_, _, err := transformer.TransformFromStorage(t.Context(), nil, value.DefaultContext("key"))
 	if err == nil {
-		t.Fatal("a broken transformer works")
+		t.Fatal("the failing transformer returned no error")
 	}
 	return err
 }
 
-// Works as the one within until it is broken.
-type breakable struct {
+// failingTransformer fails reads while shouldFail returns true. Otherwise it delegates.
+type failingTransformer struct {
 	value.Transformer
-	broken func() bool
+	shouldFail func() bool
 }
 
-var errBroken = errors.New("broken on purpose")
+var errInjected = errors.New("injected read error")
 
-func (b *breakable) TransformFromStorage(ctx context.Context, data []byte, where value.Context) ([]byte, bool, error) {
-	if b.broken() {
-		return nil, false, errBroken
+func (f *failingTransformer) TransformFromStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, bool, error) {
+	if f.shouldFail() {
+		return nil, false, errInjected
 	}
-	return b.Transformer.TransformFromStorage(ctx, data, where)
+	return f.Transformer.TransformFromStorage(ctx, data, dataCtx)
 }
 
-// The same of a codec.
-type breakableCodec struct {
+// failingCodec fails Decode while shouldFail returns true. Otherwise it delegates.
+type failingCodec struct {
 	runtime.Codec
-	broken func() bool
+	shouldFail func() bool
 }
 
-func (b *breakableCodec) Decode(data []byte, kind *schema.GroupVersionKind, into runtime.Object) (runtime.Object, *schema.GroupVersionKind, error) {
-	if b.broken() {
-		return nil, nil, errBroken
+func (f *failingCodec) Decode(data []byte, kind *schema.GroupVersionKind, into runtime.Object) (runtime.Object, *schema.GroupVersionKind, error) {
+	if f.shouldFail() {
+		return nil, nil, errInjected
 	}
-	return b.Codec.Decode(data, kind, into)
+	return f.Codec.Decode(data, kind, into)
 }
 
-// What is read can be broken by a switch, either before or after it was transformed.
-func brokenBySwitch(t *testing.T, test func(*testing.T, *setup, func(bool))) {
-	gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+// withReadFailures runs a test twice: with a transformer that fails, and with a codec that fails. The test
+// gets a function that turns the failures on and off.
+func withReadFailures(t *testing.T, test func(*testing.T, *fixture, func(bool))) {
+	setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 	t.Run("Transform", func(t *testing.T) {
-		var broken atomic.Bool
+		var shouldFail atomic.Bool
 		wrap := func(inner value.Transformer) value.Transformer {
-			return &breakable{Transformer: inner, broken: broken.Load}
+			return &failingTransformer{Transformer: inner, shouldFail: shouldFail.Load}
 		}
-		test(t, newSetupWith(t, options{wrap: wrap}), broken.Store)
+		test(t, newFixtureWith(t, storeOptions{wrap: wrap}), shouldFail.Store)
 	})
 	t.Run("Decode", func(t *testing.T) {
-		var broken atomic.Bool
-		codec := &breakableCodec{Codec: newCodec(), broken: broken.Load}
-		test(t, newSetupWith(t, options{codec: codec}), broken.Store)
+		var shouldFail atomic.Bool
+		codec := &failingCodec{Codec: newCodec(), shouldFail: shouldFail.Load}
+		test(t, newFixtureWith(t, storeOptions{codec: codec}), shouldFail.Store)
 	})
 }
 
 func TestStoreDeleteExpectedTransformOrDecodeError(t *testing.T) {
-	brokenBySwitch(t, func(t *testing.T, s *setup, fail func(bool)) {
-		storagetesting.RunTestDeleteExpectedTransformOrDecodeError(s.ctx, t, s.store, fail)
+	withReadFailures(t, func(t *testing.T, s *fixture, setFailing func(bool)) {
+		storagetesting.RunTestDeleteExpectedTransformOrDecodeError(s.ctx, t, s.store, setFailing)
 	})
 }
 
 func TestStoreDeleteWithConflictAndMissingExpectedTransformOrDecodeError(t *testing.T) {
-	brokenBySwitch(t, func(t *testing.T, s *setup, fail func(bool)) {
-		storagetesting.RunTestDeleteWithConflictAndMissingExpectedTransformOrDecodeError(s.ctx, t, s.store, fail)
+	withReadFailures(t, func(t *testing.T, s *fixture, setFailing func(bool)) {
+		storagetesting.RunTestDeleteWithConflictAndMissingExpectedTransformOrDecodeError(s.ctx, t, s.store, setFailing)
 	})
 }
 
 func TestStoreDeleteWithSuggestionAndMissingExpectedTransformOrDecodeError(t *testing.T) {
-	gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
-	s := newSetup(t)
+	setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+	s := newFixture(t)
 	storagetesting.RunTestDeleteWithSuggestionAndMissingExpectedTransformOrDecodeError(s.ctx, t, s.store)
 }
 
 func TestStoreGetListWithErrorAggregation(t *testing.T) {
-	gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
-	s := newSetup(t)
+	setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+	s := newFixture(t)
 	s.store.Interface = etcd3.NewStoreWithUnsafeCorruptObjectDeletion(s.store.Interface, podResource)
-	storagetesting.RunTestGetListWithErrorAggregation(s.ctx, t, s.store, corruption(t))
+	storagetesting.RunTestGetListWithErrorAggregation(s.ctx, t, s.store, corruptObjectError(t))
 }
 
 func TestStoreGetListWithoutErrorAggregation(t *testing.T) {
-	gate(t, features.AllowUnsafeMalformedObjectDeletion, false)
-	s := newSetup(t)
-	storagetesting.RunTestGetListWithoutErrorAggregation(s.ctx, t, s.store, corruption(t))
+	setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, false)
+	s := newFixture(t)
+	storagetesting.RunTestGetListWithoutErrorAggregation(s.ctx, t, s.store, corruptObjectError(t))
 }

@@ -1,4 +1,4 @@
-// The storage of the API server over the cluster under test.
+// The API server's etcd3 store on the cluster under test, and the callbacks that the published tests need.
 
 package kubernetes
 
@@ -30,79 +30,79 @@ import (
 	"k8s.io/utils/clock"
 )
 
-// What every stored value begins with, so that a value which was not transformed is noticed.
+// valuePrefix begins every stored value, so that a test detects a value that was not transformed.
 const valuePrefix = "kvd:"
 
 const podsPrefix = "/pods/"
 
 var podResource = schema.GroupResource{Resource: "pods"}
 
-// All that one test has: a store over the whole, empty key space, and a look behind it.
-type setup struct {
+// fixture holds a store on the whole, empty key space, and a client that accesses its keys directly.
+type fixture struct {
 	ctx    context.Context
 	store  *apiStore
 	client *kubernetes.Client
-	// Counts reads of keys, and notes lists.
+	// reads counts the reads of keys, and lists records the list requests.
 	reads *storagetesting.KVRecorder
 	lists *storagetesting.KubernetesRecorder
 }
 
-// The API server's store, with a transformer that a test may exchange.
+// apiStore is the API server's store with a transformer that a test can replace.
 type apiStore struct {
 	storage.Interface
-	codec       runtime.Codec
-	transformer *exchangeable
-	resize      func(storage.KeysFunc) error
+	codec                runtime.Codec
+	transformer          *swappableTransformer
+	enableSizeEstimation func(storage.KeysFunc) error
 }
 
-type options struct {
-	// What all keys begin with; nothing by default.
+type storeOptions struct {
+	// prefix begins every key. The default is empty.
 	prefix string
 	codec  runtime.Codec
-	// Wraps what is between the objects and the stored bytes.
+	// wrap wraps the transformer between encoded objects and stored bytes.
 	wrap func(value.Transformer) value.Transformer
 }
 
-func newSetup(t *testing.T) *setup {
-	return newSetupWith(t, options{})
+func newFixture(t *testing.T) *fixture {
+	return newFixtureWith(t, storeOptions{})
 }
 
-func newSetupWith(t *testing.T, given options) *setup {
+func newFixtureWith(t *testing.T, options storeOptions) *fixture {
 	t.Helper()
 	client := connect(t)
-	empty(t, client.Client)
+	deleteAllKeys(t, client.Client)
 	lists := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	reads := storagetesting.NewKVRecorder(client.KV, lists)
 	client.Kubernetes, client.KV = lists, reads
-	forgetFeatures(t)
-	store := newStore(t, client, given)
-	return &setup{ctx: t.Context(), store: store, client: client, reads: reads, lists: lists}
+	resetFeatureSupport(t)
+	store := newStore(t, client, options)
+	return &fixture{ctx: t.Context(), store: store, client: client, reads: reads, lists: lists}
 }
 
-func newStore(t *testing.T, client *kubernetes.Client, given options) *apiStore {
+func newStore(t *testing.T, client *kubernetes.Client, options storeOptions) *apiStore {
 	t.Helper()
-	codec := given.codec
+	codec := options.codec
 	if codec == nil {
 		codec = newCodec()
 	}
-	plain := storagetesting.NewPrefixTransformer([]byte(valuePrefix), false)
-	transformer := &exchangeable{current: plain, plain: plain}
+	base := storagetesting.NewPrefixTransformer([]byte(valuePrefix), false)
+	transformer := &swappableTransformer{current: base, base: base}
 	used := value.Transformer(transformer)
-	if given.wrap != nil {
-		used = given.wrap(used)
+	if options.wrap != nil {
+		used = options.wrap(used)
 	}
 	leases := etcd3.NewDefaultLeaseManagerConfig()
-	// Tests wait for objects with a time to live to be gone; a reused lease lives longer.
+	// Tests wait for objects with a TTL to expire, and the reuse of leases delays that.
 	leases.ReuseDurationSeconds = 1
 	versioner := storage.APIObjectVersioner{}
 	compactor := etcd3.NewCompactor(client.Client, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
-	store, err := etcd3.New(client, compactor, codec, newPod, newPodList, given.prefix, podsPrefix, podResource,
+	store, err := etcd3.New(client, compactor, codec, newPod, newPodList, options.prefix, podsPrefix, podResource,
 		used, leases, etcd3.NewDefaultDecoder(codec, versioner), versioner)
 	must(t, err)
 	t.Cleanup(store.Close)
 	return &apiStore{
-		Interface: store, codec: codec, transformer: transformer, resize: store.EnableResourceSizeEstimation,
+		Interface: store, codec: codec, transformer: transformer, enableSizeEstimation: store.EnableResourceSizeEstimation,
 	}
 }
 
@@ -117,98 +117,99 @@ func newCodec() runtime.Codec {
 	return serializer.NewCodecFactory(scheme).LegacyCodec(examplev1.SchemeGroupVersion)
 }
 
-// A transformer behind which another can be put while watches use it.
-type exchangeable struct {
+// swappableTransformer delegates to a transformer that can be replaced while watches use it.
+type swappableTransformer struct {
 	mutex   sync.RWMutex
 	current value.Transformer
-	plain   *storagetesting.PrefixTransformer
+	base    *storagetesting.PrefixTransformer
 }
 
-func (e *exchangeable) get() value.Transformer {
-	e.mutex.RLock()
-	defer e.mutex.RUnlock()
-	return e.current
+func (s *swappableTransformer) get() value.Transformer {
+	s.mutex.RLock()
+	defer s.mutex.RUnlock()
+	return s.current
 }
 
-func (e *exchangeable) TransformFromStorage(ctx context.Context, data []byte, where value.Context) ([]byte, bool, error) {
-	return e.get().TransformFromStorage(ctx, data, where)
+func (s *swappableTransformer) TransformFromStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, bool, error) {
+	return s.get().TransformFromStorage(ctx, data, dataCtx)
 }
 
-func (e *exchangeable) TransformToStorage(ctx context.Context, data []byte, where value.Context) ([]byte, error) {
-	return e.get().TransformToStorage(ctx, data, where)
+func (s *swappableTransformer) TransformToStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, error) {
+	return s.get().TransformToStorage(ctx, data, dataCtx)
 }
 
-// Puts another in place, and returns what undoes that.
-func (e *exchangeable) exchange(next value.Transformer) func() {
-	e.mutex.Lock()
-	defer e.mutex.Unlock()
-	before := e.current
-	e.current = next
+// swap installs a transformer and returns a function that restores the previous one.
+func (s *swappableTransformer) swap(next value.Transformer) func() {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	before := s.current
+	s.current = next
 	return func() {
-		e.mutex.Lock()
-		defer e.mutex.Unlock()
-		e.current = before
+		s.mutex.Lock()
+		defer s.mutex.Unlock()
+		s.current = before
 	}
 }
 
 func (s *apiStore) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {
-	changed := *s.transformer.plain
-	return s.transformer.exchange(modify(&changed))
+	changed := *s.transformer.base
+	return s.transformer.swap(modify(&changed))
 }
 
 func (s *apiStore) UpdateTransformer(modify storagetesting.TransformerModifier) func() {
-	return s.transformer.exchange(modify(s.transformer.get()))
+	return s.transformer.swap(modify(s.transformer.get()))
 }
 
-// A gate that is set as long as the test runs.
-func gate(t *testing.T, feature featuregate.Feature, enabled bool) {
+// setFeatureGate sets a feature gate until the test ends.
+func setFeatureGate(t *testing.T, feature featuregate.Feature, enabled bool) {
 	featuregatetesting.SetFeatureGateDuringTest(t, utilfeature.DefaultFeatureGate, feature, enabled)
 }
 
-// What an earlier test has found out about the server is found out again.
-func forgetFeatures(t *testing.T) {
+// resetFeatureSupport discards the server features that an earlier test has detected.
+func resetFeatureSupport(t *testing.T) {
 	before := storagefeature.DefaultFeatureSupportChecker
 	storagefeature.DefaultFeatureSupportChecker = storagefeature.NewDefaultFeatureSupportChecker()
 	t.Cleanup(func() { storagefeature.DefaultFeatureSupportChecker = before })
 }
 
-// A write that is none of the store's, as other resources' are.
-func (s *setup) raiseRevision(ctx context.Context, t *testing.T) int64 {
+// increaseRevision writes a key outside the store's prefix, as a write of another resource does.
+func (s *fixture) increaseRevision(ctx context.Context, t *testing.T) int64 {
 	t.Helper()
 	response, err := s.client.Put(ctx, "other", "written")
 	must(t, err)
 	return response.Header.Revision
 }
 
-// Compacts as the API server does, by vote, and waits until the store has heard of it.
-func (s *setup) compact(ctx context.Context, t *testing.T, resourceVersion string) {
+// compact compacts as the API server does, by compare-and-swap on compact_rev_key. With
+// ListFromCacheSnapshot, it waits until the store has the compact revision.
+func (s *fixture) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	parsed, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	must(t, err)
 	revision := int64(parsed)
-	var votes, compacted int64
-	// The first vote only learns how many there were, if there were any.
+	var keyVersion, compacted int64
+	// If compact_rev_key exists, the first attempt only returns its version.
 	for compacted != revision {
-		votes, _, compacted, err = etcd3.Compact(ctx, s.client.Client, votes, revision)
+		keyVersion, _, compacted, err = etcd3.Compact(ctx, s.client.Client, keyVersion, revision)
 		must(t, err)
 	}
 	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) {
 		eventually(t, 10*time.Second, func() error {
-			if known := s.store.CompactRevision(); known != revision {
-				return fmt.Errorf("the store knows of a compaction at %d, not %d", known, revision)
+			if current := s.store.CompactRevision(); current != revision {
+				return fmt.Errorf("the store has the compact revision %d, want %d", current, revision)
 			}
 			return nil
 		})
 	}
 }
 
-// An object must be stored without those fields that only the answer to a request carries.
-func (s *setup) storedPlainly(ctx context.Context, t *testing.T, key string) {
+// checkStoredObject checks that an object is stored without the fields that only responses have.
+func (s *fixture) checkStoredObject(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	response, err := s.client.Client.Get(ctx, key)
 	must(t, err)
 	if len(response.Kvs) != 1 {
-		t.Fatalf("%s is stored %d times", key, len(response.Kvs))
+		t.Fatalf("the get of %s returned %d keys, want 1", key, len(response.Kvs))
 	}
 	stored, err := runtime.Decode(s.store.codec, response.Kvs[0].Value[len(valuePrefix):])
 	must(t, err)
@@ -218,11 +219,12 @@ func (s *setup) storedPlainly(ctx context.Context, t *testing.T, key string) {
 	}
 }
 
-// How many pages a list may read: each is twice as long as the one before, up to 10,000 keys.
-func (s *setup) readsAsFewAsPossible(t *testing.T, page, objects uint64) {
+// checkReadCounts checks the numbers of objects and pages that a list has read. Each page is twice as long as
+// the previous one, up to 10,000 keys.
+func (s *fixture) checkReadCounts(t *testing.T, page, objects uint64) {
 	t.Helper()
-	if seen := s.store.transformer.plain.GetReadsAndReset(); seen != objects {
-		t.Errorf("%d objects were read, not %d", seen, objects)
+	if seen := s.store.transformer.base.GetReadsAndReset(); seen != objects {
+		t.Errorf("the list read %d objects, want %d", seen, objects)
 	}
 	pages := uint64(1)
 	for read := uint64(1); page > 0 && read < objects; pages++ {
@@ -230,12 +232,12 @@ func (s *setup) readsAsFewAsPossible(t *testing.T, page, objects uint64) {
 		read += page
 	}
 	if calls := s.reads.GetReadsAndReset() + s.reads.GetStreamReadsAndReset(); calls != pages {
-		t.Fatalf("%d calls were made, not %d", calls, pages)
+		t.Fatalf("the list made %d calls, want %d", calls, pages)
 	}
 }
 
-// The keys of the pods, as the estimate of their sizes asks for them.
-func (s *setup) podKeys(ctx context.Context) ([]string, error) {
+// podKeys returns the keys of all pods, for the store's size estimation.
+func (s *fixture) podKeys(ctx context.Context) ([]string, error) {
 	response, err := s.client.Client.Get(ctx, podsPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return nil, err

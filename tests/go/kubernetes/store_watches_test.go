@@ -1,4 +1,4 @@
-// The storage tests that k8s.io/apiserver publishes, over its own etcd3 store: watches.
+// The storage tests that k8s.io/apiserver publishes, run on its etcd3 store: watches.
 
 package kubernetes
 
@@ -10,86 +10,86 @@ import (
 )
 
 func TestStoreWatch(t *testing.T) {
-	storagetesting.RunTestWatch(overStore(t))
+	storagetesting.RunTestWatch(storeTestArgs(t))
 }
 
 func TestStoreClusterScopedWatch(t *testing.T) {
-	storagetesting.RunTestClusterScopedWatch(overStore(t))
+	storagetesting.RunTestClusterScopedWatch(storeTestArgs(t))
 }
 
 func TestStoreNamespaceScopedWatch(t *testing.T) {
-	storagetesting.RunTestNamespaceScopedWatch(overStore(t))
+	storagetesting.RunTestNamespaceScopedWatch(storeTestArgs(t))
 }
 
 func TestStoreDeleteTriggerWatch(t *testing.T) {
-	storagetesting.RunTestDeleteTriggerWatch(overStore(t))
+	storagetesting.RunTestDeleteTriggerWatch(storeTestArgs(t))
 }
 
 func TestStoreWatchFromNonZero(t *testing.T) {
-	storagetesting.RunTestWatchFromNonZero(overStore(t))
+	storagetesting.RunTestWatchFromNonZero(storeTestArgs(t))
 }
 
 func TestStoreDelayedWatchDelivery(t *testing.T) {
-	storagetesting.RunTestDelayedWatchDelivery(overStore(t))
+	storagetesting.RunTestDelayedWatchDelivery(storeTestArgs(t))
 }
 
 func TestStoreWatchContextCancel(t *testing.T) {
-	storagetesting.RunTestWatchContextCancel(overStore(t))
+	storagetesting.RunTestWatchContextCancel(storeTestArgs(t))
 }
 
 func TestStoreWatcherTimeout(t *testing.T) {
-	storagetesting.RunTestWatcherTimeout(overStore(t))
+	storagetesting.RunTestWatcherTimeout(storeTestArgs(t))
 }
 
 func TestStoreWatchDeleteEventObjectHaveLatestRV(t *testing.T) {
-	storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(overStore(t))
+	storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(storeTestArgs(t))
 }
 
 func TestStoreWatchInitializationSignal(t *testing.T) {
-	storagetesting.RunTestWatchInitializationSignal(overStore(t))
+	storagetesting.RunTestWatchInitializationSignal(storeTestArgs(t))
 }
 
 func TestStoreWatchFromZero(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestWatchFromZero(s.ctx, t, s.store, s.compact)
 }
 
 func TestStoreWatchError(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestWatchError(s.ctx, t, s.store)
 }
 
 func TestStoreWatchErrorIsBlockingFurtherEvents(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunWatchErrorIsBlockingFurtherEvents(s.ctx, t, s.store)
 }
 
 func TestStoreWatchWithUnsafeDelete(t *testing.T) {
-	gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
-	s := newSetup(t)
-	storagetesting.RunTestWatchWithUnsafeDelete(s.ctx, t, s.store, corruption(t))
+	setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+	s := newFixture(t)
+	storagetesting.RunTestWatchWithUnsafeDelete(s.ctx, t, s.store, corruptObjectError(t))
 }
 
 func TestStoreProgressNotify(t *testing.T) {
-	s := newSetup(t)
-	storagetesting.RunOptionalTestProgressNotify(s.ctx, t, s.store, s.raiseRevision)
+	s := newFixture(t)
+	storagetesting.RunOptionalTestProgressNotify(s.ctx, t, s.store, s.increaseRevision)
 }
 
 func TestStoreWatchDispatchBookmarkEvents(t *testing.T) {
-	s := newSetup(t)
+	s := newFixture(t)
 	storagetesting.RunTestWatchDispatchBookmarkEvents(s.ctx, t, s.store, false)
 }
 
 func TestStoreSendInitialEventsBackwardCompatibility(t *testing.T) {
-	storagetesting.RunSendInitialEventsBackwardCompatibility(overStore(t))
+	storagetesting.RunSendInitialEventsBackwardCompatibility(storeTestArgs(t))
 }
 
-// From revision 1, of which nothing may be compacted, and with the same names each time: each has a
-// cluster of its own.
+// watchSemantics needs a new cluster for each call: the published test watches from revision 1, which must
+// not be compacted, and always uses the same names.
 func watchSemantics(t *testing.T, stream, concurrently bool) {
-	gate(t, features.EtcdRangeStream, stream)
-	gate(t, features.ConcurrentWatchObjectDecode, concurrently)
-	storagetesting.RunWatchSemantics(overStore(t))
+	setFeatureGate(t, features.EtcdRangeStream, stream)
+	setFeatureGate(t, features.ConcurrentWatchObjectDecode, concurrently)
+	storagetesting.RunWatchSemantics(storeTestArgs(t))
 }
 
 func TestFreshStoreWatchSemanticsPages(t *testing.T)  { watchSemantics(t, false, false) }
@@ -99,13 +99,13 @@ func TestFreshStoreWatchSemanticsPagesConcurrentDecode(t *testing.T)  { watchSem
 func TestFreshStoreWatchSemanticsStreamConcurrentDecode(t *testing.T) { watchSemantics(t, true, true) }
 
 func TestStoreWatchSemanticInitialEventsExtended(t *testing.T) {
-	bothWays(t, func(t *testing.T) {
-		storagetesting.RunWatchSemanticInitialEventsExtended(overStore(t))
+	withAndWithoutRangeStream(t, func(t *testing.T) {
+		storagetesting.RunWatchSemanticInitialEventsExtended(storeTestArgs(t))
 	})
 }
 
 func TestStoreWatchListMatchSingle(t *testing.T) {
-	bothWays(t, func(t *testing.T) {
-		storagetesting.RunWatchListMatchSingle(overStore(t))
+	withAndWithoutRangeStream(t, func(t *testing.T) {
+		storagetesting.RunWatchListMatchSingle(storeTestArgs(t))
 	})
 }

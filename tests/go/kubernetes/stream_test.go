@@ -1,4 +1,4 @@
-// One Watch RPC, message by message, as it is on the wire.
+// A raw Watch stream, with which tests check single gRPC messages.
 
 package kubernetes
 
@@ -17,11 +17,11 @@ type stream struct {
 	pb.Watch_WatchClient
 	t        *testing.T
 	messages chan *pb.WatchResponse
-	// Why there are no more, once they are closed.
-	end error
+	// err is the error that ended the stream. It is set before messages is closed.
+	err error
 }
 
-// Opens one as API servers do, with `hasleader: true`.
+// openStream opens a Watch stream as the API server does, with `hasleader: true`.
 func openStream(t *testing.T, client *kubernetes.Client) *stream {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -35,7 +35,7 @@ func openStream(t *testing.T, client *kubernetes.Client) *stream {
 		for {
 			message, err := opened.Recv()
 			if err != nil {
-				s.end = err
+				s.err = err
 				return
 			}
 			select {
@@ -53,11 +53,11 @@ func (s *stream) next() *pb.WatchResponse {
 	select {
 	case message := <-s.messages:
 		if message == nil {
-			s.t.Fatalf("the stream has ended: %v", s.end)
+			s.t.Fatalf("the stream has ended: %v", s.err)
 		}
 		return message
-	case <-time.After(patience):
-		s.t.Fatalf("no message within %v", patience)
+	case <-time.After(waitTimeout):
+		s.t.Fatalf("no message within %v", waitTimeout)
 		panic("unreachable")
 	}
 }
@@ -80,7 +80,7 @@ func (s *stream) requestProgress() {
 	must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
 }
 
-// Creates a watch and waits for the answer; returns its id.
+// watch creates a watch, waits for the response and returns the watch ID.
 func (s *stream) watch(request *pb.WatchCreateRequest) int64 {
 	s.t.Helper()
 	s.create(request)
@@ -89,7 +89,7 @@ func (s *stream) watch(request *pb.WatchCreateRequest) int64 {
 	return created.WatchId
 }
 
-// A15: what the API server watches a resource with.
+// A15: watchPrefix returns the request with which the API server watches a resource.
 func watchPrefix(prefix string, revision int64) *pb.WatchCreateRequest {
 	return &pb.WatchCreateRequest{
 		Key:           []byte(prefix),

@@ -1,4 +1,4 @@
-// Watches: facts on which the watch cache depends.
+// Guarantees about watches that the watch cache relies on.
 
 package kubernetes
 
@@ -14,9 +14,10 @@ import (
 
 const pods = "/registry/pods/"
 
-// W1: answers come in the order of the requests, with ids that no other watch of the stream has.
+// W1: TestWatchesAreCreatedInOrder checks that responses arrive in the order of the requests, with IDs that
+// are unique in the stream.
 func TestWatchesAreCreatedInOrder(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	s := openStream(t, client)
 	const watches = 20
 	for i := range watches {
@@ -26,8 +27,8 @@ func TestWatchesAreCreatedInOrder(t *testing.T) {
 	for i := range watches {
 		created := s.next()
 		equal(t, "created", created.Created, true)
-		_, isTwice := byID[created.WatchId]
-		equal(t, "id is used twice", isTwice || created.WatchId < 0, false)
+		_, isDuplicate := byID[created.WatchId]
+		equal(t, "ID is duplicate or negative", isDuplicate || created.WatchId < 0, false)
 		byID[created.WatchId] = i
 	}
 	for i := range watches {
@@ -35,13 +36,13 @@ func TestWatchesAreCreatedInOrder(t *testing.T) {
 		create(t, client, key, "v")
 		message := s.next()
 		equal(t, "watch of "+key, byID[message.WatchId], i)
-		equal(t, "its key", string(message.Events[0].Kv.Key), key)
+		equal(t, "key of the event", string(message.Events[0].Kv.Key), key)
 	}
 }
 
 // W2.
-func TestEventsCarryWhatWasBefore(t *testing.T) {
-	client := emptied(t)
+func TestEventsHavePrevKV(t *testing.T) {
+	client := connectAndClear(t)
 	s := openStream(t, client)
 	first := create(t, client, pods+"a", "1")
 	s.watch(watchPrefix(pods, first))
@@ -70,18 +71,19 @@ func TestEventsCarryWhatWasBefore(t *testing.T) {
 		equal(t, "value", string(event.Kv.Value), want.value)
 		equal(t, "revision", event.Kv.ModRevision, want.revision)
 		equal(t, "created", event.Kv.CreateRevision, want.created)
-		equal(t, "has a value before", event.PrevKv != nil, want.before != "")
+		equal(t, "has PrevKv", event.PrevKv != nil, want.before != "")
 		if event.PrevKv != nil {
-			equal(t, "value before", string(event.PrevKv.Value), want.before)
+			equal(t, "previous value", string(event.PrevKv.Value), want.before)
 		}
 	}
 }
 
-// W3: a revision is never in two messages, whatever else the stream has to say meanwhile.
+// W3: TestRevisionIsOneMessage checks that the events of a revision are never split over messages, even
+// between progress notifications.
 func TestRevisionIsOneMessage(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	s := openStream(t, client)
-	// From "now" on, a member that lags would show the deletion of what was there before.
+	// Without a start revision, a lagging member would send the events of connectAndClear's delete.
 	now, err := client.Client.Get(t.Context(), pods)
 	must(t, err)
 	s.watch(watchPrefix(pods, now.Header.Revision+1))
@@ -127,9 +129,9 @@ func TestRevisionIsOneMessage(t *testing.T) {
 }
 
 // W4.
-func TestWatchOfWhatIsCompacted(t *testing.T) {
-	emptied(t)
-	// Other members may hear of the compaction a little later.
+func TestWatchFromCompactedRevision(t *testing.T) {
+	connectAndClear(t)
+	// Other members may apply the compaction later.
 	client := connectTo(t, endpoints()[:1])
 	first := create(t, client, pods+"a", "1")
 	second := update(t, client, pods+"a", "2", first)
@@ -140,44 +142,44 @@ func TestWatchOfWhatIsCompacted(t *testing.T) {
 	canceled := s.next()
 	equal(t, "canceled", canceled.Canceled, true)
 	equal(t, "watch", canceled.WatchId, id)
-	equal(t, "where history begins", canceled.CompactRevision, second)
-	// The stream goes on.
+	equal(t, "compact revision", canceled.CompactRevision, second)
+	// The stream stays open.
 	s.watch(watchPrefix(pods, second))
 	equal(t, "event", string(s.next().Events[0].Kv.Value), "2")
 }
 
 // W5.
-func TestWatchThatIsRefused(t *testing.T) {
-	s := openStream(t, emptied(t))
-	// The one refusal that needs no users and no permissions: a range that ends before it begins.
+func TestWatchRejected(t *testing.T) {
+	s := openStream(t, connectAndClear(t))
+	// A range that ends before its start is the only cause of rejection that needs no users or permissions.
 	s.create(&pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")})
-	refused := s.next()
-	equal(t, "created", refused.Created, true)
-	equal(t, "canceled", refused.Canceled, true)
-	equal(t, "watch", refused.WatchId, -1)
-	if refused.CancelReason == "" {
-		t.Fatal("no reason is given")
+	rejected := s.next()
+	equal(t, "created", rejected.Created, true)
+	equal(t, "canceled", rejected.Canceled, true)
+	equal(t, "watch", rejected.WatchId, -1)
+	if rejected.CancelReason == "" {
+		t.Fatal("the response has no cancel reason")
 	}
 }
 
-// W6: an idle watch that wants it hears how far it is, and one that does not want it hears nothing.
+// W6: TestPeriodicProgress checks that an idle watch gets progress notifications only with ProgressNotify.
 func TestPeriodicProgress(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	s := openStream(t, client)
-	silent := s.watch(watchPrefix(pods, 0))
-	wanted := watchPrefix(pods, 0)
-	wanted.ProgressNotify = true
-	hearing := s.watch(wanted)
+	withoutProgress := s.watch(watchPrefix(pods, 0))
+	request := watchPrefix(pods, 0)
+	request.ProgressNotify = true
+	withProgress := s.watch(request)
 	revision := create(t, client, "/registry/other/a", "1")
-	for heard := 0; heard < 3; {
+	for received := 0; received < 3; {
 		message := s.next()
-		if message.WatchId == silent {
-			t.Fatalf("a watch that wants no progress hears %v", message)
+		if message.WatchId == withoutProgress {
+			t.Fatalf("a watch without ProgressNotify received %v", message)
 		}
-		equal(t, "watch", message.WatchId, hearing)
+		equal(t, "watch", message.WatchId, withProgress)
 		equal(t, "events", len(message.Events), 0)
 		if message.Header.Revision >= revision {
-			heard++
+			received++
 		}
 	}
 	equal(t, "revision of the next event", create(t, client, pods+"a", "1"), revision+1)
@@ -195,10 +197,10 @@ func (s *stream) nextWithEvents() *pb.WatchResponse {
 	}
 }
 
-// W7: progress that was asked for comes behind all events up to its revision, also while a watch of
-// the stream still reads history.
+// W7: TestRequestedProgress checks that a requested progress notification follows all events up to its
+// revision, even while a watch of the stream is unsynced.
 func TestRequestedProgress(t *testing.T) {
-	client := emptied(t)
+	client := connectAndClear(t)
 	const history = 300
 	first := create(t, client, pods+"a", "0")
 	last := first
@@ -216,7 +218,7 @@ func TestRequestedProgress(t *testing.T) {
 		if message.WatchId != -1 {
 			continue
 		}
-		// A member that is behind says how far it is itself. Nothing else is written meanwhile.
+		// A lagging member reports its own revision. There are no other writes meanwhile.
 		progress := message.Header.Revision
 		equal(t, fmt.Sprint("events before progress to ", progress), int64(seen), progress-first+1)
 		if progress == last {
@@ -226,9 +228,9 @@ func TestRequestedProgress(t *testing.T) {
 	}
 }
 
-// T5: a watch from a revision that is not there yet hears nothing of what is before it.
-func TestWatchOfTheFuture(t *testing.T) {
-	client := emptied(t)
+// T5: TestWatchFromFutureRevision checks that a watch receives nothing before its start revision.
+func TestWatchFromFutureRevision(t *testing.T) {
+	client := connectAndClear(t)
 	now := create(t, client, pods+"a", "0")
 	s := openStream(t, client)
 	request := watchPrefix(pods, now+4)
@@ -241,12 +243,13 @@ func TestWatchOfTheFuture(t *testing.T) {
 	}
 	message := s.next()
 	equal(t, "first event", string(message.Events[0].Kv.Value), "4")
-	equal(t, "its revision", message.Events[0].Kv.ModRevision, now+4)
+	equal(t, "revision of the first event", message.Events[0].Kv.ModRevision, now+4)
 }
 
-// W8: cancelling one watch answers for that one, and its siblings on the stream go on.
-func TestCancelTouchesNoSibling(t *testing.T) {
-	client := emptied(t)
+// W8: TestCancelKeepsOtherWatches checks that the cancel response names one watch, and that the other watches
+// of the stream continue.
+func TestCancelKeepsOtherWatches(t *testing.T) {
+	client := connectAndClear(t)
 	s := openStream(t, client)
 	var ids []int64
 	for range 3 {
@@ -257,11 +260,11 @@ func TestCancelTouchesNoSibling(t *testing.T) {
 	equal(t, "canceled", canceled.Canceled, true)
 	equal(t, "watch", canceled.WatchId, ids[1])
 	create(t, client, pods+"a", "1")
-	heard := map[int64]bool{}
+	received := map[int64]bool{}
 	for range 2 {
-		heard[s.next().WatchId] = true
+		received[s.next().WatchId] = true
 	}
-	equal(t, "siblings that hear", heard[ids[0]] && heard[ids[2]], true)
+	equal(t, "both other watches received the event", received[ids[0]] && received[ids[2]], true)
 	s.requestProgress()
-	equal(t, "progress of the others", s.next().WatchId, -1)
+	equal(t, "watch ID of the progress notification", s.next().WatchId, -1)
 }

@@ -1,4 +1,4 @@
-// Whether the suite is whole: every test that the published package has for others to run is run.
+// Checks that this suite runs every test that the published package exports.
 
 package kubernetes
 
@@ -13,38 +13,38 @@ import (
 	"testing"
 )
 
-const published = "k8s.io/apiserver/pkg/storage/testing"
+const publishedPackage = "k8s.io/apiserver/pkg/storage/testing"
 
 func TestEveryPublishedTestIsRun(t *testing.T) {
-	output, err := exec.Command("go", "list", "-mod=readonly", "-f", "{{.Dir}}", published).Output()
+	output, err := exec.Command("go", "list", "-mod=readonly", "-f", "{{.Dir}}", publishedPackage).Output()
 	must(t, err)
-	wanted := map[string]bool{}
+	notRun := map[string]bool{}
 	isTest := regexp.MustCompile(`^Run(Optional)?(Test|Watch|Send)`)
-	for _, file := range parse(t, strings.TrimSpace(string(output))) {
+	for _, file := range parseDir(t, strings.TrimSpace(string(output))) {
 		for _, declaration := range file.Decls {
 			function, ok := declaration.(*ast.FuncDecl)
 			if ok && function.Recv == nil && isTest.MatchString(function.Name.Name) {
-				wanted[function.Name.Name] = true
+				notRun[function.Name.Name] = true
 			}
 		}
 	}
-	if len(wanted) < 50 {
-		t.Fatalf("%s has only %d tests, so that they must be looked for otherwise", published, len(wanted))
+	if len(notRun) < 50 {
+		t.Fatalf("%s has only %d matching tests; update the pattern isTest", publishedPackage, len(notRun))
 	}
-	for _, file := range parse(t, ".") {
+	for _, file := range parseDir(t, ".") {
 		ast.Inspect(file, func(node ast.Node) bool {
 			if selector, ok := node.(*ast.SelectorExpr); ok {
-				delete(wanted, selector.Sel.Name)
+				delete(notRun, selector.Sel.Name)
 			}
 			return true
 		})
 	}
-	for name := range wanted {
+	for name := range notRun {
 		t.Errorf("%s is not run", name)
 	}
 }
 
-func parse(t *testing.T, dir string) []*ast.File {
+func parseDir(t *testing.T, dir string) []*ast.File {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	must(t, err)

@@ -1,0 +1,62 @@
+// Retries of writes that fail because a member is killed.
+//
+// clientv3 does not retry a write with an unknown outcome, because only the caller can decide what to do. The
+// published tests fail on such an error, and some write a thousand objects in sequence. Each of their objects
+// has one writer at a time, so the value of a key shows whether a write was applied.
+
+package kubernetes
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/client/v3/kubernetes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const attemptsMax = 100
+
+type retryingClient struct {
+	kubernetes.Interface
+}
+
+// withRetriesIfKilling adds retries only if members are being killed. Otherwise every error fails the test.
+func withRetriesIfKilling(client kubernetes.Interface) kubernetes.Interface {
+	if os.Getenv("KVD_SUITE_KILLS") != "1" {
+		return client
+	}
+	return retryingClient{client}
+}
+
+func (c retryingClient) OptimisticPut(ctx context.Context, key string, value []byte, revision int64, options kubernetes.PutOptions) (kubernetes.PutResponse, error) {
+	for attempt := 1; ; attempt++ {
+		response, err := c.Interface.OptimisticPut(ctx, key, value, revision, options)
+		if attempt == attemptsMax || err != nil && !isUnavailable(err) {
+			return response, err
+		}
+		if err == nil && (response.Succeeded || attempt == 1) {
+			return response, nil
+		}
+		// An earlier attempt may have been applied despite its error.
+		got, getErr := c.Get(ctx, key, kubernetes.GetOptions{})
+		isApplied := getErr == nil && got.KV != nil && got.KV.ModRevision > revision && bytes.Equal(got.KV.Value, value)
+		if isApplied {
+			return kubernetes.PutResponse{Succeeded: true, Revision: got.KV.ModRevision}, nil
+		}
+		if err == nil {
+			return response, nil
+		}
+	}
+}
+
+func isUnavailable(err error) bool {
+	var etcdErr rpctypes.EtcdError
+	if errors.As(err, &etcdErr) {
+		return etcdErr.Code() == codes.Unavailable
+	}
+	return status.Code(err) == codes.Unavailable
+}
