@@ -1,6 +1,6 @@
-// The oracle: real etcd, built from the published modules exactly as they are. kvd is recorded
-// against and compared with these programs; nothing of them is linked into or shipped with kvd.
-// `./build` puts them into target/go/.
+// The real etcd, built from the unmodified published modules. Tests record expected responses from these
+// programs and compare kvd with them. No part of them is linked into or shipped with kvd. `./build` puts them
+// into target/go/.
 module kvd.test/oracle
 
 go 1.26.0

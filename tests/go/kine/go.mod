@@ -1,4 +1,4 @@
-// kine, built from the published module exactly as it is: what k3s keeps its cluster in without etcd.
+// kine, built from the unmodified published module. k3s uses it as its datastore when it runs without etcd.
 // `../build kine` puts it into target/go/.
 module kvd.test/kine
 

@@ -1,10 +1,11 @@
-// kine, with SQLite alone: what k3s runs in itself when it was never told of a datastore. Its own program has
-// the drivers of all other databases, too, which take as long again to build.
+// Command kine runs kine with only the SQLite driver, as k3s embeds it when no datastore is configured. The
+// published program includes the drivers of all other databases, which double the build time.
 //
 //	kine ADDRESS
 //
-// The file is db/state.db, as k3s has it in /var/lib/rancher/k3s/server. Nothing is compacted until the API
-// server asks for it, and then all that it asks for: kine would keep the last thousand revisions.
+// The database is db/state.db, as in k3s's /var/lib/rancher/k3s/server. This program compacts only when the
+// API server requests it, and then up to the requested revision. By default kine would keep the last 1,000
+// revisions.
 package main
 
 import (
@@ -32,14 +33,14 @@ func main() {
 }
 
 func run(address string) error {
-	stopped := signals.SetupSignalContext()
-	// The database is closed when nobody is served any more.
+	signalCtx := signals.SetupSignalContext()
+	// The database is closed after the gRPC server has stopped.
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
 
-	// The rest is what kine's own flags have for defaults.
+	// These values are the defaults of kine's flags.
 	_, backend, err := sqlite.New(ctx, &running, &drivers.Config{
 		CompactTimeout:   5 * time.Second,
 		CompactBatchSize: 1000,
@@ -56,13 +57,13 @@ func run(address string) error {
 	if err != nil {
 		return err
 	}
-	// k3s gives its API server requests of this size.
-	calls := grpc.NewServer(grpc.MaxRecvMsgSize(2 << 20))
-	server.New(backend, "http", 5*time.Second, "3.6.11").Register(calls)
+	// k3s allows its API server requests of this size.
+	grpcServer := grpc.NewServer(grpc.MaxRecvMsgSize(2 << 20))
+	server.New(backend, "http", 5*time.Second, "3.6.11").Register(grpcServer)
 	go func() {
-		<-stopped.Done()
-		// A watch would never end by itself.
-		calls.Stop()
+		<-signalCtx.Done()
+		// A graceful stop would wait for watches, which never end.
+		grpcServer.Stop()
 	}()
-	return calls.Serve(listener)
+	return grpcServer.Serve(listener)
 }

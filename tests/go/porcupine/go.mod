@@ -1,4 +1,4 @@
-// A checker of histories that is not ours. `../build porcupine` puts it into target/go/.
+// A third-party linearizability checker. `../build porcupine` puts it into target/go/.
 module kvd.test/porcupine
 
 go 1.26

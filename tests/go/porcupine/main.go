@@ -1,7 +1,10 @@
-// porcupine asks a published checker, https://github.com/anishathalye/porcupine, whether registers that
-// `kvjepsen history --edn` wrote are linearizable. It trusts no revision, as they are not in there.
+// Command porcupine checks that the register histories from `kvjepsen history --edn` are linearizable. It
+// uses the published checker https://github.com/anishathalye/porcupine. The histories contain no revisions,
+// so the result does not depend on them.
 //
-// usage: porcupine FILE...    Exit code: 0 if all are, 1 if one is not, 2 if nobody can say.
+//	porcupine FILE...
+//
+// The exit code is 0 if all histories are linearizable, 1 if one is not, and 2 after an error or a timeout.
 package main
 
 import (
@@ -16,10 +19,10 @@ import (
 	"olympos.io/encoding/edn"
 )
 
-// For each register. One that takes longer is a failure.
-const within = time.Minute
+// checkTimeout limits the check of one register. A timeout is an error.
+const checkTimeout = time.Minute
 
-// event is the beginning or the end of a call.
+// event is the invocation or the completion of a call.
 type event struct {
 	Process int         `edn:"process"`
 	Type    edn.Keyword `edn:"type"`
@@ -28,28 +31,28 @@ type event struct {
 	Time    int64       `edn:"time"`
 }
 
-// call is one that has happened, or may have.
+// call is an operation that took effect, or may have.
 type call struct {
 	f      edn.Keyword
 	values []int64
-	// Nobody knows whether it happened.
-	isOpen bool
+	// isIndeterminate is true if the outcome is unknown (:info in Jepsen).
+	isIndeterminate bool
 }
 
 var register = porcupine.Model{
 	Init: func() any { return int64(0) },
 	Step: func(state, input, _ any) (bool, any) {
-		call, held := input.(call), state.(int64)
+		call, current := input.(call), state.(int64)
 		switch call.f {
 		case "read":
-			return held == call.values[0], held
+			return current == call.values[0], current
 		case "write":
 			return true, call.values[0]
 		default:
-			if held == call.values[0] {
+			if current == call.values[0] {
 				return true, call.values[1]
 			}
-			return call.isOpen, held
+			return call.isIndeterminate, current
 		}
 	},
 }
@@ -58,23 +61,23 @@ func main() {
 	if len(os.Args) < 2 {
 		fail(errors.New("usage: porcupine FILE..."))
 	}
-	wrong, calls := 0, 0
+	violations, calls := 0, 0
 	for _, path := range os.Args[1:] {
-		history, err := read(path)
+		history, err := readHistory(path)
 		if err != nil {
 			fail(fmt.Errorf("%s: %w", path, err))
 		}
 		calls += len(history)
-		switch porcupine.CheckOperationsTimeout(register, history, within) {
+		switch porcupine.CheckOperationsTimeout(register, history, checkTimeout) {
 		case porcupine.Illegal:
 			fmt.Println(path, "is not linearizable")
-			wrong++
+			violations++
 		case porcupine.Unknown:
-			fail(fmt.Errorf("%s: no verdict within %v", path, within))
+			fail(fmt.Errorf("%s: no verdict within %v", path, checkTimeout))
 		}
 	}
-	fmt.Printf("%d registers, %d calls, %d registers not linearizable\n", len(os.Args)-1, calls, wrong)
-	if wrong > 0 {
+	fmt.Printf("%d registers, %d calls, %d registers not linearizable\n", len(os.Args)-1, calls, violations)
+	if violations > 0 {
 		os.Exit(1)
 	}
 }
@@ -84,14 +87,14 @@ func fail(err error) {
 	os.Exit(2)
 }
 
-func read(path string) ([]porcupine.Operation, error) {
+func readHistory(path string) ([]porcupine.Operation, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
 	var history []porcupine.Operation
-	begun := map[int]event{}
+	pending := map[int]event{}
 	for decoder := edn.NewDecoder(file); ; {
 		var event event
 		if err := decoder.Decode(&event); err == io.EOF {
@@ -100,36 +103,36 @@ func read(path string) ([]porcupine.Operation, error) {
 			return nil, err
 		}
 		if event.Type == "invoke" {
-			begun[event.Process] = event
+			pending[event.Process] = event
 			continue
 		}
-		begin, ok := begun[event.Process]
+		invocation, ok := pending[event.Process]
 		if !ok {
-			return nil, fmt.Errorf("a call of process %d ends and never began", event.Process)
+			return nil, fmt.Errorf("process %d has a completion without an invocation", event.Process)
 		}
-		delete(begun, event.Process)
-		// One that failed has not happened, and an open read says nothing.
+		delete(pending, event.Process)
+		// A failed call had no effect, and an indeterminate read has no value to check.
 		if event.Type == "fail" || event.Type == "info" && event.F == "read" {
 			continue
 		}
-		values, err := numbers(event.Value)
+		values, err := parseValues(event.Value)
 		if err != nil {
 			return nil, err
 		}
-		call := call{f: event.F, values: values, isOpen: event.Type == "info"}
+		call := call{f: event.F, values: values, isIndeterminate: event.Type == "info"}
 		end := event.Time
-		if call.isOpen {
+		if call.isIndeterminate {
 			end = math.MaxInt64
 		}
 		history = append(history, porcupine.Operation{
-			ClientId: event.Process, Input: call, Call: begin.Time, Return: end,
+			ClientId: event.Process, Input: call, Call: invocation.Time, Return: end,
 		})
 	}
 	return history, nil
 }
 
-// numbers are those of a value: one, or the two of a compare-and-set.
-func numbers(value any) ([]int64, error) {
+// parseValues returns the number of a read or a write, or the two numbers of a compare-and-set.
+func parseValues(value any) ([]int64, error) {
 	switch value := value.(type) {
 	case int64:
 		return []int64{value}, nil
@@ -144,6 +147,6 @@ func numbers(value any) ([]int64, error) {
 		}
 		return all, nil
 	default:
-		return nil, fmt.Errorf("%v is not a value of a register", value)
+		return nil, fmt.Errorf("%v is not a register value", value)
 	}
 }

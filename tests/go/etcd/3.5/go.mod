@@ -1,4 +1,4 @@
-// etcd 3.5, built from the published module: the tests of the takeover start kvd on its data.
+// etcd 3.5, built from the published module. The takeover tests start kvd on its data.
 // `../../build etcd-3.5` puts it into target/go/.
 module kvd.test/etcd
 

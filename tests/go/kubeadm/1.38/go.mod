@@ -1,4 +1,4 @@
-// kubeadm 1.38, built from the published module: its manifest of etcd's pod is what packaging/test-kubeadm runs.
+// kubeadm 1.38, built from the published module. packaging/test-kubeadm runs its etcd pod manifest.
 // Its go.mod names the modules of k8s.io without a version, so that the replacements here are needed.
 // `../../build kubeadm-1.38` puts it into target/go/.
 module kvd.test/kubeadm
