@@ -142,7 +142,6 @@ func (c keyRevisions) apply(event *clientv3.Event, last int64) error {
 	return nil
 }
 
-// T7, T2.
 func TestListAndWatchMissNoEvent(t *testing.T) {
 	client := connectAndClear(t)
 	const writers, watchers = 4, 6
@@ -200,8 +199,8 @@ func rotateEndpoints(client *kubernetes.Client, start int, until time.Time) {
 	}
 }
 
-// W7: TestWatchMatchesListAtProgressRevision checks that no member reports progress to a revision before it
-// has sent all events up to that revision. Each watcher compares its cache with a list at that revision.
+// TestWatchMatchesListAtProgressRevision checks that no member reports progress to a revision before it has
+// sent all events up to that revision. Each watcher compares its cache with a list at that revision.
 func TestWatchMatchesListAtProgressRevision(t *testing.T) {
 	client := connectAndClear(t)
 	before, err := client.Client.Get(t.Context(), "/registry/pods")

@@ -51,8 +51,8 @@ func createEvent(ctx context.Context, client *kubernetes.Client, key string, lea
 	}
 }
 
-// L1: TestEventsExpire checks a lease that is neither renewed nor revoked. It expires, not before its TTL,
-// and its 1,000 keys are deleted. Each delete event has the previous value.
+// TestEventsExpire checks a lease that is neither renewed nor revoked. It expires, not before its TTL, and
+// its 1,000 keys are deleted. Each delete event has the previous value.
 func TestEventsExpire(t *testing.T) {
 	client := connectAndClear(t)
 	const prefix, keys, writers, seconds = "/registry/events/", 1000, 8, 8
@@ -97,7 +97,7 @@ func TestEventsExpire(t *testing.T) {
 	equal(t, "remaining Event keys", count, 0)
 }
 
-// L2: TestKeyOutlivesDetachedLease checks that a key put again with a new lease outlives its old lease.
+// TestKeyOutlivesDetachedLease checks that a key put again with a new lease outlives its old lease.
 func TestKeyOutlivesDetachedLease(t *testing.T) {
 	client := connectAndClear(t)
 	const key = "/registry/masterleases/127.0.0.1"
@@ -118,8 +118,8 @@ func TestKeyOutlivesDetachedLease(t *testing.T) {
 	equal(t, "lease", got.KV.Lease, int64(renewed))
 }
 
-// L3: TestLeaseZeroDetaches checks that a put without a lease detaches the key, and that a put with an
-// unknown lease rolls back its transaction.
+// TestLeaseZeroDetaches checks that a put without a lease detaches the key, and that a put with an unknown
+// lease rolls back its transaction.
 func TestLeaseZeroDetaches(t *testing.T) {
 	client := connectAndClear(t)
 	lease := grant(t, client, 600)

@@ -28,7 +28,7 @@ func connectAndClear(t *testing.T) *kubernetes.Client {
 	return client
 }
 
-// A8: create puts a key that must not exist, and returns the revision.
+// create puts a key that must not exist, and returns the revision.
 func create(t *testing.T, client *kubernetes.Client, key, value string) int64 {
 	t.Helper()
 	response, err := client.Kubernetes.OptimisticPut(t.Context(), key, []byte(value), 0, kubernetes.PutOptions{})
@@ -37,7 +37,7 @@ func create(t *testing.T, client *kubernetes.Client, key, value string) int64 {
 	return response.Revision
 }
 
-// A9: update puts a key that must have the given mod revision, and returns the new revision.
+// update puts a key that must have the given mod revision, and returns the new revision.
 func update(t *testing.T, client *kubernetes.Client, key, value string, revision int64) int64 {
 	t.Helper()
 	options := kubernetes.PutOptions{GetOnFailure: true}
@@ -47,7 +47,6 @@ func update(t *testing.T, client *kubernetes.Client, key, value string, revision
 	return response.Revision
 }
 
-// A1, A6, A7.
 func TestRequestGet(t *testing.T) {
 	client := connectAndClear(t)
 	first := create(t, client, "/registry/pods/ns/a", "1")
@@ -64,8 +63,8 @@ func TestRequestGet(t *testing.T) {
 	}
 }
 
-// A2, A3, A4, A5: TestRequestList checks that all pages come from one revision and have exact counts, despite
-// a write between them.
+// TestRequestList checks that all pages come from one revision and have exact counts, despite a write between
+// them.
 func TestRequestList(t *testing.T) {
 	client := connectAndClear(t)
 	const prefix, pods = "/registry/pods/", 25
@@ -109,8 +108,7 @@ func TestRequestList(t *testing.T) {
 	}
 }
 
-// A8, A9, A10: TestRequestOptimisticWrites checks that a write with a stale revision fails and returns the
-// current key.
+// TestRequestOptimisticWrites checks that a write with a stale revision fails and returns the current key.
 func TestRequestOptimisticWrites(t *testing.T) {
 	client := connectAndClear(t)
 	const key = "/registry/pods/ns/a"
@@ -138,8 +136,8 @@ func TestRequestOptimisticWrites(t *testing.T) {
 	equal(t, "revision of the delete", deleted.Revision, second+1)
 }
 
-// A11, A12: TestRequestConcurrentCompaction checks that one of several API servers wins each compare-and-swap
-// on compact_rev_key. The version of that key counts the rounds.
+// TestRequestConcurrentCompaction checks that one of several API servers wins each compare-and-swap on
+// compact_rev_key. The version of that key counts the rounds.
 func TestRequestConcurrentCompaction(t *testing.T) {
 	client := connectAndClear(t)
 	revision := create(t, client, "/registry/a", "1")
@@ -169,8 +167,8 @@ func TestRequestConcurrentCompaction(t *testing.T) {
 	}
 }
 
-// A13, A14: TestRequestLeaseAndStatus checks that a lease has an ID and the requested TTL, and that each
-// endpoint reports a strict semantic version.
+// TestRequestLeaseAndStatus checks that a lease has an ID and the requested TTL, and that each endpoint
+// reports a strict semantic version.
 func TestRequestLeaseAndStatus(t *testing.T) {
 	client := connectAndClear(t)
 	lease, err := client.Grant(t.Context(), 3660)
@@ -190,8 +188,8 @@ func TestRequestLeaseAndStatus(t *testing.T) {
 	}
 }
 
-// A17: TestRequestRangeStream checks that the messages hold the whole range at one revision. A server without
-// this RPC returns Unimplemented (code 12).
+// TestRequestRangeStream checks that the messages hold the whole range at one revision. A server without this
+// RPC returns Unimplemented (code 12).
 func TestRequestRangeStream(t *testing.T) {
 	client := connectAndClear(t)
 	const prefix, keys = "/registry/pods/", 137
@@ -230,7 +228,7 @@ func TestRequestRangeStream(t *testing.T) {
 	}
 }
 
-// C4: TestRequestTooLarge checks the code and the message that the API server maps to HTTP 413.
+// TestRequestTooLarge checks the code and the message that the API server maps to HTTP 413.
 func TestRequestTooLarge(t *testing.T) {
 	client := connectAndClear(t)
 	put := func(bytes int) error {

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// T4.
 func TestFreshStoreIsAtRevisionOne(t *testing.T) {
 	for _, client := range connectEach(t) {
 		response, err := client.Client.Get(t.Context(), "/registry/pods")
@@ -58,7 +57,7 @@ func cycleKey(ctx context.Context, client *kubernetes.Client, key string, rounds
 	return all, nil
 }
 
-// T1, T2: TestEachTransactionHasUniqueRevision checks that the response header, the key and the event of a
+// TestEachTransactionHasUniqueRevision checks that the response header, the key and the event of a
 // transaction have the same revision, and that no other transaction has it.
 func TestEachTransactionHasUniqueRevision(t *testing.T) {
 	client := connectAndClear(t)
@@ -102,7 +101,6 @@ func TestEachTransactionHasUniqueRevision(t *testing.T) {
 	}
 }
 
-// T3.
 func TestNonWritingRequestsKeepRevision(t *testing.T) {
 	client := connectAndClear(t)
 	first := create(t, client, "/registry/a", "1")
@@ -127,7 +125,7 @@ func TestNonWritingRequestsKeepRevision(t *testing.T) {
 	}
 }
 
-// T5: TestRevisionsOutOfRange checks the codes and messages for a compacted and a future revision.
+// TestRevisionsOutOfRange checks the codes and messages for a compacted and a future revision.
 func TestRevisionsOutOfRange(t *testing.T) {
 	client := connectAndClear(t)
 	first := create(t, client, "/registry/a", "1")
@@ -152,8 +150,7 @@ func TestRevisionsOutOfRange(t *testing.T) {
 	}
 }
 
-// T6: TestEveryMemberReadsTheLastWrite checks that each member returns a write that any member has
-// acknowledged.
+// TestEveryMemberReadsTheLastWrite checks that each member returns a write that any member has acknowledged.
 func TestEveryMemberReadsTheLastWrite(t *testing.T) {
 	connectAndClear(t)
 	clients := connectEach(t)

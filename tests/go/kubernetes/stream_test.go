@@ -89,7 +89,7 @@ func (s *stream) watch(request *pb.WatchCreateRequest) int64 {
 	return created.WatchId
 }
 
-// A15: watchPrefix returns the request with which the API server watches a resource.
+// watchPrefix returns the request with which the API server watches a resource.
 func watchPrefix(prefix string, revision int64) *pb.WatchCreateRequest {
 	return &pb.WatchCreateRequest{
 		Key:           []byte(prefix),

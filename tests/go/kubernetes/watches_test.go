@@ -14,8 +14,8 @@ import (
 
 const pods = "/registry/pods/"
 
-// W1: TestWatchesAreCreatedInOrder checks that responses arrive in the order of the requests, with IDs that
-// are unique in the stream.
+// TestWatchesAreCreatedInOrder checks that responses arrive in the order of the requests, with IDs that are
+// unique in the stream.
 func TestWatchesAreCreatedInOrder(t *testing.T) {
 	client := connectAndClear(t)
 	s := openStream(t, client)
@@ -40,7 +40,6 @@ func TestWatchesAreCreatedInOrder(t *testing.T) {
 	}
 }
 
-// W2.
 func TestEventsHavePrevKV(t *testing.T) {
 	client := connectAndClear(t)
 	s := openStream(t, client)
@@ -78,8 +77,8 @@ func TestEventsHavePrevKV(t *testing.T) {
 	}
 }
 
-// W3: TestRevisionIsOneMessage checks that the events of a revision are never split over messages, even
-// between progress notifications.
+// TestRevisionIsOneMessage checks that the events of a revision are never split over messages, even between
+// progress notifications.
 func TestRevisionIsOneMessage(t *testing.T) {
 	client := connectAndClear(t)
 	s := openStream(t, client)
@@ -128,7 +127,6 @@ func TestRevisionIsOneMessage(t *testing.T) {
 	must(t, next(t, "the writer", done))
 }
 
-// W4.
 func TestWatchFromCompactedRevision(t *testing.T) {
 	connectAndClear(t)
 	// Other members may apply the compaction later.
@@ -148,7 +146,6 @@ func TestWatchFromCompactedRevision(t *testing.T) {
 	equal(t, "event", string(s.next().Events[0].Kv.Value), "2")
 }
 
-// W5.
 func TestWatchRejected(t *testing.T) {
 	s := openStream(t, connectAndClear(t))
 	// A range that ends before its start is the only cause of rejection that needs no users or permissions.
@@ -162,7 +159,7 @@ func TestWatchRejected(t *testing.T) {
 	}
 }
 
-// W6: TestPeriodicProgress checks that an idle watch gets progress notifications only with ProgressNotify.
+// TestPeriodicProgress checks that an idle watch gets progress notifications only with ProgressNotify.
 func TestPeriodicProgress(t *testing.T) {
 	client := connectAndClear(t)
 	s := openStream(t, client)
@@ -197,8 +194,8 @@ func (s *stream) nextWithEvents() *pb.WatchResponse {
 	}
 }
 
-// W7: TestRequestedProgress checks that a requested progress notification follows all events up to its
-// revision, even while a watch of the stream is unsynced.
+// TestRequestedProgress checks that a requested progress notification follows all events up to its revision,
+// even while a watch of the stream is unsynced.
 func TestRequestedProgress(t *testing.T) {
 	client := connectAndClear(t)
 	const history = 300
@@ -228,7 +225,7 @@ func TestRequestedProgress(t *testing.T) {
 	}
 }
 
-// T5: TestWatchFromFutureRevision checks that a watch receives nothing before its start revision.
+// TestWatchFromFutureRevision checks that a watch receives nothing before its start revision.
 func TestWatchFromFutureRevision(t *testing.T) {
 	client := connectAndClear(t)
 	now := create(t, client, pods+"a", "0")
@@ -246,8 +243,8 @@ func TestWatchFromFutureRevision(t *testing.T) {
 	equal(t, "revision of the first event", message.Events[0].Kv.ModRevision, now+4)
 }
 
-// W8: TestCancelKeepsOtherWatches checks that the cancel response names one watch, and that the other watches
-// of the stream continue.
+// TestCancelKeepsOtherWatches checks that the cancel response names one watch, and that the other watches of
+// the stream continue.
 func TestCancelKeepsOtherWatches(t *testing.T) {
 	client := connectAndClear(t)
 	s := openStream(t, client)
