@@ -68,11 +68,12 @@ fuzz_target!(|input: &[u8]| {
     let last = wal.last().unwrap_or_default();
     // Both the index of the next entry and the one after it must be valid.
     let Some(index) = last.index.checked_add(2).map(|end| end - 1) else { return };
-    let (tell, told) = mpsc::channel();
-    let done = move |result: std::io::Result<()>| tell.send(result.is_ok()).expect("it is awaited");
+    let (sender, results) = mpsc::channel();
+    let done =
+        move |result: std::io::Result<()>| sender.send(result.is_ok()).expect("it is awaited");
     let entry = (LogId { term: last.term, index }, bytes::Bytes::from_static(b"the next one"));
     wal.append(vec![entry], Box::new(done));
-    assert_eq!(told.recv(), Ok(true));
+    assert_eq!(results.recv(), Ok(true));
     wal.close();
     drop(wal);
     let (wal, again) = open(&disk).unwrap_or_else(|fatal| panic!("what was written on: {fatal}"));

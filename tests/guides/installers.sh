@@ -16,7 +16,7 @@ etcd_logs() { on "$1" "timeout 60 sh -c \"until grep -q '$2' ~/log; do sleep 0.1
 
 kops_before() {
   machine pi1 10.0.0.1
-  give pi1 kubernetes-1-pi1/pki/etcd /pki
+  copy_to pi1 kubernetes-1-pi1/pki/etcd /pki
   on pi1 'cat >~/variables' <<END
 ETCD_NAME=etcd-a ETCD_DATA_DIR=/data/token ETCD_LOGGER=zap ETCD_LOG_OUTPUTS=stdout ETCD_ENABLE_V2=false
 ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:4001 ETCD_ADVERTISE_CLIENT_URLS=https://pi1:4001

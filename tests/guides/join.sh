@@ -4,14 +4,14 @@
 # Creates machines on which kvd detects systemd. In arguments of kvd, `K1…` is replaced by the last printed token.
 with_systemd() { # HOW-MANY
   local n root
-  fresh "$1"
+  new_machines "$1"
   for ((n = 1; n <= $1; n++)); do
     root=$lan/pi$n/root
     mkdir -p "$root/run/systemd/system"
     rm -f "$root/usr/bin/systemctl"
-    printf '#!/bin/bash\nsource /machine.sh\nsystemctl "$@"\n' >"$root/usr/bin/systemctl"
+    printf '#!/bin/bash\nsource /mock_services.sh\nsystemctl "$@"\n' >"$root/usr/bin/systemctl"
     chmod +x "$root/usr/bin/systemctl"
-    cat >>"$root/machine.sh" <<'END'
+    cat >>"$root/mock_services.sh" <<'END'
 copy_token() {
   local printed
   printed=$(cat)

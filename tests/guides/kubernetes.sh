@@ -5,7 +5,7 @@ nodes() { # HOW-MANY [IMAGE]
   local n
   for ((n = 1; n <= $1; n++)); do
     machine "pi$n" "10.0.0.$n"
-    give "pi$n" "kubernetes-$1-pi$n" /etc/kubernetes
+    copy_to "pi$n" "kubernetes-$1-pi$n" /etc/kubernetes
     if [ $# = 2 ]; then
       on "pi$n" "echo $2 >/run/images; sed -i 's#image: .*#image: $2#' /etc/kubernetes/manifests/etcd.yaml"
     fi
@@ -20,7 +20,7 @@ etcdctl='etcdctl --cacert /etc/kubernetes/pki/etcd/ca.crt --cert /etc/kubernetes
   --key /etc/kubernetes/pki/etcd/healthcheck-client.key'
 
 # Checks that the API server of a node writes again, and that all of its acknowledged writes exist.
-api_server_goes_on() { # MACHINE
+check_api_server() { # MACHINE
   local count
   count=$(on "$1" "cat /var/log/acknowledged")
   until_true "$1" "[ \$(cat /var/log/acknowledged) -gt $count ]"
@@ -29,7 +29,7 @@ api_server_goes_on() { # MACHINE
 
 kubeadm_before() {
   machine pi1 10.0.0.1
-  give pi1 kubernetes-1-pi1 /root/kubernetes
+  copy_to pi1 kubernetes-1-pi1 /root/kubernetes
   on pi1 "kubelet etcd & kubelet kube-apiserver" &
 }
 
@@ -56,7 +56,7 @@ on_kvd() { # HOW-MANY
     is_kvd pi$n
     on pi$n "$etcdctl get /registry/pods/default/c" | grep of-etcd
   done
-  for ((n = 1; n <= $1; n++)); do api_server_goes_on pi$n; done
+  for ((n = 1; n <= $1; n++)); do check_api_server pi$n; done
 }
 
 # Checks that all nodes run etcd again with the data, at a bumped revision, so that clients notice the restore.
@@ -68,7 +68,7 @@ back_on_etcd() { # HOW-MANY
     on pi$n "$etcdctl get /registry/pods/default/c -w fields" | grep '"Value" : "of-etcd"'
     on pi$n "$etcdctl get none -w fields" | grep -E '"Revision" : 1000[0-9]{6}$'
   done
-  for ((n = 1; n <= $1; n++)); do api_server_goes_on pi$n; done
+  for ((n = 1; n <= $1; n++)); do check_api_server pi$n; done
 }
 
 three_nodes_before() { nodes 3; }
@@ -85,19 +85,19 @@ upgrade_image_before() {
 upgrade_image_after() {
   on pi1 "pgrep -x etcd >~/new.pid; ! cmp ~/old.pid ~/new.pid"
   on pi1 "$etcdctl get /registry/pods/default/c" | grep of-etcd
-  for n in 1 2 3; do api_server_goes_on pi$n; done
+  for n in 1 2 3; do check_api_server pi$n; done
 }
 
 # Installs a systemd unit that replaces a service in tests. The unit does only what the guide needs.
-stand_in() { # MACHINE NAME DIRECTORY COMMAND
+mock_service() { # MACHINE NAME DIRECTORY COMMAND
   printf '[Service]\nWorkingDirectory=%s\nExecStart=%s\n' "$3" "$4" >"$lan/$1/root/etc/systemd/system/$2.service"
   on "$1" "mkdir -p $3"
 }
 
 # Creates a machine with a mock distribution, which writes to the datastore in its configuration file.
 distribution() { # NAME FILE
-  fresh 1
-  stand_in pi1 "$1" / "external-datastore $2"
+  new_machines 1
+  mock_service pi1 "$1" / "external-datastore $2"
 }
 
 uses_kvd() {
@@ -114,10 +114,10 @@ rke2_before() { distribution rke2-server /etc/rancher/rke2/config.yaml; }
 rke2_after() { uses_kvd; }
 
 k3s_sqlite_before() {
-  fresh 1
+  new_machines 1
   on pi1 "mkdir -p /etc/rancher/k3s"
   # k3s runs kine if it has no configured datastore.
-  stand_in pi1 k3s /var/lib/rancher/k3s/server "kine 127.0.0.1:2399"
+  mock_service pi1 k3s /var/lib/rancher/k3s/server "kine 127.0.0.1:2399"
   on pi1 "systemctl start k3s"
   until_true pi1 "etcdctl --endpoints http://127.0.0.1:2399 get /registry/health"
   on pi1 "for name in a b c; do etcdctl --endpoints http://127.0.0.1:2399 put /registry/\$name 'of k3s'; done"
@@ -141,9 +141,9 @@ with_etcd() { # NAME DIRECTORY COMMAND
 }
 
 k3s_etcd_before() {
-  fresh 1
+  new_machines 1
   on pi1 "mkdir -p /etc/rancher/k3s && echo 'cluster-init: true' >/etc/rancher/k3s/config.yaml"
-  stand_in pi1 k3s / "sleep infinity"
+  mock_service pi1 k3s / "sleep infinity"
   with_etcd pi1-1f2e3d4c /var/lib/rancher/k3s/server/db/etcd "etcdctl put /registry/a of-k3s"
 }
 
@@ -193,7 +193,7 @@ talos_before() {
   local n pki=/system/secrets/etcd
   for n in 1 2; do
     machine pi$n 10.0.0.$n
-    give pi$n kubernetes-3-pi$n/pki/etcd $pki
+    copy_to pi$n kubernetes-3-pi$n/pki/etcd $pki
     on pi$n "mkdir -p /var/lib/etcd && chown -R 60:60 /var/lib/etcd $pki"
   done
   talosctl="etcdctl --cacert $pki/ca.crt --cert $pki/healthcheck-client.crt --key $pki/healthcheck-client.key"

@@ -1,8 +1,8 @@
 # Creates the machines for the guides. Each has its own network and disk, in namespaces that end with this script.
-# Written files stay in memory. Only systemd and the kubelet are simulated: `machine.sh` starts the commands of unit
-# files and manifests.
+# Written files stay in memory. Only systemd and the kubelet are simulated: `mock_services.sh` starts the commands
+# of unit files and manifests.
 #
-# Run this script as PID 1 of new namespaces. Its argument is the folder with `bin/` and `machine.sh`.
+# Run this script as PID 1 of new namespaces. Its argument is the folder with `bin/` and `mock_services.sh`.
 set -euo pipefail
 given=$1
 
@@ -21,7 +21,7 @@ machine() {
   mount --bind /proc "$disk/root/proc"
   mount --bind "$lan" "$disk/root/lan"
   mount --bind "$given/bin" "$disk/root/usr/local/bin"
-  cp "$given/machine.sh" "$disk/root/machine.sh"
+  cp "$given/mock_services.sh" "$disk/root/mock_services.sh"
   printf '127.0.0.1 localhost\n10.0.0.1 pi1\n10.0.0.2 pi2\n10.0.0.3 pi3\n' >"$disk/root/etc/hosts"
   unshare --mount --net --uts chroot "$disk/root" sleep infinity &
   pid=$!
@@ -35,11 +35,11 @@ machine() {
 # on NAME COMMANDS: runs the commands as root in a new shell on the machine.
 on() {
   nsenter --target "$(cat "$lan/$1/pid")" --mount --net --uts --root \
-    env -C /root -i HOME=/root "PATH=$PATH" TERM=dumb bash -euo pipefail -c "source /machine.sh; $2"
+    env -C /root -i HOME=/root "PATH=$PATH" TERM=dumb bash -euo pipefail -c "source /mock_services.sh; $2"
 }
 
-# give NAME FILE PATH: copies a file from the folder `$given` to PATH on the machine.
-give() {
+# copy_to NAME FILE PATH: copies a file from the folder `$given` to PATH on the machine.
+copy_to() {
   mkdir -p "$(dirname "$lan/$1/root$3")"
   cp -r "$given/$2" "$lan/$1/root$3"
 }

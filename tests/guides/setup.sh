@@ -5,15 +5,15 @@ until_true() { # MACHINE COMMAND
 }
 
 # Creates machines with kvd installed.
-fresh() { # HOW-MANY
+new_machines() { # HOW-MANY
   local n
   for ((n = 1; n <= $1; n++)); do
     machine pi$n 10.0.0.$n
-    give pi$n kvd.service /etc/systemd/system/kvd.service
+    copy_to pi$n kvd.service /etc/systemd/system/kvd.service
   done
 }
 
-one_pi_before() { fresh 1; }
+one_pi_before() { new_machines 1; }
 
 one_pi_after() {
   on pi1 "kvctl get greeting" | grep hello
@@ -21,7 +21,7 @@ one_pi_after() {
 }
 
 other_machines_before() {
-  fresh 2
+  new_machines 2
   on pi1 "echo 'FLAGS=--data-dir=/var/lib/kvd' >/etc/default/kvd; systemctl start kvd; kvctl put greeting hello"
 }
 
@@ -30,7 +30,7 @@ other_machines_after() {
   on pi2 "! kvctl --endpoints https://10.0.0.1:2379 get greeting"
 }
 
-three_pis_tls_before() { fresh 3; }
+three_pis_tls_before() { new_machines 3; }
 
 three_pis_tls_after() {
   local client="--cert /etc/kvd/client.crt --key /etc/kvd/client.key" n
@@ -41,7 +41,7 @@ three_pis_tls_after() {
   done
 }
 
-three_pis_before() { fresh 3; }
+three_pis_before() { new_machines 3; }
 
 three_pis_after() {
   [ "$(on pi2 "kvctl member list" | grep -c started)" = 3 ]
@@ -89,7 +89,7 @@ release_before_after() {
 }
 
 monitoring_before() {
-  fresh 1
+  new_machines 1
   on pi1 "echo 'FLAGS=--data-dir=/var/lib/kvd' >/etc/default/kvd; systemctl start kvd; kvctl put key value"
 }
 
@@ -100,7 +100,7 @@ members() {
   local all=pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380 n jobs=
   for n in 1 2 3; do
     machine pi$n 10.0.0.$n
-    give pi$n kvd.service /etc/systemd/system/kvd.service
+    copy_to pi$n kvd.service /etc/systemd/system/kvd.service
     echo "FLAGS=\"--name=pi$n --data-dir=/var/lib/kvd --listen-client-urls=http://0.0.0.0:2379 \
 --advertise-client-urls=http://10.0.0.$n:2379 --listen-peer-urls=http://10.0.0.$n:2380 \
 --initial-advertise-peer-urls=http://10.0.0.$n:2380 --initial-cluster=$all\"" \

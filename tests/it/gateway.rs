@@ -37,8 +37,8 @@ macro_rules! scripts {
 }
 
 scripts! {
-    "gateway": kv, streams, leases, cluster, maintenance, errors, auth, turns, alarms;
-    "pages": health, pages;
+    "gateway": kv, streams, leases, cluster, maintenance, errors, auth, locks_and_elections, alarms;
+    "pages": health, version;
 }
 
 #[test]

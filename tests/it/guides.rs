@@ -308,7 +308,7 @@ fn can_unshare() -> bool {
 /// Creates the files that all machines need: programs, and what kubeadm creates.
 fn prepare(dir: &Path) {
     for file in
-        ["machines.sh", "machine.sh", "setup.sh", "join.sh", "kubernetes.sh", "installers.sh"]
+        ["machines.sh", "mock_services.sh", "setup.sh", "join.sh", "kubernetes.sh", "installers.sh"]
     {
         fs::copy(root().join("tests/guides").join(file), dir.join(file)).unwrap();
     }

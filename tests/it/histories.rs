@@ -130,7 +130,7 @@ fn incomplete_and_foreign_files_are_refused() {
     fs::write(&path, half).unwrap();
     let error = format!("{:#}", record::load(&path).unwrap_err());
     assert!(error.ends_with("has no end: it was not written to the last line"), "{error}");
-    fs::write(&path, whole.replacen("{\"format\":1}", "{\"format\":2}", 1)).unwrap();
+    fs::write(&path, whole.replacen("{\"format\":2}", "{\"format\":3}", 1)).unwrap();
     let error = format!("{:#}", record::load(&path).unwrap_err());
     assert!(
         error.starts_with("line 1 of ") && error.ends_with("is not that of a history"),

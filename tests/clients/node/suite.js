@@ -28,7 +28,7 @@ function login(username, password) {
 }
 
 // Waits for a result, for a limited time.
-async function soon(promise) {
+async function withTimeout(promise) {
   let timer;
   const late = new Promise((_, reject) => {
     timer = setTimeout(() => reject(new Error("not in time")), PATIENCE_MS);
@@ -54,7 +54,7 @@ async function collect(watcher, count, describe) {
       watcher.on(kind, (kv, before) => seen.push(describe(kind, kv, before)) >= count && resolve());
     }
   });
-  return { seen, all: soon(all) };
+  return { seen, all: withTimeout(all) };
 }
 
 const tests = {
@@ -148,12 +148,12 @@ const tests = {
         });
       }
     };
-    await soon(Promise.all(Array.from({ length: writers }, add)));
+    await withTimeout(Promise.all(Array.from({ length: writers }, add)));
     assert.equal(await client.get("counter").number(), writers * rounds);
   },
 
   async watches(client) {
-    const watcher = await soon(client.watch().prefix("watch/").withPreviousKV().create());
+    const watcher = await withTimeout(client.watch().prefix("watch/").withPreviousKV().create());
     const describe = (kind, kv, before) => `${kind} ${kv.value} after ${before?.value ?? "none"}`;
     const { seen, all } = await collect(watcher, 3, describe);
     await client.put("watch/a").value("1");
@@ -163,15 +163,15 @@ const tests = {
     await all;
     assert.deepEqual(seen, ["put 1 after none", "put 2 after 1", "delete  after 2"]);
     // A second watch on the same stream continues after the end of the first one.
-    const other = await soon(client.watch().prefix("watch/").only("delete").create());
+    const other = await withTimeout(client.watch().prefix("watch/").only("delete").create());
     const deletes = await collect(other, 1, (kind, kv) => `${kind} ${kv.key}`);
-    await soon(watcher.cancel());
+    await withTimeout(watcher.cancel());
     await client.put("watch/b").value("1");
     await client.delete().key("watch/b");
     await deletes.all;
     assert.deepEqual(deletes.seen, ["delete watch/b"]);
     assert.equal(seen.length, 3);
-    await soon(other.cancel());
+    await withTimeout(other.cancel());
   },
 
   async "watch history"(client) {
@@ -183,7 +183,7 @@ const tests = {
     const { seen, all } = await collect(watcher, 15, (_, kv) => kv.mod_revision);
     await all;
     assert.deepEqual(seen, revisions.slice(5));
-    await soon(watcher.cancel());
+    await withTimeout(watcher.cancel());
   },
 
   async leases(client) {
@@ -211,7 +211,7 @@ const tests = {
     await lease.put("kept").value("1");
     const began = Date.now();
     while (Date.now() - began < 7000) {
-      await soon(once(lease, "keepaliveSucceeded"));
+      await withTimeout(once(lease, "keepaliveSucceeded"));
       assert.equal(await client.get("kept"), "1");
     }
     lease.release();
@@ -220,7 +220,7 @@ const tests = {
 
   // Keys are deleted when their lease expires, and not earlier.
   async "lease expiry"(client) {
-    const watcher = await soon(client.watch().prefix("ends/").create());
+    const watcher = await withTimeout(client.watch().prefix("ends/").create());
     const { seen, all } = await collect(watcher, 4, (kind, kv) => [kind, kv.mod_revision]);
     const began = performance.now();
     const lease = client.lease(4, { autoKeepAlive: false });
@@ -230,7 +230,7 @@ const tests = {
     assert.ok(performance.now() - began >= 4000);
     assert.deepEqual(seen[2], ["delete", seen[2][1]]);
     assert.deepEqual(seen[3], seen[2]);
-    await soon(watcher.cancel());
+    await withTimeout(watcher.cancel());
   },
 
   async locks(client) {
@@ -246,11 +246,11 @@ const tests = {
     const election = client.election("election", 60);
     assert.equal(await election.leader(), undefined);
     const one = election.campaign("one");
-    await soon(one.wait());
-    const observer = await soon(election.observe());
+    await withTimeout(one.wait());
+    const observer = await withTimeout(election.observe());
     const becomes = async (value) => {
       while (observer.leader() !== value) {
-        await soon(once(observer, "change"));
+        await withTimeout(once(observer, "change"));
       }
     };
     await becomes("one");
@@ -259,12 +259,12 @@ const tests = {
     await uno;
     const two = connect().election("election", 60).campaign("two");
     const elected = two.wait();
-    await soon(once(two, "_isWaiting"));
+    await withTimeout(once(two, "_isWaiting"));
     assert.equal(await election.leader(), "uno");
     const dos = becomes("two");
     await one.resign();
-    await soon(elected);
-    await soon(dos);
+    await withTimeout(elected);
+    await withTimeout(dos);
     await refused(one.proclaim("late"), etcd3.NotCampaigningError, "");
     await two.resign();
     await becomes(undefined);
@@ -293,7 +293,7 @@ const tests = {
     const stream = await client.maintenance.snapshot();
     const blobs = [];
     stream.on("data", (answer) => blobs.push(answer.blob));
-    await soon(once(stream, "end"));
+    await withTimeout(once(stream, "end"));
     const file = Buffer.concat(blobs);
     const data = file.subarray(0, -32);
     assert.ok(data.length > 4 * 4096);
@@ -316,12 +316,12 @@ const tests = {
 
   // Clients without a trusted CA or without a valid certificate are rejected.
   async tls() {
-    const strangers = tls
+    const refusedOptions = tls
       ? [{ credentials: { rootCertificate: pem("CA") } }, { credentials: undefined }]
       : [{ hosts: hosts[0].replace("http", "https"), credentials: { rootCertificate: Buffer.of() } }];
-    for (const options of strangers) {
+    for (const options of refusedOptions) {
       const client = connect(options);
-      await assert.rejects(soon(client.get("tls").exec()), (error) => error.message !== "not in time");
+      await assert.rejects(withTimeout(client.get("tls").exec()), (error) => error.message !== "not in time");
     }
   },
 
@@ -379,12 +379,12 @@ async function underAuth() {
   ]) {
     await refused(attempt(), etcd3.EtcdPermissionDeniedError, "permission denied");
   }
-  const watcher = await soon(ann.watch().prefix("auth/").create());
+  const watcher = await withTimeout(ann.watch().prefix("auth/").create());
   const { seen, all } = await collect(watcher, 1, (_, kv) => kv.key.toString());
   await root.put("auth/b").value("1");
   await all;
   assert.deepEqual(seen, ["auth/b"]);
-  await soon(watcher.cancel());
+  await withTimeout(watcher.cancel());
   // The old token is invalid, and the library cannot get a new one with the old password.
   await root.user("ann").setPassword("new");
   const late = ann.get("auth/a").exec();

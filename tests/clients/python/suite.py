@@ -15,7 +15,7 @@ from pyetcd import etcdrpc, exceptions
 from pyetcd.events import DeleteEvent, PutEvent
 
 # Time limit of every wait, in seconds.
-PATIENCE = 60
+TIMEOUT = 60
 HOSTS = os.environ["KVD_ENDPOINTS"].split(",")
 CA, CERTIFICATE, KEY = (os.environ.get(f"KVD_{name}") for name in ("CA", "CERT", "KEY"))
 TESTS = []
@@ -34,7 +34,7 @@ def connect(hosts=HOSTS, **login):
         options = {"secure": True, "creds": credentials}
     endpoints = [pyetcd.Endpoint(*host.split(":"), **options) for host in hosts]
     client = pyetcd.MultiEndpointEtcd3Client(
-        endpoints=endpoints, timeout=PATIENCE, failover=len(hosts) > 1, **login
+        endpoints=endpoints, timeout=TIMEOUT, failover=len(hosts) > 1, **login
     )
     if not CA:
         # gRPC sends call credentials over TLS only. The metadata of each call has the token, too.
@@ -154,7 +154,7 @@ def requests_that_are_refused(client):
 @test
 def watch_keys(client):
     events, cancel = client.watch_prefix("watch/", prev_kv=True)
-    timer = threading.Timer(PATIENCE, cancel)
+    timer = threading.Timer(TIMEOUT, cancel)
     timer.start()
     for value in "12":
         client.put("watch/a", value)
@@ -173,7 +173,7 @@ def watch_keys(client):
 def watch_history(client):
     revisions = [client.put("history", str(number)).header.revision for number in range(20)]
     events, cancel = client.watch("history", start_revision=revisions[5])
-    timer = threading.Timer(PATIENCE, cancel)
+    timer = threading.Timer(TIMEOUT, cancel)
     timer.start()
     assert [event.mod_revision for event in take(events, 15)] == revisions[5:]
     timer.cancel()
@@ -187,7 +187,7 @@ def watch_filters_and_cancel(client):
     watch = client.add_watch_callback("filter", seen.put, filters=[deletes])
     client.put("filter", "1")
     client.delete("filter")
-    (event,) = seen.get(timeout=PATIENCE).events
+    (event,) = seen.get(timeout=TIMEOUT).events
     assert isinstance(event, DeleteEvent)
     client.cancel_watch(watch)
     client.put("filter", "2")
@@ -196,7 +196,7 @@ def watch_filters_and_cancel(client):
     other = queue.Queue()
     client.add_watch_callback("filter/end", other.put)
     client.put("filter/end", "1")
-    assert other.get(timeout=PATIENCE).events[0].value == b"1"
+    assert other.get(timeout=TIMEOUT).events[0].value == b"1"
     assert seen.empty()
 
 
@@ -211,7 +211,7 @@ def compaction(client):
         client.compact(revisions[2])
     assert client.get("compact", revision=revisions[2])[0] == b"3"
     events, cancel = client.watch("compact", start_revision=revisions[0])
-    timer = threading.Timer(PATIENCE, cancel)
+    timer = threading.Timer(TIMEOUT, cancel)
     timer.start()
     try:
         event = next(events)
@@ -248,7 +248,7 @@ def lease_grant_to_revoke(client):
 def lease_expiry(client):
     """Keys are deleted when their lease expires, and not earlier."""
     events, cancel = client.watch_prefix("ends/")
-    timer = threading.Timer(PATIENCE, cancel)
+    timer = threading.Timer(TIMEOUT, cancel)
     timer.start()
     began = time.monotonic()
     lease = client.lease(4)
@@ -266,14 +266,14 @@ def lease_expiry(client):
 @test
 def locks(client):
     first, second = client.lock("lock", ttl=60), connect().lock("lock", ttl=60)
-    assert first.acquire(timeout=PATIENCE) and first.is_acquired()
+    assert first.acquire(timeout=TIMEOUT) and first.is_acquired()
     assert not second.acquire(timeout=0)
     assert first.refresh()[0].TTL == 60
     taken = threading.Event()
-    waiter = threading.Thread(target=lambda: second.acquire(timeout=PATIENCE) and taken.set())
+    waiter = threading.Thread(target=lambda: second.acquire(timeout=TIMEOUT) and taken.set())
     waiter.start()
     assert not taken.is_set() and first.release()
-    assert taken.wait(PATIENCE) and second.is_acquired() and not first.is_acquired()
+    assert taken.wait(TIMEOUT) and second.is_acquired() and not first.is_acquired()
     waiter.join()
     # The end of its lease releases the lock.
     second.lease.revoke()
@@ -324,11 +324,11 @@ def tls(_):
     """Clients without a trusted CA or without a valid certificate are rejected."""
     host, port = HOSTS[0].split(":")
     other_roots = pyetcd.Endpoint(host, port, creds=grpc.ssl_channel_credentials())
-    ask = [pyetcd.MultiEndpointEtcd3Client([other_roots], timeout=PATIENCE)]
+    ask = [pyetcd.MultiEndpointEtcd3Client([other_roots], timeout=TIMEOUT)]
     if CA:
-        ask.append(pyetcd.Etcd3Client(host, port, timeout=PATIENCE))
-        ask.append(pyetcd.Etcd3Client(host, port, ca_cert=CA, timeout=PATIENCE))
-        with_all = pyetcd.Etcd3Client(host, port, CA, KEY, CERTIFICATE, timeout=PATIENCE)
+        ask.append(pyetcd.Etcd3Client(host, port, timeout=TIMEOUT))
+        ask.append(pyetcd.Etcd3Client(host, port, ca_cert=CA, timeout=TIMEOUT))
+        with_all = pyetcd.Etcd3Client(host, port, CA, KEY, CERTIFICATE, timeout=TIMEOUT)
         assert with_all.get("tls") == (None, None)
     for client in ask:
         try:
@@ -393,7 +393,7 @@ def under_auth():
         with refused(*denied):
             attempt()
     events, cancel = ann.watch_prefix("auth/")
-    timer = threading.Timer(PATIENCE, cancel)
+    timer = threading.Timer(TIMEOUT, cancel)
     timer.start()
     root.put("auth/b", "1")
     assert take(events, 1)[0].key == b"auth/b"

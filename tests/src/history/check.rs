@@ -47,7 +47,7 @@ pub struct Checker {
     upto: i64,
     /// If true, calls without an answer may take effect in later rounds. The next two fields hold
     /// these calls.
-    is_patient: bool,
+    keeps_open_calls: bool,
     open: Vec<Write>,
     open_compactions: Vec<i64>,
 }
@@ -82,7 +82,7 @@ impl Checker {
     /// A checker for several members. A request may be held in a partitioned network or by a paused
     /// process, and take effect after the fault has ended.
     pub fn for_cluster() -> Self {
-        Self { is_patient: true, ..Self::new() }
+        Self { keeps_open_calls: true, ..Self::new() }
     }
 
     /// Newest revision that was checked.
@@ -146,7 +146,7 @@ impl Checker {
         if !problems.is_empty() {
             return Err(problems);
         }
-        if self.is_patient {
+        if self.keeps_open_calls {
             let end = round.writes.iter().filter_map(|write| write.ended).max();
             self.open = open;
             self.open.retain(|write| {
@@ -237,7 +237,7 @@ impl Checker {
         fence: i64,
         problems: &mut Vec<String>,
     ) {
-        let RangeWatch { who, from, upto, seen, .. } = watch;
+        let RangeWatch { name, from, upto, seen, .. } = watch;
         let is_within =
             |revision: &&Revision| (*from..=*upto.min(&fence)).contains(&revision.number);
         let expected = self.kept.iter().chain(new).filter(is_within).filter_map(|revision| {
@@ -250,21 +250,21 @@ impl Checker {
         if let Some((seen, expected)) = first_difference(seen, expected) {
             let show = |it: Option<Revision>| it.map_or("nothing".to_owned(), |it| it.to_string());
             let (seen, expected) = (show(seen), show(expected));
-            problems.push(format!("{who} from {from} to {upto} shows {seen}, due: {expected}"));
+            problems.push(format!("{name} from {from} to {upto} shows {seen}, due: {expected}"));
         }
     }
 
     /// Checks that the watch of a member has received every revision once and in order, from the
     /// last check to the fence, except those that were compacted before it got there.
     fn check_member_watch(&self, watched: &MemberWatch, round: &Round, problems: &mut Vec<String>) {
-        let MemberWatch { who, from, revisions, is_cut_short } = watched;
-        check_consecutive(who, revisions, *from, problems);
+        let MemberWatch { name, from, revisions, is_cut_short } = watched;
+        check_consecutive(name, revisions, *from, problems);
         if *from > self.upto + 1 && *from > round.compacted {
-            problems.push(format!("{who} begins at {from}, due {}", self.upto + 1));
+            problems.push(format!("{name} begins at {from}, due {}", self.upto + 1));
         }
         let end = revisions.last().map_or(*from - 1, |revision| revision.number);
         if end < round.fence && !is_cut_short {
-            problems.push(format!("{who} ends at {end}, the history at {}", round.fence));
+            problems.push(format!("{name} ends at {end}, the history at {}", round.fence));
         }
     }
 }

@@ -289,7 +289,7 @@ pub struct Compaction {
 /// The revisions that a watch of one member has received, over all of its connections.
 #[derive(Clone, Debug, Default)]
 pub struct MemberWatch {
-    pub who: String,
+    pub name: String,
     pub from: i64,
     pub revisions: Vec<Revision>,
     /// True if the watch ended before the round: its next revision was compacted, and another watch
@@ -308,7 +308,7 @@ pub enum FilteredEvents {
 /// The events that the watch of a range has received.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RangeWatch {
-    pub who: String,
+    pub name: String,
     /// Both ends included.
     pub range: (Key, Key),
     /// Start revision, which may have been in the future.

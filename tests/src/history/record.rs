@@ -17,7 +17,7 @@ use crate::history::data::{
 };
 
 /// Version of the format. Files of other versions are rejected.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -30,8 +30,7 @@ enum Line {
     Compaction(Compaction),
     /// A watch. The lines that follow it have its revisions.
     Watch(Watch),
-    Saw(Revision),
-    #[serde(rename = "glimpse")]
+    Revision(Revision),
     RangeWatch(RangeWatch),
     Finding(String),
     End {
@@ -46,7 +45,7 @@ enum Watch {
     /// A watch of a single member, during the round.
     Live,
     Member {
-        who: String,
+        name: String,
         from: i64,
         is_cut_short: bool,
     },
@@ -89,12 +88,12 @@ fn lines(before: &Checker, round: &Round) -> Vec<Line> {
     lines.extend(round.compactions.iter().copied().map(Line::Compaction));
     let mut watch = |watch, seen: &[Revision]| {
         lines.push(Line::Watch(watch));
-        lines.extend(seen.iter().cloned().map(Line::Saw));
+        lines.extend(seen.iter().cloned().map(Line::Revision));
     };
     watch(Watch::Live, &round.live);
-    for MemberWatch { who, from, revisions, is_cut_short } in &round.watched {
-        let (who, from, is_cut_short) = (who.clone(), *from, *is_cut_short);
-        watch(Watch::Member { who, from, is_cut_short }, revisions);
+    for MemberWatch { name, from, revisions, is_cut_short } in &round.watched {
+        let (name, from, is_cut_short) = (name.clone(), *from, *is_cut_short);
+        watch(Watch::Member { name, from, is_cut_short }, revisions);
     }
     watch(Watch::Replay, &round.replayed);
     lines.extend(round.range_watches.iter().cloned().map(Line::RangeWatch));
@@ -133,13 +132,13 @@ fn take(line: Line, (before, round): &mut (Checker, Round), watch: &mut Watch) {
         Line::Read(read) => round.reads.push(read),
         Line::Compaction(compaction) => round.compactions.push(compaction),
         Line::Watch(next) => {
-            if let Watch::Member { who, from, is_cut_short } = &next {
-                let (who, from, is_cut_short) = (who.clone(), *from, *is_cut_short);
-                round.watched.push(MemberWatch { who, from, is_cut_short, revisions: Vec::new() });
+            if let Watch::Member { name, from, is_cut_short } = &next {
+                let (name, from, is_cut_short) = (name.clone(), *from, *is_cut_short);
+                round.watched.push(MemberWatch { name, from, is_cut_short, revisions: Vec::new() });
             }
             *watch = next;
         }
-        Line::Saw(revision) => match (watch, round.watched.last_mut()) {
+        Line::Revision(revision) => match (watch, round.watched.last_mut()) {
             (Watch::Replay, _) => round.replayed.push(revision),
             (Watch::Member { .. }, Some(watched)) => watched.revisions.push(revision),
             (Watch::Live | Watch::Member { .. }, _) => round.live.push(revision),

@@ -47,7 +47,7 @@
 //! | `campaign NAME LEASE VALUE`, `leader NAME` | |
 //! | `proclaim KEY REV LEASE VALUE`, `resign KEY REV LEASE` | `none` for KEY REV LEASE |
 //! | `begin CALL COMMAND`, `end CALL`, `drop CALL` | starts one of the calls above without waiting; waits for its answer; cancels it |
-//! | `observe CALL NAME`, `told CALL` | observes an election; waits for one message |
+//! | `observe CALL NAME`, `observed CALL` | observes an election; waits for one message |
 //! | `until KEY there\|gone` | waits until the key exists, or does not |
 //! | `health SERVICE`, `health_watch SERVICE`, `health_list` | |
 //! | `call PATH` | a call with an empty message |

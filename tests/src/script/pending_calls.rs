@@ -78,7 +78,7 @@ impl PendingCalls {
                 self.observers.insert(name, responses);
                 String::new()
             }
-            "told" => {
+            "observed" => {
                 let observer =
                     self.observers.get_mut(&args.text()?).context("no observer is running")?;
                 let response = tokio::time::timeout(CALL_TIMEOUT, observer.recv()).await;

@@ -26,13 +26,11 @@ pub(super) struct Attempt {
 /// History of one role, whose keys begin with its number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RoleHistory {
-    /// Intervals in which the permission was certainly granted (`true`) or revoked. Recorded
-    /// histories call the field `spells`.
-    #[serde(rename = "spells")]
+    /// Intervals in which the permission was certainly granted (`true`) or revoked.
     pub(super) permission_intervals: Vec<(Interval, bool)>,
     /// Pairs of revisions that root wrote while the permission was revoked: the first, and the
     /// last.
-    pub(super) closed: Vec<(i64, i64)>,
+    pub(super) revoked_revisions: Vec<(i64, i64)>,
     pub(super) attempts: Vec<Attempt>,
 }
 
@@ -40,8 +38,8 @@ impl RoleHistory {
     fn problems(&self, number: u64) -> impl Iterator<Item = String> {
         let late = self.attempts.iter().filter_map(move |attempt| {
             let at = attempt.revision?;
-            let is_closed = |(first, last): &&(i64, i64)| (*first..*last).contains(&at);
-            let (since, _) = self.closed.iter().find(is_closed)?;
+            let is_revoked = |(first, last): &&(i64, i64)| (*first..*last).contains(&at);
+            let (since, _) = self.revoked_revisions.iter().find(is_revoked)?;
             let what = &attempt.what;
             Some(format!("{what} of role {number} has revision {at}: that was revoked at {since}"))
         });
@@ -110,7 +108,8 @@ mod tests {
             Some(())
         }),
         ("something that was under way is written after it was revoked", |role, n| {
-            let (first, last) = *role.closed.iter().find(|(first, last)| first < last)?;
+            let (first, last) =
+                *role.revoked_revisions.iter().find(|(first, last)| first < last)?;
             let mut attempts =
                 role.attempts.iter_mut().filter(|attempt| attempt.revision.is_some());
             attempts.nth(n)?.revision = Some(first + (last - first) / 2);
@@ -182,7 +181,7 @@ mod tests {
             let (what, at, revision) = ("a put".into(), span(from, until), None);
             let attempts = vec![Attempt { what, at, is_allowed, revision }];
             let intervals = vec![(span(10, 20), false), (span(30, 40), true)];
-            RoleHistory { permission_intervals: intervals, attempts, closed: Vec::new() }
+            RoleHistory { permission_intervals: intervals, attempts, revoked_revisions: Vec::new() }
                 .problems(1)
                 .count()
         };

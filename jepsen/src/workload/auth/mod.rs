@@ -191,7 +191,13 @@ impl RootClient {
     /// Writes the second marker, and records the keys of the role that were written since the first.
     async fn end_revoked_span(&self, client: &mut Client, number: u64, first: i64) -> Result<()> {
         let last = write_marker(client).await?;
-        self.context.history().roles.entry(number).or_default().closed.push((first, last));
+        self.context
+            .history()
+            .roles
+            .entry(number)
+            .or_default()
+            .revoked_revisions
+            .push((first, last));
         let (key, range_end) = (prefix(number), range_end_of(number));
         let read = RangeRequest { key, range_end, min_mod_revision: first, ..Default::default() };
         for kv in with_timeout(client.kv.range(read)).await?.into_inner().kvs {

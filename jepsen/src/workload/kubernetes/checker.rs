@@ -29,8 +29,10 @@ fn wrong_update_count(history: &KubernetesHistory, object: Object) -> Option<Str
 
 fn first_problem(watcher: &Watcher, known: &KnownChanges) -> Option<String> {
     let mut state = WatcherState { kind: &watcher.kind, ..WatcherState::default() };
-    let finding =
-        watcher.told.iter().find_map(|observation| state.check(observation, known).err())?;
+    let finding = watcher
+        .observations
+        .iter()
+        .find_map(|observation| state.check(observation, known).err())?;
     Some(format!("{} at member {}: {finding:#}", watcher.kind, watcher.member + 1))
 }
 
@@ -44,10 +46,10 @@ impl<'a> KnownChanges<'a> {
     /// Collects the changes. Also returns contradictions: revisions that are different changes for
     /// different clients.
     fn gather(history: &'a KubernetesHistory) -> (Self, Vec<String>) {
-        let observations = history.watchers.iter().flat_map(|watcher| &watcher.told);
+        let observations = history.watchers.iter().flat_map(|watcher| &watcher.observations);
         let observed = observations.flat_map(|observation| match observation {
             Observation::Event { change, .. } => vec![change.clone()],
-            Observation::List { objects, .. } | Observation::Proof(objects) => {
+            Observation::List { objects, .. } | Observation::FinalList(objects) => {
                 objects.iter().map(|(key, object)| Change::to(key.clone(), *object)).collect()
             }
             _ => vec![],
@@ -74,15 +76,15 @@ impl<'a> KnownChanges<'a> {
         let latest: HashMap<_, _> = latest.filter(|(key, _)| key.starts_with(kind)).collect();
         for (key, change) in latest {
             let found = objects.get(key);
-            let is_possible = match (found, change.now) {
+            let is_possible = match (found, change.after) {
                 (Some(found), _) if found.modified > change.at => true,
                 (None, Some(object)) => {
                     // The deletion may have come after an update that no client received, so later
                     // revisions of the object count as well.
                     let since = (object.identity, change.at)..=(object.identity, i64::MAX);
-                    self.history.perhaps_deleted.range(since).next().is_some()
+                    self.history.unanswered_deletions.range(since).next().is_some()
                 }
-                (found, now) => found.copied() == now,
+                (found, after) => found.copied() == after,
             };
             ensure!(is_possible, "a list as of {at} has {found:?} after {change:?}");
         }
@@ -105,26 +107,32 @@ struct WatcherState<'a> {
 impl WatcherState<'_> {
     fn check(&mut self, observation: &Observation, known: &KnownChanges) -> Result<()> {
         match observation {
-            Observation::List { at, least, objects } => {
-                ensure!(at >= least, "a list is as of {at}, but {least} was reported before");
+            Observation::List { at, min_revision, objects } => {
+                ensure!(
+                    at >= min_revision,
+                    "a list is as of {at}, but {min_revision} was reported before"
+                );
                 known.expect_objects(self.kind, *at, objects)?;
                 self.replace(objects)?;
             }
-            Observation::Event { change, before, asked } => {
+            Observation::Event { change, before, requested_compaction } => {
                 self.expect_complete(change.at, known)?;
-                self.change(change, *before, *asked)?;
+                self.change(change, *before, *requested_compaction)?;
             }
             Observation::Progress(at) => self.expect_complete(at + 1, known)?,
-            Observation::Compacted { at, asked } => {
-                ensure!(at <= asked, "it reports a compaction at {at}, but {asked} was requested");
+            Observation::Compacted { at, requested_compaction } => {
+                ensure!(
+                    at <= requested_compaction,
+                    "it reports a compaction at {at}, but {requested_compaction} was requested"
+                );
                 let next = self.revision + 1;
                 ensure!(
                     *at > next,
                     "it reports a compaction at {at}, but {next} is the next revision"
                 );
             }
-            Observation::Garbled(what) => bail!("{what}"),
-            Observation::Proof(objects) => {
+            Observation::Unparsable(what) => bail!("{what}"),
+            Observation::FinalList(objects) => {
                 let (at, cached) = (self.revision, &self.objects);
                 known.expect_objects(self.kind, at, objects)?;
                 ensure!(objects == cached, "at {at} it has {cached:?}, and a list {objects:?}");
@@ -154,17 +162,18 @@ impl WatcherState<'_> {
         &mut self,
         change: &Change,
         reported_before: Option<Object>,
-        asked: i64,
+        requested_compaction: i64,
     ) -> Result<()> {
-        let Change { at, key, now } = change;
+        let Change { at, key, after } = change;
         ensure!(*at > self.revision, "revision {at} comes after {}", self.revision);
         let before = self.objects.get(key).copied();
-        if reported_before != before && !(reported_before.is_none() && *at <= asked) {
+        if reported_before != before && !(reported_before.is_none() && *at <= requested_compaction)
+        {
             bail!(
                 "before revision {at} there was {before:?}, but the event has {reported_before:?}"
             );
         }
-        let Some(object) = *now else {
+        let Some(object) = *after else {
             ensure!(before.is_some(), "revision {at} deletes what is not there");
             self.objects.remove(key);
             return Ok(());
@@ -213,15 +222,16 @@ mod tests {
             matches!(observations[place], Observation::Event { .. })
         }),
         ("what was there before is something else", |observations, place| {
-            let Observation::Event { before, asked, .. } = &mut observations[place] else {
+            let Observation::Event { before, requested_compaction, .. } = &mut observations[place]
+            else {
                 return false;
             };
-            (*before, *asked) = (before.is_none().then_some(OTHER), 0);
+            (*before, *requested_compaction) = (before.is_none().then_some(OTHER), 0);
             true
         }),
         ("an object is another", |observations, place| {
             let Observation::Event { change, .. } = &mut observations[place] else { return false };
-            change.now = Some(OTHER);
+            change.after = Some(OTHER);
             true
         }),
         ("an event follows the progress notification that covers it", |observations, place| {
@@ -231,12 +241,12 @@ mod tests {
         }),
         ("a compaction that no client requested", |observations, place| {
             let at = observations[place].revision_after(0) + 1;
-            observations.insert(place, Observation::Compacted { at, asked: at - 1 });
+            observations.insert(place, Observation::Compacted { at, requested_compaction: at - 1 });
             true
         }),
         ("a watch is canceled, although no event is missing", |observations, place| {
             let at = observations[place].revision_after(0) + 1;
-            observations.insert(place + 1, Observation::Compacted { at, asked: at });
+            observations.insert(place + 1, Observation::Compacted { at, requested_compaction: at });
             true
         }),
     ];
@@ -251,7 +261,8 @@ mod tests {
         history: &KubernetesHistory,
         is_match: fn(&Observation) -> bool,
     ) -> Vec<(usize, usize)> {
-        let per_watcher = history.watchers.iter().map(|watcher| watcher.told.iter().enumerate());
+        let per_watcher =
+            history.watchers.iter().map(|watcher| watcher.observations.iter().enumerate());
         let places = per_watcher.enumerate().flat_map(|(watcher, observations)| {
             observations
                 .filter(move |(_, observation)| is_match(observation))
@@ -273,7 +284,7 @@ mod tests {
         assert!(count(|observation| matches!(observation, Observation::Progress(_))) > 20);
         assert!(count(|observation| matches!(observation, Observation::Compacted { .. })) > 0);
         assert_eq!(
-            count(|observation| matches!(observation, Observation::Proof(_))),
+            count(|observation| matches!(observation, Observation::FinalList(_))),
             history.watchers.len()
         );
     }
@@ -285,7 +296,7 @@ mod tests {
         for (watcher, place) in places(&history, is_event).into_iter().step_by(STEP) {
             for (what, damage) in DAMAGES {
                 let mut history = history.clone();
-                if damage(&mut history.watchers[watcher].told, place) {
+                if damage(&mut history.watchers[watcher].observations, place) {
                     assert!(!problems(&history).is_empty(), "watcher {watcher}, {place}: {what}");
                     damaged += 1;
                 }
@@ -300,10 +311,11 @@ mod tests {
     #[test]
     fn compacted_previous_versions_may_be_missing() {
         let mut history = recorded();
-        let observations = history.watchers.iter_mut().flat_map(|watcher| &mut watcher.told);
+        let observations =
+            history.watchers.iter_mut().flat_map(|watcher| &mut watcher.observations);
         for observation in observations {
-            if let Observation::Event { change, before, asked } = observation {
-                (*before, *asked) = (None, change.at);
+            if let Observation::Event { change, before, requested_compaction } = observation {
+                (*before, *requested_compaction) = (None, change.at);
             }
         }
         assert!(problems(&history).is_empty());
@@ -318,7 +330,7 @@ mod tests {
             let mut history = history.clone();
             for watcher in &mut history.watchers {
                 let is_lost = |observation: &Observation| matches!(observation, Observation::Event { change, .. } if change == lost);
-                watcher.told.retain(|observation| !is_lost(observation));
+                watcher.observations.retain(|observation| !is_lost(observation));
             }
             assert!(!problems(&history).is_empty(), "{lost:?} is lost");
         }
@@ -331,17 +343,19 @@ mod tests {
             places(&history, |observation| matches!(observation, Observation::List { .. }))
         {
             let mut history = history.clone();
-            let Observation::List { at, least, .. } = &mut history.watchers[watcher].told[place]
+            let Observation::List { at, min_revision, .. } =
+                &mut history.watchers[watcher].observations[place]
             else {
                 unreachable!()
             };
-            *least = *at + 1;
+            *min_revision = *at + 1;
             assert!(!problems(&history).is_empty(), "watcher {watcher}: list {place} is old");
         }
         for (watcher, place) in
-            places(&history, |observation| matches!(observation, Observation::Proof(_)))
+            places(&history, |observation| matches!(observation, Observation::FinalList(_)))
         {
-            let Observation::Proof(objects) = &history.watchers[watcher].told[place] else {
+            let Observation::FinalList(objects) = &history.watchers[watcher].observations[place]
+            else {
                 unreachable!()
             };
             assert!(!objects.is_empty());
@@ -349,7 +363,7 @@ mod tests {
                 let mut history = history.clone();
                 let mut objects = objects.clone();
                 objects.remove(key);
-                history.watchers[watcher].told[place] = Observation::Proof(objects);
+                history.watchers[watcher].observations[place] = Observation::FinalList(objects);
                 assert!(!problems(&history).is_empty(), "a list without {key}");
             }
         }
@@ -361,19 +375,19 @@ mod tests {
             let mut history = recorded();
             history.acknowledged.clear();
             for watcher in &mut history.watchers {
-                watcher.told.truncate(1);
-                let [Observation::List { at, objects, .. }] = &watcher.told[..] else {
+                watcher.observations.truncate(1);
+                let [Observation::List { at, objects, .. }] = &watcher.observations[..] else {
                     panic!("a list")
                 };
                 let (at, mut objects) = (at + 2, objects.clone());
                 if is_lost {
                     objects.pop_first().unwrap();
                 }
-                let list = Observation::List { at, least: at, objects: objects.clone() };
-                watcher.told.extend([
-                    Observation::Compacted { at, asked: at },
+                let list = Observation::List { at, min_revision: at, objects: objects.clone() };
+                watcher.observations.extend([
+                    Observation::Compacted { at, requested_compaction: at },
                     list,
-                    Observation::Proof(objects),
+                    Observation::FinalList(objects),
                 ]);
             }
             assert_eq!(problems(&history).len(), if is_lost { history.watchers.len() } else { 0 });

@@ -37,13 +37,13 @@ pub(super) struct Change {
     pub(super) at: i64,
     pub(super) key: String,
     /// Object after the change; `None` if it was deleted.
-    pub(super) now: Option<Object>,
+    pub(super) after: Option<Object>,
 }
 
 impl Change {
     /// Returns the last change of an existing object.
     pub(super) fn to(key: String, object: Object) -> Self {
-        Self { at: object.modified, key, now: Some(object) }
+        Self { at: object.modified, key, after: Some(object) }
     }
 }
 
@@ -60,21 +60,21 @@ pub(super) enum ChangeOutcome {
 /// Part of what a watcher receives.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Observation {
-    /// List as of revision `at`, with which the copy starts again. `least` is the highest revision
+    /// List as of revision `at`, with which the copy starts again. `min_revision` is the highest revision
     /// that any client had seen when the list was requested.
-    List { at: i64, least: i64, objects: Objects },
-    /// Change, with the object before it. That may be missing if a compaction up to `asked`,
-    /// requested by then, has removed it.
-    Event { change: Change, before: Option<Object>, asked: i64 },
+    List { at: i64, min_revision: i64, objects: Objects },
+    /// Change, with the object before it. That may be missing if a compaction up to
+    /// `requested_compaction` has removed it.
+    Event { change: Change, before: Option<Object>, requested_compaction: i64 },
     /// Progress notification: all events up to this revision have been sent.
     Progress(i64),
     /// The watch was canceled, because its next revision is compacted; `at` is the compacted
-    /// revision, and `asked` the highest one whose compaction was requested.
-    Compacted { at: i64, asked: i64 },
+    /// revision, and `requested_compaction` the highest one whose compaction was requested.
+    Compacted { at: i64, requested_compaction: i64 },
     /// An answer that cannot be parsed.
-    Garbled(String),
+    Unparsable(String),
     /// List at the end of the round, as of the revision that the copy has reached.
-    Proof(Objects),
+    FinalList(Objects),
 }
 
 impl Observation {
@@ -85,7 +85,7 @@ impl Observation {
             Self::List { at, .. } => *at,
             Self::Event { change: Change { at, .. }, .. } | Self::Progress(at) => revision.max(*at),
             Self::Compacted { .. } => 0,
-            Self::Garbled(_) | Self::Proof(_) => revision,
+            Self::Unparsable(_) | Self::FinalList(_) => revision,
         }
     }
 }
@@ -97,13 +97,15 @@ pub(super) struct Watcher {
     pub(super) member: usize,
     /// Prefix of the objects' keys.
     pub(super) kind: String,
-    pub(super) told: Vec<Observation>,
+    pub(super) observations: Vec<Observation>,
 }
 
 impl Watcher {
     /// Returns the revision that the copy has reached.
     pub(super) fn revision(&self) -> i64 {
-        self.told.iter().fold(0, |revision, observation| observation.revision_after(revision))
+        self.observations
+            .iter()
+            .fold(0, |revision, observation| observation.revision_after(revision))
     }
 }
 
@@ -116,7 +118,7 @@ pub struct KubernetesHistory {
     pub(super) updated: BTreeMap<u64, (u64, u64)>,
     /// Deletions without an answer: the identity, and the revision that the object was required to
     /// have.
-    pub(super) perhaps_deleted: BTreeSet<(u64, i64)>,
+    pub(super) unanswered_deletions: BTreeSet<(u64, i64)>,
     /// Changes that were acknowledged in this round.
     pub(super) acknowledged: Vec<Change>,
     /// Watchers of this round.
@@ -128,7 +130,7 @@ pub struct KubernetesHistory {
     pub(super) latest: i64,
     /// Highest revision whose compaction was requested.
     #[serde(skip)]
-    pub(super) asked: i64,
+    pub(super) requested_compaction: i64,
     pub(crate) changes: u64,
     /// Changes that were not applied, because another client was first.
     pub(crate) conflicts: u64,
@@ -145,7 +147,7 @@ impl KubernetesHistory {
         self.acknowledged.clear();
         let left: BTreeSet<u64> = self.left.iter().map(|object| object.identity).collect();
         self.updated.retain(|identity, _| left.contains(identity));
-        self.perhaps_deleted.retain(|(identity, _)| left.contains(identity));
+        self.unanswered_deletions.retain(|(identity, _)| left.contains(identity));
     }
 
     pub(super) fn new_identity(&mut self) -> u64 {
@@ -165,13 +167,13 @@ impl KubernetesHistory {
         let is_update = updates > 0 && !deletes;
         match outcome {
             ChangeOutcome::Applied(at) => {
-                let now = (!deletes).then_some(Object { modified: at, ..object });
-                self.acknowledged.push(Change { at, key, now });
+                let after = (!deletes).then_some(Object { modified: at, ..object });
+                self.acknowledged.push(Change { at, key, after });
                 self.changes += 1;
             }
             ChangeOutcome::Conflict => self.conflicts += 1,
             ChangeOutcome::Unknown if deletes => {
-                self.perhaps_deleted.insert((identity, object.modified));
+                self.unanswered_deletions.insert((identity, object.modified));
             }
             ChangeOutcome::Unknown => {}
         }
@@ -188,12 +190,12 @@ impl KubernetesHistory {
     }
 
     pub(super) fn record_compaction_request(&mut self, revision: i64) {
-        self.asked = self.asked.max(revision);
+        self.requested_compaction = self.requested_compaction.max(revision);
     }
 
     /// Adds a watcher and returns its index.
     pub(super) fn add_watcher(&mut self, member: usize, kind: String) -> usize {
-        self.watchers.push(Watcher { member, kind, told: Vec::new() });
+        self.watchers.push(Watcher { member, kind, observations: Vec::new() });
         self.watchers.len() - 1
     }
 
@@ -201,6 +203,6 @@ impl KubernetesHistory {
         self.record_revision(observation.revision_after(0));
         self.events += u64::from(matches!(observation, Observation::Event { .. }));
         self.lists += u64::from(matches!(observation, Observation::List { .. }));
-        self.watchers[watcher].told.push(observation);
+        self.watchers[watcher].observations.push(observation);
     }
 }

@@ -203,7 +203,7 @@ async fn record_final_lists(
         let kind = watcher % KINDS.len();
         if revision >= fences[kind] {
             let objects = list_from(cluster, KINDS[kind], revision).await?;
-            context.history().record_observation(watcher, Observation::Proof(objects));
+            context.history().record_observation(watcher, Observation::FinalList(objects));
         }
     }
     Ok(())

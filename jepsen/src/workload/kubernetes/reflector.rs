@@ -28,7 +28,7 @@ pub(super) struct Reflector {
 impl WorkloadClient for Reflector {
     async fn invoke(&mut self, client: &mut Connection) -> Result<()> {
         if let Err(error) = self.follow(client).await {
-            self.record(Observation::Garbled(format!("{error:#}")));
+            self.record(Observation::Unparsable(format!("{error:#}")));
             self.has_failed = true;
         }
         bail!("the stream ended")
@@ -60,11 +60,11 @@ impl Reflector {
     /// If an answer cannot be parsed.
     async fn follow(&mut self, client: &mut Connection) -> Result<()> {
         if self.revision == 0 {
-            let least = self.context.history().latest;
+            let min_revision = self.context.history().latest;
             let Some((at, objects)) = list(client, KINDS[self.kind], 0).await? else {
                 return Ok(());
             };
-            self.record(Observation::List { at, least, objects });
+            self.record(Observation::List { at, min_revision, objects });
         }
         let kind = KINDS[self.kind];
         let create = WatchCreateRequest {
@@ -97,13 +97,16 @@ impl Reflector {
     }
 
     fn record_response(&mut self, answer: &WatchResponse) -> Result<()> {
-        let asked = self.context.history().asked;
+        let requested_compaction = self.context.history().requested_compaction;
         if answer.compact_revision > 0 {
-            self.record(Observation::Compacted { at: answer.compact_revision, asked });
+            self.record(Observation::Compacted {
+                at: answer.compact_revision,
+                requested_compaction,
+            });
             return Ok(());
         }
         for event in &answer.events {
-            self.record(parse(event, asked)?);
+            self.record(parse(event, requested_compaction)?);
             if self.is_done() {
                 return Ok(());
             }
@@ -116,14 +119,14 @@ impl Reflector {
     }
 }
 
-fn parse(event: &mvccpb::Event, asked: i64) -> Result<Observation> {
+fn parse(event: &mvccpb::Event, requested_compaction: i64) -> Result<Observation> {
     let kv = event.kv.as_ref().context("an event without a key")?.parse()?;
-    let now = match event.r#type() {
+    let after = match event.r#type() {
         EventType::Delete => None,
         EventType::Put => Some(Object::of(&kv)?),
     };
     let before = event.prev_kv.as_ref().map(read).transpose()?.map(|(_, object)| object);
     let key = std::str::from_utf8(&kv.key)?.to_owned();
-    let change = Change { at: kv.mod_revision, key, now };
-    Ok(Observation::Event { change, before, asked })
+    let change = Change { at: kv.mod_revision, key, after };
+    Ok(Observation::Event { change, before, requested_compaction })
 }

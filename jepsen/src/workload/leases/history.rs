@@ -20,7 +20,7 @@ pub(super) struct Lease {
 /// Interval in which one client certainly held a lock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct HeldInterval {
-    pub(super) who: u64,
+    pub(super) client: u64,
     pub(super) from: Moment,
     pub(super) until: Moment,
 }
@@ -30,8 +30,8 @@ pub(super) struct HeldInterval {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct CounterHistory {
     pub(super) before: u64,
-    pub(super) surely: u64,
-    pub(super) perhaps: u64,
+    pub(super) acknowledged: u64,
+    pub(super) unanswered: u64,
     pub(super) after: u64,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct CounterHistory {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ObservedElection {
     pub(super) member: usize,
-    pub(super) office: u64,
+    pub(super) election: u64,
     pub(super) leaders: Vec<(i64, i64)>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct ObservedElection {
 pub struct LockHistory {
     pub(super) leases: Vec<Lease>,
     /// Intervals by lock.
-    pub(super) holdings: BTreeMap<u64, Vec<HeldInterval>>,
+    pub(super) intervals: BTreeMap<u64, Vec<HeldInterval>>,
     pub(super) counts: Vec<(u64, CounterHistory)>,
     pub(super) observed: Vec<ObservedElection>,
     /// Counters of the current round, by lock, which are not checked yet.
@@ -70,16 +70,17 @@ impl LockHistory {
         HistorySize {
             leases: self.leases.len() as u64,
             renewals: self.leases.iter().map(|lease| lease.renewals).sum(),
-            held: self.holdings.values().map(|holdings| holdings.len() as u64).sum(),
+            held: self.intervals.values().map(|intervals| intervals.len() as u64).sum(),
             elected: self.observed.iter().map(|observed| observed.leaders.len() as u64).sum(),
-            counted: self.counts.iter().map(|(_, count)| count.surely).sum(),
+            counted: self.counts.iter().map(|(_, count)| count.acknowledged).sum(),
         }
     }
 
     /// Returns a line for each violation.
     pub(super) fn problems(&self) -> Vec<String> {
         let leases = self.leases.iter().filter_map(expired_early);
-        let locks = self.holdings.iter().flat_map(|(lock, holdings)| held_twice(*lock, holdings));
+        let locks =
+            self.intervals.iter().flat_map(|(lock, intervals)| held_twice(*lock, intervals));
         let counts = self.counts.iter().filter_map(|(lock, count)| miscounted(*lock, count));
         let elections = self.observed.iter().filter_map(repeated_leader);
         leases.chain(locks).chain(counts).chain(elections).collect()
@@ -93,28 +94,28 @@ fn expired_early(lease: &Lease) -> Option<String> {
 }
 
 /// Finds intervals in which two clients held the same lock.
-fn held_twice(lock: u64, holdings: &[HeldInterval]) -> Vec<String> {
-    let mut holdings = holdings.to_vec();
-    holdings.sort_by_key(|holding| holding.from);
-    let pairs = holdings.windows(2).filter(|pair| pair[0].until > pair[1].from);
+fn held_twice(lock: u64, intervals: &[HeldInterval]) -> Vec<String> {
+    let mut intervals = intervals.to_vec();
+    intervals.sort_by_key(|interval| interval.from);
+    let pairs = intervals.windows(2).filter(|pair| pair[0].until > pair[1].from);
     pairs
         .map(|pair| {
             let (first, second, overlap) =
-                (pair[0].who, pair[1].who, pair[0].until.since(pair[1].from));
+                (pair[0].client, pair[1].client, pair[0].until.since(pair[1].from));
             format!("lock {lock} was held by {first} and, for {overlap:?} of that, by {second}")
         })
         .collect()
 }
 
 fn miscounted(lock: u64, count: &CounterHistory) -> Option<String> {
-    let least = count.before + count.surely;
-    let is_possible = (least..=least + count.perhaps).contains(&count.after);
+    let least = count.before + count.acknowledged;
+    let is_possible = (least..=least + count.unanswered).contains(&count.after);
     (!is_possible).then(|| format!("what was counted under lock {lock} is wrong: {count:?}"))
 }
 
 fn repeated_leader(observed: &ObservedElection) -> Option<String> {
     let pair = observed.leaders.windows(2).find(|pair| pair[1] < pair[0])?;
-    let (member, election) = (observed.member + 1, observed.office);
+    let (member, election) = (observed.member + 1, observed.election);
     Some(format!(
         "member {member} reports leader {:?} of election {election} after {:?}",
         pair[1], pair[0]
@@ -141,24 +142,24 @@ mod tests {
             Some(())
         }),
         ("a client gets a lock that another one still holds", |history, n| {
-            let others = |holdings| {
-                let holdings: &mut Vec<HeldInterval> = holdings;
-                holdings.sort_by_key(|holding| holding.from);
-                holdings.iter_mut().rev().skip(1)
+            let others = |intervals| {
+                let intervals: &mut Vec<HeldInterval> = intervals;
+                intervals.sort_by_key(|interval| interval.from);
+                intervals.iter_mut().rev().skip(1)
             };
-            let holding = history.holdings.values_mut().flat_map(others).nth(n)?;
-            holding.until = holding.until.after(Duration::from_secs(3600));
+            let interval = history.intervals.values_mut().flat_map(others).nth(n)?;
+            interval.until = interval.until.after(Duration::from_secs(3600));
             Some(())
         }),
         ("something that was counted is lost", |history, n| {
-            let counts = history.counts.iter_mut().filter(|(_, count)| count.surely > 0);
+            let counts = history.counts.iter_mut().filter(|(_, count)| count.acknowledged > 0);
             let count = &mut counts.map(|(_, count)| count).nth(n)?;
-            count.after = count.before + count.surely - 1;
+            count.after = count.before + count.acknowledged - 1;
             Some(())
         }),
         ("something was counted twice", |history, n| {
             let count = &mut history.counts.get_mut(n)?.1;
-            count.after = count.before + count.surely + count.perhaps + 1;
+            count.after = count.before + count.acknowledged + count.unanswered + 1;
             Some(())
         }),
         ("an observer receives an earlier leader", |history, n| {

@@ -70,11 +70,7 @@ impl Workload for LockWorkload {
         for member in clients.members() {
             for election in ELECTIONS {
                 let mut history = context.history();
-                history.observed.push(ObservedElection {
-                    member,
-                    office: election,
-                    leaders: Vec::new(),
-                });
+                history.observed.push(ObservedElection { member, election, leaders: Vec::new() });
                 let index = history.observed.len() - 1;
                 let observer = Observer { context: context.clone(), election, index };
                 clients.start(member, Reconnect::ToSameMember, observer);
@@ -240,8 +236,8 @@ impl LockClient {
         let worked = self.work(client, lease, lock, &owner_key, Instant::now() + hold_time).await;
         // From the earliest expiry of the lease on, another client may hold the lock.
         let until = lease.until.min(Moment::now());
-        self.context.history().holdings.entry(lock).or_default().push(HeldInterval {
-            who: self.client_id,
+        self.context.history().intervals.entry(lock).or_default().push(HeldInterval {
+            client: self.client_id,
             from,
             until,
         });
@@ -347,13 +343,13 @@ impl LockClient {
         let mut history = self.context.history();
         let counted = history.counting.entry(lock).or_default();
         match answer {
-            Ok(answer) if answer.get_ref().succeeded => counted.surely += 1,
+            Ok(answer) if answer.get_ref().succeeded => counted.acknowledged += 1,
             Ok(_) => {
                 lease.end("its lock's key is gone, or another client has counted");
                 bail!("the lock is lost");
             }
             Err(error) => {
-                counted.perhaps += 1;
+                counted.unanswered += 1;
                 return Err(error);
             }
         }

@@ -40,7 +40,7 @@ final class Admin {
     }
 
     private static void membersAndStatus(Client client) throws Exception {
-        List<Member> members = Suite.soon(client.getClusterClient().listMember()).getMembers();
+        List<Member> members = Suite.withTimeout(client.getClusterClient().listMember()).getMembers();
         Set<String> urls = new HashSet<>();
         Set<Long> ids = new HashSet<>();
         for (Member member : members) {
@@ -52,7 +52,7 @@ final class Admin {
         Set<Long> answered = new HashSet<>();
         for (String endpoint : Suite.ENDPOINTS) {
             Maintenance maintenance = client.getMaintenanceClient();
-            StatusResponse status = Suite.soon(maintenance.statusMember(endpoint));
+            StatusResponse status = Suite.withTimeout(maintenance.statusMember(endpoint));
             Suite.check(status.getVersion().startsWith("3."), status.getVersion());
             Suite.check(status.getDbSize() > 0 && status.getRaftTerm() > 0, status.toString());
             answered.add(status.getHeader().getMemberId());
@@ -68,21 +68,21 @@ final class Admin {
 
     private static void maintenance(Client client) throws Exception {
         Maintenance maintenance = client.getMaintenanceClient();
-        Suite.equal(Suite.soon(maintenance.listAlarms()).getAlarms(), List.of());
+        Suite.equal(Suite.withTimeout(maintenance.listAlarms()).getAlarms(), List.of());
         long revision = Data.put(client, "hash", "1").getHeader().getRevision();
         Set<Integer> hashes = new HashSet<>();
         for (String endpoint : Suite.ENDPOINTS) {
             // After this linearizable read, the member has applied the put.
             Data.get(Suite.open(Suite.builder(List.of(endpoint))), "hash");
-            hashes.add(Suite.soon(maintenance.hashKV(endpoint, revision)).getHash());
-            Suite.soon(maintenance.defragmentMember(endpoint));
+            hashes.add(Suite.withTimeout(maintenance.hashKV(endpoint, revision)).getHash());
+            Suite.withTimeout(maintenance.defragmentMember(endpoint));
         }
         Suite.equal(hashes.size(), 1);
     }
 
     private static void snapshot(Client client) throws Exception {
         ByteArrayOutputStream file = new ByteArrayOutputStream();
-        long bytes = Suite.soon(client.getMaintenanceClient().snapshot(file));
+        long bytes = Suite.withTimeout(client.getMaintenanceClient().snapshot(file));
         Suite.equal(bytes, (long) file.size());
         int length = file.size() - 32;
         Suite.check(length > 4 * 4096, "a file of pages");
@@ -127,41 +127,41 @@ final class Admin {
         ByteSequence root = Suite.bytes("root");
         ByteSequence ann = Suite.bytes("ann");
         ByteSequence reader = Suite.bytes("reader");
-        Suite.soon(auth.roleAdd(root));
-        Suite.soon(auth.roleAdd(reader));
+        Suite.withTimeout(auth.roleAdd(root));
+        Suite.withTimeout(auth.roleAdd(reader));
         grant(auth, reader, "auth/", "auth0", Permission.Type.READ);
         grant(auth, reader, "own", "own\0", Permission.Type.READWRITE);
-        Suite.soon(auth.userAdd(root, Suite.bytes("r00t")));
-        Suite.soon(auth.userGrantRole(root, root));
-        Suite.soon(auth.userAdd(ann, Suite.bytes("secret")));
-        Suite.soon(auth.userGrantRole(ann, reader));
+        Suite.withTimeout(auth.userAdd(root, Suite.bytes("r00t")));
+        Suite.withTimeout(auth.userGrantRole(root, root));
+        Suite.withTimeout(auth.userAdd(ann, Suite.bytes("secret")));
+        Suite.withTimeout(auth.userGrantRole(ann, reader));
         Suite.refused(
                 FAILED_PRECONDITION,
                 "etcdserver: user name already exists",
                 () -> auth.userAdd(ann, Suite.bytes("again")));
-        Suite.equal(Suite.soon(auth.userGet(ann)).getRoles(), List.of("reader"));
-        Suite.equal(Suite.soon(auth.roleGet(reader)).getPermissions().size(), 2);
+        Suite.equal(Suite.withTimeout(auth.userGet(ann)).getRoles(), List.of("reader"));
+        Suite.equal(Suite.withTimeout(auth.roleGet(reader)).getPermissions().size(), 2);
         Data.put(client, "auth/a", "1");
-        Suite.soon(auth.authEnable());
+        Suite.withTimeout(auth.authEnable());
         try {
             underAuth();
         } finally {
-            Suite.soon(Suite.login("root", "r00t").getAuthClient().authDisable());
+            Suite.withTimeout(Suite.login("root", "r00t").getAuthClient().authDisable());
         }
         for (ByteSequence user : List.of(root, ann)) {
-            Suite.soon(auth.userDelete(user));
+            Suite.withTimeout(auth.userDelete(user));
         }
         for (ByteSequence role : List.of(root, reader)) {
-            Suite.soon(auth.roleDelete(role));
+            Suite.withTimeout(auth.roleDelete(role));
         }
-        Suite.equal(Suite.soon(auth.userList()).getUsers(), List.of());
+        Suite.equal(Suite.withTimeout(auth.userList()).getUsers(), List.of());
         Suite.equal(Data.get(client, "auth/a").getCount(), 1L);
     }
 
     private static void grant(
             Auth auth, ByteSequence role, String key, String end, Permission.Type type)
             throws Exception {
-        Suite.soon(auth.roleGrantPermission(role, Suite.bytes(key), Suite.bytes(end), type));
+        Suite.withTimeout(auth.roleGrantPermission(role, Suite.bytes(key), Suite.bytes(end), type));
     }
 
     private static void underAuth() throws Exception {
@@ -202,7 +202,7 @@ final class Admin {
             Data.put(root, "auth/b", "1");
             Suite.equal(events.take(1).get(0).getKeyValue().getKey().toString(), "auth/b");
         }
-        Suite.soon(root.getAuthClient().userChangePassword(Suite.bytes("ann"), Suite.bytes("new")));
+        Suite.withTimeout(root.getAuthClient().userChangePassword(Suite.bytes("ann"), Suite.bytes("new")));
         Suite.equal(Data.get(Suite.login("ann", "new"), "auth/a").getCount(), 1L);
     }
 

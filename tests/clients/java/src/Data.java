@@ -66,7 +66,7 @@ final class Data {
                                         error.complete(failure);
                                         created.complete(null);
                                     });
-            Suite.soon(created);
+            Suite.withTimeout(created);
         }
 
         WatchResponse next() throws InterruptedException {
@@ -90,11 +90,11 @@ final class Data {
     }
 
     static PutResponse put(Client client, String key, String value) throws Exception {
-        return Suite.soon(client.getKVClient().put(Suite.bytes(key), Suite.bytes(value)));
+        return Suite.withTimeout(client.getKVClient().put(Suite.bytes(key), Suite.bytes(value)));
     }
 
     static GetResponse get(Client client, String key) throws Exception {
-        return Suite.soon(client.getKVClient().get(Suite.bytes(key)));
+        return Suite.withTimeout(client.getKVClient().get(Suite.bytes(key)));
     }
 
     private static void putGetDelete(Client client) throws Exception {
@@ -102,7 +102,7 @@ final class Data {
         ByteSequence key = Suite.bytes("kv/a");
         long first = put(client, "kv/a", "1").getHeader().getRevision();
         PutOption withPrevious = PutOption.builder().withPrevKV().build();
-        PutResponse second = Suite.soon(kv.put(key, Suite.bytes("2"), withPrevious));
+        PutResponse second = Suite.withTimeout(kv.put(key, Suite.bytes("2"), withPrevious));
         Suite.equal(second.getPrevKv().getValue().toString(), "1");
         Suite.equal(second.getHeader().getRevision(), first + 1);
         KeyValue found = get(client, "kv/a").getKvs().get(0);
@@ -111,10 +111,10 @@ final class Data {
         Suite.equal(found.getCreateRevision(), first);
         Suite.equal(found.getModRevision(), first + 1);
         DeleteOption option = DeleteOption.builder().withPrevKV(true).build();
-        DeleteResponse deleted = Suite.soon(kv.delete(key, option));
+        DeleteResponse deleted = Suite.withTimeout(kv.delete(key, option));
         Suite.equal(deleted.getDeleted(), 1L);
         Suite.equal(deleted.getPrevKvs().get(0).getValue().toString(), "2");
-        Suite.equal(Suite.soon(kv.delete(key)).getDeleted(), 0L);
+        Suite.equal(Suite.withTimeout(kv.delete(key)).getDeleted(), 0L);
         Suite.equal(get(client, "kv/a").getCount(), 0L);
     }
 
@@ -139,7 +139,7 @@ final class Data {
         Suite.equal(keys(client, range), "a of 1");
         DeleteOption all = DeleteOption.builder().isPrefix(true).build();
         DeleteResponse deleted =
-                Suite.soon(client.getKVClient().delete(Suite.bytes("range/"), all));
+                Suite.withTimeout(client.getKVClient().delete(Suite.bytes("range/"), all));
         Suite.equal(deleted.getDeleted(), 3L);
     }
 
@@ -149,7 +149,7 @@ final class Data {
 
     private static String keys(Client client, GetOption.Builder options) throws Exception {
         GetResponse found =
-                Suite.soon(client.getKVClient().get(Suite.bytes("range/"), options.build()));
+                Suite.withTimeout(client.getKVClient().get(Suite.bytes("range/"), options.build()));
         StringBuilder text = new StringBuilder();
         for (KeyValue kv : found.getKvs()) {
             text.append(kv.getKey().toString().substring("range/".length()));
@@ -165,20 +165,20 @@ final class Data {
             revisions.add(put(client, "old", value).getHeader().getRevision());
         }
         GetOption first = GetOption.builder().withRevision(revisions.get(0)).build();
-        Suite.equal(Suite.soon(kv.get(key, first)).getKvs().get(0).getValue().toString(), "1");
+        Suite.equal(Suite.withTimeout(kv.get(key, first)).getKvs().get(0).getValue().toString(), "1");
         GetOption future = GetOption.builder().withRevision(revisions.get(2) + 1_000_000).build();
         Suite.refused(
                 ErrorCode.OUT_OF_RANGE,
                 "mvcc: required revision is a future revision",
                 () -> kv.get(key, future));
         CompactOption physical = CompactOption.builder().withCompactPhysical(true).build();
-        Suite.soon(kv.compact(revisions.get(2), physical));
+        Suite.withTimeout(kv.compact(revisions.get(2), physical));
         String compacted = "mvcc: required revision has been compacted";
         Suite.refused(ErrorCode.OUT_OF_RANGE, compacted, () -> kv.get(key, first));
         Suite.refused(ErrorCode.OUT_OF_RANGE, compacted, () -> kv.compact(revisions.get(2)));
         WatchOption.Builder past = WatchOption.builder().withRevision(revisions.get(0));
         try (Events events = new Events(client, "old", past)) {
-            Throwable error = Suite.soon(events.error);
+            Throwable error = Suite.withTimeout(events.error);
             Suite.check(error instanceof CompactedException, error.toString());
             Suite.equal(((CompactedException) error).getCompactedRevision(), revisions.get(2));
         }
@@ -206,7 +206,7 @@ final class Data {
         ByteSequence key = Suite.bytes("txn");
         Op get = Op.get(key, GetOption.DEFAULT);
         Cmp once = new Cmp(key, Cmp.Op.EQUAL, CmpTarget.version(1));
-        return Suite.soon(
+        return Suite.withTimeout(
                 client.getKVClient()
                         .txn()
                         .If(
@@ -247,7 +247,7 @@ final class Data {
             put(client, "watch/a", "1");
             put(client, "watch/a", "2");
             put(client, "watcj", "no");
-            Suite.soon(client.getKVClient().delete(Suite.bytes("watch/a")));
+            Suite.withTimeout(client.getKVClient().delete(Suite.bytes("watch/a")));
             List<String> seen = new ArrayList<>();
             for (WatchEvent event : events.take(3)) {
                 String value = event.getKeyValue().getValue().toString();
@@ -258,7 +258,7 @@ final class Data {
             // A closed watch sends nothing, and the other one continues.
             ends.close();
             put(client, "watch/a", "3");
-            Suite.soon(client.getKVClient().delete(Suite.bytes("watch/a")));
+            Suite.withTimeout(client.getKVClient().delete(Suite.bytes("watch/a")));
             events.take(2);
             Suite.check(ends.answers.isEmpty(), "closed");
         }

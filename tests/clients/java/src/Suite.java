@@ -67,7 +67,7 @@ final class Suite {
     }
 
     /** Waits for a result, for a limited time. */
-    static <T> T soon(CompletableFuture<T> future) throws Exception {
+    static <T> T withTimeout(CompletableFuture<T> future) throws Exception {
         return future.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
     }
 
@@ -95,7 +95,7 @@ final class Suite {
     static ExecutionException failure(Callable<? extends CompletableFuture<?>> request)
             throws Exception {
         try {
-            soon(request.call());
+            withTimeout(request.call());
         } catch (ExecutionException failure) {
             return failure;
         }
@@ -135,7 +135,7 @@ final class Suite {
         }
         Map<String, Test> tests = new LinkedHashMap<>();
         Data.tests(tests);
-        Turns.tests(tests);
+        Concurrency.tests(tests);
         Admin.tests(tests);
         long passed = 0;
         for (Map.Entry<String, Test> test : tests.entrySet()) {

@@ -5,7 +5,7 @@ use etcd_client::{
     TlsOptions, WatchOptions,
 };
 
-use crate::{Target, refusal, soon};
+use crate::{Target, refusal, with_timeout};
 
 pub async fn members_and_status(target: Target) {
     let mut client = target.client().await;
@@ -47,7 +47,7 @@ pub async fn snapshot(target: Target) {
     let mut client = target.client().await;
     let mut stream = client.snapshot().await.unwrap();
     let (mut bytes, mut left) = (0, None);
-    while let Some(answer) = soon(stream.message()).await.unwrap() {
+    while let Some(answer) = with_timeout(stream.message()).await.unwrap() {
         let length = u64::try_from(answer.blob().len()).unwrap();
         bytes += length;
         assert!(left.is_none_or(|left| answer.remaining_bytes() <= left));
@@ -80,7 +80,7 @@ pub async fn tls(target: Target) {
     let urls = |scheme| hosts.iter().map(|host| format!("{scheme}{host}")).collect::<Vec<_>>();
     let asks = async |urls: Vec<String>, options| {
         let mut client = Client::connect(urls, Some(options)).await?;
-        soon(client.get("tls", None)).await
+        with_timeout(client.get("tls", None)).await
     };
     if target.tls.is_none() {
         let options = ConnectOptions::new().with_tls(TlsOptions::new());
@@ -160,10 +160,10 @@ async fn under_auth(target: Target) {
     assert_eq!(refusal(ann.delete("auth/", Some(options)).await), denied);
     assert_eq!(refusal(ann.user_add("eve", "x", None).await), denied);
     let mut stream = ann.watch("auth/", Some(WatchOptions::new().with_prefix())).await.unwrap();
-    assert!(soon(stream.message()).await.unwrap().unwrap().created());
+    assert!(with_timeout(stream.message()).await.unwrap().unwrap().created());
     let mut root = target.login("root", "r00t").await.unwrap();
     root.put("auth/b", "1", None).await.unwrap();
-    let answer = soon(stream.message()).await.unwrap().unwrap();
+    let answer = with_timeout(stream.message()).await.unwrap().unwrap();
     assert_eq!(answer.events()[0].kv().unwrap().key(), b"auth/b");
 
     root.user_change_password("ann", "new").await.unwrap();

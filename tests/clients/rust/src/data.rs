@@ -5,7 +5,7 @@ use etcd_client::{
     SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchFilterType, WatchOptions,
 };
 
-use crate::{Target, events, refusal, soon};
+use crate::{Target, events, refusal, with_timeout};
 
 pub async fn put_get_delete(target: Target) {
     let mut client = target.client().await;
@@ -150,7 +150,7 @@ pub async fn counters(target: Target) {
         })
         .collect();
     for writer in writers {
-        soon(writer).await.unwrap();
+        with_timeout(writer).await.unwrap();
     }
     let found = target.client().await.get("counter", None).await.unwrap();
     assert_eq!(found.kvs()[0].value_str().unwrap(), (WRITERS * ROUNDS).to_string());
@@ -174,13 +174,13 @@ pub async fn watch_keys(target: Target) {
     let mut client = target.client().await;
     let options = WatchOptions::new().with_prefix().with_prev_key();
     let mut stream = client.watch("watch/", Some(options)).await.unwrap();
-    let created = soon(stream.message()).await.unwrap().unwrap();
+    let created = with_timeout(stream.message()).await.unwrap().unwrap();
     assert!(created.created());
     // A second watch on the same stream gets only delete events.
     let filters = vec![WatchFilterType::NoPut];
     let options = WatchOptions::new().with_filters(filters);
     stream.watch("watch/a", Some(options)).await.unwrap();
-    let other = soon(stream.message()).await.unwrap().unwrap();
+    let other = with_timeout(stream.message()).await.unwrap().unwrap();
     assert!(other.created() && other.watch_id() != created.watch_id());
 
     client.put("watch/a", "1", None).await.unwrap();
@@ -189,7 +189,7 @@ pub async fn watch_keys(target: Target) {
     client.delete("watch/a", None).await.unwrap();
     let (mut seen, mut deletes) = (Vec::new(), 0);
     while seen.len() < 3 || deletes < 1 {
-        let answer = soon(stream.message()).await.unwrap().unwrap();
+        let answer = with_timeout(stream.message()).await.unwrap().unwrap();
         for event in answer.events() {
             if answer.watch_id() == other.watch_id() {
                 assert_eq!(event.event_type(), EventType::Delete);
@@ -221,24 +221,24 @@ pub async fn watch_history(target: Target) {
 pub async fn watch_progress_and_cancel(target: Target) {
     let mut client = target.client().await;
     let mut stream = client.watch("progress", None).await.unwrap();
-    let id = soon(stream.message()).await.unwrap().unwrap().watch_id();
+    let id = with_timeout(stream.message()).await.unwrap().unwrap().watch_id();
     let put = client.put("not/watched", "1", None).await.unwrap();
     let revision = put.header().unwrap().revision();
     // A member that has not applied the put yet reports an older revision.
     let mut known = 0;
     while known < revision {
         stream.request_progress().await.unwrap();
-        let progress = soon(stream.message()).await.unwrap().unwrap();
+        let progress = with_timeout(stream.message()).await.unwrap().unwrap();
         assert!(progress.events().is_empty() && progress.watch_id() == -1);
         assert!(progress.header().unwrap().revision() >= known);
         known = progress.header().unwrap().revision();
     }
     stream.cancel(id).await.unwrap();
-    let canceled = soon(stream.message()).await.unwrap().unwrap();
+    let canceled = with_timeout(stream.message()).await.unwrap().unwrap();
     assert!(canceled.canceled() && canceled.watch_id() == id);
     // The stream stays open, and accepts another watch.
     stream.watch("progress", None).await.unwrap();
-    assert!(soon(stream.message()).await.unwrap().unwrap().created());
+    assert!(with_timeout(stream.message()).await.unwrap().unwrap().created());
     client.put("progress", "1", None).await.unwrap();
     assert_eq!(events(&mut stream, 1).await[0].kv().unwrap().value(), b"1");
 }
@@ -262,7 +262,7 @@ pub async fn compaction(target: Target) {
     let options = WatchOptions::new().with_start_revision(revisions[0]);
     let mut stream = client.watch("compact", Some(options)).await.unwrap();
     loop {
-        let answer = soon(stream.message()).await.unwrap().unwrap();
+        let answer = with_timeout(stream.message()).await.unwrap().unwrap();
         if answer.canceled() {
             assert_eq!(answer.compact_revision(), revisions[2]);
             break;

@@ -2,8 +2,8 @@
 //! ../../main.py.
 
 mod admin;
+mod concurrency;
 mod data;
-mod turns;
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use etcd_client::{
 use tokio::time::timeout;
 
 /// Time limit of every wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The client URLs of the cluster, and the TLS options of its clients.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl Target {
     }
 
     fn options(&self) -> ConnectOptions {
-        let options = ConnectOptions::new().with_connect_timeout(PATIENCE);
+        let options = ConnectOptions::new().with_connect_timeout(TIMEOUT);
         match &self.tls {
             Some(tls) => options.with_tls(tls.clone()),
             None => options,
@@ -55,8 +55,8 @@ impl Target {
 }
 
 /// Waits for a result, for a limited time.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, what).await.expect("in time")
+async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
+    timeout(TIMEOUT, what).await.expect("in time")
 }
 
 /// Returns the code and the message of an error that the server has returned.
@@ -72,7 +72,7 @@ fn refusal<T>(result: Result<T, Error>) -> (i32, String) {
 async fn events(stream: &mut WatchStream, count: usize) -> Vec<Event> {
     let mut found = Vec::new();
     while found.len() < count {
-        let answer = soon(stream.message()).await.unwrap().expect("the watch goes on");
+        let answer = with_timeout(stream.message()).await.unwrap().expect("the watch goes on");
         assert!(!answer.canceled(), "canceled: {}", answer.cancel_reason());
         found.extend_from_slice(answer.events());
     }
@@ -112,11 +112,11 @@ async fn main() {
         data::watch_history,
         data::watch_progress_and_cancel,
         data::compaction,
-        turns::lease_grant_to_revoke,
-        turns::lease_expiry,
-        turns::locks,
-        turns::lock_of_a_lease_that_ends,
-        turns::elections,
+        concurrency::lease_grant_to_revoke,
+        concurrency::lease_expiry,
+        concurrency::locks,
+        concurrency::lock_of_a_lease_that_ends,
+        concurrency::elections,
         admin::members_and_status,
         admin::hashes,
         admin::snapshot,

@@ -315,7 +315,7 @@ fn a_response_with_a_revision_after_the_history() {
 fn check_broken_watch(expected: &str, damage: impl FnOnce(&mut MemberWatch)) {
     check_broken(expected, |round| {
         let mut watched = MemberWatch {
-            who: "the watch of member 2".to_owned(),
+            name: "the watch of member 2".to_owned(),
             from: round.live[0].number,
             revisions: round.live.clone(),
             is_cut_short: false,
@@ -347,8 +347,8 @@ fn a_member_watch_with_wrong_revisions() {
 fn check_broken_range_watch(expected: &str, damage: impl FnOnce(&mut RangeWatch)) {
     check_broken(expected, |round| {
         let (from, upto) = (round.live[1].number, round.fence);
-        let (who, unwanted) = ("a watch".to_owned(), Some(FilteredEvents::Deletions));
-        let mut watch = RangeWatch { who, range: (1, 4), from, unwanted, seen: Vec::new(), upto };
+        let (name, unwanted) = ("a watch".to_owned(), Some(FilteredEvents::Deletions));
+        let mut watch = RangeWatch { name, range: (1, 4), from, unwanted, seen: Vec::new(), upto };
         for revision in &round.live[1..] {
             let events = revision.events.iter().filter(|event| watch.wants(event));
             let seen = Revision { number: revision.number, events: events.copied().collect() };

@@ -173,14 +173,14 @@ impl MemberWatcher {
     }
 
     fn begin_part(&self, from: i64) {
-        let part = MemberWatch { who: self.watch_name(), from, ..MemberWatch::default() };
+        let part = MemberWatch { name: self.watch_name(), from, ..MemberWatch::default() };
         self.recorder.context.history().round.watched.push(part);
     }
 
     /// Changes the present part of the watch, which is the last one of this member.
     fn change_part(&self, change: impl FnOnce(&mut MemberWatch)) {
-        let (who, mut history) = (self.watch_name(), self.recorder.context.history());
-        let part = history.round.watched.iter_mut().rfind(|part| part.who == who);
+        let (name, mut history) = (self.watch_name(), self.recorder.context.history());
+        let part = history.round.watched.iter_mut().rfind(|part| part.name == name);
         change(part.expect("it was begun"));
     }
 
@@ -252,7 +252,7 @@ impl RangeWatcher {
         let first = rng.random_range(0..shared.options.keys);
         let unwanted = [None, Some(FilteredEvents::Puts), Some(FilteredEvents::Deletions)];
         RangeWatch {
-            who: format!("a watch of some keys at member {}", member + 1),
+            name: format!("a watch of some keys at member {}", member + 1),
             range: (first, first + rng.random_range(0..shared.options.keys / 4)),
             from: from.max(compacted + 1).max(2),
             unwanted: unwanted[rng.random_range(0..3)],
@@ -288,7 +288,7 @@ impl WorkloadClient for RangeWatcher {
         };
         match result {
             Err(problem) if problem.downcast_ref::<Failure>().is_none() => {
-                let finding = format!("{}: {problem:#}", watch.who);
+                let finding = format!("{}: {problem:#}", watch.name);
                 self.0.context.history().round.findings.push(finding);
                 Ok(())
             }

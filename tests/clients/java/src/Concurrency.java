@@ -27,22 +27,22 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
-final class Turns {
+final class Concurrency {
     static void tests(Map<String, Suite.Test> tests) {
-        tests.put("leases", Turns::leases);
-        tests.put("lease kept alive by the library", Turns::keptAlive);
-        tests.put("lease expiry", Turns::expiry);
-        tests.put("locks", Turns::locks);
-        tests.put("elections", Turns::elections);
+        tests.put("leases", Concurrency::leases);
+        tests.put("lease kept alive by the library", Concurrency::keptAlive);
+        tests.put("lease expiry", Concurrency::expiry);
+        tests.put("locks", Concurrency::locks);
+        tests.put("elections", Concurrency::elections);
     }
 
     private static long grant(Client client, long seconds) throws Exception {
-        return Suite.soon(client.getLeaseClient().grant(seconds)).getID();
+        return Suite.withTimeout(client.getLeaseClient().grant(seconds)).getID();
     }
 
     private static void put(Client client, String key, long lease) throws Exception {
         PutOption option = PutOption.builder().withLeaseId(lease).build();
-        Suite.soon(client.getKVClient().put(Suite.bytes(key), Suite.bytes("1"), option));
+        Suite.withTimeout(client.getKVClient().put(Suite.bytes(key), Suite.bytes("1"), option));
     }
 
     private static void leases(Client client) throws Exception {
@@ -52,15 +52,15 @@ final class Turns {
         put(client, "lease/b", lease);
         Suite.equal(Data.get(client, "lease/a").getKvs().get(0).getLease(), lease);
         LeaseOption withKeys = LeaseOption.builder().withAttachedKeys().build();
-        LeaseTimeToLiveResponse left = Suite.soon(leases.timeToLive(lease, withKeys));
+        LeaseTimeToLiveResponse left = Suite.withTimeout(leases.timeToLive(lease, withKeys));
         Suite.equal(left.getGrantedTTL(), 60L);
         Suite.check(left.getTTL() > 0 && left.getTTL() <= 60, "TTL " + left.getTTL());
         List<String> keys = left.getKeys().stream().map(ByteSequence::toString).sorted().toList();
         Suite.equal(keys, List.of("lease/a", "lease/b"));
-        Suite.equal(Suite.soon(leases.keepAliveOnce(lease)).getTTL(), 60L);
-        Suite.soon(leases.revoke(lease));
+        Suite.equal(Suite.withTimeout(leases.keepAliveOnce(lease)).getTTL(), 60L);
+        Suite.withTimeout(leases.revoke(lease));
         Suite.equal(Data.get(client, "lease/a").getCount(), 0L);
-        Suite.equal(Suite.soon(leases.timeToLive(lease, LeaseOption.DEFAULT)).getTTL(), -1L);
+        Suite.equal(Suite.withTimeout(leases.timeToLive(lease, LeaseOption.DEFAULT)).getTTL(), -1L);
         String lost = "requested lease not found";
         Suite.refused(ErrorCode.NOT_FOUND, lost, () -> leases.revoke(lease));
         Suite.refused(ErrorCode.NOT_FOUND, lost, () -> leases.keepAliveOnce(lease));
@@ -80,7 +80,7 @@ final class Turns {
                 Suite.equal(Data.get(client, "kept").getCount(), 1L);
             }
         }
-        Suite.soon(client.getLeaseClient().revoke(lease));
+        Suite.withTimeout(client.getLeaseClient().revoke(lease));
     }
 
     /** The TTLs in the answers to the library's keep-alive requests. */
@@ -140,24 +140,24 @@ final class Turns {
         Lock locks = client.getLockClient();
         ByteSequence name = Suite.bytes("lock");
         long[] leases = {grant(client, 60), grant(client, 60), grant(client, 60)};
-        LockResponse first = Suite.soon(locks.lock(name, leases[0]));
+        LockResponse first = Suite.withTimeout(locks.lock(name, leases[0]));
         Suite.check(first.getKey().toString().startsWith("lock/"), "keys are under the name");
         CompletableFuture<LockResponse> second =
                 Suite.connect().getLockClient().lock(name, leases[1]);
         GetOption queue = GetOption.builder().isPrefix(true).withCountOnly(true).build();
         long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(Suite.PATIENCE_SECONDS);
         ByteSequence under = Suite.bytes("lock/");
-        while (Suite.soon(client.getKVClient().get(under, queue)).getCount() < 2) {
+        while (Suite.withTimeout(client.getKVClient().get(under, queue)).getCount() < 2) {
             Suite.check(System.nanoTime() < deadline, "the second is not in the queue");
         }
         Suite.check(!second.isDone(), "the first has it");
-        Suite.soon(locks.unlock(first.getKey()));
-        Suite.equal(Data.get(client, Suite.soon(second).getKey().toString()).getCount(), 1L);
+        Suite.withTimeout(locks.unlock(first.getKey()));
+        Suite.equal(Data.get(client, Suite.withTimeout(second).getKey().toString()).getCount(), 1L);
         // The next client also gets the lock when the lease of its owner ends.
         CompletableFuture<LockResponse> third = locks.lock(name, leases[2]);
-        Suite.soon(client.getLeaseClient().revoke(leases[1]));
-        Suite.soon(locks.unlock(Suite.soon(third).getKey()));
-        Suite.equal(Suite.soon(client.getKVClient().get(under, queue)).getCount(), 0L);
+        Suite.withTimeout(client.getLeaseClient().revoke(leases[1]));
+        Suite.withTimeout(locks.unlock(Suite.withTimeout(third).getKey()));
+        Suite.equal(Suite.withTimeout(client.getKVClient().get(under, queue)).getCount(), 0L);
     }
 
     private static void elections(Client client) throws Exception {
@@ -165,24 +165,24 @@ final class Turns {
         ByteSequence name = Suite.bytes("election");
         fails(NoLeaderException.class, elections.leader(name));
         long[] leases = {grant(client, 60), grant(client, 60)};
-        CampaignResponse one = Suite.soon(elections.campaign(name, leases[0], Suite.bytes("one")));
+        CampaignResponse one = Suite.withTimeout(elections.campaign(name, leases[0], Suite.bytes("one")));
         Suite.equal(one.getLeader().getLease(), leases[0]);
         BlockingQueue<String> seen = new LinkedBlockingQueue<>();
         Suite.connect().getElectionClient().observe(name, observer(seen));
         Suite.equal(seen.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS), "one");
-        Suite.soon(elections.proclaim(one.getLeader(), Suite.bytes("uno")));
+        Suite.withTimeout(elections.proclaim(one.getLeader(), Suite.bytes("uno")));
         Suite.equal(seen.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS), "uno");
         CompletableFuture<CampaignResponse> two =
                 Suite.connect()
                         .getElectionClient()
                         .campaign(name, leases[1], Suite.bytes("two"));
-        Suite.equal(Suite.soon(elections.leader(name)).getKv().getValue().toString(), "uno");
+        Suite.equal(Suite.withTimeout(elections.leader(name)).getKv().getValue().toString(), "uno");
         Suite.check(!two.isDone(), "the first leads");
-        Suite.soon(elections.resign(one.getLeader()));
-        Suite.equal(Suite.soon(two).getLeader().getLease(), leases[1]);
+        Suite.withTimeout(elections.resign(one.getLeader()));
+        Suite.equal(Suite.withTimeout(two).getLeader().getLease(), leases[1]);
         Suite.equal(seen.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS), "two");
         fails(NotLeaderException.class, elections.proclaim(one.getLeader(), Suite.bytes("late")));
-        Suite.soon(client.getLeaseClient().revoke(leases[1]));
+        Suite.withTimeout(client.getLeaseClient().revoke(leases[1]));
         fails(NoLeaderException.class, elections.leader(name));
     }
 
@@ -206,5 +206,5 @@ final class Turns {
         Suite.check(type.isInstance(cause), cause + " is not a " + type.getSimpleName());
     }
 
-    private Turns() {}
+    private Concurrency() {}
 }

@@ -7,7 +7,7 @@ use etcd_client::{
     PutOptions, ResignOptions, Txn, TxnOp,
 };
 
-use crate::{Target, events, refusal, soon};
+use crate::{Target, events, refusal, with_timeout};
 
 pub async fn lease_grant_to_revoke(target: Target) {
     let mut client = target.client().await;
@@ -31,14 +31,14 @@ pub async fn lease_grant_to_revoke(target: Target) {
     let (mut keeper, mut answers) = client.lease_keep_alive(id).await.unwrap();
     for _ in 0..3 {
         keeper.keep_alive().await.unwrap();
-        let answer = soon(answers.message()).await.unwrap().unwrap();
+        let answer = with_timeout(answers.message()).await.unwrap().unwrap();
         assert_eq!((answer.id(), answer.ttl()), (id, 60));
     }
     client.lease_revoke(id).await.unwrap();
     assert_eq!(client.get("lease/a", None).await.unwrap().count(), 0);
     assert_eq!(client.lease_time_to_live(id, None).await.unwrap().ttl(), -1);
     keeper.keep_alive().await.unwrap();
-    assert_eq!(soon(answers.message()).await.unwrap().unwrap().ttl(), 0);
+    assert_eq!(with_timeout(answers.message()).await.unwrap().unwrap().ttl(), 0);
     let refused = refusal(client.lease_revoke(id).await);
     assert_eq!(refused, (5, "etcdserver: requested lease not found".to_owned()));
 }
@@ -72,7 +72,7 @@ pub async fn locks(target: Target) {
     let waiting = tokio::spawn(async move { other.lock("lock", None).await.unwrap() });
     // The second client is in the queue, and the first one still has the lock.
     let options = etcd_client::GetOptions::new().with_prefix();
-    soon(async {
+    with_timeout(async {
         while client.get("lock/", Some(options.clone())).await.unwrap().count() < 2 {
             tokio::task::yield_now().await;
         }
@@ -83,7 +83,7 @@ pub async fn locks(target: Target) {
     let txn = Txn::new().when([held]).and_then([TxnOp::put("guarded", "1", None)]);
     assert!(client.txn(txn).await.unwrap().succeeded());
     client.unlock(first.key()).await.unwrap();
-    let second = soon(waiting).await.unwrap();
+    let second = with_timeout(waiting).await.unwrap();
     assert_ne!(second.key(), first.key());
     client.unlock(second.key()).await.unwrap();
     assert_eq!(client.get("lock/", Some(options)).await.unwrap().count(), 0);
@@ -98,7 +98,7 @@ pub async fn lock_of_a_lease_that_ends(target: Target) {
     let mut other = target.client().await;
     let waiting = tokio::spawn(async move { other.lock("lost", None).await.unwrap() });
     client.lease_revoke(lease).await.unwrap();
-    let second = soon(waiting).await.unwrap();
+    let second = with_timeout(waiting).await.unwrap();
     client.unlock(second.key()).await.unwrap();
     let refused = refusal(client.lock("lost", Some(options)).await);
     // The lock and election services return every error with the code Unknown.
@@ -118,7 +118,7 @@ pub async fn elections(target: Target) {
     assert_eq!((leader.name(), leader.lease()), (&b"election"[..], leases[0]));
     let mut seen = client.observe("election").await.unwrap();
     let mut next = async || {
-        let answer = soon(seen.message()).await.unwrap().unwrap();
+        let answer = with_timeout(seen.message()).await.unwrap().unwrap();
         answer.kv().unwrap().value_str().unwrap().to_owned()
     };
     assert_eq!(next().await, "one");
@@ -134,7 +134,7 @@ pub async fn elections(target: Target) {
     assert!(!waiting.is_finished());
     let resign = ResignOptions::new().with_leader(leader.clone());
     client.resign(Some(resign)).await.unwrap();
-    let second = soon(waiting).await.unwrap();
+    let second = with_timeout(waiting).await.unwrap();
     assert_eq!(next().await, "two");
     let refused = refusal(client.proclaim("late", Some(options)).await);
     assert_eq!(refused, (2, "election: not leader".to_owned()));
