@@ -6,7 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
+	"strconv"
 	"testing"
 	"time"
 
@@ -82,34 +82,48 @@ func TestMutexGivesUp(t *testing.T) {
 	equal(t, "keys of the mutex after the timeout", f.get(t, "", clientv3.WithPrefix()).Count, 1)
 }
 
+// incrementUnderLock adds 1 to the key "counter". The read and the write are separate requests, so only the
+// mutex prevents a lost update.
+func (f *fixture) incrementUnderLock(mutex *concurrency.Mutex) error {
+	if err := mutex.Lock(f.ctx); err != nil {
+		return err
+	}
+	response, err := f.Get(f.ctx, f.key("counter"))
+	if err != nil {
+		return err
+	}
+	count, err := strconv.Atoi(string(response.Kvs[0].Value))
+	if err != nil {
+		return err
+	}
+	if _, err := f.Put(f.ctx, f.key("counter"), strconv.Itoa(count+1)); err != nil {
+		return err
+	}
+	return mutex.Unlock(f.ctx)
+}
+
 func TestMutexExcludes(t *testing.T) {
 	f := newFixture(t)
 	const workers, rounds = 5, 4
-	var owners, maxOwners atomic.Int64
-	done := make(chan error, workers)
+	f.put(t, "counter", "0")
+	var mutexes []*concurrency.Mutex
 	for range workers {
-		session := f.session(t)
+		mutexes = append(mutexes, concurrency.NewMutex(f.session(t), f.key("mutex")))
+	}
+	done := make(chan error, workers)
+	for _, mutex := range mutexes {
 		go func() {
-			mutex := concurrency.NewMutex(session, f.prefix)
-			for range rounds {
-				if err := mutex.Lock(f.ctx); err != nil {
-					done <- err
-					return
-				}
-				maxOwners.Store(max(maxOwners.Load(), owners.Add(1)))
-				owners.Add(-1)
-				if err := mutex.Unlock(f.ctx); err != nil {
-					done <- err
-					return
-				}
+			var err error
+			for round := 0; round < rounds && err == nil; round++ {
+				err = f.incrementUnderLock(mutex)
 			}
-			done <- nil
+			done <- err
 		}()
 	}
 	for range workers {
 		must(t, next(t, "a worker", done))
 	}
-	equal(t, "concurrent owners", maxOwners.Load(), 1)
+	f.expect(t, fmt.Sprint("counter=", workers*rounds), "counter")
 }
 
 func TestElection(t *testing.T) {
