@@ -110,15 +110,16 @@ func TestWatchFromThePast(t *testing.T) {
 
 func TestWatchFromTheFuture(t *testing.T) {
 	f := newFixture(t)
-	now := f.put(t, "a", "now").Header.Revision
-	w := f.watch(t, "a", clientv3.WithRev(now+3))
-	for i := 1; i <= 4; i++ {
-		f.put(t, "a", fmt.Sprint(i))
+	start := f.put(t, "a", "now").Header.Revision + 3
+	w := f.watch(t, "a", clientv3.WithRev(start))
+	var want []string
+	for i := range 5 {
+		// The expiry of an earlier test's lease may take a revision between two puts.
+		if f.put(t, "a", fmt.Sprint(i)).Header.Revision >= start {
+			want = append(want, fmt.Sprint("PUT a=", i))
+		}
 	}
-	first := w.next(t)
-	if first.Kv.ModRevision < now+3 {
-		t.Fatalf("an event has revision %d, before the start revision %d", first.Kv.ModRevision, now+3)
-	}
+	w.expect(t, want...)
 }
 
 func TestWatchFilters(t *testing.T) {
