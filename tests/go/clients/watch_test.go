@@ -11,6 +11,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // testWatcher is a watch with the events that were received but not yet checked.
@@ -152,20 +154,45 @@ func TestWatchTxnIsOneResponse(t *testing.T) {
 	}
 }
 
+// TestWatchFragments checks that a client receives a revision that exceeds its message limit only in
+// fragments.
 func TestWatchFragments(t *testing.T) {
 	f := newFixture(t)
-	value := strings.Repeat("x", 500<<10)
-	first := f.put(t, "start", "v").Header.Revision
-	const keys = 8
+	// The limit is above the server's fragment size of 2 MiB, and below the size of all values.
+	const keys, valueBytes, messageBytesMax = 8, 500 << 10, 3 << 20
+	value := strings.Repeat("x", valueBytes)
+	var revisions []int64
 	for i := range keys {
-		f.put(t, fmt.Sprint(i), value)
+		revisions = append(revisions, f.put(t, fmt.Sprint(i), value).Header.Revision)
 	}
-	w := f.watch(t, "", clientv3.WithPrefix(), clientv3.WithFragment(), clientv3.WithRev(first+1))
+	// Each watch has its own client, because a message that is too large ends the whole stream.
+	watch := func(options ...clientv3.OpOption) *testWatcher {
+		limited := *f
+		limited.Client = connect(t, func(config *clientv3.Config) {
+			config.MaxCallSendMsgSize, config.MaxCallRecvMsgSize = messageBytesMax, messageBytesMax
+		})
+		return limited.watch(t, "", append(options, clientv3.WithPrefix(), clientv3.WithPrevKV())...)
+	}
+	fragmented := watch(clientv3.WithRev(revisions[0]), clientv3.WithFragment())
+	whole := watch(clientv3.WithRev(revisions[keys-1] + 1))
 	for i := range keys {
-		event := w.next(t)
+		event := fragmented.next(t)
 		equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
-		equal(t, "length", len(event.Kv.Value), len(value))
+		equal(t, "length", len(event.Kv.Value), valueBytes)
 	}
+
+	// The delete is one revision, and its events have all previous values.
+	_, err := f.Delete(f.ctx, f.prefix, clientv3.WithPrefix())
+	must(t, err)
+	response := next(t, "the deletes", fragmented.channel)
+	must(t, response.Err())
+	equal(t, "events in the joined fragments", len(response.Events), keys)
+	for i, event := range response.Events {
+		equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
+		equal(t, "length of the previous value", len(event.PrevKv.Value), valueBytes)
+	}
+	response = next(t, "the end of the watch without fragments", whole.channel)
+	equal(t, "code without fragments", status.Code(response.Err()), codes.ResourceExhausted)
 }
 
 func TestWatchCompacted(t *testing.T) {
