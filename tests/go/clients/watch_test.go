@@ -331,22 +331,43 @@ func TestWatchMany(t *testing.T) {
 	}
 }
 
-// TestWatchResumesElsewhere checks that a watch misses no event when the client switches to another member.
-// This must also hold while members are being killed.
+// TestWatchResumesElsewhere checks that a watch misses no event and repeats none when its connection is closed
+// and the client connects to the next member. This must also hold while members are being killed.
 func TestWatchResumesElsewhere(t *testing.T) {
 	f := newFixture(t)
-	watcher := connectTo(t, endpoints()[0])
-	channel := watcher.Watch(f.ctx, f.key("a"), clientv3.WithCreatedNotify())
-	next(t, "the watch", channel)
-	w := &testWatcher{fixture: f, channel: channel}
-	var want []string
-	for i := range 30 {
-		if i == 10 {
-			all := endpoints()
-			watcher.SetEndpoints(all[len(all)-1])
+	all := endpoints()
+	dialer := &memberDialer{endpoint: all[len(all)-1]}
+	moving := *f
+	moving.Client = connect(t, dialer.configure)
+	w := moving.watch(t, "a")
+	written, received := 0, 0
+	write := func() {
+		for range 5 {
+			f.put(t, "a", fmt.Sprint(written))
+			written++
 		}
-		f.put(t, "a", fmt.Sprint(i))
-		want = append(want, fmt.Sprint("PUT a=", i))
 	}
-	w.expect(t, want...)
+	receiveFrom := func(endpoint string) {
+		member, err := f.Status(f.ctx, endpoint)
+		must(t, err)
+		for received < written {
+			response := next(t, "events", w.channel)
+			must(t, response.Err())
+			equal(t, "member that sent the events", response.Header.MemberId, member.Header.MemberId)
+			for _, event := range response.Events {
+				equal(t, "value", string(event.Kv.Value), fmt.Sprint(received))
+				received++
+			}
+		}
+	}
+	write()
+	receiveFrom(all[len(all)-1])
+	for _, endpoint := range all {
+		dialer.disconnect()
+		write()
+		dialer.moveTo(endpoint)
+		receiveFrom(endpoint)
+		write()
+		receiveFrom(endpoint)
+	}
 }

@@ -46,15 +46,19 @@ func connect(t *testing.T) *kubernetes.Client {
 	return connectTo(t, endpoints())
 }
 
-func connectTo(t *testing.T, urls []string) *kubernetes.Client {
+func connectTo(t *testing.T, urls []string, overrides ...func(*clientv3.Config)) *kubernetes.Client {
 	t.Helper()
-	client, err := kubernetes.New(clientv3.Config{
+	config := clientv3.Config{
 		Endpoints:            urls,
 		DialTimeout:          dialTimeout,
 		DialKeepAliveTime:    30 * time.Second,
 		DialKeepAliveTimeout: 10 * time.Second,
 		Logger:               zap.NewNop(),
-	})
+	}
+	for _, override := range overrides {
+		override(&config)
+	}
+	client, err := kubernetes.New(config)
 	must(t, err)
 	t.Cleanup(func() { client.Close() })
 	client.Kubernetes = withRetriesIfKilling(client.Kubernetes)

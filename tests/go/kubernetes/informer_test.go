@@ -1,5 +1,5 @@
-// Lists and watches during concurrent writes, endpoint changes and kills of members. No event may be lost or
-// delivered twice.
+// Lists and watches during concurrent writes, moves between members and kills of members. No event may be lost
+// or delivered twice.
 
 package kubernetes
 
@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,8 +21,10 @@ import (
 )
 
 const (
-	watchedKeys   = 30
-	writeDuration = 12 * time.Second
+	watchedKeys = 30
+	// moves is the number of times that each watcher moves to the next member.
+	moves        = 12
+	moveInterval = time.Second
 	// callTimeout limits one call, like the API server's request timeout.
 	callTimeout = 3 * time.Second
 	endKey      = pods + "zz-end"
@@ -30,15 +33,27 @@ const (
 // keyRevisions models a watch cache: it maps each key to its mod revision.
 type keyRevisions map[string]int64
 
-// writeUntil writes random keys until the given time. It can ignore errors, because each write reads its key
-// first.
-func writeUntil(ctx context.Context, client *kubernetes.Client, until time.Time) (acknowledged int) {
-	for time.Now().Before(until) {
-		if writeOnce(ctx, client, fmt.Sprintf("%s%02d", pods, rand.IntN(watchedKeys))) == nil {
-			acknowledged++
-		}
+// startWriters starts goroutines that write random keys. They can ignore errors, because each write reads its
+// key first. The returned function stops them and waits for their last writes.
+func startWriters(t *testing.T, writers int) (stop func()) {
+	t.Helper()
+	var group sync.WaitGroup
+	var isStopped atomic.Bool
+	stop = func() {
+		isStopped.Store(true)
+		group.Wait()
 	}
-	return acknowledged
+	for range writers {
+		client := connect(t)
+		// Cleanups run in reverse order, so the writer stops before its client is closed.
+		t.Cleanup(stop)
+		group.Go(func() {
+			for !isStopped.Load() {
+				_ = writeOnce(t.Context(), client, fmt.Sprintf("%s%02d", pods, rand.IntN(watchedKeys)))
+			}
+		})
+	}
+	return stop
 }
 
 func writeOnce(ctx context.Context, client *kubernetes.Client, key string) error {
@@ -94,13 +109,21 @@ func listOnce(ctx context.Context, client *kubernetes.Client) (keyRevisions, int
 	}
 }
 
+// movingWatcher is a client whose connection the test moves between members.
+type movingWatcher struct {
+	client *kubernetes.Client
+	dialer *memberDialer
+	// lastSender is the ID of the member that sent the last event.
+	lastSender atomic.Uint64
+}
+
 // listAndWatch lists the keys and watches from that revision. It applies the events to its cache until endKey
-// is written. Meanwhile the test moves the connection between members.
-func listAndWatch(ctx context.Context, client *kubernetes.Client) (keyRevisions, error) {
-	all, revision := list(ctx, client)
+// is written.
+func (w *movingWatcher) listAndWatch(ctx context.Context) (keyRevisions, error) {
+	all, revision := list(ctx, w.client)
 	ctx = clientv3.WithRequireLeader(ctx)
 	for {
-		events := client.Watch(ctx, pods, clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithPrevKV())
+		events := w.client.Watch(ctx, pods, clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithPrevKV())
 		for response := range events {
 			if response.Err() != nil {
 				break
@@ -110,6 +133,7 @@ func listAndWatch(ctx context.Context, client *kubernetes.Client) (keyRevisions,
 					return nil, err
 				}
 				revision = event.Kv.ModRevision
+				w.lastSender.Store(response.Header.MemberId)
 				if string(event.Kv.Key) == endKey {
 					return all, nil
 				}
@@ -145,57 +169,63 @@ func (c keyRevisions) apply(event *clientv3.Event, last int64) error {
 func TestListAndWatchMissNoEvent(t *testing.T) {
 	client := connectAndClear(t)
 	const writers, watchers = 4, 6
-	until := time.Now().Add(writeDuration)
-	ctx, cancel := context.WithTimeout(t.Context(), writeDuration+2*waitTimeout)
-	defer cancel()
-	var writing, watching sync.WaitGroup
-	acknowledged := make(chan int, writers)
-	for range writers {
-		ownClient := connect(t)
-		writing.Go(func() { acknowledged <- writeUntil(ctx, ownClient, until) })
+	var memberIDs []uint64
+	for _, memberClient := range connectEach(t) {
+		response, err := memberClient.Client.Get(t.Context(), pods)
+		must(t, err)
+		memberIDs = append(memberIDs, response.Header.MemberId)
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), 4*waitTimeout)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	stopWriters := startWriters(t, writers)
+	var all []*movingWatcher
 	caches := make(chan keyRevisions, watchers)
 	for i := range watchers {
-		ownClient := connect(t)
+		dialer := &memberDialer{endpoint: endpoints()[i%len(memberIDs)]}
+		w := &movingWatcher{client: connectTo(t, nil, dialer.configure), dialer: dialer}
+		all = append(all, w)
 		watching.Go(func() {
-			all, err := listAndWatch(ctx, ownClient)
+			cache, err := w.listAndWatch(ctx)
 			if err != nil {
 				t.Error(err)
 			}
-			caches <- all
+			caches <- cache
 		})
-		watching.Go(func() { rotateEndpoints(ownClient, i, until) })
 	}
-	writing.Wait()
+	for move := 1; move <= moves && !t.Failed(); move++ {
+		time.Sleep(moveInterval)
+		moveWatchers(t, all, memberIDs, move)
+	}
+	stopWriters()
 	eventually(t, waitTimeout, func() error {
 		_, err := client.Put(ctx, endKey, "end")
 		return err
 	})
-	watching.Wait()
-	close(acknowledged)
-	close(caches)
-	total := 0
-	for writes := range acknowledged {
-		total += writes
-	}
-	if total < 50 {
-		t.Fatalf("only %d writes were acknowledged", total)
-	}
 	wanted, _ := list(ctx, client)
-	for all := range caches {
-		if !maps.Equal(all, wanted) {
-			t.Errorf("a watcher's cache has %v, but the store has %v", all, wanted)
+	for range watchers {
+		if cache := next(t, "a watcher's cache", caches); !maps.Equal(cache, wanted) {
+			t.Errorf("a watcher's cache has %v, but the store has %v", cache, wanted)
 		}
 	}
 }
 
-// rotateEndpoints switches the client every second between a single member and all members.
-func rotateEndpoints(client *kubernetes.Client, start int, until time.Time) {
-	for i := start; time.Now().Before(until); i++ {
-		time.Sleep(time.Second)
-		client.SetEndpoints(endpoints()[i%len(endpoints())])
-		time.Sleep(time.Second)
-		client.SetEndpoints(endpoints()...)
+// moveWatchers moves watcher i to member i+offset, and waits until each has an event from its new member.
+func moveWatchers(t *testing.T, watchers []*movingWatcher, memberIDs []uint64, offset int) {
+	t.Helper()
+	for i, w := range watchers {
+		w.lastSender.Store(0)
+		w.dialer.moveTo(endpoints()[(i+offset)%len(memberIDs)])
+	}
+	for i, w := range watchers {
+		want := memberIDs[(i+offset)%len(memberIDs)]
+		eventually(t, waitTimeout, func() error {
+			if got := w.lastSender.Load(); got != want {
+				return fmt.Errorf("watcher %d has its last event from member %x, want %x", i, got, want)
+			}
+			return nil
+		})
 	}
 }
 
@@ -205,14 +235,11 @@ func TestWatchMatchesListAtProgressRevision(t *testing.T) {
 	client := connectAndClear(t)
 	before, err := client.Client.Get(t.Context(), "/registry/pods")
 	must(t, err)
-	start, until := before.Header.Revision+1, time.Now().Add(writeDuration/2)
-	ctx, cancel := context.WithTimeout(t.Context(), writeDuration+2*waitTimeout)
+	start, until := before.Header.Revision+1, time.Now().Add(6*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	var group sync.WaitGroup
-	for range 3 {
-		ownClient := connect(t)
-		group.Go(func() { writeUntil(ctx, ownClient, until) })
-	}
+	startWriters(t, 3)
 	checked := make(chan int, len(endpoints()))
 	for _, memberClient := range connectEach(t) {
 		s := openStream(t, memberClient)
