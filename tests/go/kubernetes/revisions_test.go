@@ -87,10 +87,8 @@ func TestEachTransactionHasUniqueRevision(t *testing.T) {
 	group.Wait()
 	equal(t, "writes", len(byRevision), writers*rounds*4)
 	for expected := before.Header.Revision + 1; len(byRevision) > 0; {
-		response, ok := <-watch
-		if !ok || response.Err() != nil {
-			t.Fatalf("the watch has ended: %v", response.Err())
-		}
+		response := next(t, "events", watch)
+		must(t, response.Err())
 		for _, event := range response.Events {
 			want := byRevision[event.Kv.ModRevision]
 			delete(byRevision, event.Kv.ModRevision)

@@ -189,10 +189,16 @@ func (s *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 	revision := int64(parsed)
 	var keyVersion, compacted int64
 	// If compact_rev_key exists, the first attempt only returns its version.
-	for compacted != revision {
+	eventually(t, waitTimeout, func() error {
+		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+		defer cancel()
 		keyVersion, _, compacted, err = etcd3.Compact(ctx, s.client.Client, keyVersion, revision)
 		must(t, err)
-	}
+		if compacted != revision {
+			return fmt.Errorf("compact_rev_key has the revision %d, want %d", compacted, revision)
+		}
+		return nil
+	})
 	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) {
 		eventually(t, 10*time.Second, func() error {
 			if current := s.store.CompactRevision(); current != revision {

@@ -13,9 +13,13 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
+// streamTimeout limits the use of a stream. It ends a loop that receives messages, but not the expected one.
+const streamTimeout = 2 * waitTimeout
+
 type stream struct {
 	pb.Watch_WatchClient
 	t        *testing.T
+	deadline time.Time
 	messages chan *pb.WatchResponse
 	// err is the error that ended the stream. It is set before messages is closed.
 	err error
@@ -29,7 +33,9 @@ func openStream(t *testing.T, client *kubernetes.Client) *stream {
 	ctx = metadata.AppendToOutgoingContext(ctx, "hasleader", "true", "client-api-version", "3.6")
 	opened, err := pb.NewWatchClient(client.ActiveConnection()).Watch(ctx)
 	must(t, err)
-	s := &stream{Watch_WatchClient: opened, t: t, messages: make(chan *pb.WatchResponse)}
+	s := &stream{
+		Watch_WatchClient: opened, t: t, deadline: time.Now().Add(streamTimeout), messages: make(chan *pb.WatchResponse),
+	}
 	go func() {
 		defer close(s.messages)
 		for {
@@ -48,17 +54,41 @@ func openStream(t *testing.T, client *kubernetes.Client) *stream {
 	return s
 }
 
-func (s *stream) next() *pb.WatchResponse {
+// poll returns the next message, or nil if none arrives within the timeout.
+func (s *stream) poll(timeout time.Duration) *pb.WatchResponse {
 	s.t.Helper()
+	if time.Now().After(s.deadline) {
+		s.t.Fatalf("the stream has not sent the expected messages within %v", streamTimeout)
+	}
 	select {
 	case message := <-s.messages:
 		if message == nil {
 			s.t.Fatalf("the stream has ended: %v", s.err)
 		}
 		return message
-	case <-time.After(waitTimeout):
+	case <-time.After(timeout):
+		return nil
+	}
+}
+
+func (s *stream) next() *pb.WatchResponse {
+	s.t.Helper()
+	message := s.poll(waitTimeout)
+	if message == nil {
 		s.t.Fatalf("no message within %v", waitTimeout)
-		panic("unreachable")
+	}
+	return message
+}
+
+// requestProgressAndNext requests progress until any message arrives, and returns that message. etcd ignores
+// the request while a watch of the stream is unsynced.
+func (s *stream) requestProgressAndNext() *pb.WatchResponse {
+	s.t.Helper()
+	for {
+		s.requestProgress()
+		if message := s.poll(100 * time.Millisecond); message != nil {
+			return message
+		}
 	}
 }
 

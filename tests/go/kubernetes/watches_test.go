@@ -103,8 +103,7 @@ func TestRevisionIsOneMessage(t *testing.T) {
 	}()
 	last, seen := int64(0), 0
 	for seen < rounds*keys {
-		s.requestProgress()
-		message := s.next()
+		message := s.requestProgressAndNext()
 		count := map[int64]int{}
 		for _, event := range message.Events {
 			count[event.Kv.ModRevision]++
@@ -209,8 +208,7 @@ func TestRequestedProgress(t *testing.T) {
 	s.create(watchPrefix(pods, first))
 	seen := 0
 	for {
-		s.requestProgress()
-		message := s.next()
+		message := s.requestProgressAndNext()
 		seen += len(message.Events)
 		if message.WatchId != -1 {
 			continue
