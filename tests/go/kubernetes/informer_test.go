@@ -8,13 +8,11 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
@@ -25,6 +23,8 @@ const (
 	// moves is the number of times that each watcher moves to the next member.
 	moves        = 12
 	moveInterval = time.Second
+	// progressRevisions is the number of revisions at which the progress of each member is checked.
+	progressRevisions = 100
 	// callTimeout limits one call, like the API server's request timeout.
 	callTimeout = 3 * time.Second
 	endKey      = pods + "zz-end"
@@ -230,57 +230,27 @@ func moveWatchers(t *testing.T, watchers []*movingWatcher, memberIDs []uint64, o
 }
 
 // TestWatchMatchesListAtProgressRevision checks that no member reports progress to a revision before it has
-// sent all events up to that revision. Each watcher compares its cache with a list at that revision.
+// sent all events up to that revision.
 func TestWatchMatchesListAtProgressRevision(t *testing.T) {
 	client := connectAndClear(t)
-	before, err := client.Client.Get(t.Context(), "/registry/pods")
+	before, err := client.Client.Get(t.Context(), pods)
 	must(t, err)
-	start, until := before.Header.Revision+1, time.Now().Add(6*time.Second)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
-	defer cancel()
-	var group sync.WaitGroup
 	startWriters(t, 3)
-	checked := make(chan int, len(endpoints()))
-	for _, memberClient := range connectEach(t) {
-		s := openStream(t, memberClient)
-		group.Go(func() { checked <- checkProgress(ctx, t, client, s, start, until) })
-	}
-	group.Wait()
-	close(checked)
-	all := slices.Collect(func(yield func(int) bool) {
-		for count := range checked {
-			if !yield(count) {
-				return
-			}
-		}
-	})
-	if slices.Max(all) == 0 {
-		t.Fatal("no progress notification was compared on any member")
+	for i, memberClient := range connectEach(t) {
+		t.Run(fmt.Sprint("member ", i), func(t *testing.T) {
+			checkProgress(t, client, openStream(t, memberClient), before.Header.Revision+1)
+		})
 	}
 }
 
-// checkProgress returns the number of progress notifications that it compared with a list. It returns early
-// if the stream ends, as it does when the member is killed.
-func checkProgress(ctx context.Context, t *testing.T, client *kubernetes.Client, s *stream, start int64, until time.Time) int {
-	all, checked := keyRevisions{}, 0
-	if s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchPrefix(pods, start)}}) != nil {
-		return 0
-	}
-	for time.Now().Before(until) {
-		progress := &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}
-		if s.Send(&pb.WatchRequest{RequestUnion: progress}) != nil {
-			return checked
-		}
-		var message *pb.WatchResponse
-		select {
-		case message = <-s.messages:
-		case <-time.After(100 * time.Millisecond):
-			// The server ignores a progress request while a watch of the stream is unsynced.
-			continue
-		}
-		if message == nil || message.Canceled {
-			return checked
-		}
+// checkProgress applies the events of a watch to a cache. At each progress notification, it compares the cache
+// with a list at that revision. It returns after it has compared progressRevisions different revisions.
+func checkProgress(t *testing.T, client *kubernetes.Client, s *stream, start int64) {
+	s.watch(watchPrefix(pods, start))
+	all, compared := keyRevisions{}, map[int64]bool{}
+	for len(compared) < progressRevisions {
+		message := s.requestProgressAndNext()
+		equal(t, "canceled", message.Canceled, false)
 		for _, event := range message.Events {
 			if event.Type == mvccpb.DELETE {
 				delete(all, string(event.Kv.Key))
@@ -291,20 +261,18 @@ func checkProgress(ctx context.Context, t *testing.T, client *kubernetes.Client,
 		if message.WatchId != -1 {
 			continue
 		}
-		callCtx, cancel := context.WithTimeout(ctx, callTimeout)
-		listed, err := client.Client.Get(callCtx, pods, clientv3.WithPrefix(), clientv3.WithRev(message.Header.Revision))
+		revision := message.Header.Revision
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		listed, err := client.Client.Get(ctx, pods, clientv3.WithPrefix(), clientv3.WithRev(revision))
 		cancel()
-		if err != nil {
-			continue
-		}
+		must(t, err)
 		wanted := keyRevisions{}
 		for _, pair := range listed.Kvs {
 			wanted[string(pair.Key)] = pair.ModRevision
 		}
 		if !maps.Equal(all, wanted) {
-			t.Errorf("at revision %d the watch events give %v, but a list returns %v", message.Header.Revision, all, wanted)
+			t.Fatalf("at revision %d the watch events give %v, but a list returns %v", revision, all, wanted)
 		}
-		checked++
+		compared[revision] = true
 	}
-	return checked
 }
