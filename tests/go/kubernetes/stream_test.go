@@ -54,6 +54,16 @@ func openStream(t *testing.T, client *kubernetes.Client) *stream {
 	return s
 }
 
+// openStreamAfterRead opens a stream to a member that has applied all earlier writes. A watch without a start
+// revision needs that: a lagging member would send it the events of those writes.
+func openStreamAfterRead(t *testing.T) *stream {
+	t.Helper()
+	client := connectTo(t, endpoints()[len(endpoints())-1:])
+	_, err := client.Client.Get(t.Context(), pods)
+	must(t, err)
+	return openStream(t, client)
+}
+
 // poll returns the next message, or nil if none arrives within the timeout.
 func (s *stream) poll(timeout time.Duration) *pb.WatchResponse {
 	s.t.Helper()

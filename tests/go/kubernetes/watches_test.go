@@ -18,7 +18,7 @@ const pods = "/registry/pods/"
 // unique in the stream.
 func TestWatchesAreCreatedInOrder(t *testing.T) {
 	client := connectAndClear(t)
-	s := openStream(t, client)
+	s := openStreamAfterRead(t)
 	const watches = 20
 	for i := range watches {
 		s.create(watchPrefix(fmt.Sprintf("/registry/%02d/", i), 0))
@@ -161,7 +161,7 @@ func TestWatchRejected(t *testing.T) {
 // TestPeriodicProgress checks that an idle watch gets progress notifications only with ProgressNotify.
 func TestPeriodicProgress(t *testing.T) {
 	client := connectAndClear(t)
-	s := openStream(t, client)
+	s := openStreamAfterRead(t)
 	withoutProgress := s.watch(watchPrefix(pods, 0))
 	request := watchPrefix(pods, 0)
 	request.ProgressNotify = true
@@ -203,21 +203,15 @@ func TestRequestedProgress(t *testing.T) {
 	for i := 1; i < history; i++ {
 		last = update(t, client, pods+"a", fmt.Sprint(i), last)
 	}
-	s := openStream(t, client)
+	s := openStreamAfterRead(t)
 	s.create(watchPrefix(pods, 0))
 	s.create(watchPrefix(pods, first))
-	seen := 0
-	for {
+	for seen := 0; ; {
 		message := s.requestProgressAndNext()
 		seen += len(message.Events)
-		if message.WatchId != -1 {
-			continue
-		}
-		// A lagging member reports its own revision. There are no other writes meanwhile.
-		progress := message.Header.Revision
-		equal(t, fmt.Sprint("events before progress to ", progress), int64(seen), progress-first+1)
-		if progress == last {
-			equal(t, "events", seen, history)
+		if message.WatchId == -1 {
+			equal(t, "revision of the progress notification", message.Header.Revision, last)
+			equal(t, "events before the progress notification", seen, history)
 			return
 		}
 	}
@@ -245,7 +239,7 @@ func TestWatchFromFutureRevision(t *testing.T) {
 // the stream continue.
 func TestCancelKeepsOtherWatches(t *testing.T) {
 	client := connectAndClear(t)
-	s := openStream(t, client)
+	s := openStreamAfterRead(t)
 	var ids []int64
 	for range 3 {
 		ids = append(ids, s.watch(watchPrefix(pods, 0)))
