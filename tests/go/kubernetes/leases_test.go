@@ -3,15 +3,16 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"google.golang.org/grpc/codes"
@@ -23,6 +24,38 @@ func grant(t *testing.T, client *kubernetes.Client, seconds int64) clientv3.Leas
 	lease, err := client.Grant(t.Context(), seconds)
 	must(t, err)
 	return lease.ID
+}
+
+// shortLeaseAttemptsMax limits the attempts of withShortLease.
+const shortLeaseAttemptsMax = 3
+
+// shortLease is a lease whose TTL is so short that it may expire while the machine stalls.
+type shortLease struct {
+	id clientv3.LeaseID
+	// renewedAt is not later than the request of the grant or of the last successful keepalive. The lease must
+	// live for its TTL from then on.
+	renewedAt time.Time
+}
+
+// withShortLease grants a lease and calls use, which returns ErrLeaseNotFound if the lease has expired. An
+// expiry before the TTL fails the test. After the TTL it is correct, and use is called with a new lease.
+func withShortLease(t *testing.T, client *kubernetes.Client, seconds int64, use func(*shortLease) error) *shortLease {
+	t.Helper()
+	for attempt := 1; ; attempt++ {
+		lease := &shortLease{renewedAt: time.Now()}
+		lease.id = grant(t, client, seconds)
+		err := use(lease)
+		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			must(t, err)
+			return lease
+		}
+		elapsed := time.Since(lease.renewedAt)
+		message := fmt.Sprintf("attempt %d: a lease of %d s has expired within %v", attempt, seconds, elapsed)
+		if elapsed < time.Duration(seconds)*time.Second || attempt == shortLeaseAttemptsMax {
+			t.Fatal(message)
+		}
+		t.Log(message)
+	}
 }
 
 func putWithLease(t *testing.T, client *kubernetes.Client, key string, revision int64, lease clientv3.LeaseID) int64 {
@@ -51,27 +84,60 @@ func createEvent(ctx context.Context, client *kubernetes.Client, key string, lea
 	}
 }
 
-// TestEventsExpire checks a lease that is neither renewed nor revoked. It expires, not before its TTL, and
-// its 1,000 keys are deleted. Each delete event has the previous value.
+// renewDuring renews a lease every second until work has returned.
+func renewDuring(ctx context.Context, client *kubernetes.Client, lease *shortLease, work func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- work() }()
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(time.Second):
+			requestedAt := time.Now()
+			if _, err := client.KeepAliveOnce(ctx, lease.id); err != nil {
+				<-done
+				return err
+			}
+			lease.renewedAt = requestedAt
+		}
+	}
+}
+
+// createEvents creates Event keys with concurrent writers.
+func createEvents(ctx context.Context, client *kubernetes.Client, prefix string, keys int, lease clientv3.LeaseID) error {
+	const writers = 8
+	done := make(chan error, writers)
+	for writer := range writers {
+		go func() {
+			var err error
+			for i := writer; i < keys && err == nil; i += writers {
+				err = createEvent(ctx, client, fmt.Sprintf("%s%04d", prefix, i), lease)
+			}
+			done <- err
+		}()
+	}
+	var first error
+	for range writers {
+		first = cmp.Or(first, <-done)
+	}
+	return first
+}
+
+// TestEventsExpire checks a lease that is renewed only while its 1,000 keys are created. It expires, not
+// before its TTL, and the keys are deleted. Each delete event has the previous value.
 func TestEventsExpire(t *testing.T) {
 	client := connectAndClear(t)
-	const prefix, keys, writers, seconds = "/registry/events/", 1000, 8, 8
-	watch := client.Watch(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
-	next(t, "the watch", watch)
-	granted := time.Now()
-	lease := grant(t, client, seconds)
-	var group sync.WaitGroup
-	for writer := range writers {
-		group.Go(func() {
-			for i := writer; i < keys; i += writers {
-				if err := createEvent(t.Context(), client, fmt.Sprintf("%s%04d", prefix, i), lease); err != nil {
-					t.Errorf("event %d: %v", i, err)
-					return
-				}
-			}
-		})
-	}
-	group.Wait()
+	const prefix, keys, seconds = "/registry/events/", 1000, 8
+	var watch clientv3.WatchChan
+	lease := withShortLease(t, client, seconds, func(lease *shortLease) error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
+		defer cancel()
+		before, err := client.Client.Get(ctx, prefix)
+		must(t, err)
+		start := clientv3.WithRev(before.Header.Revision + 1)
+		watch = client.Watch(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), start)
+		return renewDuring(ctx, client, lease, func() error { return createEvents(ctx, client, prefix, keys, lease.id) })
+	})
 	existing := map[string]bool{}
 	for deleted := 0; deleted < keys; {
 		response := next(t, "events", watch)
@@ -82,12 +148,12 @@ func TestEventsExpire(t *testing.T) {
 				existing[key] = true
 				continue
 			}
-			if elapsed := time.Since(granted); elapsed < seconds*time.Second {
+			if elapsed := time.Since(lease.renewedAt); elapsed < seconds*time.Second {
 				t.Fatalf("an Event key expired early, after %v", elapsed)
 			}
 			equal(t, key+" existed", existing[key], true)
 			equal(t, "previous value", string(event.PrevKv.Value), "event")
-			equal(t, "previous lease", event.PrevKv.Lease, int64(lease))
+			equal(t, "previous lease", event.PrevKv.Lease, int64(lease.id))
 			delete(existing, key)
 			deleted++
 		}
@@ -101,11 +167,26 @@ func TestEventsExpire(t *testing.T) {
 func TestKeyOutlivesDetachedLease(t *testing.T) {
 	client := connectAndClear(t)
 	const key = "/registry/masterleases/127.0.0.1"
-	old, renewed := grant(t, client, 2), grant(t, client, 600)
-	first := putWithLease(t, client, key, 0, old)
-	second := putWithLease(t, client, key, first, renewed)
+	renewed := grant(t, client, 600)
+	var second int64
+	old := withShortLease(t, client, 2, func(old *shortLease) error {
+		first, err := client.OptimisticPut(t.Context(), key, []byte("v"), 0, kubernetes.PutOptions{LeaseID: old.id})
+		if err != nil {
+			return err
+		}
+		equal(t, "created", first.Succeeded, true)
+		options := kubernetes.PutOptions{GetOnFailure: true, LeaseID: renewed}
+		put, err := client.OptimisticPut(t.Context(), key, []byte("v"), first.Revision, options)
+		must(t, err)
+		if !put.Succeeded && put.KV == nil {
+			return rpctypes.ErrLeaseNotFound
+		}
+		equal(t, "updated", put.Succeeded, true)
+		second = put.Revision
+		return nil
+	})
 	eventually(t, waitTimeout, func() error {
-		ttl, err := client.TimeToLive(t.Context(), old)
+		ttl, err := client.TimeToLive(t.Context(), old.id)
 		if err == nil && ttl.TTL != -1 {
 			err = fmt.Errorf("the old lease has %d s left", ttl.TTL)
 		}
