@@ -23,13 +23,14 @@ func (f *fixture) session(t *testing.T, options ...concurrency.SessionOption) *c
 
 func TestSession(t *testing.T) {
 	f := newFixture(t)
-	session := f.session(t, concurrency.WithTTL(5))
+	session := f.session(t)
 	f.put(t, "a", "1", clientv3.WithLease(session.Lease()))
 	must(t, session.Close())
 	waitClosed(t, "the session", session.Done())
 	f.expect(t, "", "a")
 
-	orphan := f.session(t, concurrency.WithTTL(600))
+	// A session notices a revocation at its next keepalive, so a third of the TTL must be below waitTimeout.
+	orphan := f.session(t, concurrency.WithTTL(45))
 	orphan.Orphan()
 	waitClosed(t, "the orphan", orphan.Done())
 	adopted := f.session(t, concurrency.WithLease(orphan.Lease()))
