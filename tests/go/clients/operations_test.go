@@ -25,14 +25,14 @@ func TestStatus(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			leaders[status.Leader], members[status.Header.MemberId] = true, true
 			if status.Header.Revision < revision {
 				return fmt.Errorf("%s is at revision %d, not %d", endpoint, status.Header.Revision, revision)
 			}
-			if !strings.HasPrefix(status.Version, "3.") || status.DbSize <= 0 || status.RaftTerm == 0 ||
+			if !strings.HasPrefix(status.Version, "3.") || status.DbSize <= 0 || status.RaftTerm == 0 || status.Leader == 0 ||
 				status.RaftAppliedIndex > status.RaftIndex || status.IsLearner || len(status.Errors) != 0 {
 				return fmt.Errorf("%s returned the status %v", endpoint, status)
 			}
+			leaders[status.Leader], members[status.Header.MemberId] = true, true
 			return nil
 		})
 	}
