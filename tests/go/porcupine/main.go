@@ -11,8 +11,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -93,40 +95,65 @@ func readHistory(path string) ([]porcupine.Operation, error) {
 		return nil, err
 	}
 	defer file.Close()
+	return parseHistory(file)
+}
+
+// parseHistory returns the calls that took effect, or may have. A history without such a call is an error.
+func parseHistory(reader io.Reader) ([]porcupine.Operation, error) {
 	var history []porcupine.Operation
 	pending := map[int]event{}
-	for decoder := edn.NewDecoder(file); ; {
+	complete := func(completion event) error {
+		invocation, ok := pending[completion.Process]
+		if !ok {
+			return fmt.Errorf("process %d has a completion without an invocation", completion.Process)
+		}
+		delete(pending, completion.Process)
+		// A failed call had no effect, and an indeterminate read has no value to check.
+		if completion.Type == "fail" || completion.Type == "info" && completion.F == "read" {
+			return nil
+		}
+		values, err := parseValues(completion.Value)
+		if err != nil {
+			return err
+		}
+		call := call{f: completion.F, values: values, isIndeterminate: completion.Type == "info"}
+		end := completion.Time
+		if call.isIndeterminate {
+			end = math.MaxInt64
+		}
+		history = append(history, porcupine.Operation{
+			ClientId: completion.Process, Input: call, Call: invocation.Time, Return: end,
+		})
+		return nil
+	}
+	for decoder := edn.NewDecoder(reader); ; {
 		var event event
 		if err := decoder.Decode(&event); err == io.EOF {
 			break
 		} else if err != nil {
 			return nil, err
 		}
-		if event.Type == "invoke" {
-			pending[event.Process] = event
+		if event.Type != "invoke" {
+			if err := complete(event); err != nil {
+				return nil, err
+			}
 			continue
 		}
-		invocation, ok := pending[event.Process]
-		if !ok {
-			return nil, fmt.Errorf("process %d has a completion without an invocation", event.Process)
+		if _, ok := pending[event.Process]; ok {
+			return nil, fmt.Errorf("process %d has two invocations without a completion between them", event.Process)
 		}
-		delete(pending, event.Process)
-		// A failed call had no effect, and an indeterminate read has no value to check.
-		if event.Type == "fail" || event.Type == "info" && event.F == "read" {
-			continue
-		}
-		values, err := parseValues(event.Value)
-		if err != nil {
+		pending[event.Process] = event
+	}
+	// A call without a completion is indeterminate.
+	for _, process := range slices.Sorted(maps.Keys(pending)) {
+		completion := pending[process]
+		completion.Type = "info"
+		if err := complete(completion); err != nil {
 			return nil, err
 		}
-		call := call{f: event.F, values: values, isIndeterminate: event.Type == "info"}
-		end := event.Time
-		if call.isIndeterminate {
-			end = math.MaxInt64
-		}
-		history = append(history, porcupine.Operation{
-			ClientId: event.Process, Input: call, Call: invocation.Time, Return: end,
-		})
+	}
+	if len(history) == 0 {
+		return nil, errors.New("the history has no call to check")
 	}
 	return history, nil
 }
