@@ -10,8 +10,8 @@
 //!   they differ.
 //!
 //! Only hashes of the same revision and the same compaction are compared. A member that cannot
-//! return such a hash is skipped. If the hashes differ and a majority needs its hash, the leader
-//! repeats the request for a while, because the member may be late.
+//! return such a hash is skipped. If the hashes differ and no majority agrees, the leader repeats the
+//! request to that member for [`limits::LATE_HASH_WAIT_MAX`], because the member may be late.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ impl CorruptionChecker {
 
     async fn compare_at_start(&self) {
         let Some(own) = own_hash(self.context.store_handle.load()).await else { return };
-        let peers = self.request_hashes(own.hash_revision).await;
+        let peers = self.request_hashes(self.other_member_ids(), own.hash_revision).await;
         let (member_id, revision) = (self.context.member_id, own.hash_revision);
         let differs = |hash: &HashKv| is_comparable(&own, hash) && own.hash != hash.hash;
         let Some((peer, _)) = peers.iter().find(|(_, hash)| hash.as_ref().is_some_and(differs))
@@ -177,14 +177,14 @@ impl CorruptionChecker {
     }
 
     async fn hashes_to_compare(&self, own: HashKv) -> Vec<(u64, Option<HashKv>)> {
-        let request = || self.request_hashes(own.hash_revision);
-        wait_for_majority(own, limits::LATE_HASH_WAIT_MAX, request).await
+        let request = |ids| self.request_hashes(ids, own.hash_revision);
+        wait_for_majority(own, self.other_member_ids(), limits::LATE_HASH_WAIT_MAX, request).await
     }
 
-    /// Asks all other members at once for their hash at a revision. `None` for those without one.
-    async fn request_hashes(&self, revision: i64) -> Vec<(u64, Option<HashKv>)> {
+    /// Asks these members at once for their hash at a revision. `None` for those without one.
+    async fn request_hashes(&self, ids: Vec<u64>, revision: i64) -> Vec<(u64, Option<HashKv>)> {
         let mut calls = JoinSet::new();
-        for id in self.other_member_ids() {
+        for id in ids {
             let mut connection = self.pool.to(id, PeerChannelKind::Request);
             calls.spawn(async move {
                 let request = peer::HashRequest { identity: Some(connection.identity()), revision };
@@ -245,23 +245,25 @@ impl CorruptionChecker {
     }
 }
 
-/// Requests the hashes of the other members until they decide which data is wrong, or all members have
-/// returned one, or `limit` has passed.
+/// Requests the hashes of these members until they decide which data is wrong, or all members have
+/// returned one, or `limit` has passed. A member's first comparable hash counts.
 async fn wait_for_majority<F>(
     own: HashKv,
+    mut missing: Vec<u64>,
     limit: Duration,
-    request: impl Fn() -> F,
+    request: impl Fn(Vec<u64>) -> F,
 ) -> Vec<(u64, Option<HashKv>)>
 where
     F: Future<Output = Vec<(u64, Option<HashKv>)>>,
 {
     let deadline = Instant::now() + limit;
+    let mut hashes = BTreeMap::new();
     loop {
-        let peers = request().await;
-        let have_all =
-            peers.iter().all(|(_, hash)| hash.is_some_and(|it| is_comparable(&own, &it)));
+        hashes.extend(request(missing.clone()).await);
+        missing.retain(|id| !hashes[id].is_some_and(|hash| is_comparable(&own, &hash)));
+        let peers = Vec::from_iter(hashes.clone());
         let is_unclear = compare_hashes((0, own), &peers) == HashComparison::Unclear;
-        if have_all || !is_unclear || Instant::now() >= deadline {
+        if missing.is_empty() || !is_unclear || Instant::now() >= deadline {
             return peers;
         }
         tokio::time::sleep(limits::COMPACTION_CHECK_DELAY).await;
@@ -382,15 +384,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_member_is_asked_again_if_a_majority_needs_it() {
+    async fn a_late_member_is_asked_again_if_no_majority_agrees() {
         let before = HashKv { is_of_compaction: false, ..hash(7) };
-        let answers = std::cell::RefCell::new([Some(before), Some(hash(7))].into_iter());
-        let late = async || vec![(2, Some(hash(8))), (3, answers.borrow_mut().next().unwrap())];
-        let peers = wait_for_majority(hash(7), limits::FOREVER, late).await;
+        let rounds = [vec![(2, Some(hash(8))), (3, Some(before))], vec![(3, Some(hash(7)))]];
+        let rounds = std::cell::RefCell::new(rounds.into_iter());
+        let late = async |ids: Vec<u64>| {
+            let answers = rounds.borrow_mut().next().unwrap();
+            assert!(answers.iter().map(|(id, _)| id).eq(&ids), "{ids:?} are asked");
+            answers
+        };
+        let peers = wait_for_majority(hash(7), vec![2, 3], limits::FOREVER, late).await;
         assert_eq!(compare_hashes((1, hash(7)), &peers), HashComparison::Diverging(vec![2]));
 
-        let silent = async || vec![(2, Some(hash(8))), (3, None)];
-        let peers = wait_for_majority(hash(7), Duration::ZERO, silent).await;
+        let silent = async |_| vec![(2, Some(hash(8))), (3, None)];
+        let peers = wait_for_majority(hash(7), vec![2, 3], Duration::ZERO, silent).await;
         assert_eq!(compare_hashes((1, hash(7)), &peers), HashComparison::Unclear);
     }
 
