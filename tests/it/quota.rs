@@ -17,6 +17,8 @@ use tonic::{Code, Status};
 const QUOTA: usize = 1 << 20;
 /// About fifteen of these values fit.
 const VALUE_BYTES: usize = 64 << 10;
+/// The error of a write that has waited too long for a compaction.
+const TOO_MANY: &str = "etcdserver: too many requests";
 
 struct Server {
     node: Node,
@@ -172,11 +174,36 @@ async fn puts_are_refused_at_the_quota_until_space_is_freed() {
 async fn a_put_can_use_the_space_freed_by_a_compaction() {
     let mut server = Server::start(&[]).await;
     for _ in 0..4 * QUOTA / VALUE_BYTES {
-        let revision = server.put("state", VALUE_BYTES * 7).await.unwrap();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let revision = loop {
+            match server.put("state", VALUE_BYTES * 7).await {
+                Err(status) if status.message() == TOO_MANY && Instant::now() < deadline => {}
+                result => break result.unwrap(),
+            }
+        };
         let compaction = CompactionRequest { revision, physical: false };
         server.client.kv.compact(compaction).await.unwrap();
     }
     assert_eq!(server.alarms().await, []);
+}
+
+#[tokio::test]
+async fn a_slow_compaction_raises_no_alarm() {
+    let slow = ["--compaction-batch-limit=1", "--compaction-sleep-interval=1h"];
+    let mut server = Server::start(&slow).await;
+    let mut revision = 0;
+    for key in (0..7).chain(0..7) {
+        revision = server.put(&format!("key/{key}"), VALUE_BYTES).await.unwrap();
+    }
+    server.client.kv.compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    let refused = server.put("large", 5 * VALUE_BYTES).await.unwrap_err();
+    assert_eq!(refused.message(), TOO_MANY);
+    assert_eq!(server.alarms().await, []);
+
+    // An active alarm decides the error.
+    let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+    server.client.maintenance.alarm(AlarmRequest { action, member_id: 1, alarm }).await.unwrap();
+    assert_no_space(&server.put("large", 5 * VALUE_BYTES).await.unwrap_err());
 }
 
 /// Like a device that reports its state.

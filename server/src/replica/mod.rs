@@ -239,18 +239,18 @@ impl Replica {
         &self,
         op: &command::Op,
     ) -> Result<QuotaDecision, Unavailable> {
-        let ReplicaContext { admission, quota, member_id, options, .. } = &*self.shared;
+        let ReplicaContext { admission, quota, member_id, .. } = &*self.shared;
         let removal = self.wait_compacted(self.store().compacted());
-        let limit = match admission.disk.is_full() {
-            true => limits::FULL_DISK_COMPACTION_WAIT_MAX,
-            false => options.timeout,
-        };
-        let is_removed = tokio::time::timeout(limit, removal).await.is_ok();
-        let decision = quota.check(&self.store(), admission.waiting_bytes(), op);
+        let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
+        let store = self.store();
+        // Another compaction may have been applied meanwhile.
+        let is_removing = *self.compacted.borrow() < store.compacted() && !admission.disk.is_full();
+        let decision = quota.check(&store, admission.waiting_bytes(), op);
         let QuotaDecision::Full(refused_bytes) = decision else { return Ok(decision) };
-        if !is_removed && !admission.disk.is_full() {
+        if is_removing && !store.active_alarms().no_space {
             return Err(Unavailable::TooManyRequests);
         }
+        drop(store);
         quota.raise(self, *member_id, refused_bytes).await;
         Err(Unavailable::NoSpace)
     }
