@@ -33,7 +33,7 @@ pub struct RaftStatus {
     /// When this leader became known.
     pub elected: Option<Instant>,
     /// When this member last lost a leader without knowing the next.
-    pub lost: Option<Instant>,
+    pub leader_lost_at: Option<Instant>,
     /// True if this member has no vote.
     pub is_learner: bool,
 }

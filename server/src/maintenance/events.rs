@@ -56,28 +56,30 @@ struct Leaders {
     logged: u64,
     /// Time at which the last leader was lost, until the next one is logged.
     lost_at: Option<Instant>,
-    /// [`RaftStatus::lost`] at the last line.
-    logged_loss: Option<Instant>,
+    /// [`RaftStatus::leader_lost_at`] at the last check.
+    last_loss: Option<Instant>,
     limit: LineLimit,
 }
 
 impl Leaders {
     fn new(now: Instant) -> Self {
-        Self { logged: 0, lost_at: Some(now), logged_loss: None, limit: LineLimit::new(now) }
+        Self { logged: 0, lost_at: Some(now), last_loss: None, limit: LineLimit::new(now) }
     }
 
     fn check(&mut self, status: RaftStatus, now: Instant) -> Option<LeaderEvent> {
-        let RaftStatus { leader, term, elected, lost, .. } = status;
+        let RaftStatus { leader, term, elected, leader_lost_at, .. } = status;
         // The next leader may have been elected since the last check.
-        let leader = if self.logged != 0 && lost != self.logged_loss { 0 } else { leader };
+        let is_lost = std::mem::replace(&mut self.last_loss, leader_lost_at) != leader_lost_at;
+        let leader = if self.logged != 0 && is_lost { 0 } else { leader };
         if leader == 0 {
-            self.lost_at.get_or_insert(lost.unwrap_or(now));
+            self.lost_at.get_or_insert(leader_lost_at.unwrap_or(now));
+        } else if leader == self.logged {
+            self.lost_at = None;
         }
         if leader == self.logged || !self.limit.take(now) {
             return None;
         }
         let before = std::mem::replace(&mut self.logged, leader);
-        self.logged_loss = lost;
         if leader == 0 {
             return Some(LeaderEvent::Lost { id: before, term });
         }
@@ -291,11 +293,25 @@ mod tests {
         let mut leaders = Leaders::new(start);
         let first = RaftStatus { leader: 7, term: 1, ..RaftStatus::default() };
         assert!(leaders.check(first, start).is_some());
-        let second = RaftStatus { leader: 8, term: 2, lost: at(1), elected: at(3), ..first };
+        let second =
+            RaftStatus { leader: 8, term: 2, leader_lost_at: at(1), elected: at(3), ..first };
         let events = std::iter::from_fn(|| leaders.check(second, start + Duration::from_secs(4)));
         let without_leader = Duration::from_secs(2);
         let elected = LeaderEvent::Elected { id: 8, term: 2, without_leader };
         assert_eq!(events.collect::<Vec<_>>(), [LeaderEvent::Lost { id: 7, term: 2 }, elected]);
+    }
+
+    #[test]
+    fn the_line_after_suppressed_ones_has_the_present_leader() {
+        let start = Instant::now();
+        let mut leaders = Leaders::new(start);
+        let first = RaftStatus { leader: 7, term: 1, ..RaftStatus::default() };
+        assert!(leaders.check(first, start).is_some());
+        while leaders.limit.take(start) {}
+        let second = RaftStatus { leader: 8, term: 2, leader_lost_at: Some(start), ..first };
+        assert_eq!(leaders.check(second, start), None);
+        let event = leaders.check(second, start + limits::EVENT_LINE_INTERVAL);
+        assert!(matches!(event, Some(LeaderEvent::Elected { id: 8, .. })), "{event:?}");
     }
 
     #[test]

@@ -479,8 +479,8 @@ impl RaftDriver {
                 }
             };
             let is_lost = leader == 0 && status.leader != 0;
-            let lost = if is_lost { Some(Instant::now()) } else { status.lost };
-            let new_status = RaftStatus { term, leader, vote, elected, lost, is_learner };
+            let leader_lost_at = if is_lost { Some(Instant::now()) } else { status.leader_lost_at };
+            let new_status = RaftStatus { term, leader, vote, elected, leader_lost_at, is_learner };
             std::mem::replace(status, new_status) != new_status
         });
         self.proposals.extend(self.forwarded.take_stale(store.applied().term));
