@@ -128,7 +128,9 @@ async fn headers_that_are_too_large() {
 async fn a_stream_with_too_large_a_message_gets_the_error() {
     let member = AttackedMember::start(&["--max-request-bytes=1000"]);
     let endpoint = member.node.endpoint();
-    let create = format!(r#"{{"create_request":{{"key":"{}"}}}}"#, "YWFh".repeat(400_000));
+    // Only the last byte is above the limit. Unread bytes would reset the connection.
+    let (begin, limit) = (r#"{"create_request":{"key":""#, 2 * (1000 + (512 << 10)));
+    let create = begin.to_owned() + &"A".repeat(limit + 1 - begin.len());
     let mut refused = HttpRequest::post(&endpoint, "/v3/watch", &create).send().unwrap();
     let line = refused.line().unwrap();
     assert!(line.contains(r#""code":8"#), "{line}");

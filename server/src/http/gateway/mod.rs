@@ -134,7 +134,9 @@ async fn forward_messages(
         let message = match count_message(values.next(&call.request).await) {
             Ok(Some(message)) => message,
             Ok(None) => return,
-            Err(status) if status.code() == Code::ResourceExhausted => {
+            Err(status)
+                if matches!(status.code(), Code::ResourceExhausted | Code::DeadlineExceeded) =>
+            {
                 // The call may have ended.
                 return drop(sender.send(Err(status)).await);
             }
