@@ -20,8 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::arguments::extensions::EXTENSION_HEADING;
 use crate::failure::{Exit, Failure, connection_error, is_unavailable, server_text};
 use crate::options::Options;
-use crate::session::is_token_error;
-use crate::session::{CallKind, Connection, Session};
+use crate::session::{CallKind, Connection, Session, is_token_error};
 use crate::{go, print};
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);

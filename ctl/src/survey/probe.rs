@@ -205,10 +205,10 @@ async fn connect(options: &Options) -> Result<Result<Session, Diagnosis>, Failur
     }
 }
 
-/// Time limit for the status. A member that is alive returns it at once, so the limit is not longer
-/// than for a connection.
+/// Time limit for the status. A member that is alive returns it at once, so the default is that of a
+/// connection.
 fn response_timeout(options: &Options) -> Duration {
-    options.dial_timeout.min(options.command_timeout)
+    options.command_timeout_set.unwrap_or(options.dial_timeout)
 }
 
 pub(super) async fn status(
