@@ -15,7 +15,7 @@ use proto::internal::{Command, command::Op};
 use store::ReadError;
 use store::mvcc::{self, Need, RangeRead, Response as StoreResponse, Step, TxnRead, check};
 use tokio_stream::Stream;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::{Identity, disk, status, wrong_response};
 use crate::auth::{AuthorizedAt, Client};
@@ -211,27 +211,12 @@ impl Kv {
     }
 }
 
-/// Reads, and begins again if there was no memory for the response, as soon as there may be. Callers
-/// box this, so that the many reads that wait for a read index have small futures.
+/// Reads, and begins again if there was no memory for the response. Callers box this, so that the many
+/// reads that wait for a read index have small futures.
 async fn retry_until_memory_is_free<T, F: Future<Output = KvResult<T>>>(
     read: impl Fn() -> F,
 ) -> KvResult<T> {
-    let (mut deadline, mut pause) = (None, limits::BUDGET_CHECK_INTERVAL);
-    loop {
-        match read().await {
-            Err(status) if status.code() == Code::ResourceExhausted => {}
-            read => return read,
-        }
-        let now = tokio::time::Instant::now();
-        let deadline = *deadline.get_or_insert(now + limits::RESPONSE_MEMORY_WAIT_MAX);
-        let room = budget::RESPONSES.wait_for_room(pause);
-        if tokio::time::timeout_at(deadline, room).await.is_err() {
-            // The response may need less than half of the budget.
-            return read().await;
-        }
-        // A very large response fails even with room, and each attempt reads much of it.
-        pause *= 2;
-    }
+    budget::RESPONSES.retry_if_exhausted(limits::RESPONSE_MEMORY_WAIT_MAX, read).await
 }
 
 fn with_reservation<T>((response, claim): (T, BudgetShare)) -> Response<T> {

@@ -116,7 +116,6 @@ impl lease_server::Lease for Lease {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let needs_leader = super::needs_leader(request.metadata().as_ref());
-        // Authentication may be enabled while the stream is open.
         let client = Client::of(&request);
         let (responses, receiver) = mpsc::channel(1);
         let this = self.clone();
@@ -139,7 +138,6 @@ impl lease_server::Lease for Lease {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let authorizer = self.replica.authorizer();
-        // Authentication may be enabled meanwhile.
         let client = Client::of(&request);
         let request = request.into_inner();
         authorizer.check_user(&client).await?;
