@@ -305,7 +305,38 @@ impl Write for Upload<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::BufRead as _;
+    use std::net::TcpListener;
+
     use super::*;
+
+    /// Returns a bucket at a server that answers requests without a body with these status codes.
+    fn bucket_with_responses(codes: &'static [u16]) -> Bucket {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for (code, stream) in codes.iter().zip(listener.incoming().flatten()) {
+                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+                let head = "content-length: 0\r\nconnection: close";
+                write!(&stream, "HTTP/1.1 {code} Status\r\n{head}\r\n\r\n").unwrap();
+            }
+        });
+        Bucket {
+            agent: http_client::agent(),
+            bucket: locate("b", DEFAULT_REGION, Some(endpoint)).unwrap(),
+            credentials: Credentials::new("key", "secret"),
+            prefix: String::new(),
+        }
+    }
+
+    #[test]
+    fn a_request_is_repeated_only_after_a_transient_error() {
+        bucket_with_responses(&[429, 503, 200]).remove("name").unwrap();
+        for (codes, error) in [(&[403, 200][..], "403"), (&[500, 502, 503, 200], "503")] {
+            let text = format!("{:#}", bucket_with_responses(codes).remove("name").unwrap_err());
+            assert!(text.contains(&format!("S3 returned {error}")), "{text}");
+        }
+    }
 
     #[test]
     fn the_bucket_is_in_the_host_only_at_aws() {
