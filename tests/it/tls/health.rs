@@ -56,6 +56,6 @@ fn a_wrong_clock_is_distinguished_from_a_wrong_certificate() {
         assert_eq!(output.lines().count(), 1, "{output}");
     }
     let (_, output) = at_another_time(&server, "+1h", &["doctor"]).unwrap();
-    let words = "warning: the clock of this machine is 59 minutes ahead of that of n1\n";
+    let words = "warning: the clock of this machine is 60 minutes ahead of that of n1\n";
     assert!(output.contains(words), "{output}");
 }

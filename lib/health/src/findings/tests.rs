@@ -191,6 +191,17 @@ fn abnormal_members_are_reported() {
 }
 
 #[test]
+fn a_promotion_is_advised_only_if_the_leader_would_accept_it() {
+    for (applied, is_advised) in [(899, false), (900, true)] {
+        let mut survey = cluster();
+        survey.members[2].is_learner = true;
+        survey.members[2].answer.as_mut().unwrap().status.raft_applied_index = applied;
+        let fixes: Vec<_> = survey.findings().into_iter().map(|finding| finding.fix).collect();
+        assert_eq!(fixes.contains(&"kvctl member promote 3".into()), is_advised, "{fixes:?}");
+    }
+}
+
+#[test]
 fn exceeded_quotas_are_reported() {
     let alarmed = |survey: &mut Survey| {
         each(survey, |_, answer| answer.status.errors = vec!["memberID:2 alarm:NOSPACE ".into()]);
@@ -349,7 +360,7 @@ fn clock_differences_are_reported() {
             answer.clock = Some(ClockOffset { min_offset: ahead - 1, max_offset: ahead + 1 });
         });
     };
-    let what = "the clock of n1 is 9 minutes ahead of that of n2";
+    let what = "the clock of n1 is 10 minutes ahead of that of n2";
     expect_finding(apart, Severity::Warning, what, "timedatectl");
     // Without TLS, this machine's clock does not matter.
     let mut survey = cluster();
