@@ -8,7 +8,7 @@ const { readFileSync } = require("node:fs");
 const etcd3 = require("etcd3");
 
 // Time limit of every wait.
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const tls = "KVD_CA" in process.env;
 const hosts = process.env.KVD_ENDPOINTS.split(",").map((host) => `http${tls ? "s" : ""}://${host}`);
 const pem = (name) => readFileSync(process.env[`KVD_${name}`]);
@@ -31,7 +31,7 @@ function login(username, password) {
 async function withTimeout(promise) {
   let timer;
   const late = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error("not in time")), PATIENCE_MS);
+    timer = setTimeout(() => reject(new Error("not in time")), TIMEOUT_MS);
   });
   return Promise.race([promise, late]).finally(() => clearTimeout(timer));
 }
@@ -110,7 +110,7 @@ const tests = {
     await refused(gone.exec(), etcd3.GRPCOutOfRangeError, "required revision has been compacted");
     assert.equal(await client.get("old").revision(revisions[2]), "3");
     const watcher = client.watch().key("old").startRevision(revisions[0]).watcher();
-    const error = once(watcher, "error", { signal: AbortSignal.timeout(PATIENCE_MS) });
+    const error = once(watcher, "error", { signal: AbortSignal.timeout(TIMEOUT_MS) });
     assert.match((await error)[0].message, /Watcher canceled/);
   },
 

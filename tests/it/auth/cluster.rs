@@ -53,6 +53,28 @@ async fn a_token_is_valid_at_every_member() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_keeps_its_token_at_a_member_that_has_not_enabled_auth_yet() {
+    // The time limit of the read grows with the election timeout.
+    let cluster = cluster(options().arg("--election-timeout=4000"));
+    let leader = cluster.leader().await.unwrap();
+    let mut clients = clients(&cluster).await;
+    let late = (leader + 1) % 3;
+    populate(&mut clients[leader]).await;
+    cluster.cut_off(late);
+    enable(&mut clients[leader]).await;
+    let request = pb::AuthenticateRequest { name: "both".into(), password: "both".into() };
+    let token = clients[leader].auth.authenticate(request).await.unwrap().into_inner().token;
+    let mut reader = clients[late].with_token(&token).unwrap();
+    let heal = async {
+        // This call follows the read on the same connection.
+        clients[late].maintenance.status(pb::StatusRequest {}).await.unwrap();
+        cluster.heal();
+    };
+    let (read, ()) = tokio::join!(get(&mut reader, "k1"), heal);
+    assert_eq!(read.unwrap(), 1);
+}
+
 /// A change that one member has acknowledged applies to all later reads at other members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_permissions_apply_at_every_member() {

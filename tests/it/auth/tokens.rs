@@ -1,10 +1,10 @@
 //! Expiry of simple tokens: an unused token expires, but the streams that were opened with it
 //! continue.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use harness::Client;
 use harness::script::WatchStream;
+use harness::{Client, WAIT_TIMEOUT};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -29,7 +29,9 @@ async fn a_watch_continues_after_its_token_has_expired() {
     populate(&mut client).await;
     enable(&mut client).await;
     // A token may expire before its first use, too.
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
     let (mut idle, mut stream) = loop {
+        assert!(Instant::now() < deadline, "no new token is valid");
         let idle = client.log_in("reader", "reader").await.unwrap();
         let mut stream = WatchStream::open(&idle);
         watch(&mut stream);
@@ -47,6 +49,7 @@ async fn a_watch_continues_after_its_token_has_expired() {
 
     while let Err(status) = put(&mut client.log_in("both", "both").await.unwrap(), "k1", 0).await {
         assert_eq!(status.message(), EXPIRED);
+        assert!(Instant::now() < deadline, "no new token is valid");
     }
     assert_eq!(stream.receive().await.unwrap().events.len(), 1);
     watch(&mut stream);

@@ -92,6 +92,16 @@ async fn write_and_compact(cluster: &Cluster, member: usize) {
     cluster.wait("a compaction", compact).await.unwrap();
 }
 
+/// Writes until the leader and another member have purged all entries that they have at the call.
+async fn purge_logs(cluster: &Cluster, leader: usize, other: usize) {
+    let last = cluster.wait_status(leader).await.unwrap().raft_index;
+    let deadline = Instant::now() + 5 * WAIT_TIMEOUT;
+    while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
+        assert!(Instant::now() < deadline, "the logs are not purged\n{}", cluster.log_tails());
+        write_and_compact(cluster, leader).await;
+    }
+}
+
 /// Reason why a member receives no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AbsenceReason {
@@ -233,10 +243,7 @@ async fn an_interrupted_snapshot_transfer_is_completed() {
             let value = "v".repeat(VALUE_BYTES);
             put(&cluster, leader, &format!("large/{key}"), &value).await;
         }
-        let last = cluster.wait_status(leader).await.unwrap().raft_index;
-        while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
-            write_and_compact(&cluster, leader).await;
-        }
+        purge_logs(&cluster, leader, other).await;
         cluster.cut_after(leader, absent, KEYS * VALUE_BYTES / 2);
         cluster.spawn(absent).unwrap();
         let cut = async || cluster.is_link_cut(leader, absent).then_some(());
@@ -346,10 +353,7 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     let (absent, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(absent).unwrap();
     write_and_compact(&cluster, leader).await;
-    let last = cluster.wait_status(leader).await.unwrap().raft_index;
-    while [leader, other].iter().any(|member| cluster.purged(*member) < last) {
-        write_and_compact(&cluster, leader).await;
-    }
+    purge_logs(&cluster, leader, other).await;
     // The engine and the new files are then equally recent, so that no snapshot is due after the
     // start.
     cluster.wait_converged().await.unwrap();
@@ -399,10 +403,7 @@ async fn a_lost_snapshot_from_the_leader_is_replaced_at_the_start() {
     cluster.kill(absent).unwrap();
     let own_files = snapshots(&cluster, absent);
     write_and_compact(&cluster, leader).await;
-    let last = cluster.wait_status(leader).await.unwrap().raft_index;
-    while [leader, (leader + 2) % 3].iter().any(|member| cluster.purged(*member) < last) {
-        write_and_compact(&cluster, leader).await;
-    }
+    purge_logs(&cluster, leader, (leader + 2) % 3).await;
     let old_file = (own_files[0].clone(), fs::read(&own_files[0]).unwrap());
     cluster.start_again(absent).unwrap();
     cluster.wait_converged().await.unwrap();

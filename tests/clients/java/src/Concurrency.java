@@ -94,7 +94,7 @@ final class Concurrency {
         }
 
         long next() throws InterruptedException {
-            Long ttl = ttls.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS);
+            Long ttl = ttls.poll(Suite.TIMEOUT_SECONDS, TimeUnit.SECONDS);
             Suite.check(ttl != null, "no renewal");
             return ttl;
         }
@@ -145,7 +145,7 @@ final class Concurrency {
         CompletableFuture<LockResponse> second =
                 Suite.connect().getLockClient().lock(name, leases[1]);
         GetOption queue = GetOption.builder().isPrefix(true).withCountOnly(true).build();
-        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(Suite.PATIENCE_SECONDS);
+        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(Suite.TIMEOUT_SECONDS);
         ByteSequence under = Suite.bytes("lock/");
         while (Suite.withTimeout(client.getKVClient().get(under, queue)).getCount() < 2) {
             Suite.check(System.nanoTime() < deadline, "the second is not in the queue");
@@ -169,9 +169,9 @@ final class Concurrency {
         Suite.equal(one.getLeader().getLease(), leases[0]);
         BlockingQueue<String> seen = new LinkedBlockingQueue<>();
         Suite.connect().getElectionClient().observe(name, observer(seen));
-        Suite.equal(seen.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS), "one");
+        Suite.equal(seen.poll(Suite.TIMEOUT_SECONDS, TimeUnit.SECONDS), "one");
         Suite.withTimeout(elections.proclaim(one.getLeader(), Suite.bytes("uno")));
-        Suite.equal(seen.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS), "uno");
+        Suite.equal(seen.poll(Suite.TIMEOUT_SECONDS, TimeUnit.SECONDS), "uno");
         CompletableFuture<CampaignResponse> two =
                 Suite.connect()
                         .getElectionClient()
@@ -180,7 +180,7 @@ final class Concurrency {
         Suite.check(!two.isDone(), "the first leads");
         Suite.withTimeout(elections.resign(one.getLeader()));
         Suite.equal(Suite.withTimeout(two).getLeader().getLease(), leases[1]);
-        Suite.equal(seen.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS), "two");
+        Suite.equal(seen.poll(Suite.TIMEOUT_SECONDS, TimeUnit.SECONDS), "two");
         fails(NotLeaderException.class, elections.proclaim(one.getLeader(), Suite.bytes("late")));
         Suite.withTimeout(client.getLeaseClient().revoke(leases[1]));
         fails(NoLeaderException.class, elections.leader(name));

@@ -70,7 +70,7 @@ final class Data {
         }
 
         WatchResponse next() throws InterruptedException {
-            WatchResponse answer = answers.poll(Suite.PATIENCE_SECONDS, TimeUnit.SECONDS);
+            WatchResponse answer = answers.poll(Suite.TIMEOUT_SECONDS, TimeUnit.SECONDS);
             Suite.check(answer != null, "the watch has sent nothing");
             return answer;
         }

@@ -23,7 +23,7 @@ import java.util.logging.Logger;
 
 final class Suite {
     /** Time limit of every wait. */
-    static final long PATIENCE_SECONDS = 60;
+    static final long TIMEOUT_SECONDS = 60;
     static final String CA = System.getenv("KVD_CA");
     static final List<String> ENDPOINTS = new ArrayList<>();
 
@@ -37,7 +37,7 @@ final class Suite {
         ClientBuilder builder =
                 Client.builder()
                         .endpoints(endpoints.toArray(new String[0]))
-                        .connectTimeout(Duration.ofSeconds(PATIENCE_SECONDS));
+                        .connectTimeout(Duration.ofSeconds(TIMEOUT_SECONDS));
         if (CA != null) {
             File certificate = new File(System.getenv("KVD_CERT"));
             File key = new File(System.getenv("KVD_KEY"));
@@ -68,7 +68,7 @@ final class Suite {
 
     /** Waits for a result, for a limited time. */
     static <T> T withTimeout(CompletableFuture<T> future) throws Exception {
-        return future.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+        return future.get(TIMEOUT_SECONDS, TimeUnit.SECONDS);
     }
 
     static void check(boolean holds, String what) {
