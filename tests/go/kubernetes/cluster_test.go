@@ -61,7 +61,7 @@ func connectTo(t *testing.T, urls []string, overrides ...func(*clientv3.Config))
 	client, err := kubernetes.New(config)
 	must(t, err)
 	t.Cleanup(func() { client.Close() })
-	client.Kubernetes = withRetriesIfKilling(client.Kubernetes)
+	client.Kubernetes = withRetriesIfKilling(client)
 	return client
 }
 

@@ -13,6 +13,7 @@ import (
 	"os"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -22,14 +23,16 @@ const attemptsMax = 100
 
 type retryingClient struct {
 	kubernetes.Interface
+	// kv is the client's KV before a test wraps it to count the reads of the store.
+	kv clientv3.KV
 }
 
 // withRetriesIfKilling adds retries only if members are being killed. Otherwise every error fails the test.
-func withRetriesIfKilling(client kubernetes.Interface) kubernetes.Interface {
+func withRetriesIfKilling(client *kubernetes.Client) kubernetes.Interface {
 	if os.Getenv("KVD_SUITE_KILLS") != "1" {
-		return client
+		return client.Kubernetes
 	}
-	return retryingClient{client}
+	return retryingClient{client.Kubernetes, client.KV}
 }
 
 func (c retryingClient) OptimisticPut(ctx context.Context, key string, value []byte, revision int64, options kubernetes.PutOptions) (kubernetes.PutResponse, error) {
@@ -42,10 +45,10 @@ func (c retryingClient) OptimisticPut(ctx context.Context, key string, value []b
 			return response, nil
 		}
 		// An earlier attempt may have been applied despite its error.
-		got, getErr := c.Get(ctx, key, kubernetes.GetOptions{})
-		isApplied := getErr == nil && got.KV != nil && got.KV.ModRevision > revision && bytes.Equal(got.KV.Value, value)
-		if isApplied {
-			return kubernetes.PutResponse{Succeeded: true, Revision: got.KV.ModRevision}, nil
+		if got, getErr := c.kv.Get(ctx, key); getErr == nil && len(got.Kvs) == 1 {
+			if stored := got.Kvs[0]; stored.ModRevision > revision && bytes.Equal(stored.Value, value) {
+				return kubernetes.PutResponse{Succeeded: true, Revision: stored.ModRevision}, nil
+			}
 		}
 		if err == nil {
 			return response, nil
