@@ -207,8 +207,8 @@ where
             if received.is_pending() {
                 self.begin_opened();
             }
-            let has_more = self.poll_woken(cx);
-            self.send_blocked();
+            let end = Instant::now() + limits::CONNECTION_TURN;
+            let has_more = self.poll_woken(cx, end) | self.send_blocked(end);
             // Streams that have ended leave the budget, even if the client sends nothing more.
             self.streams.count();
             if let Some(failure) = self.failure.take() {
@@ -276,21 +276,21 @@ where
     }
 
     /// Polls the calls that were woken. Returns true if some are left for the next turn.
-    fn poll_woken(&mut self, cx: &mut Context<'_>) -> bool {
+    fn poll_woken(&mut self, cx: &mut Context<'_>, end: Instant) -> bool {
         let mut woken = self.streams.take_woken(cx.waker());
         for slot in woken.bodies.drain(..) {
             self.return_window(slot);
         }
-        let end = Instant::now() + limits::CONNECTION_TURN;
-        let mut polled = 0;
+        let (mut polled, mut was_stream) = (0, false);
         for slot in woken.calls.iter().copied() {
-            // Most calls are short, so the clock is not read after each.
-            let is_late = polled % 4 == 1 && Instant::now() >= end;
+            // Most unary calls are short, so the clock is not read after each. A watch may read history.
+            let is_late = (was_stream || polled % 4 == 1) && Instant::now() >= end;
             if is_late || !has_budget_remaining() {
                 break;
             }
             self.streams.clear_woken(slot);
             self.poll_call(slot);
+            was_stream = self.streams.is_responding(slot);
             polled += 1;
         }
         let has_more = polled < woken.calls.len();

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use bytes::{Buf as _, Bytes};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
@@ -162,18 +162,23 @@ where
         !self.blocked.is_empty() && self.send_window > 0
     }
 
-    /// Continues the streams that had no room, in the order in which they began to wait.
-    pub(super) fn send_blocked(&mut self) {
-        for _ in 0..self.blocked.len() {
+    /// Continues the streams that had no room, in the order in which they began to wait. Returns true if
+    /// the turn has ended before all that have room have continued.
+    pub(super) fn send_blocked(&mut self, end: Instant) -> bool {
+        for continued in 0..self.blocked.len() {
             if self.send_window <= 0 || self.output.room() == 0 {
-                return;
+                break;
             }
-            let Some(slot) = self.blocked.pop_front() else { return };
+            if continued > 0 && Instant::now() >= end {
+                return true;
+            }
+            let Some(slot) = self.blocked.pop_front() else { break };
             let Some(stream) = self.streams.open.get_mut(slot) else { continue };
             if std::mem::take(&mut stream.is_blocked) {
                 self.send_body(slot);
             }
         }
+        false
     }
 
     /// Ends a stream whose response is complete.

@@ -166,6 +166,11 @@ impl Streams {
         Some((self.open.get_mut(slot)?, &self.wakers.get(slot)?.1))
     }
 
+    /// True if the stream in this slot has sent the head of its response, but not the end.
+    pub(super) fn is_responding(&self, slot: usize) -> bool {
+        self.open.get(slot).is_some_and(|stream| matches!(stream.state, StreamState::Response(_)))
+    }
+
     /// True if all connections together have so many streams that the next one is above the limit.
     pub(super) fn is_at_limit(&self) -> bool {
         self.budget.as_ref().is_some_and(|(_, share)| !share.has_room_for(self.open.len() + 1))

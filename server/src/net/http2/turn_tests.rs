@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use hyper::body::Body as _;
 use tokio::io::{AsyncWrite as _, DuplexStream, duplex};
@@ -120,6 +121,22 @@ fn unary_responses_wait_in_their_streams_while_the_output_is_full() {
     server.process(&call).unwrap();
     assert_eq!(server.streams.open.len(), 1);
     turn(&mut server);
+    assert!(server.streams.open.is_empty());
+}
+
+#[test]
+fn blocked_streams_continue_only_until_the_end_of_the_turn() {
+    let (mut client, mut server) = connect();
+    server.send_window = 0;
+    for stream in [1, 3, 5] {
+        client.open(stream, "/unary");
+        client.send(kind::DATA, flag::END_STREAM, stream, b"message");
+    }
+    turn(&mut server);
+    server.send_window = 1000;
+    assert!(server.send_blocked(Instant::now()));
+    assert_eq!(server.streams.open.len(), 2);
+    assert!(!server.send_blocked(Instant::now() + crate::limits::FOREVER));
     assert!(server.streams.open.is_empty());
 }
 
