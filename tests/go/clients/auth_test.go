@@ -14,6 +14,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"kvd/tests/suite"
 )
 
 const (
@@ -27,7 +29,7 @@ const (
 // left partly set up.
 func retryUntilApplied(t *testing.T, alreadyApplied error, request func(context.Context) error) {
 	t.Helper()
-	eventually(t, func() error {
+	suite.Eventually(t, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		if err := request(ctx); !errors.Is(err, alreadyApplied) {
@@ -66,7 +68,7 @@ func (f *fixture) enableAuth(t *testing.T, users ...string) *clientv3.Client {
 // disableAuth disables authentication and removes all users and roles, so that the next test finds none.
 func disableAuth(t *testing.T) {
 	retryUntilApplied(t, rpctypes.ErrAuthNotEnabled, func(ctx context.Context) error {
-		config := clientv3.Config{Endpoints: endpoints(), Username: "root", Password: "root", DialTimeout: dialTimeout, Logger: zap.NewNop()}
+		config := clientv3.Config{Endpoints: suite.Endpoints(), Username: "root", Password: "root", DialTimeout: dialTimeout, Logger: zap.NewNop()}
 		root, err := clientv3.New(config)
 		if err != nil {
 			return err
@@ -112,51 +114,51 @@ func TestAuthUsersAndRoles(t *testing.T) {
 	f := newFixture(t)
 	t.Cleanup(func() { removeUsers(t) })
 	_, err := f.UserAdd(f.ctx, "one", "secret")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.UserAdd(f.ctx, "one", "secret")
 	expectError(t, err, rpctypes.ErrUserAlreadyExist)
 	_, err = f.UserAdd(f.ctx, "", "secret")
 	expectError(t, err, rpctypes.ErrUserEmpty)
 	_, err = f.RoleAdd(f.ctx, "role")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.RoleAdd(f.ctx, "role")
 	expectError(t, err, rpctypes.ErrRoleAlreadyExist)
 	_, err = f.RoleGrantPermission(f.ctx, "role", "a", "b", readWrite)
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.RoleGrantPermission(f.ctx, "role", "c", "", read)
-	must(t, err)
+	suite.Must(t, err)
 	role, err := f.RoleGet(f.ctx, "role")
-	must(t, err)
-	equal(t, "permissions", len(role.Perm), 2)
-	equal(t, "permission", role.Perm[0].PermType, authpb.READWRITE)
-	equal(t, "range of the permission", string(role.Perm[0].Key)+string(role.Perm[0].RangeEnd), "ab")
+	suite.Must(t, err)
+	suite.Equal(t, "permissions", len(role.Perm), 2)
+	suite.Equal(t, "permission", role.Perm[0].PermType, authpb.READWRITE)
+	suite.Equal(t, "range of the permission", string(role.Perm[0].Key)+string(role.Perm[0].RangeEnd), "ab")
 	_, err = f.UserGrantRole(f.ctx, "one", "role")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.UserGrantRole(f.ctx, "one", "none")
 	expectError(t, err, rpctypes.ErrRoleNotFound)
 	user, err := f.UserGet(f.ctx, "one")
-	must(t, err)
-	equal(t, "roles", fmt.Sprint(user.Roles), "[role]")
+	suite.Must(t, err)
+	suite.Equal(t, "roles", fmt.Sprint(user.Roles), "[role]")
 	users, err := f.UserList(f.ctx)
-	must(t, err)
-	equal(t, "listed", slices.Contains(users.Users, "one"), true)
+	suite.Must(t, err)
+	suite.Equal(t, "listed", slices.Contains(users.Users, "one"), true)
 
 	_, err = f.UserChangePassword(f.ctx, "one", "other")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.UserRevokeRole(f.ctx, "one", "role")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.UserRevokeRole(f.ctx, "one", "role")
 	expectError(t, err, rpctypes.ErrRoleNotGranted)
 	_, err = f.RoleRevokePermission(f.ctx, "role", "a", "b")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.RoleRevokePermission(f.ctx, "role", "a", "b")
 	expectError(t, err, rpctypes.ErrPermissionNotGranted)
 	_, err = f.RoleDelete(f.ctx, "role")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.RoleGet(f.ctx, "role")
 	expectError(t, err, rpctypes.ErrRoleNotFound)
 	_, err = f.UserDelete(f.ctx, "one")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = f.UserGet(f.ctx, "one")
 	expectError(t, err, rpctypes.ErrUserNotFound)
 }
@@ -166,13 +168,13 @@ func TestAuthNeedsRoot(t *testing.T) {
 	_, err := f.AuthEnable(f.ctx)
 	expectError(t, err, rpctypes.ErrRootUserNotExist)
 	_, err = f.UserAdd(f.ctx, "root", "root")
-	must(t, err)
+	suite.Must(t, err)
 	t.Cleanup(func() { removeUsers(t) })
 	_, err = f.AuthEnable(f.ctx)
 	expectError(t, err, rpctypes.ErrRootRoleNotExist)
 	status, err := f.AuthStatus(f.ctx)
-	must(t, err)
-	equal(t, "enabled", status.Enabled, false)
+	suite.Must(t, err)
+	suite.Equal(t, "enabled", status.Enabled, false)
 	_, err = f.Authenticate(f.ctx, "root", "root")
 	expectError(t, err, rpctypes.ErrAuthNotEnabled)
 }
@@ -183,21 +185,21 @@ func TestAuthEnabled(t *testing.T) {
 	root := f.enableAuth(t, "guest")
 	_, err := f.Get(f.ctx, f.key("a"))
 	expectError(t, err, rpctypes.ErrUserEmpty)
-	wrongPassword := clientv3.Config{Endpoints: endpoints(), Username: "root", Password: "wrong", DialTimeout: dialTimeout}
+	wrongPassword := clientv3.Config{Endpoints: suite.Endpoints(), Username: "root", Password: "wrong", DialTimeout: dialTimeout}
 	_, err = clientv3.New(wrongPassword)
 	expectError(t, err, rpctypes.ErrAuthFailed)
 	_, err = root.Authenticate(f.ctx, "guest", "wrong")
 	expectError(t, err, rpctypes.ErrAuthFailed)
 	token, err := root.Authenticate(f.ctx, "guest", "guest")
-	must(t, err)
+	suite.Must(t, err)
 	if token.Token == "" {
 		t.Fatal("Authenticate returned no token")
 	}
 	status, err := root.AuthStatus(f.ctx)
-	must(t, err)
-	equal(t, "enabled", status.Enabled, true)
+	suite.Must(t, err)
+	suite.Equal(t, "enabled", status.Enabled, true)
 	_, err = root.Get(f.ctx, f.key("a"))
-	must(t, err)
+	suite.Must(t, err)
 
 	guest := connectAs(t, "guest")
 	_, err = guest.Get(f.ctx, f.key("a"))
@@ -205,7 +207,7 @@ func TestAuthEnabled(t *testing.T) {
 	_, err = guest.UserAdd(f.ctx, "other", "other")
 	expectError(t, err, rpctypes.ErrPermissionDenied)
 	_, err = guest.UserGet(f.ctx, "guest")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = guest.UserGet(f.ctx, "root")
 	expectError(t, err, rpctypes.ErrPermissionDenied)
 	_, err = root.UserDelete(f.ctx, "root")
@@ -214,20 +216,20 @@ func TestAuthEnabled(t *testing.T) {
 
 func TestAuthPermissions(t *testing.T) {
 	f := newFixture(t)
-	lease := f.grant(t, 600)
+	lease := suite.Grant(t, f, 600)
 	f.put(t, "secret", "1", clientv3.WithLease(lease))
 	f.put(t, "in/a", "1")
 	root := f.enableAuth(t, "guest")
 	prefix := f.key("in/")
 	_, err := root.RoleGrantPermission(f.ctx, "guest", prefix, clientv3.GetPrefixRangeEnd(prefix), readWrite)
-	must(t, err)
+	suite.Must(t, err)
 	_, err = root.RoleGrantPermission(f.ctx, "guest", f.key("read"), "", read)
-	must(t, err)
+	suite.Must(t, err)
 	_, err = root.RoleGrantPermission(f.ctx, "guest", f.key("write"), "", write)
-	must(t, err)
+	suite.Must(t, err)
 	guest := connectAs(t, "guest")
 
-	allowed := func(err error) { t.Helper(); must(t, err) }
+	allowed := func(err error) { t.Helper(); suite.Must(t, err) }
 	denied := func(err error) { t.Helper(); expectError(t, err, rpctypes.ErrPermissionDenied) }
 	_, err = guest.Put(f.ctx, prefix+"b", "1")
 	allowed(err)
@@ -253,22 +255,22 @@ func TestAuthPermissions(t *testing.T) {
 	denied(err)
 	_, err = guest.Revoke(f.ctx, lease)
 	denied(err)
-	refused := next(t, "the watch response", guest.Watch(f.ctx, f.key("secret")))
-	equal(t, "the watch is canceled", refused.Canceled, true)
+	refused := suite.Next(t, "the watch response", guest.Watch(f.ctx, f.key("secret")))
+	suite.Equal(t, "the watch is canceled", refused.Canceled, true)
 
 	// A member authorizes a watch against its local state, which may lag behind the leader's.
 	var watched clientv3.WatchChan
-	eventually(t, func() error {
+	suite.Eventually(t, func() error {
 		watched = guest.Watch(f.ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-		response := next(t, "the watch", watched)
+		response := suite.Next(t, "the watch", watched)
 		return response.Err()
 	})
 	_, err = guest.Delete(f.ctx, prefix+"b")
 	allowed(err)
-	equal(t, "event", next(t, "the delete", watched).Events[0].Type, clientv3.EventTypeDelete)
+	suite.Equal(t, "event", suite.Next(t, "the delete", watched).Events[0].Type, clientv3.EventTypeDelete)
 
 	_, err = root.RoleRevokePermission(f.ctx, "guest", prefix, clientv3.GetPrefixRangeEnd(prefix))
-	must(t, err)
+	suite.Must(t, err)
 	_, err = guest.Put(f.ctx, prefix+"b", "2")
 	denied(err)
 }
@@ -278,30 +280,30 @@ func TestAuthTokenIsRefreshed(t *testing.T) {
 	f := newFixture(t)
 	root := f.enableAuth(t, "guest")
 	_, err := root.RoleGrantPermission(f.ctx, "guest", f.key("a"), "", readWrite)
-	must(t, err)
+	suite.Must(t, err)
 	guest := connectAs(t, "guest")
 	_, err = guest.Put(f.ctx, f.key("a"), "1")
-	must(t, err)
+	suite.Must(t, err)
 	// A change of users or permissions invalidates simple tokens, or makes their auth revision stale.
 	_, err = root.UserChangePassword(f.ctx, "guest", "changed")
-	must(t, err)
+	suite.Must(t, err)
 	_, err = guest.Put(f.ctx, f.key("a"), "2")
 	if err == nil {
 		t.Fatal("a put succeeded after the user's password was changed")
 	}
 	_, err = root.UserChangePassword(f.ctx, "guest", "guest")
-	must(t, err)
-	eventually(t, func() error {
+	suite.Must(t, err)
+	suite.Eventually(t, func() error {
 		_, err := guest.Put(f.ctx, f.key("a"), "3")
 		return err
 	})
 	for i := range 5 {
 		_, err = root.RoleAdd(f.ctx, fmt.Sprint("more", i))
-		must(t, err)
+		suite.Must(t, err)
 		_, err = guest.Put(f.ctx, f.key("a"), fmt.Sprint(i))
-		must(t, err)
+		suite.Must(t, err)
 		_, err = root.Get(f.ctx, f.key("a"))
-		must(t, err)
+		suite.Must(t, err)
 	}
 }
 
@@ -314,9 +316,9 @@ func TestAuthDisabled(t *testing.T) {
 	_, err = guest.AuthDisable(f.ctx)
 	expectError(t, err, rpctypes.ErrPermissionDenied)
 	_, err = root.AuthDisable(f.ctx)
-	must(t, err)
+	suite.Must(t, err)
 	// All requests are permitted again, with a token or without.
-	eventually(t, func() error {
+	suite.Eventually(t, func() error {
 		ctx, cancel := context.WithTimeout(f.ctx, 5*time.Second)
 		defer cancel()
 		_, err := guest.Put(ctx, f.key("a"), "1")
@@ -324,6 +326,6 @@ func TestAuthDisabled(t *testing.T) {
 	})
 	f.expect(t, "a=1", "a")
 	status, err := f.AuthStatus(f.ctx)
-	must(t, err)
-	equal(t, "enabled", status.Enabled, false)
+	suite.Must(t, err)
+	suite.Equal(t, "enabled", status.Enabled, false)
 }

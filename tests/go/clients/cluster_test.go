@@ -1,9 +1,5 @@
 // Connections to the cluster under test, and helpers for all tests.
 //
-// `tests/go/run` starts the cluster and sets this variable:
-//
-//	KVD_SUITE_ENDPOINTS  client URLs of all members, separated by commas
-//
 // Each test has its own key prefix. Some tests change users or alarms, or compact, so no tests run in
 // parallel.
 package clients
@@ -12,34 +8,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"kvd/tests/suite"
 )
 
 const (
 	dialTimeout = 10 * time.Second
-	// waitTimeout limits the wait for a condition or a message.
-	waitTimeout = 30 * time.Second
 	// testTimeout limits the context of a fixture.
 	testTimeout = 60 * time.Second
 )
 
-func TestMain(m *testing.M) {
-	if os.Getenv("KVD_SUITE_ENDPOINTS") == "" {
-		fmt.Fprintln(os.Stderr, "no KVD_SUITE_ENDPOINTS: start these tests with tests/go/run")
-		os.Exit(2)
-	}
-	os.Exit(m.Run())
-}
-
-func endpoints() []string {
-	return strings.Split(os.Getenv("KVD_SUITE_ENDPOINTS"), ",")
-}
+func TestMain(m *testing.M) { suite.Main(m) }
 
 // fixture holds the client, the context and the key prefix of one test.
 type fixture struct {
@@ -60,12 +45,12 @@ func newFixture(t *testing.T) *fixture {
 
 func connect(t *testing.T, overrides ...func(*clientv3.Config)) *clientv3.Client {
 	t.Helper()
-	config := clientv3.Config{Endpoints: endpoints(), DialTimeout: dialTimeout, Logger: zap.NewNop()}
+	config := clientv3.Config{Endpoints: suite.Endpoints(), DialTimeout: dialTimeout, Logger: zap.NewNop()}
 	for _, override := range overrides {
 		override(&config)
 	}
 	client, err := clientv3.New(config)
-	must(t, err)
+	suite.Must(t, err)
 	t.Cleanup(func() { client.Close() })
 	return client
 }
@@ -80,14 +65,14 @@ func (f *fixture) key(name string) string { return f.prefix + name }
 func (f *fixture) put(t *testing.T, name, value string, options ...clientv3.OpOption) *clientv3.PutResponse {
 	t.Helper()
 	response, err := f.Put(f.ctx, f.key(name), value, options...)
-	must(t, err)
+	suite.Must(t, err)
 	return response
 }
 
 func (f *fixture) get(t *testing.T, name string, options ...clientv3.OpOption) *clientv3.GetResponse {
 	t.Helper()
 	response, err := f.Get(f.ctx, f.key(name), options...)
-	must(t, err)
+	suite.Must(t, err)
 	return response
 }
 
@@ -103,22 +88,8 @@ func (f *fixture) format(response *clientv3.GetResponse) string {
 func (f *fixture) expect(t *testing.T, want, name string, options ...clientv3.OpOption) *clientv3.GetResponse {
 	t.Helper()
 	response := f.get(t, name, options...)
-	equal(t, "keys", f.format(response), want)
+	suite.Equal(t, "keys", f.format(response), want)
 	return response
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func equal[T comparable](t *testing.T, what string, got, want T) {
-	t.Helper()
-	if got != want {
-		t.Fatalf("%s: got %v, want %v", what, got, want)
-	}
 }
 
 func expectError(t *testing.T, err, want error) {
@@ -128,41 +99,10 @@ func expectError(t *testing.T, err, want error) {
 	}
 }
 
-// eventually calls try until it succeeds. After waitTimeout, the test fails with the last error.
-func eventually(t *testing.T, try func() error) {
-	t.Helper()
-	deadline := time.Now().Add(waitTimeout)
-	for {
-		err := try()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out after %v: %v", waitTimeout, err)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
-}
-
-// next receives one value. The test fails if the channel is closed or waitTimeout passes.
-func next[T any](t *testing.T, what string, from <-chan T) T {
-	t.Helper()
-	select {
-	case value, ok := <-from:
-		if !ok {
-			t.Fatalf("%s: the channel is closed", what)
-		}
-		return value
-	case <-time.After(waitTimeout):
-		t.Fatalf("%s: received nothing within %v", what, waitTimeout)
-		panic("unreachable")
-	}
-}
-
-// waitClosed discards values until the channel is closed. The test fails after waitTimeout.
+// waitClosed discards values until the channel is closed. The test fails after suite.WaitTimeout.
 func waitClosed[T any](t *testing.T, what string, channel <-chan T) {
 	t.Helper()
-	deadline := time.After(waitTimeout)
+	deadline := time.After(suite.WaitTimeout)
 	for {
 		select {
 		case _, ok := <-channel:
@@ -170,7 +110,7 @@ func waitClosed[T any](t *testing.T, what string, channel <-chan T) {
 				return
 			}
 		case <-deadline:
-			t.Fatalf("%s: not closed within %v", what, waitTimeout)
+			t.Fatalf("%s: not closed within %v", what, suite.WaitTimeout)
 		}
 	}
 }

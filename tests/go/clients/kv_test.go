@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kvd/tests/suite"
 )
 
 func TestPutOptions(t *testing.T) {
@@ -17,20 +19,20 @@ func TestPutOptions(t *testing.T) {
 		t.Fatalf("a new key has the previous value %v", first.PrevKv)
 	}
 	second := f.put(t, "a", "2", clientv3.WithPrevKV())
-	equal(t, "previous value", string(second.PrevKv.Value), "1")
-	equal(t, "previous version", second.PrevKv.Version, 1)
+	suite.Equal(t, "previous value", string(second.PrevKv.Value), "1")
+	suite.Equal(t, "previous version", second.PrevKv.Version, 1)
 
 	lease, err := f.Grant(f.ctx, 600)
-	must(t, err)
+	suite.Must(t, err)
 	f.put(t, "a", "3", clientv3.WithLease(lease.ID))
 	f.put(t, "a", "", clientv3.WithIgnoreValue(), clientv3.WithLease(lease.ID))
 	kept := f.expect(t, "a=3", "a").Kvs[0]
-	equal(t, "lease", kept.Lease, int64(lease.ID))
-	equal(t, "version", kept.Version, 4)
+	suite.Equal(t, "lease", kept.Lease, int64(lease.ID))
+	suite.Equal(t, "version", kept.Version, 4)
 	f.put(t, "a", "5", clientv3.WithIgnoreLease())
-	equal(t, "lease after WithIgnoreLease", f.expect(t, "a=5", "a").Kvs[0].Lease, int64(lease.ID))
+	suite.Equal(t, "lease after WithIgnoreLease", f.expect(t, "a=5", "a").Kvs[0].Lease, int64(lease.ID))
 	f.put(t, "a", "6")
-	equal(t, "lease after a plain put", f.get(t, "a").Kvs[0].Lease, 0)
+	suite.Equal(t, "lease after a plain put", f.get(t, "a").Kvs[0].Lease, 0)
 
 	_, err = f.Put(f.ctx, f.key("none"), "", clientv3.WithIgnoreValue())
 	expectError(t, err, rpctypes.ErrKeyNotFound)
@@ -58,16 +60,16 @@ func TestGetRanges(t *testing.T) {
 	f.expect(t, "", "d", clientv3.WithRange(f.key("b")))
 	f.expect(t, "", "missing")
 	from := f.get(t, "c", clientv3.WithFromKey(), clientv3.WithLimit(2))
-	equal(t, "from key", f.format(from), "c=v d=v")
+	suite.Equal(t, "from key", f.format(from), "c=v d=v")
 
 	keys := f.get(t, "b", clientv3.WithPrefix(), clientv3.WithKeysOnly())
-	equal(t, "keys only", f.format(keys), "b= b/1= b/2=")
+	suite.Equal(t, "keys only", f.format(keys), "b= b/1= b/2=")
 	if keys.Kvs[0].ModRevision == 0 {
 		t.Fatal("a keys-only range returned no mod revision")
 	}
 	count := f.get(t, "b", clientv3.WithPrefix(), clientv3.WithCountOnly())
-	equal(t, "count", count.Count, 3)
-	equal(t, "keys of a count-only range", len(count.Kvs), 0)
+	suite.Equal(t, "count", count.Count, 3)
+	suite.Equal(t, "keys of a count-only range", len(count.Kvs), 0)
 	f.expect(t, "a=v b=v b/1=v b/2=v c=v d=v", "", clientv3.WithPrefix(), clientv3.WithSerializable())
 	_, err := f.Get(f.ctx, "")
 	expectError(t, err, rpctypes.ErrEmptyKey)
@@ -84,7 +86,7 @@ func TestGetPages(t *testing.T) {
 	// Later writes do not appear in the pages of that revision.
 	f.put(t, "0305", "late")
 	_, err := f.Delete(f.ctx, f.key("050"))
-	must(t, err)
+	suite.Must(t, err)
 
 	end := clientv3.GetPrefixRangeEnd(f.prefix)
 	seen, response := len(first.Kvs), first
@@ -92,15 +94,15 @@ func TestGetPages(t *testing.T) {
 		remaining := int64(keys - seen)
 		last := string(response.Kvs[len(response.Kvs)-1].Key)
 		response, err = f.Get(f.ctx, last+"\x00", clientv3.WithRange(end), clientv3.WithLimit(page), clientv3.WithRev(revision))
-		must(t, err)
-		equal(t, "count of the remaining keys", response.Count, remaining)
+		suite.Must(t, err)
+		suite.Equal(t, "count of the remaining keys", response.Count, remaining)
 		for i, pair := range response.Kvs {
-			equal(t, "key", string(pair.Key), f.key(fmt.Sprintf("%03d", seen+i)))
+			suite.Equal(t, "key", string(pair.Key), f.key(fmt.Sprintf("%03d", seen+i)))
 		}
 		seen += len(response.Kvs)
 	}
-	equal(t, "keys on all pages", seen, keys)
-	equal(t, "count of the first page", first.Count, keys)
+	suite.Equal(t, "keys on all pages", seen, keys)
+	suite.Equal(t, "count of the first page", first.Count, keys)
 }
 
 func TestGetSorted(t *testing.T) {
@@ -122,7 +124,7 @@ func TestGetSorted(t *testing.T) {
 		f.expect(t, by.descending, "", clientv3.WithPrefix(), clientv3.WithSort(by.target, clientv3.SortDescend))
 	}
 	version := f.get(t, "", clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByVersion, clientv3.SortDescend), clientv3.WithLimit(1))
-	equal(t, "key with the highest version", f.format(version), "b=9")
+	suite.Equal(t, "key with the highest version", f.format(version), "b=9")
 
 	for want, options := range map[string][]clientv3.OpOption{
 		"b=9": clientv3.WithFirstCreate(), "c=2": clientv3.WithLastCreate(),
@@ -160,24 +162,24 @@ func TestDelete(t *testing.T) {
 		f.put(t, name, name)
 	}
 	one, err := f.Delete(f.ctx, f.key("a"), clientv3.WithPrevKV())
-	must(t, err)
-	equal(t, "deleted", one.Deleted, 1)
-	equal(t, "previous value", string(one.PrevKvs[0].Value), "a")
+	suite.Must(t, err)
+	suite.Equal(t, "deleted", one.Deleted, 1)
+	suite.Equal(t, "previous value", string(one.PrevKvs[0].Value), "a")
 	none, err := f.Delete(f.ctx, f.key("a"))
-	must(t, err)
-	equal(t, "deleted again", none.Deleted, 0)
-	equal(t, "revision after deleting a missing key", none.Header.Revision, one.Header.Revision)
+	suite.Must(t, err)
+	suite.Equal(t, "deleted again", none.Deleted, 0)
+	suite.Equal(t, "revision after deleting a missing key", none.Header.Revision, one.Header.Revision)
 	prefix, err := f.Delete(f.ctx, f.key("b"), clientv3.WithPrefix(), clientv3.WithPrevKV())
-	must(t, err)
-	equal(t, "deleted by prefix", prefix.Deleted, 2)
-	equal(t, "previous values", len(prefix.PrevKvs), 2)
+	suite.Must(t, err)
+	suite.Equal(t, "deleted by prefix", prefix.Deleted, 2)
+	suite.Equal(t, "previous values", len(prefix.PrevKvs), 2)
 	span, err := f.Delete(f.ctx, f.key("c"), clientv3.WithRange(f.key("d")))
-	must(t, err)
-	equal(t, "deleted by range", span.Deleted, 1)
+	suite.Must(t, err)
+	suite.Equal(t, "deleted by range", span.Deleted, 1)
 	f.expect(t, "d=d", "", clientv3.WithPrefix())
 	// A key that is created again starts at version 1.
 	f.put(t, "a", "again")
-	equal(t, "version", f.get(t, "a").Kvs[0].Version, 1)
+	suite.Equal(t, "version", f.get(t, "a").Kvs[0].Version, 1)
 }
 
 func TestCompact(t *testing.T) {
@@ -186,7 +188,7 @@ func TestCompact(t *testing.T) {
 	f.put(t, "b", "1")
 	second := f.put(t, "a", "2").Header.Revision
 	compacted, err := f.Compact(f.ctx, second, clientv3.WithCompactPhysical())
-	must(t, err)
+	suite.Must(t, err)
 	if compacted.Header.Revision < second {
 		t.Fatalf("the compaction returned revision %d, want at least %d", compacted.Header.Revision, second)
 	}
@@ -204,11 +206,11 @@ func TestEveryMemberReadsWhatWasWritten(t *testing.T) {
 	for round := range 20 {
 		value := fmt.Sprint(round)
 		revision := f.put(t, "a", value).Header.Revision
-		for _, endpoint := range endpoints() {
+		for _, endpoint := range suite.Endpoints() {
 			response, err := connectTo(t, endpoint).Get(f.ctx, f.key("a"))
-			must(t, err)
-			equal(t, "value at "+endpoint, string(response.Kvs[0].Value), value)
-			equal(t, "revision at "+endpoint, response.Kvs[0].ModRevision, revision)
+			suite.Must(t, err)
+			suite.Equal(t, "value at "+endpoint, string(response.Kvs[0].Value), value)
+			suite.Equal(t, "revision at "+endpoint, response.Kvs[0].ModRevision, revision)
 		}
 	}
 }

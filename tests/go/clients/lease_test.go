@@ -4,83 +4,44 @@ package clients
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"testing"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kvd/tests/suite"
 )
-
-func (f *fixture) grant(t *testing.T, seconds int64) clientv3.LeaseID {
-	t.Helper()
-	response, err := f.Grant(f.ctx, seconds)
-	must(t, err)
-	equal(t, "time to live", response.TTL, seconds)
-	return response.ID
-}
-
-// shortLeaseAttemptsMax limits the attempts of withShortLease.
-const shortLeaseAttemptsMax = 3
-
-// shortLease is a lease whose TTL is so short that it may expire while the machine stalls.
-type shortLease struct {
-	id clientv3.LeaseID
-	// renewedAt is not later than the request of the grant or of the last successful keepalive. The lease must
-	// live for its TTL from then on.
-	renewedAt time.Time
-}
-
-// withShortLease grants a lease and calls use, which returns ErrLeaseNotFound if the lease has expired. An
-// expiry before the TTL fails the test. After the TTL it is correct, and use is called with a new lease.
-func (f *fixture) withShortLease(t *testing.T, seconds int64, use func(*shortLease) error) *shortLease {
-	t.Helper()
-	for attempt := 1; ; attempt++ {
-		lease := &shortLease{renewedAt: time.Now()}
-		lease.id = f.grant(t, seconds)
-		err := use(lease)
-		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			must(t, err)
-			return lease
-		}
-		elapsed := time.Since(lease.renewedAt)
-		message := fmt.Sprintf("attempt %d: a lease of %d s has expired within %v", attempt, seconds, elapsed)
-		if elapsed < time.Duration(seconds)*time.Second || attempt == shortLeaseAttemptsMax {
-			t.Fatal(message)
-		}
-		t.Log(message)
-	}
-}
 
 func (f *fixture) expectNoLease(t *testing.T, lease clientv3.LeaseID) {
 	t.Helper()
 	response, err := f.TimeToLive(f.ctx, lease)
-	must(t, err)
-	equal(t, "time to live of a missing lease", response.TTL, -1)
+	suite.Must(t, err)
+	suite.Equal(t, "time to live of a missing lease", response.TTL, -1)
 }
 
 func TestLeaseTimeToLive(t *testing.T) {
 	f := newFixture(t)
-	lease := f.grant(t, 600)
+	lease := suite.Grant(t, f, 600)
 	f.put(t, "a", "1", clientv3.WithLease(lease))
 	f.put(t, "b", "1", clientv3.WithLease(lease))
 	without, err := f.TimeToLive(f.ctx, lease)
-	must(t, err)
-	equal(t, "granted", without.GrantedTTL, 600)
-	equal(t, "keys without WithAttachedKeys", len(without.Keys), 0)
+	suite.Must(t, err)
+	suite.Equal(t, "granted", without.GrantedTTL, 600)
+	suite.Equal(t, "keys without WithAttachedKeys", len(without.Keys), 0)
 	if without.TTL < 500 || without.TTL > 600 {
 		t.Fatalf("remaining TTL is %d s, want 500 to 600", without.TTL)
 	}
 	with, err := f.TimeToLive(f.ctx, lease, clientv3.WithAttachedKeys())
-	must(t, err)
-	equal(t, "keys", len(with.Keys), 2)
+	suite.Must(t, err)
+	suite.Equal(t, "keys", len(with.Keys), 2)
 	// A put without a lease, or with another lease, detaches the key.
 	f.put(t, "a", "2")
-	f.put(t, "b", "2", clientv3.WithLease(f.grant(t, 500)))
+	f.put(t, "b", "2", clientv3.WithLease(suite.Grant(t, f, 500)))
 	with, err = f.TimeToLive(f.ctx, lease, clientv3.WithAttachedKeys())
-	must(t, err)
-	equal(t, "keys still attached", len(with.Keys), 0)
+	suite.Must(t, err)
+	suite.Equal(t, "keys still attached", len(with.Keys), 0)
 	f.expectNoLease(t, 1)
 }
 
@@ -88,10 +49,10 @@ func TestLeaseList(t *testing.T) {
 	f := newFixture(t)
 	wanted := map[clientv3.LeaseID]bool{}
 	for range 10 {
-		wanted[f.grant(t, 600)] = true
+		wanted[suite.Grant(t, f, 600)] = true
 	}
 	// A member lists the leases from its local state, which may lag behind the leader's.
-	eventually(t, func() error {
+	suite.Eventually(t, func() error {
 		response, err := f.Leases(f.ctx)
 		if err != nil {
 			return err
@@ -111,20 +72,20 @@ func TestLeaseList(t *testing.T) {
 
 func TestLeaseRevoke(t *testing.T) {
 	f := newFixture(t)
-	lease := f.grant(t, 600)
+	lease := suite.Grant(t, f, 600)
 	w := f.watch(t, "", clientv3.WithPrefix(), clientv3.WithPrevKV())
 	f.put(t, "a", "1", clientv3.WithLease(lease))
 	f.put(t, "b", "2", clientv3.WithLease(lease))
 	f.put(t, "c", "3")
 	w.expect(t, "PUT a=1", "PUT b=2", "PUT c=3")
 	revoked, err := f.Revoke(f.ctx, lease)
-	must(t, err)
-	response := next(t, "the deletes", w.channel)
-	equal(t, "deletes", len(response.Events), 2)
+	suite.Must(t, err)
+	response := suite.Next(t, "the deletes", w.channel)
+	suite.Equal(t, "deletes", len(response.Events), 2)
 	for _, event := range response.Events {
-		equal(t, "type", event.Type, clientv3.EventTypeDelete)
-		equal(t, "revision", event.Kv.ModRevision, revoked.Header.Revision)
-		equal(t, "previous lease", event.PrevKv.Lease, int64(lease))
+		suite.Equal(t, "type", event.Type, clientv3.EventTypeDelete)
+		suite.Equal(t, "revision", event.Kv.ModRevision, revoked.Header.Revision)
+		suite.Equal(t, "previous lease", event.PrevKv.Lease, int64(lease))
 	}
 	f.expect(t, "c=3", "", clientv3.WithPrefix())
 	f.expectNoLease(t, lease)
@@ -138,55 +99,55 @@ func TestLeaseExpires(t *testing.T) {
 	f := newFixture(t)
 	w := f.watch(t, "", clientv3.WithPrefix(), clientv3.WithPrevKV())
 	const keys = 50
-	lease := f.withShortLease(t, 2, func(lease *shortLease) error {
+	lease := suite.WithShortLease(t, f, 2, func(lease *suite.ShortLease) error {
 		var puts []clientv3.Op
 		for i := range keys {
-			puts = append(puts, clientv3.OpPut(f.key(fmt.Sprintf("%02d", i)), fmt.Sprint(i), clientv3.WithLease(lease.id)))
+			puts = append(puts, clientv3.OpPut(f.key(fmt.Sprintf("%02d", i)), fmt.Sprint(i), clientv3.WithLease(lease.ID)))
 		}
 		_, err := f.Txn(f.ctx).Then(puts...).Commit()
 		return err
 	})
 	for range keys {
-		equal(t, "type", w.next(t).Type, clientv3.EventTypePut)
+		suite.Equal(t, "type", w.next(t).Type, clientv3.EventTypePut)
 	}
 	// A watch that lags receives the deletes in the same response as the puts.
 	deletes := w.events
 	if len(deletes) == 0 {
-		deletes = next(t, "the deletes", w.channel).Events
+		deletes = suite.Next(t, "the deletes", w.channel).Events
 	}
-	if elapsed := time.Since(lease.renewedAt); elapsed < 2*time.Second {
+	if elapsed := time.Since(lease.RenewedAt); elapsed < 2*time.Second {
 		t.Fatalf("a lease of 2 s has expired after %v", elapsed)
 	}
-	equal(t, "deletes in one revision", len(deletes), keys)
+	suite.Equal(t, "deletes in one revision", len(deletes), keys)
 	for i, event := range deletes {
-		equal(t, "type", event.Type, clientv3.EventTypeDelete)
-		equal(t, "previous value", string(event.PrevKv.Value), fmt.Sprint(i))
-		equal(t, "revision", event.Kv.ModRevision, deletes[0].Kv.ModRevision)
+		suite.Equal(t, "type", event.Type, clientv3.EventTypeDelete)
+		suite.Equal(t, "previous value", string(event.PrevKv.Value), fmt.Sprint(i))
+		suite.Equal(t, "revision", event.Kv.ModRevision, deletes[0].Kv.ModRevision)
 	}
-	f.expectNoLease(t, lease.id)
+	f.expectNoLease(t, lease.ID)
 }
 
 func TestLeaseKeepAliveOnce(t *testing.T) {
 	f := newFixture(t)
-	f.withShortLease(t, 4, func(lease *shortLease) error {
-		if _, err := f.Put(f.ctx, f.key("a"), "1", clientv3.WithLease(lease.id)); err != nil {
+	suite.WithShortLease(t, f, 4, func(lease *suite.ShortLease) error {
+		if _, err := f.Put(f.ctx, f.key("a"), "1", clientv3.WithLease(lease.ID)); err != nil {
 			return err
 		}
 		// The loop runs longer than the TTL, so the lease would expire without the keepalives.
-		for since := time.Now(); lease.renewedAt.Sub(since) < 6*time.Second; time.Sleep(500 * time.Millisecond) {
+		for since := time.Now(); lease.RenewedAt.Sub(since) < 6*time.Second; time.Sleep(500 * time.Millisecond) {
 			requestedAt := time.Now()
-			response, err := f.KeepAliveOnce(f.ctx, lease.id)
+			response, err := f.KeepAliveOnce(f.ctx, lease.ID)
 			if err != nil {
 				return err
 			}
-			equal(t, "TTL after the keepalive", response.TTL, 4)
-			lease.renewedAt = requestedAt
+			suite.Equal(t, "TTL after the keepalive", response.TTL, 4)
+			lease.RenewedAt = requestedAt
 		}
 		response := f.get(t, "a")
 		if response.Count == 0 {
 			return rpctypes.ErrLeaseNotFound
 		}
-		equal(t, "keys", f.format(response), "a=1")
+		suite.Equal(t, "keys", f.format(response), "a=1")
 		return nil
 	})
 }
@@ -200,16 +161,16 @@ func nextKeepAlive(t *testing.T, keepAlives <-chan *clientv3.LeaseKeepAliveRespo
 			return nil, rpctypes.ErrLeaseNotFound
 		}
 		return response, nil
-	case <-time.After(waitTimeout):
-		return nil, fmt.Errorf("no keepalive response within %v", waitTimeout)
+	case <-time.After(suite.WaitTimeout):
+		return nil, fmt.Errorf("no keepalive response within %v", suite.WaitTimeout)
 	}
 }
 
 func TestLeaseKeepAlive(t *testing.T) {
 	f := newFixture(t)
 	var putRevision int64
-	f.withShortLease(t, 4, func(lease *shortLease) error {
-		put, err := f.Put(f.ctx, f.key("a"), "1", clientv3.WithLease(lease.id))
+	suite.WithShortLease(t, f, 4, func(lease *suite.ShortLease) error {
+		put, err := f.Put(f.ctx, f.key("a"), "1", clientv3.WithLease(lease.ID))
 		if err != nil {
 			return err
 		}
@@ -217,17 +178,17 @@ func TestLeaseKeepAlive(t *testing.T) {
 		ctx, cancel := context.WithCancel(f.ctx)
 		defer cancel()
 		since := time.Now()
-		keepAlives, err := f.KeepAlive(ctx, lease.id)
-		must(t, err)
+		keepAlives, err := f.KeepAlive(ctx, lease.ID)
+		suite.Must(t, err)
 		for previous := since; previous.Sub(since) < 6*time.Second; previous = time.Now() {
 			response, err := nextKeepAlive(t, keepAlives)
 			if err != nil {
 				return err
 			}
-			equal(t, "lease", response.ID, lease.id)
-			equal(t, "TTL after the keepalive", response.TTL, 4)
+			suite.Equal(t, "lease", response.ID, lease.ID)
+			suite.Equal(t, "TTL after the keepalive", response.TTL, 4)
 			// The client sends each keepalive a third of the TTL after the previous response.
-			lease.renewedAt = previous
+			lease.RenewedAt = previous
 		}
 		cancel()
 		waitClosed(t, "the keepalive that was canceled", keepAlives)
@@ -238,13 +199,13 @@ func TestLeaseKeepAlive(t *testing.T) {
 
 func TestLeaseKeepAliveEndsWithTheLease(t *testing.T) {
 	f := newFixture(t)
-	f.withShortLease(t, 3, func(lease *shortLease) error {
-		keepAlives, err := f.KeepAlive(f.ctx, lease.id)
-		must(t, err)
+	suite.WithShortLease(t, f, 3, func(lease *suite.ShortLease) error {
+		keepAlives, err := f.KeepAlive(f.ctx, lease.ID)
+		suite.Must(t, err)
 		if _, err := nextKeepAlive(t, keepAlives); err != nil {
 			return err
 		}
-		if _, err := f.Revoke(f.ctx, lease.id); err != nil {
+		if _, err := f.Revoke(f.ctx, lease.ID); err != nil {
 			return err
 		}
 		waitClosed(t, "the keepalive", keepAlives)
@@ -260,11 +221,11 @@ func TestLeaseGrantRefused(t *testing.T) {
 
 func TestLeaseIsTheSameOnEveryMember(t *testing.T) {
 	f := newFixture(t)
-	lease := f.grant(t, 600)
+	lease := suite.Grant(t, f, 600)
 	f.put(t, "a", "1", clientv3.WithLease(lease))
-	for _, endpoint := range endpoints() {
+	for _, endpoint := range suite.Endpoints() {
 		client := connectTo(t, endpoint)
-		eventually(t, func() error {
+		suite.Eventually(t, func() error {
 			response, err := client.TimeToLive(f.ctx, lease, clientv3.WithAttachedKeys())
 			if err == nil && (response.GrantedTTL != 600 || len(response.Keys) != 1) {
 				err = fmt.Errorf("%s returned %v", endpoint, response)
@@ -272,6 +233,6 @@ func TestLeaseIsTheSameOnEveryMember(t *testing.T) {
 			return err
 		})
 		_, err := client.KeepAliveOnce(f.ctx, lease)
-		must(t, err)
+		suite.Must(t, err)
 	}
 }

@@ -12,6 +12,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kvd/tests/suite"
 )
 
 func TestStatus(t *testing.T) {
@@ -19,8 +21,8 @@ func TestStatus(t *testing.T) {
 	revision := f.put(t, "a", "1").Header.Revision
 	leaders := map[uint64]bool{}
 	members := map[uint64]bool{}
-	for _, endpoint := range endpoints() {
-		eventually(t, func() error {
+	for _, endpoint := range suite.Endpoints() {
+		suite.Eventually(t, func() error {
 			status, err := f.Status(f.ctx, endpoint)
 			if err != nil {
 				return err
@@ -36,18 +38,18 @@ func TestStatus(t *testing.T) {
 			return nil
 		})
 	}
-	equal(t, "members", len(members), len(endpoints()))
+	suite.Equal(t, "members", len(members), len(suite.Endpoints()))
 	for leader := range leaders {
-		equal(t, "the leader is a member", members[leader], true)
+		suite.Equal(t, "the leader is a member", members[leader], true)
 	}
 }
 
 func TestMemberList(t *testing.T) {
 	f := newFixture(t)
-	for _, endpoint := range endpoints() {
+	for _, endpoint := range suite.Endpoints() {
 		response, err := connectTo(t, endpoint).MemberList(f.ctx)
-		must(t, err)
-		equal(t, "members", len(response.Members), len(endpoints()))
+		suite.Must(t, err)
+		suite.Equal(t, "members", len(response.Members), len(suite.Endpoints()))
 		var urls []string
 		for _, member := range response.Members {
 			urls = append(urls, member.ClientURLs...)
@@ -55,8 +57,8 @@ func TestMemberList(t *testing.T) {
 				t.Fatalf("a member is incomplete or a learner: %v", member)
 			}
 		}
-		for _, wanted := range endpoints() {
-			equal(t, wanted+" is listed", strings.Contains(strings.Join(urls, " "), wanted), true)
+		for _, wanted := range suite.Endpoints() {
+			suite.Equal(t, wanted+" is listed", strings.Contains(strings.Join(urls, " "), wanted), true)
 		}
 	}
 	_, err := f.MemberRemove(f.ctx, 1)
@@ -72,8 +74,8 @@ func TestHashKVIsTheSameOnEveryMember(t *testing.T) {
 	}
 	revision := f.put(t, "end", "end").Header.Revision
 	hashes := map[uint32]bool{}
-	for _, endpoint := range endpoints() {
-		eventually(t, func() error {
+	for _, endpoint := range suite.Endpoints() {
+		suite.Eventually(t, func() error {
 			response, err := f.HashKV(f.ctx, endpoint, revision)
 			if err == nil {
 				hashes[response.Hash] = true
@@ -81,10 +83,10 @@ func TestHashKVIsTheSameOnEveryMember(t *testing.T) {
 			return err
 		})
 	}
-	equal(t, "different hashes", len(hashes), 1)
+	suite.Equal(t, "different hashes", len(hashes), 1)
 	other := f.put(t, "end", "other").Header.Revision
-	eventually(t, func() error {
-		response, err := f.HashKV(f.ctx, endpoints()[0], other)
+	suite.Eventually(t, func() error {
+		response, err := f.HashKV(f.ctx, suite.Endpoints()[0], other)
 		if err == nil && hashes[response.Hash] {
 			err = fmt.Errorf("the hash did not change after a put")
 		}
@@ -95,10 +97,10 @@ func TestHashKVIsTheSameOnEveryMember(t *testing.T) {
 func TestAlarmsAreNone(t *testing.T) {
 	f := newFixture(t)
 	alarms, err := f.AlarmList(f.ctx)
-	must(t, err)
-	equal(t, "alarms", len(alarms.Alarms), 0)
+	suite.Must(t, err)
+	suite.Equal(t, "alarms", len(alarms.Alarms), 0)
 	_, err = f.AlarmDisarm(f.ctx, &clientv3.AlarmMember{})
-	must(t, err)
+	suite.Must(t, err)
 }
 
 func TestSnapshot(t *testing.T) {
@@ -108,10 +110,10 @@ func TestSnapshot(t *testing.T) {
 		f.put(t, fmt.Sprint(i), value)
 	}
 	response, err := f.SnapshotWithVersion(f.ctx)
-	must(t, err)
+	suite.Must(t, err)
 	defer response.Snapshot.Close()
 	file, err := io.ReadAll(response.Snapshot)
-	must(t, err)
+	suite.Must(t, err)
 	if !strings.HasPrefix(response.Version, "3.") {
 		t.Fatalf("the snapshot has version %q, want 3.x", response.Version)
 	}
@@ -121,25 +123,25 @@ func TestSnapshot(t *testing.T) {
 	// The file ends with its SHA-256 digest, as etcdutl requires.
 	body := len(file) - sha256.Size
 	digest := sha256.Sum256(file[:body])
-	equal(t, "length without the digest, modulo 512", body%512, 0)
-	equal(t, "digest", fmt.Sprintf("%x", file[body:]), fmt.Sprintf("%x", digest))
+	suite.Equal(t, "length without the digest, modulo 512", body%512, 0)
+	suite.Equal(t, "digest", fmt.Sprintf("%x", file[body:]), fmt.Sprintf("%x", digest))
 }
 
 func TestDefragment(t *testing.T) {
 	f := newFixture(t)
 	f.put(t, "a", "1")
-	for _, endpoint := range endpoints() {
+	for _, endpoint := range suite.Endpoints() {
 		_, err := f.Defragment(f.ctx, endpoint)
-		must(t, err)
+		suite.Must(t, err)
 	}
 	f.expect(t, "a=1", "a")
 }
 
 func TestMoveLeader(t *testing.T) {
 	f := newFixture(t)
-	if len(endpoints()) == 1 {
-		status, err := f.Status(f.ctx, endpoints()[0])
-		must(t, err)
+	if len(suite.Endpoints()) == 1 {
+		status, err := f.Status(f.ctx, suite.Endpoints()[0])
+		suite.Must(t, err)
 		_, err = f.MoveLeader(f.ctx, status.Leader+1)
 		if err == nil {
 			t.Fatal("MoveLeader to an unknown member succeeded")
@@ -148,9 +150,9 @@ func TestMoveLeader(t *testing.T) {
 	}
 	byID := map[uint64]string{}
 	var leader uint64
-	for _, endpoint := range endpoints() {
+	for _, endpoint := range suite.Endpoints() {
 		status, err := f.Status(f.ctx, endpoint)
-		must(t, err)
+		suite.Must(t, err)
 		byID[status.Header.MemberId], leader = endpoint, status.Leader
 	}
 	for target, endpoint := range byID {
@@ -160,8 +162,8 @@ func TestMoveLeader(t *testing.T) {
 		_, err := connectTo(t, endpoint).MoveLeader(f.ctx, target)
 		expectError(t, err, rpctypes.ErrNotLeader)
 		_, err = connectTo(t, byID[leader]).MoveLeader(f.ctx, target)
-		must(t, err)
-		eventually(t, func() error {
+		suite.Must(t, err)
+		suite.Eventually(t, func() error {
 			status, err := f.Status(f.ctx, endpoint)
 			if err == nil && status.Leader != target {
 				err = fmt.Errorf("the leader is %x, want %x", status.Leader, target)

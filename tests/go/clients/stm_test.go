@@ -9,6 +9,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"kvd/tests/suite"
 )
 
 var isolations = map[string]concurrency.Isolation{
@@ -25,7 +27,7 @@ const accounts, initialBalance = 5, 100
 // applied it.
 func newSingleEndpointFixture(t *testing.T) *fixture {
 	f := newFixture(t)
-	f.Client = connectTo(t, endpoints()[0])
+	f.Client = connectTo(t, suite.Endpoints()[0])
 	return f
 }
 
@@ -74,15 +76,15 @@ func TestSTMTransfers(t *testing.T) {
 				go func() { done <- f.transfer(isolation, worker, 10) }()
 			}
 			for range workers {
-				must(t, next(t, "a worker", done))
+				suite.Must(t, suite.Next(t, "a worker", done))
 			}
 			sum := 0
 			for _, pair := range f.get(t, "", clientv3.WithPrefix()).Kvs {
 				value, err := strconv.Atoi(string(pair.Value))
-				must(t, err)
+				suite.Must(t, err)
 				sum += value
 			}
-			equal(t, "sum", sum, accounts*initialBalance)
+			suite.Equal(t, "sum", sum, accounts*initialBalance)
 		})
 	}
 }
@@ -105,9 +107,9 @@ func TestSTMReadsAndWrites(t *testing.T) {
 			}
 			response, err := concurrency.NewSTM(f.Client, apply, concurrency.WithIsolation(isolation),
 				concurrency.WithPrefetch(f.key("a"), f.key("b")))
-			must(t, err)
-			equal(t, "succeeded", response.Succeeded, true)
-			equal(t, "read of the transaction's own write", readBack, "12")
+			suite.Must(t, err)
+			suite.Equal(t, "succeeded", response.Succeeded, true)
+			suite.Equal(t, "read of the transaction's own write", readBack, "12")
 			f.expect(t, "a=12", "", clientv3.WithPrefix())
 		})
 	}
@@ -133,12 +135,12 @@ func TestSTMConflicts(t *testing.T) {
 				return nil
 			}
 			_, err := concurrency.NewSTM(f.Client, apply, concurrency.WithIsolation(isolation))
-			must(t, err)
+			suite.Must(t, err)
 			if isolation == concurrency.ReadCommitted {
-				equal(t, "attempts", attempts, 1)
+				suite.Equal(t, "attempts", attempts, 1)
 				f.expect(t, "written=old", "written")
 			} else {
-				equal(t, "attempts", attempts, 2)
+				suite.Equal(t, "attempts", attempts, 2)
 				f.expect(t, "written=new", "written")
 			}
 		})

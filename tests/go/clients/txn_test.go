@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kvd/tests/suite"
 )
 
 // evaluate reports whether all comparisons are true now. Both branches contain a read, because etcd evaluates
@@ -17,14 +19,14 @@ func (f *fixture) evaluate(t *testing.T, compares ...clientv3.Cmp) bool {
 	t.Helper()
 	read := clientv3.OpGet(f.prefix)
 	response, err := f.Txn(f.ctx).If(compares...).Then(read).Else(read).Commit()
-	must(t, err)
+	suite.Must(t, err)
 	return response.Succeeded
 }
 
 func TestTxnComparisons(t *testing.T) {
 	f := newFixture(t)
 	lease, err := f.Grant(f.ctx, 600)
-	must(t, err)
+	suite.Must(t, err)
 	created := f.put(t, "a", "m").Header.Revision
 	changed := f.put(t, "a", "m", clientv3.WithLease(lease.ID)).Header.Revision
 	key, none := f.key("a"), f.key("none")
@@ -50,22 +52,22 @@ func TestTxnComparisons(t *testing.T) {
 			clientv3.Compare(c.target, "<", c.equal), clientv3.Compare(c.target, ">", c.equal),
 		}
 		for i, cmp := range trueCmps {
-			equal(t, fmt.Sprint(c.name, " true comparison ", i), f.evaluate(t, cmp), true)
+			suite.Equal(t, fmt.Sprint(c.name, " true comparison ", i), f.evaluate(t, cmp), true)
 		}
 		for i, cmp := range falseCmps {
-			equal(t, fmt.Sprint(c.name, " false comparison ", i), f.evaluate(t, cmp), false)
-			equal(t, fmt.Sprint(c.name, " true and false comparison ", i), f.evaluate(t, trueCmps[0], cmp), false)
+			suite.Equal(t, fmt.Sprint(c.name, " false comparison ", i), f.evaluate(t, cmp), false)
+			suite.Equal(t, fmt.Sprint(c.name, " true and false comparison ", i), f.evaluate(t, trueCmps[0], cmp), false)
 		}
-		equal(t, c.name+" all true comparisons", f.evaluate(t, trueCmps...), true)
+		suite.Equal(t, c.name+" all true comparisons", f.evaluate(t, trueCmps...), true)
 	}
-	equal(t, "no value of a missing key", f.evaluate(t, clientv3.Compare(clientv3.Value(none), "=", "")), false)
-	equal(t, "version of a missing key", f.evaluate(t, clientv3.Compare(clientv3.Version(none), "=", 0)), true)
+	suite.Equal(t, "no value of a missing key", f.evaluate(t, clientv3.Compare(clientv3.Value(none), "=", "")), false)
+	suite.Equal(t, "version of a missing key", f.evaluate(t, clientv3.Compare(clientv3.Version(none), "=", 0)), true)
 	f.put(t, "b", "m")
 	allEqual := clientv3.Compare(clientv3.Value(f.prefix).WithPrefix(), "=", "m")
-	equal(t, "a whole prefix", f.evaluate(t, allEqual), true)
+	suite.Equal(t, "a whole prefix", f.evaluate(t, allEqual), true)
 	f.put(t, "c", "n")
-	equal(t, "a prefix with one different value", f.evaluate(t, allEqual), false)
-	equal(t, "no comparisons", f.evaluate(t), true)
+	suite.Equal(t, "a prefix with one different value", f.evaluate(t, allEqual), false)
+	suite.Equal(t, "no comparisons", f.evaluate(t), true)
 }
 
 func TestTxnBranches(t *testing.T) {
@@ -77,28 +79,28 @@ func TestTxnBranches(t *testing.T) {
 		).Else(
 			clientv3.OpGet(f.prefix, clientv3.WithPrefix()), clientv3.OpDelete(f.key("a"), clientv3.WithPrevKV()),
 		).Commit()
-		must(t, err)
+		suite.Must(t, err)
 		return response
 	}
 	f.put(t, "b", "2")
 	then := commit()
-	equal(t, "succeeded", then.Succeeded, true)
-	equal(t, "responses", len(then.Responses), 3)
+	suite.Equal(t, "succeeded", then.Succeeded, true)
+	suite.Equal(t, "responses", len(then.Responses), 3)
 	read := then.Responses[1].GetResponseRange()
-	equal(t, "read after the put", string(read.Kvs[0].Value), "1")
-	equal(t, "revision of the read key", read.Kvs[0].ModRevision, then.Header.Revision)
-	equal(t, "deleted", then.Responses[2].GetResponseDeleteRange().Deleted, 1)
+	suite.Equal(t, "read after the put", string(read.Kvs[0].Value), "1")
+	suite.Equal(t, "revision of the read key", read.Kvs[0].ModRevision, then.Header.Revision)
+	suite.Equal(t, "deleted", then.Responses[2].GetResponseDeleteRange().Deleted, 1)
 
 	otherwise := commit()
-	equal(t, "succeeded again", otherwise.Succeeded, false)
-	equal(t, "keys", len(otherwise.Responses[0].GetResponseRange().Kvs), 1)
+	suite.Equal(t, "succeeded again", otherwise.Succeeded, false)
+	suite.Equal(t, "keys", len(otherwise.Responses[0].GetResponseRange().Kvs), 1)
 	deleted := otherwise.Responses[1].GetResponseDeleteRange()
-	equal(t, "deleted value", string(deleted.PrevKvs[0].Value), "1")
-	equal(t, "revision of the else branch", otherwise.Header.Revision, then.Header.Revision+1)
+	suite.Equal(t, "deleted value", string(deleted.PrevKvs[0].Value), "1")
+	suite.Equal(t, "revision of the else branch", otherwise.Header.Revision, then.Header.Revision+1)
 
 	reads, err := f.Txn(f.ctx).Then(clientv3.OpGet(f.key("a"))).Commit()
-	must(t, err)
-	equal(t, "revision after a read-only transaction", reads.Header.Revision, otherwise.Header.Revision)
+	suite.Must(t, err)
+	suite.Equal(t, "revision after a read-only transaction", reads.Header.Revision, otherwise.Header.Revision)
 }
 
 func TestTxnNested(t *testing.T) {
@@ -113,14 +115,14 @@ func TestTxnNested(t *testing.T) {
 	innermost := clientv3.OpTxn(valueIs("1"), set("deep", "yes"), set("deep", "no"))
 	inner := clientv3.OpTxn(valueIs("2"), set("inner", "yes"), append(set("inner", "no"), innermost))
 	response, err := f.Txn(f.ctx).If(valueIs("1")...).Then(append(set("outer", "yes"), inner)...).Commit()
-	must(t, err)
-	equal(t, "outer", response.Succeeded, true)
+	suite.Must(t, err)
+	suite.Equal(t, "outer", response.Succeeded, true)
 	nested := response.Responses[1].GetResponseTxn()
-	equal(t, "inner", nested.Succeeded, false)
-	equal(t, "innermost", nested.Responses[1].GetResponseTxn().Succeeded, true)
+	suite.Equal(t, "inner", nested.Succeeded, false)
+	suite.Equal(t, "innermost", nested.Responses[1].GetResponseTxn().Succeeded, true)
 	all := f.expect(t, "a=1 deep=yes inner=no outer=yes", "", clientv3.WithPrefix())
 	for _, pair := range all.Kvs[1:] {
-		equal(t, "revision of "+string(pair.Key), pair.ModRevision, response.Header.Revision)
+		suite.Equal(t, "revision of "+string(pair.Key), pair.ModRevision, response.Header.Revision)
 	}
 }
 
@@ -138,7 +140,7 @@ func TestTxnRefused(t *testing.T) {
 	expectError(t, err, rpctypes.ErrTooManyOps)
 	f.expect(t, "a=1", "", clientv3.WithPrefix())
 	_, err = f.Txn(f.ctx).Then(many[:128]...).Commit()
-	must(t, err)
+	suite.Must(t, err)
 }
 
 // TestTxnUndone checks that an error found during apply rolls back the whole transaction.
@@ -171,10 +173,10 @@ func TestTxnCountersAreExact(t *testing.T) {
 	group.Wait()
 	close(errs)
 	for err := range errs {
-		must(t, err)
+		suite.Must(t, err)
 	}
 	counter := f.expect(t, fmt.Sprint("counter=", workers*steps), "counter").Kvs[0]
-	equal(t, "version", counter.Version, workers*steps+1)
+	suite.Equal(t, "version", counter.Version, workers*steps+1)
 }
 
 // incrementCounter increments the counter steps times, each time by compare-and-swap.

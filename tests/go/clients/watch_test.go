@@ -13,6 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"kvd/tests/suite"
 )
 
 // testWatcher is a watch with the events that were received but not yet checked.
@@ -26,15 +28,15 @@ type testWatcher struct {
 func (f *fixture) watch(t *testing.T, name string, options ...clientv3.OpOption) *testWatcher {
 	t.Helper()
 	channel := f.Watch(f.ctx, f.key(name), append(options, clientv3.WithCreatedNotify())...)
-	equal(t, "created", next(t, "the watch", channel).Created, true)
+	suite.Equal(t, "created", suite.Next(t, "the watch", channel).Created, true)
 	return &testWatcher{fixture: f, channel: channel}
 }
 
 func (w *testWatcher) next(t *testing.T) *clientv3.Event {
 	t.Helper()
 	for len(w.events) == 0 {
-		response := next(t, "an event", w.channel)
-		must(t, response.Err())
+		response := suite.Next(t, "an event", w.channel)
+		suite.Must(t, response.Err())
 		w.events = response.Events
 	}
 	event := w.events[0]
@@ -51,7 +53,7 @@ func (w *testWatcher) expect(t *testing.T, want ...string) {
 		if event.Type == clientv3.EventTypePut {
 			got += "=" + string(event.Kv.Value)
 		}
-		equal(t, "event", got, want)
+		suite.Equal(t, "event", got, want)
 	}
 }
 
@@ -65,7 +67,7 @@ func TestWatchRanges(t *testing.T) {
 		f.put(t, name, "v")
 	}
 	_, err := f.Delete(f.ctx, f.key("b"))
-	must(t, err)
+	suite.Must(t, err)
 	f.put(t, "b", "end")
 	f.put(t, "d", "end")
 	one.expect(t, "PUT b=v", "DELETE b", "PUT b=end")
@@ -80,21 +82,21 @@ func TestWatchPrevKV(t *testing.T) {
 	f.put(t, "a", "1")
 	f.put(t, "a", "2")
 	deleted, err := f.Delete(f.ctx, f.key("a"))
-	must(t, err)
+	suite.Must(t, err)
 
 	created := w.next(t)
-	equal(t, "create", created.IsCreate(), true)
+	suite.Equal(t, "create", created.IsCreate(), true)
 	if created.PrevKv != nil {
 		t.Fatalf("a new key has the previous value %v", created.PrevKv)
 	}
 	changed := w.next(t)
-	equal(t, "modify", changed.IsModify(), true)
-	equal(t, "previous value", string(changed.PrevKv.Value), "1")
+	suite.Equal(t, "modify", changed.IsModify(), true)
+	suite.Equal(t, "previous value", string(changed.PrevKv.Value), "1")
 	deletion := w.next(t)
-	equal(t, "type", deletion.Type, clientv3.EventTypeDelete)
-	equal(t, "previous value of the delete", string(deletion.PrevKv.Value), "2")
-	equal(t, "revision of the delete", deletion.Kv.ModRevision, deleted.Header.Revision)
-	equal(t, "value", len(deletion.Kv.Value), 0)
+	suite.Equal(t, "type", deletion.Type, clientv3.EventTypeDelete)
+	suite.Equal(t, "previous value of the delete", string(deletion.PrevKv.Value), "2")
+	suite.Equal(t, "revision of the delete", deletion.Kv.ModRevision, deleted.Header.Revision)
+	suite.Equal(t, "value", len(deletion.Kv.Value), 0)
 }
 
 func TestWatchFromThePast(t *testing.T) {
@@ -131,7 +133,7 @@ func TestWatchFilters(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		f.put(t, name, "v")
 		_, err := f.Delete(f.ctx, f.key(name))
-		must(t, err)
+		suite.Must(t, err)
 	}
 	noPuts.expect(t, "DELETE a", "DELETE b")
 	noDeletes.expect(t, "PUT a=v", "PUT b=v")
@@ -146,11 +148,11 @@ func TestWatchTxnIsOneResponse(t *testing.T) {
 		puts = append(puts, clientv3.OpPut(f.key(fmt.Sprintf("%03d", i)), "v"))
 	}
 	done, err := f.Txn(f.ctx).Then(puts...).Commit()
-	must(t, err)
-	response := next(t, "the events", w.channel)
-	equal(t, "events", len(response.Events), keys)
+	suite.Must(t, err)
+	response := suite.Next(t, "the events", w.channel)
+	suite.Equal(t, "events", len(response.Events), keys)
 	for _, event := range response.Events {
-		equal(t, "revision", event.Kv.ModRevision, done.Header.Revision)
+		suite.Equal(t, "revision", event.Kv.ModRevision, done.Header.Revision)
 	}
 }
 
@@ -177,22 +179,22 @@ func TestWatchFragments(t *testing.T) {
 	whole := watch(clientv3.WithRev(revisions[keys-1] + 1))
 	for i := range keys {
 		event := fragmented.next(t)
-		equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
-		equal(t, "length", len(event.Kv.Value), valueBytes)
+		suite.Equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
+		suite.Equal(t, "length", len(event.Kv.Value), valueBytes)
 	}
 
 	// The delete is one revision, and its events have all previous values.
 	_, err := f.Delete(f.ctx, f.prefix, clientv3.WithPrefix())
-	must(t, err)
-	response := next(t, "the deletes", fragmented.channel)
-	must(t, response.Err())
-	equal(t, "events in the joined fragments", len(response.Events), keys)
+	suite.Must(t, err)
+	response := suite.Next(t, "the deletes", fragmented.channel)
+	suite.Must(t, response.Err())
+	suite.Equal(t, "events in the joined fragments", len(response.Events), keys)
 	for i, event := range response.Events {
-		equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
-		equal(t, "length of the previous value", len(event.PrevKv.Value), valueBytes)
+		suite.Equal(t, "key", string(event.Kv.Key), f.key(fmt.Sprint(i)))
+		suite.Equal(t, "length of the previous value", len(event.PrevKv.Value), valueBytes)
 	}
-	response = next(t, "the end of the watch without fragments", whole.channel)
-	equal(t, "code without fragments", status.Code(response.Err()), codes.ResourceExhausted)
+	response = suite.Next(t, "the end of the watch without fragments", whole.channel)
+	suite.Equal(t, "code without fragments", status.Code(response.Err()), codes.ResourceExhausted)
 }
 
 func TestWatchCompacted(t *testing.T) {
@@ -201,12 +203,12 @@ func TestWatchCompacted(t *testing.T) {
 	first := f.put(t, "a", "1").Header.Revision
 	second := f.put(t, "a", "2").Header.Revision
 	_, err := f.Compact(f.ctx, second)
-	must(t, err)
+	suite.Must(t, err)
 	channel := f.Watch(f.ctx, f.key("a"), clientv3.WithRev(first))
-	response := next(t, "the end of the watch", channel)
+	response := suite.Next(t, "the end of the watch", channel)
 	expectError(t, response.Err(), rpctypes.ErrCompacted)
-	equal(t, "canceled", response.Canceled, true)
-	equal(t, "compact revision", response.CompactRevision, second)
+	suite.Equal(t, "canceled", response.Canceled, true)
+	suite.Equal(t, "compact revision", response.CompactRevision, second)
 	waitClosed(t, "the watch", channel)
 	f.put(t, "a", "3")
 	again := f.watch(t, "a", clientv3.WithRev(second))
@@ -219,11 +221,11 @@ func TestWatchProgress(t *testing.T) {
 	ctx := clientv3.WithRequireLeader(f.ctx)
 	revision := f.put(t, "a", "1").Header.Revision
 	channel := f.Watch(ctx, f.key("a"), clientv3.WithCreatedNotify())
-	next(t, "the watch", channel)
+	suite.Next(t, "the watch", channel)
 	for {
-		must(t, f.RequestProgress(ctx))
-		response := next(t, "progress", channel)
-		must(t, response.Err())
+		suite.Must(t, f.RequestProgress(ctx))
+		response := suite.Next(t, "progress", channel)
+		suite.Must(t, response.Err())
 		if response.IsProgressNotify() && response.Header.Revision >= revision {
 			return
 		}
@@ -235,7 +237,7 @@ func TestWatchProgressIsNotAheadOfEvents(t *testing.T) {
 	ctx := clientv3.WithRequireLeader(f.ctx)
 	const writes = 200
 	channel := f.Watch(ctx, f.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	next(t, "the watch", channel)
+	suite.Next(t, "the watch", channel)
 	done := make(chan error, 1)
 	go func() {
 		for i := range writes {
@@ -259,14 +261,14 @@ func TestWatchProgressIsNotAheadOfEvents(t *testing.T) {
 			}
 			response = received
 		case err := <-done:
-			must(t, err)
+			suite.Must(t, err)
 			// The writer has finished, and events are still due. A nil channel disables this case.
 			done = nil
 			continue
-		case <-time.After(waitTimeout):
-			t.Fatalf("no events and no progress within %v", waitTimeout)
+		case <-time.After(suite.WaitTimeout):
+			t.Fatalf("no events and no progress within %v", suite.WaitTimeout)
 		}
-		must(t, response.Err())
+		suite.Must(t, response.Err())
 		if response.IsProgressNotify() {
 			progress = response.Header.Revision
 		}
@@ -274,7 +276,7 @@ func TestWatchProgressIsNotAheadOfEvents(t *testing.T) {
 			if event.Kv.ModRevision <= progress {
 				t.Fatalf("an event of revision %d after progress to %d", event.Kv.ModRevision, progress)
 			}
-			equal(t, "value", string(event.Kv.Value), fmt.Sprint(seen))
+			suite.Equal(t, "value", string(event.Kv.Value), fmt.Sprint(seen))
 			seen++
 		}
 	}
@@ -285,8 +287,8 @@ func TestWatchPeriodicProgress(t *testing.T) {
 	revision := f.put(t, "a", "1").Header.Revision
 	w := f.watch(t, "a", clientv3.WithProgressNotify())
 	for {
-		response := next(t, "progress", w.channel)
-		must(t, response.Err())
+		response := suite.Next(t, "progress", w.channel)
+		suite.Must(t, response.Err())
 		if response.IsProgressNotify() && response.Header.Revision >= revision {
 			return
 		}
@@ -296,7 +298,7 @@ func TestWatchPeriodicProgress(t *testing.T) {
 func TestWatchRequiresLeader(t *testing.T) {
 	f := newFixture(t)
 	channel := f.Watch(clientv3.WithRequireLeader(f.ctx), f.key("a"), clientv3.WithCreatedNotify())
-	next(t, "the watch", channel)
+	suite.Next(t, "the watch", channel)
 	f.put(t, "a", "1")
 	w := &testWatcher{fixture: f, channel: channel}
 	w.expect(t, "PUT a=1")
@@ -306,7 +308,7 @@ func TestWatchCanceled(t *testing.T) {
 	f := newFixture(t)
 	ctx, cancel := context.WithCancel(f.ctx)
 	canceled := f.Watch(ctx, f.key("a"), clientv3.WithCreatedNotify())
-	next(t, "the watch", canceled)
+	suite.Next(t, "the watch", canceled)
 	remaining := f.watch(t, "a")
 	cancel()
 	waitClosed(t, "the watch that was canceled", canceled)
@@ -335,10 +337,10 @@ func TestWatchMany(t *testing.T) {
 // and the client connects to the next member. This must also hold while members are being killed.
 func TestWatchResumesElsewhere(t *testing.T) {
 	f := newFixture(t)
-	all := endpoints()
-	dialer := &memberDialer{endpoint: all[len(all)-1]}
+	all := suite.Endpoints()
+	dialer := suite.NewMemberDialer(all[len(all)-1])
 	moving := *f
-	moving.Client = connect(t, dialer.configure)
+	moving.Client = connect(t, dialer.Configure)
 	w := moving.watch(t, "a")
 	written, received := 0, 0
 	write := func() {
@@ -349,13 +351,13 @@ func TestWatchResumesElsewhere(t *testing.T) {
 	}
 	receiveFrom := func(endpoint string) {
 		member, err := f.Status(f.ctx, endpoint)
-		must(t, err)
+		suite.Must(t, err)
 		for received < written {
-			response := next(t, "events", w.channel)
-			must(t, response.Err())
-			equal(t, "member that sent the events", response.Header.MemberId, member.Header.MemberId)
+			response := suite.Next(t, "events", w.channel)
+			suite.Must(t, response.Err())
+			suite.Equal(t, "member that sent the events", response.Header.MemberId, member.Header.MemberId)
 			for _, event := range response.Events {
-				equal(t, "value", string(event.Kv.Value), fmt.Sprint(received))
+				suite.Equal(t, "value", string(event.Kv.Value), fmt.Sprint(received))
 				received++
 			}
 		}
@@ -363,9 +365,9 @@ func TestWatchResumesElsewhere(t *testing.T) {
 	write()
 	receiveFrom(all[len(all)-1])
 	for _, endpoint := range all {
-		dialer.disconnect()
+		dialer.Disconnect()
 		write()
-		dialer.moveTo(endpoint)
+		dialer.MoveTo(endpoint)
 		receiveFrom(endpoint)
 		write()
 		receiveFrom(endpoint)

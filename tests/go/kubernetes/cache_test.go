@@ -22,6 +22,8 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 	clientcache "k8s.io/client-go/tools/cache"
 	"k8s.io/utils/clock"
+
+	"kvd/tests/suite"
 )
 
 const nodeField = "spec.nodeName"
@@ -78,10 +80,10 @@ func newCacheFixtureWith(t *testing.T, options cacheOptions) *cacheFixture {
 		}
 	}
 	cache, err := cacher.NewCacherFromConfig(config)
-	must(t, err)
+	suite.Must(t, err)
 	t.Cleanup(cache.Stop)
 	// The cache rejects all requests until it is ready.
-	must(t, cache.Wait(s.ctx))
+	suite.Must(t, cache.Wait(s.ctx))
 	delegator := cacher.NewCacheDelegator(cache, s.store.Interface)
 	t.Cleanup(delegator.Stop)
 	return &cacheFixture{fixture: s, Interface: delegator, cache: cache}
@@ -105,14 +107,14 @@ func podAttributes(object runtime.Object) (labels.Set, fields.Set, error) {
 func (c *cacheFixture) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	c.fixture.compact(ctx, t, resourceVersion)
-	must(t, c.cache.Compact(resourceVersion))
+	suite.Must(t, c.cache.Compact(resourceVersion))
 }
 
 // compactAndWait also waits until the cache has the compact revision, which it polls periodically.
 func (c *cacheFixture) compactAndWait(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	c.compact(ctx, t, resourceVersion)
-	eventually(t, waitTimeout, func() error {
+	suite.Eventually(t, func() error {
 		if revision := c.Interface.CompactRevision(); fmt.Sprint(revision) != resourceVersion {
 			return fmt.Errorf("the cache has the compact revision %d, want %s", revision, resourceVersion)
 		}
@@ -129,7 +131,7 @@ func (s createWaitingStore) Create(ctx context.Context, key string, object, out 
 	if err := s.Interface.Create(ctx, key, object, out, ttl); err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(waitTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(suite.WaitTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
 		cached := newPod()
 		err := s.Get(ctx, key, storage.GetOptions{ResourceVersion: "0"}, cached)
 		if err == nil && equality.Semantic.DeepEqual(cached, out) {

@@ -11,13 +11,15 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"kvd/tests/suite"
 )
 
 const publishedPackage = "k8s.io/apiserver/pkg/storage/testing"
 
 func TestEveryPublishedTestIsRun(t *testing.T) {
 	output, err := exec.Command("go", "list", "-mod=readonly", "-f", "{{.Dir}}", publishedPackage).Output()
-	must(t, err)
+	suite.Must(t, err)
 	notRun := map[string]bool{}
 	isTest := regexp.MustCompile(`^Run(Optional)?(Test|Watch|Send)`)
 	for _, file := range parseDir(t, strings.TrimSpace(string(output))) {
@@ -47,11 +49,11 @@ func TestEveryPublishedTestIsRun(t *testing.T) {
 func parseDir(t *testing.T, dir string) []*ast.File {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
-	must(t, err)
+	suite.Must(t, err)
 	var files []*ast.File
 	for _, path := range paths {
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
-		must(t, err)
+		suite.Must(t, err)
 		files = append(files, file)
 	}
 	return files

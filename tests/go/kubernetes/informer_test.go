@@ -16,6 +16,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
+
+	"kvd/tests/suite"
 )
 
 const (
@@ -112,7 +114,7 @@ func listOnce(ctx context.Context, client *kubernetes.Client) (keyRevisions, int
 // movingWatcher is a client whose connection the test moves between members.
 type movingWatcher struct {
 	client *kubernetes.Client
-	dialer *memberDialer
+	dialer *suite.MemberDialer
 	// lastSender is the ID of the member that sent the last event.
 	lastSender atomic.Uint64
 }
@@ -172,10 +174,10 @@ func TestListAndWatchMissNoEvent(t *testing.T) {
 	var memberIDs []uint64
 	for _, memberClient := range connectEach(t) {
 		response, err := memberClient.Client.Get(t.Context(), pods)
-		must(t, err)
+		suite.Must(t, err)
 		memberIDs = append(memberIDs, response.Header.MemberId)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 4*waitTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), 4*suite.WaitTimeout)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
@@ -183,8 +185,8 @@ func TestListAndWatchMissNoEvent(t *testing.T) {
 	var all []*movingWatcher
 	caches := make(chan keyRevisions, watchers)
 	for i := range watchers {
-		dialer := &memberDialer{endpoint: endpoints()[i%len(memberIDs)]}
-		w := &movingWatcher{client: connectTo(t, nil, dialer.configure), dialer: dialer}
+		dialer := suite.NewMemberDialer(suite.Endpoints()[i%len(memberIDs)])
+		w := &movingWatcher{client: connectTo(t, nil, dialer.Configure), dialer: dialer}
 		all = append(all, w)
 		watching.Go(func() {
 			cache, err := w.listAndWatch(ctx)
@@ -199,13 +201,13 @@ func TestListAndWatchMissNoEvent(t *testing.T) {
 		moveWatchers(t, all, memberIDs, move)
 	}
 	stopWriters()
-	eventually(t, waitTimeout, func() error {
+	suite.Eventually(t, func() error {
 		_, err := client.Put(ctx, endKey, "end")
 		return err
 	})
 	wanted, _ := list(ctx, client)
 	for range watchers {
-		if cache := next(t, "a watcher's cache", caches); !maps.Equal(cache, wanted) {
+		if cache := suite.Next(t, "a watcher's cache", caches); !maps.Equal(cache, wanted) {
 			t.Errorf("a watcher's cache has %v, but the store has %v", cache, wanted)
 		}
 	}
@@ -216,11 +218,11 @@ func moveWatchers(t *testing.T, watchers []*movingWatcher, memberIDs []uint64, o
 	t.Helper()
 	for i, w := range watchers {
 		w.lastSender.Store(0)
-		w.dialer.moveTo(endpoints()[(i+offset)%len(memberIDs)])
+		w.dialer.MoveTo(suite.Endpoints()[(i+offset)%len(memberIDs)])
 	}
 	for i, w := range watchers {
 		want := memberIDs[(i+offset)%len(memberIDs)]
-		eventually(t, waitTimeout, func() error {
+		suite.Eventually(t, func() error {
 			if got := w.lastSender.Load(); got != want {
 				return fmt.Errorf("watcher %d has its last event from member %x, want %x", i, got, want)
 			}
@@ -234,7 +236,7 @@ func moveWatchers(t *testing.T, watchers []*movingWatcher, memberIDs []uint64, o
 func TestWatchMatchesListAtProgressRevision(t *testing.T) {
 	client := connectAndClear(t)
 	before, err := client.Client.Get(t.Context(), pods)
-	must(t, err)
+	suite.Must(t, err)
 	startWriters(t, 3)
 	for i, memberClient := range connectEach(t) {
 		t.Run(fmt.Sprint("member ", i), func(t *testing.T) {
@@ -250,7 +252,7 @@ func checkProgress(t *testing.T, client *kubernetes.Client, s *stream, start int
 	all, compared := keyRevisions{}, map[int64]bool{}
 	for len(compared) < progressRevisions {
 		message := s.requestProgressAndNext()
-		equal(t, "canceled", message.Canceled, false)
+		suite.Equal(t, "canceled", message.Canceled, false)
 		for _, event := range message.Events {
 			if event.Type == mvccpb.DELETE {
 				delete(all, string(event.Kv.Key))
@@ -262,10 +264,10 @@ func checkProgress(t *testing.T, client *kubernetes.Client, s *stream, start int
 			continue
 		}
 		revision := message.Header.Revision
-		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		ctx, cancel := context.WithTimeout(t.Context(), suite.WaitTimeout)
 		listed, err := client.Client.Get(ctx, pods, clientv3.WithPrefix(), clientv3.WithRev(revision))
 		cancel()
-		must(t, err)
+		suite.Must(t, err)
 		wanted := keyRevisions{}
 		for _, pair := range listed.Kvs {
 			wanted[string(pair.Key)] = pair.ModRevision

@@ -17,53 +17,16 @@ import (
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"kvd/tests/suite"
 )
-
-func grant(t *testing.T, client *kubernetes.Client, seconds int64) clientv3.LeaseID {
-	t.Helper()
-	lease, err := client.Grant(t.Context(), seconds)
-	must(t, err)
-	return lease.ID
-}
-
-// shortLeaseAttemptsMax limits the attempts of withShortLease.
-const shortLeaseAttemptsMax = 3
-
-// shortLease is a lease whose TTL is so short that it may expire while the machine stalls.
-type shortLease struct {
-	id clientv3.LeaseID
-	// renewedAt is not later than the request of the grant or of the last successful keepalive. The lease must
-	// live for its TTL from then on.
-	renewedAt time.Time
-}
-
-// withShortLease grants a lease and calls use, which returns ErrLeaseNotFound if the lease has expired. An
-// expiry before the TTL fails the test. After the TTL it is correct, and use is called with a new lease.
-func withShortLease(t *testing.T, client *kubernetes.Client, seconds int64, use func(*shortLease) error) *shortLease {
-	t.Helper()
-	for attempt := 1; ; attempt++ {
-		lease := &shortLease{renewedAt: time.Now()}
-		lease.id = grant(t, client, seconds)
-		err := use(lease)
-		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			must(t, err)
-			return lease
-		}
-		elapsed := time.Since(lease.renewedAt)
-		message := fmt.Sprintf("attempt %d: a lease of %d s has expired within %v", attempt, seconds, elapsed)
-		if elapsed < time.Duration(seconds)*time.Second || attempt == shortLeaseAttemptsMax {
-			t.Fatal(message)
-		}
-		t.Log(message)
-	}
-}
 
 func putWithLease(t *testing.T, client *kubernetes.Client, key string, revision int64, lease clientv3.LeaseID) int64 {
 	t.Helper()
 	options := kubernetes.PutOptions{GetOnFailure: true, LeaseID: lease}
 	response, err := client.OptimisticPut(t.Context(), key, []byte("v"), revision, options)
-	must(t, err)
-	equal(t, "put "+key, response.Succeeded, true)
+	suite.Must(t, err)
+	suite.Equal(t, "put "+key, response.Succeeded, true)
 	return response.Revision
 }
 
@@ -85,7 +48,7 @@ func createEvent(ctx context.Context, client *kubernetes.Client, key string, lea
 }
 
 // renewDuring renews a lease every second until work has returned.
-func renewDuring(ctx context.Context, client *kubernetes.Client, lease *shortLease, work func() error) error {
+func renewDuring(ctx context.Context, client *kubernetes.Client, lease *suite.ShortLease, work func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- work() }()
 	for {
@@ -94,11 +57,11 @@ func renewDuring(ctx context.Context, client *kubernetes.Client, lease *shortLea
 			return err
 		case <-time.After(time.Second):
 			requestedAt := time.Now()
-			if _, err := client.KeepAliveOnce(ctx, lease.id); err != nil {
+			if _, err := client.KeepAliveOnce(ctx, lease.ID); err != nil {
 				<-done
 				return err
 			}
-			lease.renewedAt = requestedAt
+			lease.RenewedAt = requestedAt
 		}
 	}
 }
@@ -129,89 +92,89 @@ func TestEventsExpire(t *testing.T) {
 	client := connectAndClear(t)
 	const prefix, keys, seconds = "/registry/events/", 1000, 8
 	var watch clientv3.WatchChan
-	lease := withShortLease(t, client, seconds, func(lease *shortLease) error {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
+	lease := suite.WithShortLease(t, client, seconds, func(lease *suite.ShortLease) error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*suite.WaitTimeout)
 		defer cancel()
 		before, err := client.Client.Get(ctx, prefix)
-		must(t, err)
+		suite.Must(t, err)
 		start := clientv3.WithRev(before.Header.Revision + 1)
 		watch = client.Watch(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), start)
-		return renewDuring(ctx, client, lease, func() error { return createEvents(ctx, client, prefix, keys, lease.id) })
+		return renewDuring(ctx, client, lease, func() error { return createEvents(ctx, client, prefix, keys, lease.ID) })
 	})
 	existing := map[string]bool{}
 	for deleted := 0; deleted < keys; {
-		response := next(t, "events", watch)
-		must(t, response.Err())
+		response := suite.Next(t, "events", watch)
+		suite.Must(t, response.Err())
 		for _, event := range response.Events {
 			key := string(event.Kv.Key)
 			if event.Type == mvccpb.PUT {
 				existing[key] = true
 				continue
 			}
-			if elapsed := time.Since(lease.renewedAt); elapsed < seconds*time.Second {
+			if elapsed := time.Since(lease.RenewedAt); elapsed < seconds*time.Second {
 				t.Fatalf("an Event key expired early, after %v", elapsed)
 			}
-			equal(t, key+" existed", existing[key], true)
-			equal(t, "previous value", string(event.PrevKv.Value), "event")
-			equal(t, "previous lease", event.PrevKv.Lease, int64(lease.id))
+			suite.Equal(t, key+" existed", existing[key], true)
+			suite.Equal(t, "previous value", string(event.PrevKv.Value), "event")
+			suite.Equal(t, "previous lease", event.PrevKv.Lease, int64(lease.ID))
 			delete(existing, key)
 			deleted++
 		}
 	}
 	count, err := client.Count(t.Context(), prefix, kubernetes.CountOptions{})
-	must(t, err)
-	equal(t, "remaining Event keys", count, 0)
+	suite.Must(t, err)
+	suite.Equal(t, "remaining Event keys", count, 0)
 }
 
 // TestKeyOutlivesDetachedLease checks that a key put again with a new lease outlives its old lease.
 func TestKeyOutlivesDetachedLease(t *testing.T) {
 	client := connectAndClear(t)
 	const key = "/registry/masterleases/127.0.0.1"
-	renewed := grant(t, client, 600)
+	renewed := suite.Grant(t, client, 600)
 	var second int64
-	old := withShortLease(t, client, 2, func(old *shortLease) error {
-		first, err := client.OptimisticPut(t.Context(), key, []byte("v"), 0, kubernetes.PutOptions{LeaseID: old.id})
+	old := suite.WithShortLease(t, client, 2, func(old *suite.ShortLease) error {
+		first, err := client.OptimisticPut(t.Context(), key, []byte("v"), 0, kubernetes.PutOptions{LeaseID: old.ID})
 		if err != nil {
 			return err
 		}
-		equal(t, "created", first.Succeeded, true)
+		suite.Equal(t, "created", first.Succeeded, true)
 		options := kubernetes.PutOptions{GetOnFailure: true, LeaseID: renewed}
 		put, err := client.OptimisticPut(t.Context(), key, []byte("v"), first.Revision, options)
-		must(t, err)
+		suite.Must(t, err)
 		if !put.Succeeded && put.KV == nil {
 			return rpctypes.ErrLeaseNotFound
 		}
-		equal(t, "updated", put.Succeeded, true)
+		suite.Equal(t, "updated", put.Succeeded, true)
 		second = put.Revision
 		return nil
 	})
-	eventually(t, waitTimeout, func() error {
-		ttl, err := client.TimeToLive(t.Context(), old.id)
+	suite.Eventually(t, func() error {
+		ttl, err := client.TimeToLive(t.Context(), old.ID)
 		if err == nil && ttl.TTL != -1 {
 			err = fmt.Errorf("the old lease has %d s left", ttl.TTL)
 		}
 		return err
 	})
 	got, err := client.Kubernetes.Get(t.Context(), key, kubernetes.GetOptions{})
-	must(t, err)
-	equal(t, "revision of the key", got.KV.ModRevision, second)
-	equal(t, "revision of the store", got.Revision, second)
-	equal(t, "lease", got.KV.Lease, int64(renewed))
+	suite.Must(t, err)
+	suite.Equal(t, "revision of the key", got.KV.ModRevision, second)
+	suite.Equal(t, "revision of the store", got.Revision, second)
+	suite.Equal(t, "lease", got.KV.Lease, int64(renewed))
 }
 
 // TestLeaseZeroDetaches checks that a put without a lease detaches the key, and that a put with an unknown
 // lease rolls back its transaction.
 func TestLeaseZeroDetaches(t *testing.T) {
 	client := connectAndClear(t)
-	lease := grant(t, client, 600)
+	lease := suite.Grant(t, client, 600)
 	first := putWithLease(t, client, "/registry/a", 0, lease)
 	second := putWithLease(t, client, "/registry/a", first, 0)
 	_, err := client.Revoke(t.Context(), lease)
-	must(t, err)
+	suite.Must(t, err)
 	got, err := client.Kubernetes.Get(t.Context(), "/registry/a", kubernetes.GetOptions{})
-	must(t, err)
-	equal(t, "revision", got.KV.ModRevision, second)
-	equal(t, "lease", got.KV.Lease, 0)
+	suite.Must(t, err)
+	suite.Equal(t, "revision", got.KV.ModRevision, second)
+	suite.Equal(t, "lease", got.KV.Lease, 0)
 
 	put := func(key string, lease int64) *pb.RequestOp {
 		request := &pb.PutRequest{Key: []byte(key), Value: []byte("x"), Lease: lease}
@@ -219,11 +182,11 @@ func TestLeaseZeroDetaches(t *testing.T) {
 	}
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{put("/registry/a", 0), put("/registry/b", int64(lease))}}
 	_, err = pb.NewKVClient(client.ActiveConnection()).Txn(t.Context(), txn)
-	equal(t, "code", status.Code(err), codes.NotFound)
-	equal(t, "message", status.Convert(err).Message(), "etcdserver: requested lease not found")
+	suite.Equal(t, "code", status.Code(err), codes.NotFound)
+	suite.Equal(t, "message", status.Convert(err).Message(), "etcdserver: requested lease not found")
 	after, err := client.List(t.Context(), "/registry/", kubernetes.ListOptions{})
-	must(t, err)
-	equal(t, "keys", after.Count, 1)
-	equal(t, "value", string(after.Kvs[0].Value), "v")
-	equal(t, "revision of the store", after.Revision, second)
+	suite.Must(t, err)
+	suite.Equal(t, "keys", after.Count, 1)
+	suite.Equal(t, "value", string(after.Kvs[0].Value), "v")
+	suite.Equal(t, "revision of the store", after.Revision, second)
 }

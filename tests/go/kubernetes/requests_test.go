@@ -18,6 +18,8 @@ import (
 	"google.golang.org/grpc/status"
 	"k8s.io/apimachinery/pkg/util/version"
 	"k8s.io/apiserver/pkg/storage/etcd3"
+
+	"kvd/tests/suite"
 )
 
 // connectAndClear returns a client after it has deleted all keys.
@@ -32,8 +34,8 @@ func connectAndClear(t *testing.T) *kubernetes.Client {
 func create(t *testing.T, client *kubernetes.Client, key, value string) int64 {
 	t.Helper()
 	response, err := client.Kubernetes.OptimisticPut(t.Context(), key, []byte(value), 0, kubernetes.PutOptions{})
-	must(t, err)
-	equal(t, "created", response.Succeeded, true)
+	suite.Must(t, err)
+	suite.Equal(t, "created", response.Succeeded, true)
 	return response.Revision
 }
 
@@ -42,8 +44,8 @@ func update(t *testing.T, client *kubernetes.Client, key, value string, revision
 	t.Helper()
 	options := kubernetes.PutOptions{GetOnFailure: true}
 	response, err := client.Kubernetes.OptimisticPut(t.Context(), key, []byte(value), revision, options)
-	must(t, err)
-	equal(t, "updated", response.Succeeded, true)
+	suite.Must(t, err)
+	suite.Equal(t, "updated", response.Succeeded, true)
 	return response.Revision
 }
 
@@ -52,14 +54,14 @@ func TestRequestGet(t *testing.T) {
 	first := create(t, client, "/registry/pods/ns/a", "1")
 	second := update(t, client, "/registry/pods/ns/a", "2", first)
 	old, err := client.Kubernetes.Get(t.Context(), "/registry/pods/ns/a", kubernetes.GetOptions{Revision: first})
-	must(t, err)
-	equal(t, "old value", string(old.KV.Value), "1")
-	equal(t, "revision of the store", old.Revision, second)
+	suite.Must(t, err)
+	suite.Equal(t, "old value", string(old.KV.Value), "1")
+	suite.Equal(t, "revision of the store", old.Revision, second)
 	for _, absent := range []string{"/registry/pods", "/registry/health"} {
 		response, err := client.Client.Get(t.Context(), absent)
-		must(t, err)
-		equal(t, "keys at "+absent, len(response.Kvs), 0)
-		equal(t, "revision of the store", response.Header.Revision, second)
+		suite.Must(t, err)
+		suite.Equal(t, "keys at "+absent, len(response.Kvs), 0)
+		suite.Equal(t, "revision of the store", response.Header.Revision, second)
 	}
 }
 
@@ -76,8 +78,8 @@ func TestRequestList(t *testing.T) {
 	var names []string
 	for len(names) < pods {
 		response, err := client.List(t.Context(), prefix, page)
-		must(t, err)
-		equal(t, "remaining keys", response.Count, int64(pods-len(names)))
+		suite.Must(t, err)
+		suite.Equal(t, "remaining keys", response.Count, int64(pods-len(names)))
 		if page.Revision == 0 {
 			page.Revision = response.Revision
 			create(t, client, prefix+"ns/zz", "late")
@@ -88,20 +90,20 @@ func TestRequestList(t *testing.T) {
 		page.Continue, page.Limit = names[len(names)-1]+"\x00", 2*page.Limit
 	}
 	for i, name := range names {
-		equal(t, "name", name, fmt.Sprintf("%sns/%02d", prefix, i))
+		suite.Equal(t, "name", name, fmt.Sprintf("%sns/%02d", prefix, i))
 	}
 	count, err := client.Count(t.Context(), prefix, kubernetes.CountOptions{})
-	must(t, err)
-	equal(t, "count", count, pods+1)
+	suite.Must(t, err)
+	suite.Equal(t, "count", count, pods+1)
 	keys, err := client.Client.Get(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
-	must(t, err)
-	equal(t, "keys", len(keys.Kvs), pods+1)
+	suite.Must(t, err)
+	suite.Equal(t, "keys", len(keys.Kvs), pods+1)
 	for _, pair := range keys.Kvs {
-		equal(t, "value of "+string(pair.Key), len(pair.Value), 0)
+		suite.Equal(t, "value of "+string(pair.Key), len(pair.Value), 0)
 	}
 	compacted, err := client.Compact(t.Context(), page.Revision+1)
-	must(t, err)
-	equal(t, "revision after the compaction", compacted.Header.Revision, keys.Header.Revision)
+	suite.Must(t, err)
+	suite.Equal(t, "revision after the compaction", compacted.Header.Revision, keys.Header.Revision)
 	_, err = client.List(t.Context(), prefix, page)
 	if !errors.Is(err, rpctypes.ErrCompacted) {
 		t.Fatalf("a list at a compacted revision returned %v, want ErrCompacted", err)
@@ -114,26 +116,26 @@ func TestRequestOptimisticWrites(t *testing.T) {
 	const key = "/registry/pods/ns/a"
 	first := create(t, client, key, "1")
 	again, err := client.OptimisticPut(t.Context(), key, []byte("x"), 0, kubernetes.PutOptions{})
-	must(t, err)
-	equal(t, "created again", again.Succeeded, false)
+	suite.Must(t, err)
+	suite.Equal(t, "created again", again.Succeeded, false)
 	second := update(t, client, key, "2", first)
 	stale, err := client.OptimisticPut(t.Context(), key, []byte("x"), first, kubernetes.PutOptions{GetOnFailure: true})
-	must(t, err)
-	equal(t, "updated with a stale revision", stale.Succeeded, false)
-	equal(t, "current value and revision", fmt.Sprint(string(stale.KV.Value), stale.KV.ModRevision), fmt.Sprint("2", second))
+	suite.Must(t, err)
+	suite.Equal(t, "updated with a stale revision", stale.Succeeded, false)
+	suite.Equal(t, "current value and revision", fmt.Sprint(string(stale.KV.Value), stale.KV.ModRevision), fmt.Sprint("2", second))
 	missing, err := client.OptimisticPut(t.Context(), "/registry/none", []byte("x"), first, kubernetes.PutOptions{GetOnFailure: true})
-	must(t, err)
+	suite.Must(t, err)
 	if missing.Succeeded || missing.KV != nil {
 		t.Fatalf("the update of a missing key succeeded or returned a key: %v", missing)
 	}
 	kept, err := client.OptimisticDelete(t.Context(), key, first, kubernetes.DeleteOptions{GetOnFailure: true})
-	must(t, err)
-	equal(t, "deleted with a stale revision", kept.Succeeded, false)
-	equal(t, "current revision", kept.KV.ModRevision, second)
+	suite.Must(t, err)
+	suite.Equal(t, "deleted with a stale revision", kept.Succeeded, false)
+	suite.Equal(t, "current revision", kept.KV.ModRevision, second)
 	deleted, err := client.OptimisticDelete(t.Context(), key, second, kubernetes.DeleteOptions{GetOnFailure: true})
-	must(t, err)
-	equal(t, "deleted", deleted.Succeeded, true)
-	equal(t, "revision of the delete", deleted.Revision, second+1)
+	suite.Must(t, err)
+	suite.Equal(t, "deleted", deleted.Succeeded, true)
+	suite.Equal(t, "revision of the delete", deleted.Revision, second+1)
 }
 
 // TestRequestConcurrentCompaction checks that one of several API servers wins each compare-and-swap on
@@ -158,11 +160,11 @@ func TestRequestConcurrentCompaction(t *testing.T) {
 		group.Wait()
 		close(compactRevisions)
 		for compacted := range compactRevisions {
-			equal(t, "compacted", compacted, revision)
+			suite.Equal(t, "compacted", compacted, revision)
 		}
 		compactKey, err := client.Client.Get(t.Context(), "compact_rev_key")
-		must(t, err)
-		equal(t, "version of compact_rev_key", compactKey.Kvs[0].Version, round+1)
+		suite.Must(t, err)
+		suite.Equal(t, "version of compact_rev_key", compactKey.Kvs[0].Version, round+1)
 		revision = compactKey.Header.Revision
 	}
 }
@@ -172,16 +174,16 @@ func TestRequestConcurrentCompaction(t *testing.T) {
 func TestRequestLeaseAndStatus(t *testing.T) {
 	client := connectAndClear(t)
 	lease, err := client.Grant(t.Context(), 3660)
-	must(t, err)
-	equal(t, "time to live", lease.TTL, 3660)
+	suite.Must(t, err)
+	suite.Equal(t, "time to live", lease.TTL, 3660)
 	if lease.ID <= 0 {
 		t.Fatalf("the lease has ID %d, want a positive ID", lease.ID)
 	}
-	for _, endpoint := range endpoints() {
+	for _, endpoint := range suite.Endpoints() {
 		response, err := client.Status(t.Context(), endpoint)
-		must(t, err)
+		suite.Must(t, err)
 		parsed, err := version.ParseSemantic(response.Version)
-		must(t, err)
+		suite.Must(t, err)
 		if parsed.LessThan(version.MustParseSemantic("3.5.24")) || response.DbSize <= 0 {
 			t.Fatalf("%s reports version %s and database size %d", endpoint, response.Version, response.DbSize)
 		}
@@ -202,7 +204,7 @@ func TestRequestRangeStream(t *testing.T) {
 	stream, err := pb.NewKVClient(client.ActiveConnection()).RangeStream(ctx, &pb.RangeRequest{
 		Key: []byte(prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(prefix)),
 	})
-	must(t, err)
+	suite.Must(t, err)
 	seen := 0
 	for {
 		message, err := stream.Recv()
@@ -210,19 +212,19 @@ func TestRequestRangeStream(t *testing.T) {
 			// etcd 3.6. The API server then reads pages, as TestRequestList does.
 			return
 		}
-		must(t, err)
+		suite.Must(t, err)
 		response := message.GetRangeResponse()
 		for _, pair := range response.GetKvs() {
-			equal(t, "key", string(pair.Key), fmt.Sprintf("%s%03d", prefix, seen))
+			suite.Equal(t, "key", string(pair.Key), fmt.Sprintf("%s%03d", prefix, seen))
 			if seen == 0 {
 				create(t, client, prefix+"0000", "written meanwhile")
 			}
 			seen++
 		}
 		if response.GetHeader() != nil {
-			equal(t, "keys", seen, keys)
-			equal(t, "count", response.Count, keys)
-			equal(t, "revision", response.Header.Revision, last)
+			suite.Equal(t, "keys", seen, keys)
+			suite.Equal(t, "count", response.Count, keys)
+			suite.Equal(t, "revision", response.Header.Revision, last)
 			return
 		}
 	}
@@ -237,8 +239,8 @@ func TestRequestTooLarge(t *testing.T) {
 		})
 		return err
 	}
-	must(t, put(1400<<10))
+	suite.Must(t, put(1400<<10))
 	rejected := status.Convert(put(1600 << 10))
-	equal(t, "code", rejected.Code(), codes.InvalidArgument)
-	equal(t, "message", rejected.Message(), "etcdserver: request is too large")
+	suite.Equal(t, "code", rejected.Code(), codes.InvalidArgument)
+	suite.Equal(t, "message", rejected.Message(), "etcdserver: request is too large")
 }

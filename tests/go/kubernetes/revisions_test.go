@@ -13,15 +13,17 @@ import (
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"kvd/tests/suite"
 )
 
 func TestFreshStoreIsAtRevisionOne(t *testing.T) {
 	for _, client := range connectEach(t) {
 		response, err := client.Client.Get(t.Context(), "/registry/pods")
-		must(t, err)
-		equal(t, "revision of an empty store", response.Header.Revision, 1)
+		suite.Must(t, err)
+		suite.Equal(t, "revision of an empty store", response.Header.Revision, 1)
 	}
-	equal(t, "revision of the first write", create(t, connect(t), "/registry/pods/a", "1"), 2)
+	suite.Equal(t, "revision of the first write", create(t, connect(t), "/registry/pods/a", "1"), 2)
 }
 
 // writeRecord is a write with the revision from its response.
@@ -62,7 +64,7 @@ func cycleKey(ctx context.Context, client *kubernetes.Client, key string, rounds
 func TestEachTransactionHasUniqueRevision(t *testing.T) {
 	client := connectAndClear(t)
 	before, err := client.Client.Get(t.Context(), "/registry")
-	must(t, err)
+	suite.Must(t, err)
 	const writers, rounds = 12, 6
 	watch := client.Watch(t.Context(), "/registry/", clientv3.WithPrefix(), clientv3.WithRev(before.Header.Revision+1))
 	byRevision, mutex := map[int64]writeRecord{}, sync.Mutex{}
@@ -85,15 +87,15 @@ func TestEachTransactionHasUniqueRevision(t *testing.T) {
 		})
 	}
 	group.Wait()
-	equal(t, "writes", len(byRevision), writers*rounds*4)
+	suite.Equal(t, "writes", len(byRevision), writers*rounds*4)
 	for expected := before.Header.Revision + 1; len(byRevision) > 0; {
-		response := next(t, "events", watch)
-		must(t, response.Err())
+		response := suite.Next(t, "events", watch)
+		suite.Must(t, response.Err())
 		for _, event := range response.Events {
 			want := byRevision[event.Kv.ModRevision]
 			delete(byRevision, event.Kv.ModRevision)
-			equal(t, "event", writeRecord{string(event.Kv.Key), event.Kv.ModRevision, event.Type == clientv3.EventTypeDelete}, want)
-			equal(t, "revision", event.Kv.ModRevision, expected)
+			suite.Equal(t, "event", writeRecord{string(event.Kv.Key), event.Kv.ModRevision, event.Type == clientv3.EventTypeDelete}, want)
+			suite.Equal(t, "revision", event.Kv.ModRevision, expected)
 			expected++
 		}
 	}
@@ -114,11 +116,11 @@ func TestNonWritingRequestsKeepRevision(t *testing.T) {
 		},
 		"delete of a missing key": func() error { _, err := client.Delete(t.Context(), "/registry/none"); return err },
 	} {
-		must(t, send())
+		suite.Must(t, send())
 		for _, memberClient := range connectEach(t) {
 			response, err := memberClient.Client.Get(t.Context(), "/registry/pods")
-			must(t, err)
-			equal(t, "revision after "+name, response.Header.Revision, now)
+			suite.Must(t, err)
+			suite.Equal(t, "revision after "+name, response.Header.Revision, now)
 		}
 	}
 }
@@ -130,21 +132,21 @@ func TestRevisionsOutOfRange(t *testing.T) {
 	second := update(t, client, "/registry/a", "2", first)
 	third := update(t, client, "/registry/a", "3", second)
 	_, err := client.Compact(t.Context(), second)
-	must(t, err)
+	suite.Must(t, err)
 	for _, memberClient := range connectEach(t) {
 		read := func(revision int64) (*pb.RangeResponse, error) {
 			request := &pb.RangeRequest{Key: []byte("/registry/a"), Revision: revision}
 			return pb.NewKVClient(memberClient.ActiveConnection()).Range(t.Context(), request)
 		}
 		_, err := read(first)
-		equal(t, "code for a compacted revision", status.Code(err), codes.OutOfRange)
-		equal(t, "message", status.Convert(err).Message(), "etcdserver: mvcc: required revision has been compacted")
+		suite.Equal(t, "code for a compacted revision", status.Code(err), codes.OutOfRange)
+		suite.Equal(t, "message", status.Convert(err).Message(), "etcdserver: mvcc: required revision has been compacted")
 		_, err = read(third + 100)
-		equal(t, "code for a future revision", status.Code(err), codes.OutOfRange)
-		equal(t, "message", status.Convert(err).Message(), "etcdserver: mvcc: required revision is a future revision")
+		suite.Equal(t, "code for a future revision", status.Code(err), codes.OutOfRange)
+		suite.Equal(t, "message", status.Convert(err).Message(), "etcdserver: mvcc: required revision is a future revision")
 		kept, err := read(second)
-		must(t, err)
-		equal(t, "value at the compacted revision", string(kept.Kvs[0].Value), "2")
+		suite.Must(t, err)
+		suite.Equal(t, "value at the compacted revision", string(kept.Kvs[0].Value), "2")
 	}
 }
 
@@ -159,9 +161,9 @@ func TestEveryMemberReadsTheLastWrite(t *testing.T) {
 			revision = update(t, writer, "/registry/a", value, revision)
 			for _, reader := range clients {
 				got, err := reader.Kubernetes.Get(t.Context(), "/registry/a", kubernetes.GetOptions{})
-				must(t, err)
-				equal(t, "value", string(got.KV.Value), value)
-				equal(t, "revision", got.KV.ModRevision, revision)
+				suite.Must(t, err)
+				suite.Equal(t, "value", string(got.KV.Value), value)
+				suite.Equal(t, "revision", got.KV.ModRevision, revision)
 			}
 		}
 	}

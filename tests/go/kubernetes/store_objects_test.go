@@ -18,6 +18,8 @@ import (
 	"k8s.io/apiserver/pkg/storage/etcd3"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 	"k8s.io/apiserver/pkg/storage/value"
+
+	"kvd/tests/suite"
 )
 
 // storeTestArgs returns the arguments for a published test that needs only a store.
@@ -203,7 +205,7 @@ func TestStoreStats(t *testing.T) {
 		t.Run(fmt.Sprintf("Sizes=%v", sizes), func(t *testing.T) {
 			s := newFixture(t)
 			if sizes {
-				must(t, s.store.enableSizeEstimation(s.podKeys))
+				suite.Must(t, s.store.enableSizeEstimation(s.podKeys))
 			}
 			storagetesting.RunTestStats(s.ctx, t, s.store, s.store.codec, s.store.transformer, sizes)
 		})

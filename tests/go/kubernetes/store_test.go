@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
@@ -28,6 +27,8 @@ import (
 	"k8s.io/component-base/featuregate"
 	featuregatetesting "k8s.io/component-base/featuregate/testing"
 	"k8s.io/utils/clock"
+
+	"kvd/tests/suite"
 )
 
 // valuePrefix begins every stored value, so that a test detects a value that was not transformed.
@@ -99,7 +100,7 @@ func newStore(t *testing.T, client *kubernetes.Client, options storeOptions) *ap
 	t.Cleanup(compactor.Stop)
 	store, err := etcd3.New(client, compactor, codec, newPod, newPodList, options.prefix, podsPrefix, podResource,
 		used, leases, etcd3.NewDefaultDecoder(codec, versioner), versioner)
-	must(t, err)
+	suite.Must(t, err)
 	t.Cleanup(store.Close)
 	return &apiStore{
 		Interface: store, codec: codec, transformer: transformer, enableSizeEstimation: store.EnableResourceSizeEstimation,
@@ -176,7 +177,7 @@ func resetFeatureSupport(t *testing.T) {
 func (s *fixture) increaseRevision(ctx context.Context, t *testing.T) int64 {
 	t.Helper()
 	response, err := s.client.Put(ctx, "other", "written")
-	must(t, err)
+	suite.Must(t, err)
 	return response.Header.Revision
 }
 
@@ -185,22 +186,22 @@ func (s *fixture) increaseRevision(ctx context.Context, t *testing.T) int64 {
 func (s *fixture) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	parsed, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
-	must(t, err)
+	suite.Must(t, err)
 	revision := int64(parsed)
 	var keyVersion, compacted int64
 	// If compact_rev_key exists, the first attempt only returns its version.
-	eventually(t, waitTimeout, func() error {
-		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	suite.Eventually(t, func() error {
+		ctx, cancel := context.WithTimeout(ctx, suite.WaitTimeout)
 		defer cancel()
 		keyVersion, _, compacted, err = etcd3.Compact(ctx, s.client.Client, keyVersion, revision)
-		must(t, err)
+		suite.Must(t, err)
 		if compacted != revision {
 			return fmt.Errorf("compact_rev_key has the revision %d, want %d", compacted, revision)
 		}
 		return nil
 	})
 	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) {
-		eventually(t, 10*time.Second, func() error {
+		suite.Eventually(t, func() error {
 			if current := s.store.CompactRevision(); current != revision {
 				return fmt.Errorf("the store has the compact revision %d, want %d", current, revision)
 			}
@@ -213,12 +214,12 @@ func (s *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 func (s *fixture) checkStoredObject(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	response, err := s.client.Client.Get(ctx, key)
-	must(t, err)
+	suite.Must(t, err)
 	if len(response.Kvs) != 1 {
 		t.Fatalf("the get of %s returned %d keys, want 1", key, len(response.Kvs))
 	}
 	stored, err := runtime.Decode(s.store.codec, response.Kvs[0].Value[len(valuePrefix):])
-	must(t, err)
+	suite.Must(t, err)
 	pod := stored.(*example.Pod)
 	if pod.ResourceVersion != "" || pod.SelfLink != "" {
 		t.Errorf("%s is stored with resource version %q and link %q", key, pod.ResourceVersion, pod.SelfLink)

@@ -11,10 +11,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"google.golang.org/grpc/metadata"
+
+	"kvd/tests/suite"
 )
 
 // streamTimeout limits the use of a stream. It ends a loop that receives messages, but not the expected one.
-const streamTimeout = 2 * waitTimeout
+const streamTimeout = 2 * suite.WaitTimeout
 
 type stream struct {
 	pb.Watch_WatchClient
@@ -32,7 +34,7 @@ func openStream(t *testing.T, client *kubernetes.Client) *stream {
 	t.Cleanup(cancel)
 	ctx = metadata.AppendToOutgoingContext(ctx, "hasleader", "true", "client-api-version", "3.6")
 	opened, err := pb.NewWatchClient(client.ActiveConnection()).Watch(ctx)
-	must(t, err)
+	suite.Must(t, err)
 	s := &stream{
 		Watch_WatchClient: opened, t: t, deadline: time.Now().Add(streamTimeout), messages: make(chan *pb.WatchResponse),
 	}
@@ -58,9 +60,9 @@ func openStream(t *testing.T, client *kubernetes.Client) *stream {
 // revision needs that: a lagging member would send it the events of those writes.
 func openStreamAfterRead(t *testing.T) *stream {
 	t.Helper()
-	client := connectTo(t, endpoints()[len(endpoints())-1:])
+	client := connectTo(t, suite.Endpoints()[len(suite.Endpoints())-1:])
 	_, err := client.Client.Get(t.Context(), pods)
-	must(t, err)
+	suite.Must(t, err)
 	return openStream(t, client)
 }
 
@@ -83,9 +85,9 @@ func (s *stream) poll(timeout time.Duration) *pb.WatchResponse {
 
 func (s *stream) next() *pb.WatchResponse {
 	s.t.Helper()
-	message := s.poll(waitTimeout)
+	message := s.poll(suite.WaitTimeout)
 	if message == nil {
-		s.t.Fatalf("no message within %v", waitTimeout)
+		s.t.Fatalf("no message within %v", suite.WaitTimeout)
 	}
 	return message
 }
@@ -105,19 +107,19 @@ func (s *stream) requestProgressAndNext() *pb.WatchResponse {
 func (s *stream) create(request *pb.WatchCreateRequest) {
 	s.t.Helper()
 	union := &pb.WatchRequest_CreateRequest{CreateRequest: request}
-	must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
+	suite.Must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
 }
 
 func (s *stream) cancel(id int64) {
 	s.t.Helper()
 	union := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}
-	must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
+	suite.Must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
 }
 
 func (s *stream) requestProgress() {
 	s.t.Helper()
 	union := &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}
-	must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
+	suite.Must(s.t, s.Send(&pb.WatchRequest{RequestUnion: union}))
 }
 
 // watch creates a watch, waits for the response and returns the watch ID.
@@ -125,7 +127,7 @@ func (s *stream) watch(request *pb.WatchCreateRequest) int64 {
 	s.t.Helper()
 	s.create(request)
 	created := s.next()
-	equal(s.t, "created", created.Created && !created.Canceled, true)
+	suite.Equal(s.t, "created", created.Created && !created.Canceled, true)
 	return created.WatchId
 }
 

@@ -10,6 +10,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
+
+	"kvd/tests/suite"
 )
 
 const pods = "/registry/pods/"
@@ -26,17 +28,17 @@ func TestWatchesAreCreatedInOrder(t *testing.T) {
 	byID := map[int64]int{}
 	for i := range watches {
 		created := s.next()
-		equal(t, "created", created.Created, true)
+		suite.Equal(t, "created", created.Created, true)
 		_, isDuplicate := byID[created.WatchId]
-		equal(t, "ID is duplicate or negative", isDuplicate || created.WatchId < 0, false)
+		suite.Equal(t, "ID is duplicate or negative", isDuplicate || created.WatchId < 0, false)
 		byID[created.WatchId] = i
 	}
 	for i := range watches {
 		key := fmt.Sprintf("/registry/%02d/pod", i)
 		create(t, client, key, "v")
 		message := s.next()
-		equal(t, "watch of "+key, byID[message.WatchId], i)
-		equal(t, "key of the event", string(message.Events[0].Kv.Key), key)
+		suite.Equal(t, "watch of "+key, byID[message.WatchId], i)
+		suite.Equal(t, "key of the event", string(message.Events[0].Kv.Key), key)
 	}
 }
 
@@ -47,7 +49,7 @@ func TestEventsHavePrevKV(t *testing.T) {
 	s.watch(watchPrefix(pods, first))
 	second := update(t, client, pods+"a", "2", first)
 	deleted, err := client.OptimisticDelete(t.Context(), pods+"a", second, kubernetes.DeleteOptions{})
-	must(t, err)
+	suite.Must(t, err)
 	again := create(t, client, pods+"a", "3")
 
 	var events []*mvccpb.Event
@@ -65,14 +67,14 @@ func TestEventsHavePrevKV(t *testing.T) {
 		{mvccpb.PUT, "3", "", again, again},
 	} {
 		event := events[i]
-		equal(t, "type", event.Type, want.kind)
-		equal(t, "key", string(event.Kv.Key), pods+"a")
-		equal(t, "value", string(event.Kv.Value), want.value)
-		equal(t, "revision", event.Kv.ModRevision, want.revision)
-		equal(t, "created", event.Kv.CreateRevision, want.created)
-		equal(t, "has PrevKv", event.PrevKv != nil, want.before != "")
+		suite.Equal(t, "type", event.Type, want.kind)
+		suite.Equal(t, "key", string(event.Kv.Key), pods+"a")
+		suite.Equal(t, "value", string(event.Kv.Value), want.value)
+		suite.Equal(t, "revision", event.Kv.ModRevision, want.revision)
+		suite.Equal(t, "created", event.Kv.CreateRevision, want.created)
+		suite.Equal(t, "has PrevKv", event.PrevKv != nil, want.before != "")
 		if event.PrevKv != nil {
-			equal(t, "previous value", string(event.PrevKv.Value), want.before)
+			suite.Equal(t, "previous value", string(event.PrevKv.Value), want.before)
 		}
 	}
 }
@@ -84,7 +86,7 @@ func TestRevisionIsOneMessage(t *testing.T) {
 	s := openStream(t, client)
 	// Without a start revision, a lagging member would send the events of connectAndClear's delete.
 	now, err := client.Client.Get(t.Context(), pods)
-	must(t, err)
+	suite.Must(t, err)
 	s.watch(watchPrefix(pods, now.Header.Revision+1))
 	const rounds, keys = 20, 60
 	done := make(chan error, 1)
@@ -109,7 +111,7 @@ func TestRevisionIsOneMessage(t *testing.T) {
 			count[event.Kv.ModRevision]++
 		}
 		for revision, events := range count {
-			equal(t, fmt.Sprint("events of revision ", revision), events, keys)
+			suite.Equal(t, fmt.Sprint("events of revision ", revision), events, keys)
 		}
 		if len(message.Events) > 0 {
 			if message.Events[0].Kv.ModRevision <= last {
@@ -123,26 +125,26 @@ func TestRevisionIsOneMessage(t *testing.T) {
 		}
 		seen += len(message.Events)
 	}
-	must(t, next(t, "the writer", done))
+	suite.Must(t, suite.Next(t, "the writer", done))
 }
 
 func TestWatchFromCompactedRevision(t *testing.T) {
 	connectAndClear(t)
 	// Other members may apply the compaction later.
-	client := connectTo(t, endpoints()[:1])
+	client := connectTo(t, suite.Endpoints()[:1])
 	first := create(t, client, pods+"a", "1")
 	second := update(t, client, pods+"a", "2", first)
 	_, err := client.Compact(t.Context(), second)
-	must(t, err)
+	suite.Must(t, err)
 	s := openStream(t, client)
 	id := s.watch(watchPrefix(pods, first))
 	canceled := s.next()
-	equal(t, "canceled", canceled.Canceled, true)
-	equal(t, "watch", canceled.WatchId, id)
-	equal(t, "compact revision", canceled.CompactRevision, second)
+	suite.Equal(t, "canceled", canceled.Canceled, true)
+	suite.Equal(t, "watch", canceled.WatchId, id)
+	suite.Equal(t, "compact revision", canceled.CompactRevision, second)
 	// The stream stays open.
 	s.watch(watchPrefix(pods, second))
-	equal(t, "event", string(s.next().Events[0].Kv.Value), "2")
+	suite.Equal(t, "event", string(s.next().Events[0].Kv.Value), "2")
 }
 
 func TestWatchRejected(t *testing.T) {
@@ -150,9 +152,9 @@ func TestWatchRejected(t *testing.T) {
 	// A range that ends before its start is the only cause of rejection that needs no users or permissions.
 	s.create(&pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")})
 	rejected := s.next()
-	equal(t, "created", rejected.Created, true)
-	equal(t, "canceled", rejected.Canceled, true)
-	equal(t, "watch", rejected.WatchId, -1)
+	suite.Equal(t, "created", rejected.Created, true)
+	suite.Equal(t, "canceled", rejected.Canceled, true)
+	suite.Equal(t, "watch", rejected.WatchId, -1)
 	if rejected.CancelReason == "" {
 		t.Fatal("the response has no cancel reason")
 	}
@@ -172,15 +174,15 @@ func TestPeriodicProgress(t *testing.T) {
 		if message.WatchId == withoutProgress {
 			t.Fatalf("a watch without ProgressNotify received %v", message)
 		}
-		equal(t, "watch", message.WatchId, withProgress)
-		equal(t, "events", len(message.Events), 0)
+		suite.Equal(t, "watch", message.WatchId, withProgress)
+		suite.Equal(t, "events", len(message.Events), 0)
 		if message.Header.Revision >= revision {
 			received++
 		}
 	}
-	equal(t, "revision of the next event", create(t, client, pods+"a", "1"), revision+1)
+	suite.Equal(t, "revision of the next event", create(t, client, pods+"a", "1"), revision+1)
 	for i := range 2 {
-		equal(t, fmt.Sprint("events ", i), len(s.nextWithEvents().Events), 1)
+		suite.Equal(t, fmt.Sprint("events ", i), len(s.nextWithEvents().Events), 1)
 	}
 }
 
@@ -210,8 +212,8 @@ func TestRequestedProgress(t *testing.T) {
 		message := s.requestProgressAndNext()
 		seen += len(message.Events)
 		if message.WatchId == -1 {
-			equal(t, "revision of the progress notification", message.Header.Revision, last)
-			equal(t, "events before the progress notification", seen, history)
+			suite.Equal(t, "revision of the progress notification", message.Header.Revision, last)
+			suite.Equal(t, "events before the progress notification", seen, history)
 			return
 		}
 	}
@@ -231,8 +233,8 @@ func TestWatchFromFutureRevision(t *testing.T) {
 		revision = update(t, client, pods+"a", fmt.Sprint(i+1), revision)
 	}
 	message := s.next()
-	equal(t, "first event", string(message.Events[0].Kv.Value), "4")
-	equal(t, "revision of the first event", message.Events[0].Kv.ModRevision, now+4)
+	suite.Equal(t, "first event", string(message.Events[0].Kv.Value), "4")
+	suite.Equal(t, "revision of the first event", message.Events[0].Kv.ModRevision, now+4)
 }
 
 // TestCancelKeepsOtherWatches checks that the cancel response names one watch, and that the other watches of
@@ -246,14 +248,14 @@ func TestCancelKeepsOtherWatches(t *testing.T) {
 	}
 	s.cancel(ids[1])
 	canceled := s.next()
-	equal(t, "canceled", canceled.Canceled, true)
-	equal(t, "watch", canceled.WatchId, ids[1])
+	suite.Equal(t, "canceled", canceled.Canceled, true)
+	suite.Equal(t, "watch", canceled.WatchId, ids[1])
 	create(t, client, pods+"a", "1")
 	received := map[int64]bool{}
 	for range 2 {
 		received[s.next().WatchId] = true
 	}
-	equal(t, "both other watches received the event", received[ids[0]] && received[ids[2]], true)
+	suite.Equal(t, "both other watches received the event", received[ids[0]] && received[ids[2]], true)
 	s.requestProgress()
-	equal(t, "watch ID of the progress notification", s.next().WatchId, -1)
+	suite.Equal(t, "watch ID of the progress notification", s.next().WatchId, -1)
 }

@@ -1,6 +1,6 @@
 // A dialer that moves the connection of a client between members.
 
-package clients
+package suite
 
 import (
 	"context"
@@ -13,23 +13,26 @@ import (
 	"google.golang.org/grpc"
 )
 
-// memberDialer connects a client to the member that the test has selected. Client.SetEndpoints cannot move a
+// MemberDialer connects a client to the member that the test has selected. Client.SetEndpoints cannot move a
 // watch, because gRPC keeps a connection until its streams have ended.
-type memberDialer struct {
+type MemberDialer struct {
 	mutex sync.Mutex
 	// endpoint is the selected member. If it is empty, dial fails.
 	endpoint    string
 	connections []net.Conn
 }
 
-// configure makes a client use the dialer.
-func (d *memberDialer) configure(config *clientv3.Config) {
+// NewMemberDialer returns a dialer that connects to this member first.
+func NewMemberDialer(endpoint string) *MemberDialer { return &MemberDialer{endpoint: endpoint} }
+
+// Configure makes a client use the dialer.
+func (d *MemberDialer) Configure(config *clientv3.Config) {
 	// gRPC opens one connection for each endpoint. The dialer ignores the address.
-	config.Endpoints = endpoints()[:1]
+	config.Endpoints = Endpoints()[:1]
 	config.DialOptions = append(config.DialOptions, grpc.WithContextDialer(d.dial))
 }
 
-func (d *memberDialer) dial(ctx context.Context, _ string) (net.Conn, error) {
+func (d *MemberDialer) dial(ctx context.Context, _ string) (net.Conn, error) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 	if d.endpoint == "" {
@@ -42,8 +45,8 @@ func (d *memberDialer) dial(ctx context.Context, _ string) (net.Conn, error) {
 	return connection, err
 }
 
-// moveTo closes the client's connections and selects the member for the next ones.
-func (d *memberDialer) moveTo(endpoint string) {
+// MoveTo closes the client's connections and selects the member for the next ones.
+func (d *MemberDialer) MoveTo(endpoint string) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 	for _, connection := range d.connections {
@@ -52,5 +55,5 @@ func (d *memberDialer) moveTo(endpoint string) {
 	d.endpoint, d.connections = endpoint, nil
 }
 
-// disconnect closes the client's connections. New ones fail until the next moveTo.
-func (d *memberDialer) disconnect() { d.moveTo("") }
+// Disconnect closes the client's connections. New ones fail until the next MoveTo.
+func (d *MemberDialer) Disconnect() { d.MoveTo("") }
