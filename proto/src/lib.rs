@@ -16,6 +16,9 @@ pub use key_value::{EncodedKeyValue, KeyValue};
 /// time.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+/// Percentage of the leader's log that a learner must have for `MemberPromote`, as in etcd.
+pub const LEARNER_READY_PERCENT: u64 = 90;
+
 /// A method of a service that clients call.
 #[derive(Clone, Copy, Debug)]
 pub struct Method {

@@ -77,6 +77,9 @@ pub const SPANS_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Clean shutdown: time limit for open requests before their connections are closed.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_millis(1000);
 
+/// Longest time for which a stop waits for the last checkpoint and the file of the wear counter.
+pub const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// Clean shutdown: time limit for the transfer of leadership.
 pub const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -163,7 +166,7 @@ pub const INCOMPLETE_REQUEST_BYTES_UNCOUNTED: usize = 4 << 10;
 pub const READ_BUFFERS_BYTES_MAX: usize = 32 << 20;
 pub const READ_BUFFER_BYTES_UNCOUNTED: usize = 8 << 10;
 
-/// Time limit for receiving one message. In a gRPC stream each received frame restarts it.
+/// Time limit for receiving one message. Each message of a stream has its own.
 pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Total bytes of responses that wait to be sent, and the size of the pieces that connections get.

@@ -449,9 +449,6 @@ async fn transfer_leadership(shared: &ReplicaContext) {
     }
 }
 
-/// Longest time for which a stop waits for the last checkpoint and the file of the wear counter.
-const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
-
 /// Threads and shared state behind the client runtimes.
 struct MemberParts {
     shared: Arc<ReplicaContext>,
@@ -475,9 +472,9 @@ impl MemberParts {
         let monitor = self.monitor;
         let saving = std::thread::Builder::new().spawn(move || monitor.wear.save());
         let began = Instant::now();
-        wait_bounded(self.maintenance, STOP_WRITES_WAIT_MAX);
+        wait_bounded(self.maintenance, limits::STOP_WRITES_WAIT_MAX);
         if let Ok(saving) = saving {
-            wait_bounded(saving, STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
+            wait_bounded(saving, limits::STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
         }
         Ok(())
     }

@@ -5,9 +5,6 @@ use store::mvcc::Member;
 
 use super::change::{Change, ChangeError};
 
-/// Percentage of the leader's log that a learner must have to be promoted, as in etcd.
-const READY_PERCENT: u64 = 90;
-
 /// State that a membership change is checked against.
 pub struct ReconfigContext<'a> {
     /// `--strict-reconfig-check`: no change may cost the quorum.
@@ -74,7 +71,7 @@ impl ReconfigContext<'_> {
 
     fn permit_promote(&self, id: u64) -> Result<(), ChangeError> {
         let member = self.member(id).ok_or(ChangeError::NotFound)?;
-        if (self.match_percent)(id) < READY_PERCENT {
+        if (self.match_percent)(id) < proto::LEARNER_READY_PERCENT {
             return Err(ChangeError::LearnerNotReady);
         }
         // The learner itself counts as started.

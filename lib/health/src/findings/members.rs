@@ -265,9 +265,10 @@ pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
 
 /// Finds learners that have all data and are not promoted.
 pub(super) fn learners(survey: &Survey) -> Vec<Finding> {
-    // The leader refuses the promotion of a learner that has less than 90 % of its log.
     let is_ready = |answer: &MemberAnswer| {
-        !answer.is_lagging && answer.status.raft_applied_index * 10 >= survey.applied() * 9
+        !answer.is_lagging
+            && answer.status.raft_applied_index * 100
+                >= survey.applied() * proto::LEARNER_READY_PERCENT
     };
     let ready = survey.answering().filter(|(member, answer)| member.is_learner && is_ready(answer));
     let to_finding = |(member, _): (&Member, &MemberAnswer)| {
