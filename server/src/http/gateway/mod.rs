@@ -125,11 +125,13 @@ async fn call_service(
 
 /// Passes on the messages of a stream as they arrive. An invalid message ends the stream, as in etcd.
 /// A message that is refused for a limit ends the call with that error.
-async fn forward_messages(
-    mut values: JsonValues,
+async fn forward_messages<B>(
+    mut values: JsonValues<B>,
     call: Arc<GatewayCall>,
     sender: mpsc::Sender<Result<Bytes, Status>>,
-) {
+) where
+    B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin,
+{
     loop {
         let message = match count_message(values.next(&call.request).await) {
             Ok(Some(message)) => message,
@@ -324,6 +326,26 @@ mod tests {
         }
         assert!(find_route("/v3/kv").is_none());
         assert!(find_route("/v3/kv/range/").is_none());
+    }
+
+    /// Returns the codes that a call receives from a stream that has sent this and stays open. Each
+    /// message has a time limit of zero.
+    async fn forwarded_codes(sent: &'static str) -> Vec<Code> {
+        let (client, pieces) = mpsc::channel(1);
+        client.send(Ok(sent.into())).await.unwrap();
+        let body = ReceivedBody::within(RequestBody::pieces(pieces), Duration::ZERO);
+        let (sender, mut messages) = mpsc::channel(4);
+        let call = call("/etcdserverpb.Lease/LeaseKeepAlive").unwrap();
+        forward_messages(JsonValues::new(body, 1 << 20, true), call, sender).await;
+        let received = std::iter::from_fn(|| messages.try_recv().ok());
+        received.map(|message| message.map_or_else(|status| status.code(), |_| Code::Ok)).collect()
+    }
+
+    #[tokio::test]
+    async fn a_call_gets_the_error_of_a_late_message_but_not_of_an_invalid_one() {
+        let late = forwarded_codes(r#"{"ID":"1"} {"ID""#).await;
+        assert_eq!(late, [Code::Ok, Code::DeadlineExceeded]);
+        assert_eq!(forwarded_codes(r#"{"ID":"1"} {"ID":"x"}"#).await, [Code::Ok]);
     }
 
     #[test]
