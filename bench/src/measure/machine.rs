@@ -13,6 +13,11 @@ use super::{Device, Process, cpu_of_all};
 /// Number of appends in the disk check, and their size, which is that of a small batch of puts.
 const APPENDS: usize = 100;
 const APPEND_BYTES: usize = 2300;
+/// Size of each append in the check of the disk's throughput, and the duration of that check. Its
+/// file has `LARGE_APPENDS_MAX` of them at most.
+const LARGE_APPEND_BYTES: usize = 4 << 20;
+const LARGE_APPENDS_TIME: Duration = Duration::from_secs(1);
+const LARGE_APPENDS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Machine {
@@ -24,6 +29,8 @@ pub(crate) struct Machine {
     pub(crate) device: Option<String>,
     /// Median time of an append with `fdatasync`, in microseconds.
     pub(crate) fdatasync_us: f64,
+    /// Throughput of large appends, each with `fdatasync`.
+    pub(crate) write_mb_per_second: f64,
     /// Date and time in UTC.
     pub(crate) date: String,
 }
@@ -46,18 +53,21 @@ impl Machine {
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             device: Device::containing(dir)?.map(|device| device.name),
             fdatasync_us: fdatasync_us(dir)?,
+            write_mb_per_second: write_mb_per_second(dir)?,
             date: date(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs()),
         })
     }
 
     /// Returns the line about the machine in a report.
     pub(crate) fn summary(&self, other_cores: f64) -> String {
-        let Self { cpu, cores, memory_mb, kernel, device, fdatasync_us, .. } = self;
+        let Self {
+            cpu, cores, memory_mb, kernel, device, fdatasync_us, write_mb_per_second, ..
+        } = self;
         let device = device.as_deref().unwrap_or("none");
         format!(
             "Machine: {cpu}, {cores} cores shared with the load generator, {memory_mb} MB, \
-             Linux {kernel}; device {device}, fdatasync {fdatasync_us:.0} us; other processes used \
-             {other_cores:.2} cores meanwhile"
+             Linux {kernel}; device {device}, fdatasync {fdatasync_us:.0} us, writes \
+             {write_mb_per_second:.0} MB/s; other processes used {other_cores:.2} cores meanwhile"
         )
     }
 }
@@ -97,6 +107,23 @@ fn fdatasync_us(dir: &Path) -> Result<f64> {
     fs::remove_file(&path)?;
     times.sort_unstable();
     Ok(times[APPENDS / 2].as_secs_f64() * 1e6)
+}
+
+fn write_mb_per_second(dir: &Path) -> Result<f64> {
+    let path = dir.join("throughput-check");
+    let mut file = File::create(&path)?;
+    // Random, because some disks and file systems compress.
+    let mut bytes = vec![0; LARGE_APPEND_BYTES];
+    rand::fill(&mut bytes[..]);
+    let (start, mut appends) = (Instant::now(), 0);
+    while appends < LARGE_APPENDS_MAX && start.elapsed() < LARGE_APPENDS_TIME {
+        file.write_all(&bytes)?;
+        file.sync_data()?;
+        appends += 1;
+    }
+    let seconds = start.elapsed().as_secs_f64();
+    fs::remove_file(&path)?;
+    Ok((appends * LARGE_APPEND_BYTES) as f64 / 1e6 / seconds)
 }
 
 /// Formats a Unix time as `YYYY-MM-DD HH:MM`.

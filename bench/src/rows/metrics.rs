@@ -191,6 +191,7 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::more(Row::ClusterStreamsPut, "rate", "TLS: put 1 KiB, 1536 streams", PerSecond),
     Metric::less(Row::ClusterStreamsPut, "p99", "p99", Micros),
     Metric::less(Row::ClusterStreamsPut, "cpu", "CPU of all per put", Micros).budget(15.0),
+    Metric::less(Row::ClusterStreamsPut, "bytes", "device bytes of all per put", Bytes),
     Metric::less(Row::ClusterStreamsPut, "rss-later", "RSS of all 5 s after the run", Megabytes),
     Metric::more(
         Row::ClusterStreamsRange,
