@@ -16,6 +16,9 @@ const CLIENTS: i64 = 100;
 /// second.
 const EXPIRED_BETWEEN_PUTS_MAX: i64 = 1_000;
 
+/// Interval at which a test looks for the first of many leases to expire.
+const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Limits the memory that one of many leases needs.
 const BYTES_PER_LEASE_MAX: usize = 500;
 
@@ -86,6 +89,10 @@ async fn the_expiry_of_many_leases_does_not_delay_puts() {
         }
         if left == 0 {
             break;
+        }
+        if left == count {
+            // The TTL can be minutes. Without a pause, the wait takes a core from other tests.
+            tokio::time::sleep(EXPIRY_POLL_INTERVAL).await;
         }
         assert!(granted.elapsed() < ttl + WAIT_TIMEOUT, "{left} leases do not expire");
     }
