@@ -116,14 +116,14 @@ async fn files_that_root_creates_belong_to_the_owner_of_the_directory() {
 
 /// Damages the first copy of `what` in the log. This is a part of a long value, because a short
 /// value may be in two sectors, with a checksum in between.
-fn flip_log(member: &Node, what: &[u8]) {
+pub(super) fn flip_log(member: &Node, what: &[u8]) {
     let segment = member.member_dir().join("wal/00000001.wal");
     let whole = fs::read(&segment).unwrap();
     flip(&segment, whole.windows(what.len()).position(|bytes| bytes == what).unwrap());
 }
 
 /// Returns the length of a value, if the key exists, and the newest revision.
-async fn get(node: &Node, key: &str) -> (Option<usize>, i64) {
+pub(super) async fn get(node: &Node, key: &str) -> (Option<usize>, i64) {
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
     let answer = client.kv.range(request).await.unwrap().into_inner();

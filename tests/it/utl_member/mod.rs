@@ -2,6 +2,7 @@
 
 mod damage;
 mod disk;
+mod last_member;
 mod read_only;
 
 use std::collections::BTreeMap;

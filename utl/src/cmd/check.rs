@@ -241,9 +241,7 @@ fn check_engine(dir: &DataDir, report: &mut Report) -> Option<Arc<Store>> {
         return None;
     }
     let read = opened.map_err(Fatal::from).and_then(|store| {
-        if let Some(store) = &store {
-            store.snapshot_source().rows().try_for_each(|row| row.map(drop))?;
-        }
+        store.iter().try_for_each(member::read_all_rows)?;
         Ok(store)
     });
     match read {

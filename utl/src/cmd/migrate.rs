@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use store::datadir::DataDir;
+use store::snapshot::RESTORE_REVISION_BUMP;
 
 use crate::create::cluster::ClusterArgs;
 use crate::create::{RevisionArgs, build};
@@ -22,6 +23,9 @@ use crate::source::{DataSource, EndpointArgs};
 /// that write to the cluster, at all its members. If something was written after the migrated data,
 /// the same revisions would be used again for other changes: in that case pass
 /// --bump-revision=1000000000 --mark-compacted, and clients read everything again.
+///
+/// If the log of a kvd is damaged, the data before the damage is taken, after a confirmation.
+/// Revisions are then increased by default.
 ///
 /// Without --name, all members get a directory: those of --initial-cluster, or else those of the
 /// source. Copy each directory to its machine, and start kvd with the flags that etcd had. The
@@ -49,6 +53,9 @@ pub(crate) struct Migrate {
     /// Folder of that etcd's log, if it was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    /// Accept the loss of the entries behind damage in the log of a kvd, without confirmation
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     access: EndpointArgs,
     /// Flag of etcdutl: version of etcd to convert a data directory to
@@ -81,8 +88,23 @@ impl Migrate {
                  create all of them, or save a snapshot and use that file for each";
             return Err(Failure::new(Exit::BadArguments, message));
         }
-        build(&cluster, |scratch| source.read(scratch), self.revisions.bump(0)?)
+        // Clients may have seen revisions that are lost.
+        let bump = self.revisions.bump(source.loss().map_or(0, |_| RESTORE_REVISION_BUMP))?;
+        if let Some(loss) = source.loss() {
+            confirm_loss(loss, self.yes)?;
+        }
+        build(&cluster, |scratch| source.read(scratch), bump)
     }
+}
+
+fn confirm_loss(loss: &str, yes: bool) -> Result<(), Failure> {
+    if yes {
+        print::note(loss);
+    } else if !print::ask(&format!("{loss}. Continue without them?"))? {
+        let message = format!("{loss}; pass --yes to continue without them, or use a newer backup");
+        return Err(Failure::new(Exit::Error, message));
+    }
+    Ok(())
 }
 
 /// Handles the form of etcdutl. kvd's files are the same for every version of etcd.

@@ -2,8 +2,9 @@
 
 pub(crate) mod overlay;
 pub(crate) mod owner;
+pub(crate) mod salvage;
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use store::datadir::{DataDir, DataDirError};
 use store::engine::MemoryEngine;
 use store::entry::Entry;
 use store::mvcc::{Store, StoreOptions};
+use store::snapshot::Checksum;
 use store::wal::{Recovered, Wal, WalOptions};
 use store::{Fatal, LogId, boot};
 
@@ -119,11 +121,7 @@ impl Log {
     /// Applies the entries that follow the last one of the store, up to index `upto`.
     pub(crate) fn replay(&self, store: &Store, upto: u64) -> Result<(), Failure> {
         self.read(store.applied().index + 1, upto, |id, payload| {
-            let entry = Entry::decode(payload).map_err(|what| undecodable_entry(id, &what))?;
-            let applied =
-                store.apply(id, entry.input()).and_then(|_| compact_and_checkpoint(store));
-            applied.map_err(|fatal| Failure::of_files(&fatal))?;
-            Ok(ControlFlow::Continue(()))
+            apply(store, id, payload).map(ControlFlow::Continue)
         })
     }
 
@@ -131,6 +129,12 @@ impl Log {
     pub(crate) fn committed(&self) -> u64 {
         self.recovered.committed.map_or(0, |id| id.index)
     }
+}
+
+fn apply(store: &Store, id: LogId, payload: &[u8]) -> Result<(), Failure> {
+    let entry = Entry::decode(payload).map_err(|what| undecodable_entry(id, &what))?;
+    let applied = store.apply(id, entry.input()).and_then(|_| compact_and_checkpoint(store));
+    applied.map_err(|fatal| Failure::of_files(&fatal))
 }
 
 /// Compacts and writes a checkpoint, as a member does. Otherwise all versions that were ever
@@ -169,8 +173,29 @@ pub(crate) fn state(dir: &DataDir, log: &Log) -> Result<Arc<Store>, Failure> {
     Ok(store)
 }
 
+/// Fails if a row that belongs to the state is damaged.
+pub(crate) fn read_all_rows(store: &Arc<Store>) -> Result<(), Fatal> {
+    store.snapshot_source().rows().try_for_each(|row| row.map(drop))
+}
+
+/// Returns the state of the newest intact snapshot file whose last entry has one of these indexes.
+fn newest_snapshot(
+    dir: &DataDir,
+    indexes: RangeInclusive<u64>,
+) -> Result<Option<Arc<Store>>, Fatal> {
+    let files = store::snapshot::list(&dir.snap())?;
+    for (_, path) in files.iter().filter(|(applied, _)| indexes.contains(&applied.index)) {
+        match boot::open_snapshot_read_only(path, Checksum::Verify, StoreOptions::default()) {
+            Err(Fatal::Damaged { .. }) => {}
+            Err(error) if error.is_media_error() => {}
+            store => return store.map(Some),
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the state before the first entry.
-pub(crate) fn empty_state() -> Result<Arc<Store>, Fatal> {
+fn empty_state() -> Result<Arc<Store>, Fatal> {
     Ok(Store::open(Arc::new(MemoryEngine::new()), StoreOptions::default())?)
 }
 
@@ -178,19 +203,8 @@ pub(crate) fn empty_state() -> Result<Arc<Store>, Fatal> {
 /// does not go beyond index `upto`. Without such a file, returns an empty state if no entry was
 /// purged from the log, and fails otherwise.
 pub(crate) fn from_snapshot(dir: &DataDir, log: &Log, upto: u64) -> Result<Arc<Store>, Fatal> {
-    let options = StoreOptions::default;
-    let mut files = store::snapshot::list(&dir.snap())?;
-    files.retain(|(applied, _)| applied.index <= upto);
-    for (applied, path) in files {
-        if applied.index < log.purged().index {
-            break;
-        }
-        let checksum = store::snapshot::Checksum::Verify;
-        match boot::open_snapshot_read_only(&path, checksum, options()) {
-            Err(Fatal::Damaged { .. }) => {}
-            Err(error) if error.is_media_error() => {}
-            store => return store,
-        }
+    if let Some(store) = newest_snapshot(dir, log.purged().index..=upto)? {
+        return Ok(store);
     }
     if log.purged().index == 0 {
         return empty_state();
@@ -220,14 +234,23 @@ mod tests {
 
     use super::*;
 
+    pub(super) fn open_log(folder: &Path) -> Wal {
+        let options = WalOptions { fsync: false, ..WalOptions::new(|_| {}) };
+        Wal::open(Arc::new(RealDisk), folder, options).unwrap().0
+    }
+
+    pub(super) fn append(wal: &Wal, id: LogId, op: Op) {
+        let payload = [&[COMMAND][..], &Command::from(op).encode_to_vec()].concat();
+        wal.append(vec![(id, payload.into())], Box::new(|_| {}));
+    }
+
     /// The log has all versions that were ever written.
     #[test]
     fn applying_the_log_frees_compacted_versions() {
         const VALUE_BYTES: usize = 1 << 20;
         const PUTS: u64 = 64;
         let dir = tempfile::tempdir().unwrap();
-        let options = WalOptions { fsync: false, ..WalOptions::new(|_| {}) };
-        let (wal, _) = Wal::open(Arc::new(RealDisk), dir.path(), options).unwrap();
+        let wal = open_log(dir.path());
         for index in 1..=2 * PUTS {
             let op = match index % 2 {
                 1 => Op::Put(PutRequest {
@@ -240,8 +263,7 @@ mod tests {
                     physical: false,
                 }),
             };
-            let payload = [&[COMMAND][..], &Command::from(op).encode_to_vec()].concat();
-            wal.append(vec![(LogId { term: 1, index }, payload.into())], Box::new(|_| {}));
+            append(&wal, LogId { term: 1, index }, op);
         }
         wal.close();
         let log = Log::at(dir.path()).unwrap().unwrap();

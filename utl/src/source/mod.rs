@@ -25,6 +25,7 @@ use store::mvcc::{Member, Store};
 use store::snapshot::Checksum;
 
 use crate::failure::{Exit, Failure, io_error_message};
+use crate::member::salvage::{self, BaseState};
 use crate::member::{self, Log};
 use crate::program::ProgramName;
 
@@ -78,6 +79,14 @@ impl DataSource {
             Self::Kvd(stopped) => stopped.members(),
             Self::Kine(_) => Vec::new(),
             Self::Network(remote) => remote.members().to_vec(),
+        }
+    }
+
+    /// Describes the newest writes, if the source has lost them.
+    pub(crate) fn loss(&self) -> Option<&str> {
+        match self {
+            Self::Kvd(stopped) => stopped.loss.as_deref(),
+            _ => None,
         }
     }
 
@@ -140,6 +149,8 @@ fn begins_with(path: &Path, magic: &[u8]) -> Result<bool, Failure> {
 pub(crate) struct StoppedMember {
     dir: DataDir,
     store: Arc<Store>,
+    /// Describes the entries of the log that cannot be read, if there are any.
+    loss: Option<String>,
 }
 
 fn is_data_dir(path: &Path) -> bool {
@@ -149,11 +160,33 @@ fn is_data_dir(path: &Path) -> bool {
 impl StoppedMember {
     fn open(path: &Path) -> Result<Self, Failure> {
         let dir = member::open(path)?;
-        let log = Log::expect(&dir)?;
+        let Ok(Some(log)) = Log::open(&dir) else { return Self::salvage(dir) };
         let store = member::state(&dir, &log)?;
         // The newest acknowledged entries may not be recorded as committed yet.
         log.replay(&store, u64::MAX)?;
-        Ok(Self { dir, store })
+        Ok(Self { dir, store, loss: None })
+    }
+
+    /// Opens a member whose log is damaged or missing.
+    fn salvage(dir: DataDir) -> Result<Self, Failure> {
+        let store = BaseState::read(&dir).map_err(|fatal| Failure::of_files(&fatal))?.store;
+        let damage = salvage::replay_readable(&dir, &store)?;
+        let last = store.applied().index;
+        if last == 0 {
+            let message = format!(
+                "{} has no readable log, db/ or snapshot file; pass a backup to --from",
+                dir.path().display()
+            );
+            return Err(Failure::new(Exit::Error, message));
+        }
+        let loss = damage.map(|damage| {
+            format!(
+                "the data is readable up to entry {last} of the log, at revision {}; all later \
+                 entries are lost ({damage})",
+                store.revision()
+            )
+        });
+        Ok(Self { dir, store, loss })
     }
 
     fn members(&self) -> Vec<Member> {

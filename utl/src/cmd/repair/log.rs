@@ -12,27 +12,21 @@ use store::boot::{self, StatePaths};
 use store::datadir::{DataDir, Identity};
 use store::disk::{Disk, RealDisk, remove_all};
 use store::entry::Entry;
-use store::mvcc::{Store, StoreOptions};
-use store::snapshot::{self, Checksum, RESTORE_REVISION_BUMP, WithBumpedRevision};
+use store::mvcc::Store;
+use store::snapshot::{RESTORE_REVISION_BUMP, WithBumpedRevision};
 use store::wal::{self, NewLog, ReadableRecord, SalvageReport};
 use store::{Fatal, LogId};
 
 use super::{report_step, save};
 use crate::create::bumped_revision;
 use crate::failure::{Exit, Failure, describe_fatal};
-use crate::member::overlay::Overlay;
-use crate::member::{self, Log};
+use crate::member::Log;
+use crate::member::salvage::{self, BaseState};
 use crate::print;
-
-/// The newest state that can be read. A new log begins after it.
-struct BaseState {
-    store: Arc<Store>,
-    is_engine: bool,
-}
 
 /// Reports what would be lost, and writes the new log if the user agrees. Returns true if the
 /// engine has the state with which the new log continues.
-pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<bool, Failure> {
+pub(super) fn replace_log(dir: &DataDir, yes: bool) -> Result<bool, Failure> {
     let failed = |fatal| Failure::of_files(&fatal);
     let unrecoverable = || {
         let message = format!(
@@ -43,12 +37,11 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
         Failure::new(Exit::Error, message)
     };
     let identity = dir.identity().ok_or_else(unrecoverable)?;
-    let base = newest_state(dir, has_engine).map_err(failed)?;
+    let base = BaseState::read(dir).map_err(failed)?;
     let applied = base.store.applied();
     let mut memberships = Memberships::of(&base.store);
     let mut visit = |record: ReadableRecord<'_>| memberships.add_record(record);
-    let report = wal::read_damaged(&Overlay::default(), &dir.wal(), applied, &mut visit);
-    let report = report.map_err(failed)?;
+    let report = salvage::read_log(dir, applied, &mut visit).map_err(failed)?;
     let members = memberships.largest(report.committed.index).ok_or_else(unrecoverable)?;
     require_single_member(dir, identity, &base.store, &members)?;
     confirm_loss(dir, &report, yes)?;
@@ -80,27 +73,6 @@ pub(super) fn replace_log(dir: &DataDir, has_engine: bool, yes: bool) -> Result<
     };
     report_step(&format!("the log was rewritten; the old one is kept as {}", aside.display()));
     Ok(base.is_engine && is_lossless)
-}
-
-/// Returns the state of the engine or of a newer snapshot file, or else the empty one that every
-/// log begins with.
-fn newest_state(dir: &DataDir, has_engine: bool) -> Result<BaseState, Fatal> {
-    let options = StoreOptions::default;
-    let engine = match has_engine {
-        true => boot::open_engine_read_only(&dir.db(), options())?,
-        false => None,
-    };
-    let reached = engine.as_ref().map_or(0, |store| store.applied().index);
-    if let Some((applied, path)) = snapshot::list(&dir.snap())?.into_iter().next()
-        && applied.index > reached
-    {
-        let store = boot::open_snapshot_read_only(&path, Checksum::Verify, options())?;
-        return Ok(BaseState { store, is_engine: false });
-    }
-    match engine {
-        Some(store) => Ok(BaseState { store, is_engine: true }),
-        None => Ok(BaseState { store: member::empty_state()?, is_engine: false }),
-    }
 }
 
 /// Memberships that may be in force, each with the index of its entry.
@@ -143,12 +115,13 @@ fn require_single_member(
     let own = store.members().into_iter().find(|member| member.id == identity.member);
     let (name, urls) = own
         .map_or(("NAME".into(), "URLS".into()), |member| (member.name, member.peer_urls.join(",")));
+    let path = dir.path().display();
     let message = format!(
-        "the log of {} is damaged, and the other {others} members rely on its entries. \
+        "the log of {path} is damaged, and the other {others} members rely on its entries. \
          Replace this member: run 'kvctl member remove {:x}' and 'kvctl member add {name} \
          --peer-urls={urls}' on another one, then start it with an empty data directory and \
-         --initial-cluster-state=existing",
-        dir.path().display(),
+         --initial-cluster-state=existing. If the other members are lost, 'kvutl migrate --from \
+         {path}' makes a new cluster from what can be read",
         identity.member
     );
     Err(Failure::new(Exit::Error, message))

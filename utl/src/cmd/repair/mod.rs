@@ -38,7 +38,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// and all later entries are lost. Revisions then continue 1,000,000,000 later, and all earlier
 /// ones count as compacted, so that clients detect the loss and read all data again. This is only
 /// done in a one-member cluster, and only after a confirmation. In a larger cluster, replace the
-/// member instead: it gets all data from the others.
+/// member instead: it gets all data from the others. If the others are lost, use 'kvutl migrate'.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   kvutl check default.kvd || kvutl repair default.kvd")]
@@ -73,7 +73,7 @@ impl Repair {
         set_aside_damaged(&dir).map_err(failed)?;
         let mut is_engine_consistent = before.is_engine_consistent;
         if !before.is_log_sound {
-            is_engine_consistent = log::replace_log(&dir, before.engine.is_some(), self.yes)?;
+            is_engine_consistent = log::replace_log(&dir, self.yes)?;
         }
         let log = Log::expect(&dir)?;
         if member::from_snapshot(&dir, &log, u64::MAX).is_err() && before.engine.is_some() {

@@ -1,0 +1,106 @@
+//! Reads what is left of a member whose log is damaged or missing.
+
+use std::sync::Arc;
+
+use store::datadir::DataDir;
+use store::mvcc::{Store, StoreOptions};
+use store::wal::{self, ReadableRecord, SalvageReport};
+use store::{Fatal, LogId, boot};
+
+use super::overlay::Overlay;
+use crate::failure::{Failure, describe_fatal};
+
+/// The newest state that can be read without the log.
+pub(crate) struct BaseState {
+    pub(crate) store: Arc<Store>,
+    pub(crate) is_engine: bool,
+}
+
+impl BaseState {
+    /// Returns the state of the engine or of a newer snapshot file, or else the empty one that every
+    /// log begins with. Damaged files are skipped.
+    pub(crate) fn read(dir: &DataDir) -> Result<Self, Fatal> {
+        let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default()).ok().flatten();
+        let engine = engine.filter(|store| super::read_all_rows(store).is_ok());
+        let reached = engine.as_ref().map_or(0, |store| store.applied().index);
+        Ok(match (super::newest_snapshot(dir, reached + 1..=u64::MAX)?, engine) {
+            (Some(store), _) => Self { store, is_engine: false },
+            (None, Some(store)) => Self { store, is_engine: true },
+            (None, None) => Self { store: super::empty_state()?, is_engine: false },
+        })
+    }
+}
+
+/// Passes on the readable records after the entry `base`.
+pub(crate) fn read_log(
+    dir: &DataDir,
+    base: LogId,
+    visit: &mut dyn FnMut(ReadableRecord<'_>),
+) -> Result<SalvageReport, Fatal> {
+    if let Err(error) = std::fs::metadata(dir.wal()) {
+        let damage = Some(Fatal::io("open", dir.wal(), error));
+        return Ok(SalvageReport { last: base, committed: base, damage, ..Default::default() });
+    }
+    wal::read_damaged(&Overlay::default(), &dir.wal(), base, visit)
+}
+
+/// Applies the readable entries that follow the last one of the store, committed or not. Returns a
+/// description of the damage if later entries are lost.
+pub(crate) fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<String>, Failure> {
+    let failed = |fatal| Failure::of_files(&fatal);
+    let base = store.applied();
+    // A later leader may have replaced an entry, so the first pass only finds the truncations.
+    let mut truncations = Vec::new();
+    let mut find_truncations = |record: ReadableRecord<'_>| {
+        if let ReadableRecord::Truncate(last) = record {
+            truncations.push(last);
+        }
+    };
+    read_log(dir, base, &mut find_truncations).map_err(failed)?;
+    let (mut later_truncations, mut applied) = (&truncations[..], Ok(()));
+    let mut apply = |record: ReadableRecord<'_>| match record {
+        ReadableRecord::Truncate(_) => {
+            later_truncations = later_truncations.get(1..).unwrap_or(&[])
+        }
+        ReadableRecord::Entry(id, payload) => {
+            if applied.is_ok() && later_truncations.iter().all(|last| id.index <= *last) {
+                applied = super::apply(store, id, payload);
+            }
+        }
+    };
+    let report = read_log(dir, base, &mut apply).map_err(failed)?;
+    applied?;
+    Ok(report.damage.as_ref().map(describe_fatal))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::etcdserverpb::PutRequest;
+    use proto::internal::command::Op;
+
+    use super::super::tests::{append, open_log};
+    use super::*;
+
+    #[test]
+    fn entries_that_a_later_leader_replaced_are_not_applied() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(folder.path()).unwrap();
+        let wal = open_log(&dir.wal());
+        let put = |term, index, key: &str| {
+            let put = PutRequest { key: key.into(), ..PutRequest::default() };
+            append(&wal, LogId { term, index }, Op::Put(put));
+        };
+        put(1, 1, "kept");
+        put(1, 2, "replaced");
+        wal.truncate_after(1);
+        put(2, 2, "kept");
+        put(2, 3, "replaced");
+        wal.truncate_after(2);
+        put(3, 3, "kept");
+        wal.close();
+        let store = BaseState::read(&dir).unwrap().store;
+        assert_eq!(replay_readable(&dir, &store).unwrap(), None);
+        assert_eq!(store.applied(), LogId { term: 3, index: 3 });
+        assert_eq!((store.revision(), store.sizes().keys), (4, 1));
+    }
+}
