@@ -149,7 +149,7 @@ impl SledEngine {
                 }
             };
         let values = open_values(dir, &rows)?;
-        values.remove_leftovers(dir).map_err(integrity::io_error("remove value files of", dir))?;
+        values.remove_leftovers(dir, || integrity::sync_all(dir))?;
         let shared = Shared {
             dir: RwLock::new(dir.to_owned()),
             options,

@@ -254,20 +254,29 @@ impl ValueFiles {
     }
 
     /// Removes the files that a crash has left. To be called before the first change.
-    pub(super) fn remove_leftovers(&self, dir: &Path) -> io::Result<()> {
+    ///
+    /// If there are any, `sync_file_rows` is called first. The rows of sled that end the use of a
+    /// file may be in the page cache only, and a power cut would restore the older ones.
+    pub(super) fn remove_leftovers(
+        &self,
+        dir: &Path,
+        sync_file_rows: impl FnOnce() -> Result<(), OpenError>,
+    ) -> Result<(), OpenError> {
         let values = dir.join(VALUES_DIR);
         let in_use: Vec<PathBuf> = self.files().iter().map(|it| path_of(dir, it.number)).collect();
         let names = match self.disk.list(&values) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            names => names?,
+            names => names.map_err(io_error("list", &values))?,
         };
-        for name in names.into_iter().filter(|name| u32::from_str_radix(name, 16).is_ok()) {
-            let path = values.join(name);
-            if !in_use.contains(&path) {
-                self.disk.remove(&path)?;
-            }
+        let names = names.into_iter().filter(|name| u32::from_str_radix(name, 16).is_ok());
+        let leftovers: Vec<PathBuf> =
+            names.map(|name| values.join(name)).filter(|path| !in_use.contains(path)).collect();
+        if !leftovers.is_empty() {
+            sync_file_rows()?;
         }
-        Ok(())
+        leftovers
+            .iter()
+            .try_for_each(|path| self.disk.remove(path).map_err(io_error("remove", path)))
     }
 
     /// Removes rows; absent ones are ignored.

@@ -31,9 +31,15 @@ fn dir() -> &'static Path {
 fn open(disk: &SimulatedDisk, file_rows: &FileRows) -> Result<Arc<ValueFiles>, OpenError> {
     let rows: Vec<_> = file_rows.iter().map(|(key, row)| (key.clone(), row.clone())).collect();
     let files = ValueFiles::open(Arc::new(disk.clone()), dir(), &rows)?;
-    files.remove_leftovers(dir()).unwrap();
-    let names = disk.list(&dir().join(VALUES_DIR)).unwrap_or_default();
-    assert_eq!(names.len(), rows.len(), "files that a crash has left are removed");
+    let count_files = || disk.list(&dir().join(VALUES_DIR)).unwrap_or_default().len();
+    let (before, mut at_sync) = (count_files(), None);
+    let sync = || {
+        at_sync = Some(count_files());
+        Ok(())
+    };
+    files.remove_leftovers(dir(), sync).unwrap();
+    assert_eq!(count_files(), rows.len(), "files that a crash has left are removed");
+    assert_eq!(at_sync, (before > rows.len()).then_some(before), "the rows are synced first");
     Ok(Arc::new(files))
 }
 
