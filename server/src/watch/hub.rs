@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
+use proto::mvccpb::Event;
 use store::engine::Blocking;
 use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Revision};
@@ -67,6 +68,14 @@ impl Limits {
     /// in a lane that is not crowded.
     pub(super) fn within_lane(&self, bytes_max: usize, held_bytes: usize) -> usize {
         if held_bytes < self.lane_bytes { bytes_max } else { bytes_max.min(self.crowded_bytes) }
+    }
+
+    /// True if a batch with `events` may get another one, when the batches of all watchers have
+    /// `all_events` of one run. Keys and values do not count, because the batches share them.
+    pub(super) fn may_match(&self, events: usize, all_events: usize, held_bytes: usize) -> bool {
+        let matched_bytes = all_events * size_of::<Event>();
+        events * size_of::<Event>() < self.within_lane(usize::MAX, held_bytes + matched_bytes)
+            && matched_bytes <= self.lane_bytes
     }
 }
 

@@ -4,6 +4,7 @@
 //! The task and the streams run on the thread of that runtime, so the lane's lock is rarely
 //! contended: another thread takes it only to drop the stream of a client that does not read.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -41,6 +42,8 @@ pub(super) struct LaneState {
     pub(super) held_bytes: usize,
     /// Synced watchers whose batch is not empty. Only while a run is matched.
     watchers_with_batch: Vec<usize>,
+    /// Streams whose request for the progress waits for the next run.
+    pub(super) streams_awaiting_run: BTreeSet<usize>,
     pub(super) closed: bool,
 }
 
@@ -55,6 +58,7 @@ impl Lane {
             streams: Slab::new(),
             held_bytes: 0,
             watchers_with_batch: Vec::new(),
+            streams_awaiting_run: BTreeSet::new(),
             closed: false,
         });
         Self { hub, signal, state }
@@ -119,13 +123,17 @@ impl LaneState {
             // Sent after each run: a client that waits for one write before it makes the next gets
             // two responses.
             self.queue_batches();
+            while let Some(stream) = self.streams_awaiting_run.pop_first() {
+                self.streams[stream].wake();
+            }
         }
         self.cursor < last
     }
 
     /// Adds a run's events to the batches of the synced watchers that want them.
     fn match_run(&mut self, run: &Run, source: &dyn HistorySource) -> Result<(), Fatal> {
-        let Self { index, watchers, watchers_with_batch, cursor, .. } = self;
+        let Self { hub, index, watchers, watchers_with_batch, cursor, held_bytes, .. } = self;
+        let mut all_events = 0;
         for revision in run.iter().filter(|revision| revision.main > *cursor) {
             for change in &revision.events {
                 // Read for the first watcher that wants it.
@@ -136,7 +144,7 @@ impl LaneState {
                         unreachable!("the index holds synced watchers only");
                     };
                     let Watcher { options, batch, .. } = watcher;
-                    if revision.main < from || !options.wants(change.kind) || batch.needs_disk {
+                    if revision.main < from || !options.wants(change.kind) || batch.is_abandoned {
                         return;
                     }
                     if batch.events.is_empty() {
@@ -144,7 +152,9 @@ impl LaneState {
                     }
                     let read = || read_previous(source, revision.main, change, Blocking::Forbidden);
                     let previous = options.prev_kv.then(|| &*previous.get_or_insert_with(read));
-                    batch.needs_disk = matches!(previous, Some(Ok(RowRead::WouldBlock)));
+                    all_events += 1;
+                    batch.is_abandoned = matches!(previous, Some(Ok(RowRead::WouldBlock)))
+                        || !hub.limits.may_match(batch.events.len(), all_events, *held_bytes);
                     let prev_kv = match previous {
                         Some(Ok(RowRead::Found(row))) => Some(row.clone()),
                         _ => None,
@@ -159,18 +169,18 @@ impl LaneState {
     }
 
     /// Queues the batches of synced watchers. A watcher becomes lagging if its stream has a full queue,
-    /// or if a previous value is on the disk.
+    /// or if its batch is abandoned.
     fn queue_batches(&mut self) {
         for key in std::mem::take(&mut self.watchers_with_batch) {
             let watcher = &mut self.watchers[key];
             let batch = std::mem::take(&mut watcher.batch);
             let stream = &mut self.streams[watcher.stream];
-            if batch.needs_disk || stream.is_full(&self.hub.limits, self.held_bytes) {
+            if batch.is_abandoned || stream.is_full(&self.hub.limits, self.held_bytes) {
                 let after = stream.mark();
                 stream.lagging.push_back(key);
                 stream.wake();
                 watcher.position = Position::Lagging { next: batch.first, after };
-                watcher.follows_ring = batch.needs_disk;
+                watcher.follows_ring = batch.is_abandoned;
                 self.index.remove(&watcher.options.span, key);
                 self.signal.lagging.fetch_add(1, Ordering::Relaxed);
                 continue;
@@ -243,6 +253,7 @@ impl LaneState {
         for key in self.streams[stream].watchers.values().copied().collect::<Vec<_>>() {
             self.remove_watcher(key);
         }
+        self.streams_awaiting_run.remove(&stream);
         self.held_bytes -= self.streams.remove(stream).held_bytes();
         self.signal.streams.fetch_sub(1, Ordering::Relaxed);
     }

@@ -11,9 +11,10 @@
 //! the ring. A lane matches the run once for all its streams, on the runtime of these streams. A
 //! **synced** watcher is in the lane's index: everything up to the lane's cursor is in its stream's
 //! queue. A **lagging** watcher is not: it starts in the past, its reader is slow and the queue
-//! is full, or it wants a previous value that is on the disk. It stores the next revision that it needs,
-//! and the stream reads that from the ring or the store when its reader takes responses. So a reader
-//! that does not read costs no more than its queue and one batch.
+//! is full, it wants a previous value that is on the disk, or a run has too many events for the ring or
+//! for the lane's memory. It stores the next revision that it needs, and the stream reads that from the
+//! ring or the store when its reader takes responses. So a reader that does not read costs no more than
+//! its queue and one batch.
 //!
 //! # Invariants
 //! - A watcher's events reach its stream in revision order, each once: a lagging watcher resumes at

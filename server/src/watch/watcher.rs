@@ -124,15 +124,23 @@ impl LaneState {
     }
 
     /// Sends the revision for all watchers of a stream, if all have started. The request waits while a
-    /// watcher is lagging or the queue is full; all requests that wait get one response.
+    /// watcher is lagging, or starts at a revision that is applied but not published, or the queue is
+    /// full. All requests that wait get one response.
     fn progress_of_all(&mut self, stream: usize) {
         self.drain();
         let mut watchers = self.streams[stream].watchers.values().peekable();
         let is_lagging =
             |key: &usize| matches!(self.watchers[*key].position, Position::Lagging { .. });
-        let must_wait = watchers.clone().any(is_lagging) || self.is_full(stream);
+        let applied = self.hub.source.revision();
+        let awaits_run =
+            |key: &usize| !self.is_current(*key) && self.watchers[*key].options.start <= applied;
+        let needs_run = watchers.clone().any(awaits_run);
+        let must_wait = needs_run || watchers.clone().any(is_lagging) || self.is_full(stream);
         if watchers.peek().is_some() && watchers.all(|key| self.is_current(*key)) {
             self.push_progress(stream, NO_WATCHER);
+        }
+        if needs_run {
+            self.streams_awaiting_run.insert(stream);
         }
         self.streams[stream].progress_requested = must_wait;
     }
@@ -232,7 +240,7 @@ pub(super) struct Watcher {
     pub(super) options: Arc<WatchOptions>,
     pub(super) position: Position,
     pub(super) batch: Batch,
-    /// True if it lags because of a previous value on the disk. It is treated as a synced watcher as far
+    /// True if it lags because its batch was abandoned. It is treated as a synced watcher as far
     /// as possible: it reads the ring even below a compaction, and does not wait behind reads of history.
     pub(super) follows_ring: bool,
     /// True if it was sent events since the last progress tick.
@@ -259,8 +267,9 @@ pub(super) struct Batch {
     pub(super) revisions: usize,
     pub(super) first: i64,
     pub(super) last: i64,
-    /// True if the previous value of the last event is on the disk. Such a batch is not sent.
-    pub(super) needs_disk: bool,
+    /// True if the lane cannot complete the batch: a previous value is on the disk, or there is no
+    /// memory for more events. Such a batch is not sent.
+    pub(super) is_abandoned: bool,
 }
 
 impl Batch {

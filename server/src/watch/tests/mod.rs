@@ -3,6 +3,7 @@
 //!
 //! Tasks are polled only when they were woken, so a lost wake-up shows as a missing event.
 
+mod large_revisions;
 pub(crate) mod model;
 
 use std::collections::{BTreeMap, VecDeque};
