@@ -72,7 +72,8 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
             "CORRUPT: the members' data differ, and no majority agrees".to_owned(),
             "members return different data for the same keys".to_owned(),
             "'kvctl endpoint hashkv --cluster' shows the differences: restore the cluster from a \
-             backup, or from a snapshot of the member that has the right data"
+             backup, or from a snapshot of the member that has the right data, and then run \
+             'kvctl alarm disarm'"
                 .to_owned(),
         ),
         "CORRUPT" => (
