@@ -9,7 +9,7 @@
 //!
 //! A process that was started through a link named `etcd` ends by the signal instead of with 0, as etcd does.
 //!
-//! 1 and 2 are etcd's. `server/kvd.service` restarts the process after 1 only.
+//! 1 and 2 are etcd's. `server/kvd.service` does not restart the process after 2 or 78.
 
 use std::sync::OnceLock;
 

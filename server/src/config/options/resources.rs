@@ -57,7 +57,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "grpc-threads",
         Integer(0, 1024),
         "0",
-        "Number of threads that serve clients; 0 means half the number of CPUs, at least two.",
+        "Number of threads that serve clients; 0 means half the number of CPUs, but two if there \
+         are two or three.",
     ),
     option(
         "unsafe-no-fsync",
