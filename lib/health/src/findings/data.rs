@@ -59,6 +59,13 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
                  the members with a larger --quota-backend-bytes first"
             ),
         ),
+        // A restored snapshot has the alarms of the old cluster. A member disarms only the alarms
+        // of members.
+        "NOSPACE" if member.is_none() => (
+            format!("NOSPACE: the alarm is for {id:x}, which is not a member"),
+            "the whole cluster rejects puts, and this alarm does not end by itself".to_owned(),
+            "kvctl alarm disarm".to_owned(),
+        ),
         "NOSPACE" => (
             format!("NOSPACE: {title} has reached its quota"),
             "the whole cluster rejects puts".to_owned(),

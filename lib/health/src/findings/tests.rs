@@ -215,6 +215,11 @@ fn exceeded_quotas_are_reported() {
         what,
         "with --strict-etcd-quota, end it with kvctl alarm disarm",
     );
+    let restored = |survey: &mut Survey| {
+        each(survey, |_, answer| answer.status.errors = vec!["memberID:7 alarm:NOSPACE ".into()]);
+    };
+    let of_no_member = "NOSPACE: the alarm is for 7, which is not a member";
+    expect_finding(restored, Severity::Urgent, of_no_member, "kvctl alarm disarm");
     let etcd = |survey: &mut Survey| {
         each(survey, |_, answer| answer.metrics.as_mut().unwrap().is_kvd = false);
     };
