@@ -97,7 +97,9 @@ fn unused_etcd_data(config: &Config) -> Option<String> {
     is_there.then(|| {
         format!(
             "{etcd} contains etcd's data, which this new member does not use; to migrate it, \
-             stop kvd, remove {own} and run `kvutl migrate --from {etcd} --data-dir {own}`"
+             stop kvd and remove {own}. If etcd's cluster has several members, {}. If it has one, \
+             run `kvutl migrate --from {etcd} --data-dir {own}`",
+            takeover::cluster_migration_steps(Path::new(&etcd))
         )
     })
 }

@@ -128,6 +128,16 @@ impl Progress {
     }
 }
 
+/// Returns the steps that migrate an etcd cluster of several members. `path` has the data of one.
+pub fn cluster_migration_steps(path: &Path) -> String {
+    format!(
+        "stop all members, run `kvutl migrate --from {} --data-dir <new directory>` on one of the \
+         machines, copy the directories that it makes to the others, and start kvd on all \
+         (docs/guides/kubeadm.md has the commands)",
+        path.display()
+    )
+}
+
 /// Returns the error for data that stays as it is. A restart may help if the disk has failed, or
 /// etcd still runs.
 fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
@@ -135,10 +145,8 @@ fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
     let why = match error {
         Error::SeveralMembers(count) => format!(
             "{shown} has the data of one of {count} members of an etcd cluster, and etcd and kvd \
-             cannot be in one cluster: stop all members, run `kvutl migrate --from {shown} \
-             --data-dir <new directory>` on one of the machines, copy the directories that it makes \
-             to the others, and start kvd on all (docs/guides/kubeadm.md has the \
-             commands)"
+             cannot be in one cluster: {}",
+            cluster_migration_steps(path)
         ),
         _ => format!("cannot take over the data of etcd in {shown}, which is unchanged: {error}"),
     };

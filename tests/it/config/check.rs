@@ -202,7 +202,9 @@ fn data_of_etcd_is_reported() {
         text(&command.output().unwrap().stdout)
     };
     let hint = "`kvutl migrate --from n1.etcd --data-dir n1.kvd`\n";
-    assert!(check_output("n1").contains(hint), "{}", check_output("n1"));
+    let output = check_output("n1");
+    assert!(output.contains(hint), "{output}");
+    assert!(output.contains("has several members, stop all members, run "), "{output}");
     assert!(!check_output("n2").contains("migrate"), "{}", check_output("n2"));
 }
 
