@@ -36,6 +36,20 @@ pub fn replace(id: &str, name: &str, peer_urls: &str) -> String {
     }
 }
 
+/// Returns the steps that replace a running member, for the log of another member.
+pub fn replace_other(id: u64) -> String {
+    match joins_by_token() {
+        true => format!(
+            "stop that member, run kvctl member replace {id:x}, and run the line that it prints on \
+             the machine of that member"
+        ),
+        false => format!(
+            "run kvctl member remove {id:x} and kvctl member add, and start that member with an \
+             empty data directory and --initial-cluster-state=existing"
+        ),
+    }
+}
+
 /// As [`replace`], with each command on its own line.
 pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -> String {
     match joins_by_token() {

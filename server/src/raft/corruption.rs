@@ -30,7 +30,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{PeerChannelKind, PeerPool, with_timeout};
 use super::types::Proposal;
-use crate::limits;
+use crate::{limits, remedy};
 
 /// Times at which data is compared.
 pub struct CorruptionCheckOptions {
@@ -147,27 +147,34 @@ impl CorruptionChecker {
                 "this member's data agrees with that of the members that answered"
             );
         };
-        let remedy = match compare_hashes((member_id, own), &peers) {
+        let steps = match compare_hashes((member_id, own), &peers) {
             HashComparison::Diverging(ids) if !ids.contains(&member_id) => {
                 return tracing::error!(
                     member = format!("{peer:x}"),
                     revision,
-                    "data corruption: a member's data differs from that of the majority; remove \
-                     the member, and add it again"
+                    "data corruption: a member's data differs from that of the majority; {}",
+                    remedy::replace_other(*peer)
                 );
             }
-            HashComparison::Diverging(_) => {
-                "stop this member, move its data directory away, and add it again"
-            }
-            _ => {
-                "no majority agrees, so keep all data directories: start the members without \
-                 InitialCorruptCheck, and compare them with 'kvctl endpoint hashkv --cluster'"
-            }
+            HashComparison::Diverging(_) => self.own_replacement(),
+            _ => "no majority agrees, so keep all data directories: start the members without \
+                  InitialCorruptCheck, and compare them with 'kvctl endpoint hashkv --cluster'"
+                .to_owned(),
         };
         crate::stop::abort_process(&format!(
             "data corruption: this member's data differs from that of member {peer:x} at revision \
-             {revision}; {remedy}"
+             {revision}; {steps}"
         ));
+    }
+
+    /// Returns the steps that replace this member.
+    fn own_replacement(&self) -> String {
+        let id = self.context.member_id;
+        let members = self.context.store_handle.load().members();
+        let own = members.iter().find(|member| member.id == id);
+        let name = own.map_or("NAME", |own| own.name.as_str());
+        let urls = own.map_or("URL".to_owned(), |own| own.peer_urls.join(","));
+        format!("replace this member: {}", remedy::replace(&format!("{id:x}"), name, &urls))
     }
 
     fn other_member_ids(&self) -> Vec<u64> {
@@ -215,8 +222,8 @@ impl CorruptionChecker {
                         member,
                         revision,
                         "data corruption: a member's data differs from that of the majority, and \
-                         all writes are refused; remove the member, add it again, and disarm the \
-                         alarm"
+                         all writes are refused; {}; then run kvctl alarm disarm",
+                        remedy::replace_other(*id)
                     );
                     self.raise_alarm(*id);
                 }
@@ -224,7 +231,10 @@ impl CorruptionChecker {
             HashComparison::Unclear => {
                 tracing::error!(
                     revision,
-                    "data corruption: the members' data differs, and no majority agrees; all writes are refused"
+                    "data corruption: the members' data differs, and no majority agrees; all \
+                     writes are refused; compare the members with 'kvctl endpoint hashkv \
+                     --cluster', restore the cluster from a backup or from a snapshot of the \
+                     member that has the right data, and then run kvctl alarm disarm"
                 );
                 self.raise_alarm(0);
             }

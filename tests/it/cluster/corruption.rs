@@ -112,7 +112,8 @@ async fn a_compaction_detects_the_member_with_different_data() {
     let leader = cluster.leader().await.unwrap();
     let log = cluster.node(leader).log();
     let line = log.lines().find(|line| line.contains("differs from that of the majority"));
-    assert!(line.is_some_and(|line| line.contains(&format!("{member_id:x}"))), "{log}");
+    let (remove, disarm) = (format!("kvctl member remove {member_id:x}"), "kvctl alarm disarm");
+    assert!(line.is_some_and(|line| line.contains(&remove) && line.contains(disarm)), "{log}");
 
     // Recovery: replace the member, and disarm the alarm.
     cluster.replace(member, leader).await.unwrap();
@@ -147,6 +148,7 @@ async fn a_diverged_member_stops_at_the_initial_corrupt_check() {
     assert!(!status.success());
     let log = cluster.node(member).log();
     assert!(log.contains("this member's data differs from that of member"), "{log}");
+    assert!(log.contains("replace this member: remove it (kvctl member remove "), "{log}");
     // The other members are unchanged, and have raised no alarm.
     let other = (member + 1) % 3;
     assert_eq!(alarms(&cluster, other).await, None);

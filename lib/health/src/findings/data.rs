@@ -86,10 +86,7 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
         "CORRUPT" => (
             format!("CORRUPT: the data of {title} differ from the others'"),
             "members return different data for the same keys".to_owned(),
-            format!(
-                "'kvctl endpoint hashkv --cluster' shows which member differs: kvctl member remove \
-                 {id:x}, add it again with an empty data directory, then kvctl alarm disarm"
-            ),
+            corruption_fix(survey, member),
         ),
         other => (
             format!("the alarm {other} of {title}"),
@@ -99,6 +96,20 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
     };
     let topic = if kind == "NOSPACE" { "quota" } else { "alarm" };
     Finding::new(Severity::Urgent, what, why, fix).notify(topic, None)
+}
+
+/// Returns the remedy for the alarm CORRUPT of a member. `member` is `None` if it was removed.
+fn corruption_fix(survey: &Survey, member: Option<&Member>) -> String {
+    match member {
+        Some(member) => format!(
+            "'kvctl endpoint hashkv --cluster' shows which member differs; replace it, with an \
+             empty data directory: {}; then kvctl alarm disarm",
+            super::members::replacement(survey, member)
+        ),
+        None => "that member is not in the cluster; if 'kvctl endpoint hashkv --cluster' shows \
+                 equal hashes: kvctl alarm disarm"
+            .to_owned(),
+    }
 }
 
 impl MemberAnswer {

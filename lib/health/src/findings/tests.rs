@@ -487,3 +487,29 @@ fn a_corrupt_alarm_of_the_whole_cluster_is_explained() {
     let what = "CORRUPT: the members' data differ, and no majority agrees";
     expect_finding(change, Severity::Urgent, what, "restore the cluster");
 }
+
+/// Only members that `kvd init` or `kvd join` has set up report this metric.
+fn set_up_by_init(survey: &mut Survey) {
+    each(survey, |_, answer| {
+        answer.metrics.as_mut().unwrap().certificate_lifetime = Some(365.0 * DAY as f64);
+    });
+}
+
+#[test]
+fn the_fix_for_a_corrupt_member_depends_on_the_cluster() {
+    for (id, is_from_init, title, fix) in [
+        (2, false, "n2", "kvctl member remove 2, then kvctl member add n2 "),
+        (2, true, "n2", "kvctl member replace n2; then kvctl alarm disarm"),
+        (7, false, "a member", "equal hashes: kvctl alarm disarm"),
+    ] {
+        let change = |survey: &mut Survey| {
+            let alarm = format!("memberID:{id} alarm:CORRUPT");
+            each(survey, |_, answer| answer.status.errors = vec![alarm.clone()]);
+            if is_from_init {
+                set_up_by_init(survey);
+            }
+        };
+        let what = format!("CORRUPT: the data of {title} differ from the others'");
+        expect_finding(change, Severity::Urgent, &what, fix);
+    }
+}

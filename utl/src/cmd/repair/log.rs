@@ -17,6 +17,7 @@ use store::snapshot::{RESTORE_REVISION_BUMP, WithBumpedRevision};
 use store::wal::{self, NewLog, ReadableRecord, SalvageReport};
 use store::{Fatal, LogId};
 
+use super::remedy::DamagedMember;
 use super::{report_step, save};
 use crate::create::bumped_revision;
 use crate::failure::{Exit, Failure, describe_fatal};
@@ -113,16 +114,14 @@ fn require_single_member(
 ) -> Result<(), Failure> {
     let Some(others @ 1..) = members.nodes.len().checked_sub(1) else { return Ok(()) };
     let own = store.members().into_iter().find(|member| member.id == identity.member);
-    let (name, urls) = own
+    let (name, urls): (String, String) = own
         .map_or(("NAME".into(), "URLS".into()), |member| (member.name, member.peer_urls.join(",")));
-    let path = dir.path().display();
+    let member =
+        DamagedMember { data_dir: dir.path(), id: identity.member, name: &name, peer_urls: &urls };
     let message = format!(
-        "the log of {path} is damaged, and the other {others} members rely on its entries. \
-         Replace this member: run 'kvctl member remove {:x}' and 'kvctl member add {name} \
-         --peer-urls={urls}' on another one, then start it with an empty data directory and \
-         --initial-cluster-state=existing. If the other members are lost, 'kvutl migrate --from \
-         {path}' makes a new cluster from what can be read",
-        identity.member
+        "the log of {} is damaged, and the other {others} members rely on its entries. {}",
+        dir.path().display(),
+        member.remedy()
     );
     Err(Failure::new(Exit::Error, message))
 }

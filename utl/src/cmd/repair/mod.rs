@@ -5,6 +5,7 @@
 //! `repair` continues.
 
 mod log;
+mod remedy;
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
