@@ -30,10 +30,23 @@ pub fn add(name: &str, peer_urls: &str) -> String {
 
 /// Returns the steps that replace a member by a new one on the same machine.
 pub fn replace(id: &str, name: &str, peer_urls: &str) -> String {
-    match joins_by_token() {
+    let steps = match joins_by_token() {
         true => format!("run kvctl member replace {name} {RUN_THE_LINE}"),
         false => format!("remove it (kvctl member remove {id}), then {}", add(name, peer_urls)),
-    }
+    };
+    format!("{steps}. {}", with_two_voters())
+}
+
+/// Returns the steps that differ with two voters, where the other one cannot commit a removal.
+fn with_two_voters() -> String {
+    let change = match joins_by_token() {
+        true => "use kvctl member token create in place of kvctl member replace",
+        false => "leave out kvctl member remove",
+    };
+    format!(
+        "With two voting members, the other one has no quorum: first restart it once with \
+         --force-new-cluster, and {change}"
+    )
 }
 
 /// Returns the steps that replace a running member, for the log of another member.
@@ -52,7 +65,7 @@ pub fn replace_other(id: u64) -> String {
 
 /// As [`replace`], with each command on its own line.
 pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -> String {
-    match joins_by_token() {
+    let steps = match joins_by_token() {
         true => format!(
             "Run on another member:\n  kvctl member replace {name}\n\
              Then run the line that it prints on this machine"
@@ -62,7 +75,8 @@ pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -
              kvctl member add {name} --peer-urls={peer_urls}\n\
              Then start this member with {data_dir} empty and --initial-cluster-state=existing"
         ),
-    }
+    };
+    format!("{steps}.\n{}", with_two_voters())
 }
 
 /// Returns the error of a member that was removed.

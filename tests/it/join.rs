@@ -401,6 +401,7 @@ fn the_errors_of_a_member_name_steps_that_give_it_certificates() {
         output.contains("  kvctl member replace b") && !output.contains("member add"),
         "{output}"
     );
+    assert!(output.contains("--force-new-cluster, and use kvctl member token create"), "{output}");
     let b = work_dir.set_up("b", "b", &b.address, &a.join_command("member replace b"));
     wait("the new member is a voter", || b.output().contains("is a voter").then_some(()));
     a.wait_for_voters(&[&a, &b, &c]);

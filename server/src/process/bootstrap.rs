@@ -175,7 +175,12 @@ fn check_unknown(config: &Config, own: Identity, responses: &PeerAnswers) -> any
         match answer.members.iter().find(|member| member.id == member_id) {
             Some(member) if member.has_started() => bail!(
                 "member {member_id:x} has already been bootstrapped, according to {from}, and \
-                 its data is lost; remove it (kvctl member remove {member_id:x}), then {add}"
+                 its data is lost; {}",
+                remedy::replace(
+                    &format!("{member_id:x}"),
+                    &config.name,
+                    &join_urls(&config.initial_advertise_peer_urls)
+                )
             ),
             // An empty list: that member has not applied the first membership yet.
             None if !answer.members.is_empty() => bail!(

@@ -309,7 +309,7 @@ async fn the_log_of_a_cluster_member_is_never_truncated() {
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1));
         assert!(
-            said.contains("the other 1 members rely on") && said.contains("kvctl member remove"),
+            said.contains("the other 1 members rely on") && said.contains("No other member votes"),
             "{said}"
         );
         assert!(contents(&dir) == before, "nothing was changed");

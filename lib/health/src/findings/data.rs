@@ -222,7 +222,7 @@ pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
             || wear.days_left().is_some_and(|days| days < WORN_DAYS_LEFT);
         let what = format!("the card of {title} wears out: {wear}");
         let why = "a worn card becomes slow or read-only, or loses data";
-        let commands = super::members::replacement(survey, member);
+        let commands = super::members::card_change(survey, member);
         let fix = format!("'kvctl top' shows what is written; for a new card: {commands}");
         let finding = Finding::new(Severity::Warning, what, why, fix);
         is_worn.then(|| finding.notify("wear", Some(member)))

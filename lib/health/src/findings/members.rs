@@ -140,6 +140,43 @@ pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
     }
 }
 
+/// Returns the steps that give a running member a new card. With one or two voters, the others have
+/// no quorum while it is stopped, so it keeps its ID and its data.
+pub(super) fn card_change(survey: &Survey, member: &Member) -> String {
+    if member.is_learner || voters(survey).len() > 2 {
+        return replacement(survey, member);
+    }
+    format!(
+        "kvctl snapshot save FILE as a backup, systemctl stop {}, copy its settings, data directory \
+         and --wal-dir to the new card (cp -a), and start it there; writes fail meanwhile, and the \
+         old card must not start again",
+        survey.service_name()
+    )
+}
+
+/// Returns the steps that replace a stopped member. Its removal needs a quorum of running voters.
+fn replacement_of_stopped(survey: &Survey, member: &Member) -> String {
+    let voters = voters(survey);
+    let running = voters.iter().filter(|voter| survey.is_running(voter)).count();
+    if running > voters.len() / 2 {
+        return replacement(survey, member);
+    }
+    if member.is_learner || voters.len() != 2 {
+        return format!("start the other members, then {}", replacement(survey, member));
+    }
+    let add = match is_from_init(survey) {
+        true => "kvctl member token create".to_owned(),
+        false => {
+            format!(
+                "kvctl member add {} --peer-urls {}",
+                member.title(),
+                member.peer_urls.join(",")
+            )
+        }
+    };
+    format!("restart the other voting member once with --force-new-cluster, then {add}")
+}
+
 /// Returns the finding for a member that has stopped because its disk lost acknowledged writes.
 /// Another member's metrics report this.
 fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) -> Option<Finding> {
@@ -149,7 +186,7 @@ fn lost_data(survey: &Survey, member: &Member, severity: Severity, why: &str) ->
     let what = format!("{} has stopped: its disk has lost acknowledged writes", member.title());
     let fix = format!(
         "replace it, with a new SD card and an empty data directory: {}",
-        replacement(survey, member)
+        replacement_of_stopped(survey, member)
     );
     Some(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)))
 }

@@ -513,3 +513,31 @@ fn the_fix_for_a_corrupt_member_depends_on_the_cluster() {
         expect_finding(change, Severity::Urgent, &what, fix);
     }
 }
+
+#[test]
+fn a_worn_card_is_copied_if_the_others_have_no_quorum() {
+    for count in [1, 2] {
+        let mut survey = cluster();
+        survey.members.truncate(count);
+        let answer = survey.members[0].answer.as_mut().unwrap();
+        answer.metrics.as_mut().unwrap().wear =
+            Some(Wear { written: 9e12, per_day: None, endurance: Some(1e13) });
+        let fix = survey.findings().remove(0).fix;
+        assert!(fix.contains("to the new card (cp -a)") && !fix.contains("kvctl member"), "{fix}");
+    }
+}
+
+#[test]
+fn one_of_two_voters_is_replaced_after_a_forced_new_cluster() {
+    for (is_from_init, add) in [(false, "member add n2 "), (true, "member token create")] {
+        let mut survey = cluster();
+        survey.members.truncate(2);
+        make_unreachable(&mut survey, 1, "connection refused");
+        each(&mut survey, |_, answer| answer.metrics.as_mut().unwrap().lost_data = Some(2));
+        if is_from_init {
+            set_up_by_init(&mut survey);
+        }
+        let fix = survey.findings().remove(0).fix;
+        assert!(fix.contains(&format!("--force-new-cluster, then kvctl {add}")), "{fix}");
+    }
+}

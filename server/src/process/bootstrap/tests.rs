@@ -209,7 +209,9 @@ fn an_initial_member_must_be_unknown_to_running_members() {
         text,
         format!(
             "member {member_id:x} has already been bootstrapped, according to {B}, and its data \
-             is lost; remove it (kvctl member remove {member_id:x}), then {add}"
+             is lost; remove it (kvctl member remove {member_id:x}), then {add}. With two voting \
+             members, the other one has no quorum: first restart it once with \
+             --force-new-cluster, and leave out kvctl member remove"
         )
     );
     let text = error_text(check(vec![answer(B, cluster_id, others())]));

@@ -1,5 +1,6 @@
 //! Replaces a damaged log by a new one with all entries that can be read.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -116,8 +117,11 @@ fn require_single_member(
     let own = store.members().into_iter().find(|member| member.id == identity.member);
     let (name, urls): (String, String) = own
         .map_or(("NAME".into(), "URLS".into()), |member| (member.name, member.peer_urls.join(",")));
+    let id = identity.member;
+    let voters: BTreeSet<u64> = members.configs.iter().flat_map(|set| &set.ids).copied().collect();
+    let other_voters = voters.contains(&id).then(|| voters.len() - 1);
     let member =
-        DamagedMember { data_dir: dir.path(), id: identity.member, name: &name, peer_urls: &urls };
+        DamagedMember { data_dir: dir.path(), id, name: &name, peer_urls: &urls, other_voters };
     let message = format!(
         "the log of {} is damaged, and the other {others} members rely on its entries. {}",
         dir.path().display(),

@@ -9,12 +9,14 @@ pub(super) struct DamagedMember<'a> {
     pub(super) id: u64,
     pub(super) name: &'a str,
     pub(super) peer_urls: &'a str,
+    /// Number of the other voters. `None` if this member has no vote.
+    pub(super) other_voters: Option<usize>,
 }
 
 impl DamagedMember<'_> {
     /// Returns the steps that make the machine a working member again.
     pub(super) fn remedy(&self) -> String {
-        let Self { data_dir, id, name, peer_urls } = self;
+        let Self { data_dir, id, name, peer_urls, other_voters } = self;
         // `kvd init` and `kvd join` keep the certificates there.
         let joins_by_token = data_dir.join("pki").is_dir();
         let guide = match joins_by_token {
@@ -31,9 +33,16 @@ impl DamagedMember<'_> {
             "'kvctl member add {name} --peer-urls={peer_urls}' on another one, then start this one \
              with an empty data directory and --initial-cluster-state=existing"
         );
-        let steps = match joins_by_token {
-            true => format!("run 'kvctl member replace {name}' {join}"),
-            false => format!("run 'kvctl member remove {id:x}' and {add}"),
+        let force = "restart the other voting member once with --force-new-cluster, because it has \
+                     no quorum alone; run";
+        let steps = match (*other_voters, joins_by_token) {
+            (Some(0), _) => {
+                return format!("No other member votes, so none can replace it: {migrate}");
+            }
+            (Some(1), true) => format!("{force} 'kvctl member token create' {join}"),
+            (Some(1), false) => format!("{force} {add}"),
+            (_, true) => format!("run 'kvctl member replace {name}' {join}"),
+            (_, false) => format!("run 'kvctl member remove {id:x}' and {add}"),
         };
         format!("Replace this member: {steps}. If the other members are lost, {migrate}")
     }
@@ -46,14 +55,17 @@ mod tests {
     #[test]
     fn the_steps_depend_on_the_cluster() {
         let folder = tempfile::tempdir().unwrap();
-        let member = DamagedMember { data_dir: folder.path(), id: 10, name: "a", peer_urls: "URL" };
-        let text = member.remedy();
-        assert!(text.contains("remove a' and 'kvctl member add a --peer-urls=URL'"), "{text}");
+        let check = |other_voters: Option<usize>, expected: &str, unexpected: &str| {
+            let (data_dir, name, peer_urls) = (folder.path(), "n1", "URL");
+            let text = DamagedMember { data_dir, id: 10, name, peer_urls, other_voters }.remedy();
+            assert!(text.contains(expected) && !text.contains(unexpected), "{text}");
+        };
+        check(Some(2), "remove a' and 'kvctl member add n1 --peer-urls=URL'", "--force");
+        check(None, "'kvctl member remove a'", "--force");
+        check(Some(1), "alone; run 'kvctl member add n1 ", "member remove");
+        check(Some(0), "'kvutl migrate --from ", "kvctl");
         std::fs::create_dir(folder.path().join("pki")).unwrap();
-        let text = member.remedy();
-        assert!(
-            text.contains("'kvctl member replace a'") && !text.contains("member add"),
-            "{text}"
-        );
+        check(Some(2), "'kvctl member replace n1'", "member add");
+        check(Some(1), "alone; run 'kvctl member token create'", "member replace");
     }
 }
