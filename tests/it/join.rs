@@ -515,7 +515,7 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
     drop(empty);
     assert!(work_dir.refused("a", "new", "restore backups").contains("has a lower revision than"));
 
-    let restore = format!("restore {}", backup_of(revision).unwrap());
+    let restore = format!("restore {} --wal-dir log", backup_of(revision).unwrap());
     work_dir.refused("a", "new", &format!("{restore} --token-file missing/token"));
     let revisions = [(); 2].map(|()| {
         let restored = work_dir.set_up("a", "new", &address, &restore);
@@ -523,6 +523,14 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
         restored.header()["revision"].as_i64().unwrap()
     });
     assert!(revisions[1] > revisions[0] + 1_000_000, "{revisions:?}");
+    // Each restore has its log in a folder of its own, and the earlier logs are kept.
+    let logs = ["new/before-restore-1/wal", "new/member/wal"]
+        .map(|link| work_dir.0.path().join(link).read_link().unwrap());
+    assert_ne!(logs[0], logs[1]);
+    for log in logs {
+        assert!(log.parent().unwrap().ends_with("log"), "{log:?}");
+        assert!(log.read_dir().unwrap().next().is_some(), "{log:?}");
+    }
     let settings = fs::read_to_string(work_dir.0.path().join("new/kvd.yaml")).unwrap();
     assert!(settings.contains("auto-compaction-retention"), "{settings}");
 }

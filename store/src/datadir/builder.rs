@@ -69,6 +69,14 @@ impl DataDirBuilder {
         log_dir::link(&self.wal(), log, false)
     }
 
+    /// As [`Self::place_log`], with an unused folder in `dir`, which may have an earlier log. Returns
+    /// that folder.
+    pub fn place_log_in_new_folder(&self, dir: &Path) -> Result<PathBuf, DataDirError> {
+        let folder = log_dir::unused_folder(dir)?;
+        self.place_log(&folder)?;
+        Ok(folder)
+    }
+
     /// Returns the directory for temporary files.
     pub fn scratch(&self) -> PathBuf {
         self.member().join(SCRATCH)

@@ -1,8 +1,8 @@
 //! The log on a disk of its own: `member/wal` is a link to its directory, so that other programs
 //! find the log without an option.
 //!
-//! The log of an etcd that was taken over stays where it is, and so does a log that was repaired. The
-//! new log is in a folder `kvd-<number>` of that directory.
+//! The log of an etcd that was taken over stays where it is, and so does a log that was repaired or
+//! that `kvd restore` replaces. The new log is in a folder `kvd-<number>` of that directory.
 
 use std::fs;
 use std::io::ErrorKind;

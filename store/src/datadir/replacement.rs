@@ -31,7 +31,7 @@ impl Replacement {
         builder::remove(&building)?;
         let builder = DataDirBuilder::begin(building)?;
         if let Some(log) = log {
-            builder.place_log(&log_dir::unused_folder(log)?)?;
+            builder.place_log_in_new_folder(log)?;
         }
         Ok(Self { path: path.to_owned(), builder })
     }

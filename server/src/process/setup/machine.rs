@@ -156,14 +156,27 @@ impl Machine {
 
     /// The member renews the certificates, and writes to the data directory.
     fn give_to_service_user(&self) -> anyhow::Result<()> {
-        let user = systemctl(&["show", "--property=User", "--value", "kvd"])?;
-        if !["", "root"].contains(&user.trim()) {
-            let owner = format!("{}:", user.trim());
+        if let Some(owner) = service_owner()? {
             run(Command::new("chown").arg(&owner).arg(self.data_dir.join(".")))?;
             let own = [self.pki_dir(), self.data_dir.join("member")];
             run(Command::new("chown")
                 .args(["-R", &owner])
                 .args(own.iter().filter(|it| it.exists())))?;
+        }
+        Ok(())
+    }
+
+    /// Lets the service write to the log in `folder`, which is in `wal_dir`.
+    pub(super) fn give_log_to_service_user(
+        &self,
+        wal_dir: &Path,
+        folder: &Path,
+    ) -> anyhow::Result<()> {
+        if self.is_service
+            && let Some(owner) = service_owner()?
+        {
+            run(Command::new("chown").arg(&owner).arg(wal_dir.join(".")))?;
+            run(Command::new("chown").args(["-R", &owner]).arg(folder))?;
         }
         Ok(())
     }
@@ -252,6 +265,13 @@ fn remove_service_options() -> anyhow::Result<()> {
 /// Writes a file of the operator with no more permissions than it had, because it may have secrets.
 fn rewrite(file: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
     replace_file(file, content, file.metadata().map_or(mode, |old| old.mode() & mode))
+}
+
+/// Returns the user of the service, as an argument of `chown`. `None` for root.
+fn service_owner() -> anyhow::Result<Option<String>> {
+    let user = systemctl(&["show", "--property=User", "--value", "kvd"])?;
+    let user = user.trim();
+    Ok((!["", "root"].contains(&user)).then(|| format!("{user}:")))
 }
 
 fn systemctl(args: &[&str]) -> anyhow::Result<String> {

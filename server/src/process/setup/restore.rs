@@ -31,10 +31,15 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     let source = BackupSource::find(from, arguments.time, &S3Options::parse(&settings)?)?;
     let was_set_up = machine.identity.is_none() || machine.previous.given("pki-dir").is_some();
     ensure!(
-        was_set_up && config.wal_dir.is_none(),
-        "the member of this machine was not set up by kvd init, or has --wal-dir; use kvutl snapshot \
-         restore with {}",
+        was_set_up,
+        "the member of this machine was not set up by kvd init; stop it, move its data away, and use \
+         kvutl snapshot restore with {} (docs/recovery.md has the commands)",
         source.shown
+    );
+    // The member may run in another directory than this command.
+    ensure!(
+        config.wal_dir.as_deref().is_none_or(Path::is_absolute),
+        "wal-dir is a relative path in the settings; give --wal-dir with the absolute one"
     );
     machine.check_can_start(&config)?;
     print_line(&format!("Restoring {}.", source.shown));
@@ -58,7 +63,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     let staging_dir = machine.data_dir.join(STAGING_DIR);
     remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
     let revision = snapshot.revision()?.max(old_revision(machine));
-    let keys = build(&snapshot, revision, &staging_dir, &config)
+    let keys = build(&snapshot, revision, &staging_dir, &config, machine)
         .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
     // In the foreground, the member replaces this process, and nothing is dropped then.
     drop(file);
@@ -92,16 +97,23 @@ fn build(
     revision: i64,
     data_dir: &Path,
     config: &Config,
+    machine: &Machine,
 ) -> anyhow::Result<u64> {
     // The new cluster has another ID, so it ignores members of the old one that still run.
     let token = format!("restored-{:x}", rand::random::<u64>());
     let cluster = InitialMembers::new(&config.initial_cluster, &token);
     let builder = DataDirBuilder::begin(data_dir)?;
+    // The old log stays where it is, so the old data is complete until the new data replaces it.
+    let wal_dir = config.wal_dir.as_deref();
+    let log_folder = wal_dir.map(|dir| builder.place_log_in_new_folder(dir)).transpose()?;
     let revision = revision.saturating_add_unsigned(RESTORE_REVISION_BUMP);
     let source = WithBumpedRevision::new(snapshot, revision);
     let store = etcd_data::fill(&builder, &source, &cluster, &mut |_| ControlFlow::Continue(()))?;
     let keys = store.expect("the progress does not end the work").sizes().keys;
     let member = *cluster.members.keys().next().expect("the cluster has this member");
+    if let Some((dir, folder)) = wal_dir.zip(log_folder) {
+        machine.give_log_to_service_user(dir, &folder)?;
+    }
     builder.complete(Identity { cluster: cluster.cluster_id, member })?;
     builder.finish()?;
     Ok(keys)
