@@ -1,5 +1,6 @@
 //! Reads what is left of a member whose log is damaged or missing.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use store::datadir::DataDir;
@@ -18,10 +19,16 @@ pub(crate) struct BaseState {
 
 impl BaseState {
     /// Returns the state of the engine or of a newer snapshot file, or else the empty one that every
-    /// log begins with. Damaged files are skipped.
-    pub(crate) fn read(dir: &DataDir) -> Result<Self, Fatal> {
-        let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default()).ok().flatten();
-        let engine = engine.filter(|store| super::read_all_rows(store).is_ok());
+    /// log begins with. Damaged files are skipped. `are_rows_intact` is true if the caller has read
+    /// all rows of the engine without an error.
+    ///
+    /// # Errors
+    /// If a file cannot be read for a cause outside of it, such as a missing permission.
+    pub(crate) fn read(dir: &DataDir, are_rows_intact: bool) -> Result<Self, Fatal> {
+        let engine = match open_engine(dir, are_rows_intact) {
+            Err(fatal) if is_damage(&fatal) => None,
+            opened => opened?,
+        };
         let reached = engine.as_ref().map_or(0, |store| store.applied().index);
         Ok(match (super::newest_snapshot(dir, reached + 1..=u64::MAX)?, engine) {
             (Some(store), _) => Self { store, is_engine: false },
@@ -31,6 +38,23 @@ impl BaseState {
     }
 }
 
+/// Opens the engine, and verifies its rows unless they are known to be intact.
+fn open_engine(dir: &DataDir, are_rows_intact: bool) -> Result<Option<Arc<Store>>, Fatal> {
+    let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default())?;
+    if !are_rows_intact {
+        engine.iter().try_for_each(super::read_all_rows)?;
+    }
+    Ok(engine)
+}
+
+/// True if the error shows that files are damaged, absent or of another format. After any other
+/// error, they may have data that must not be given up.
+fn is_damage(fatal: &Fatal) -> bool {
+    use ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    let Fatal::Io { source, .. } = fatal else { return true };
+    fatal.is_media_error() || matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
+}
+
 /// Passes on the readable records after the entry `base`.
 pub(crate) fn read_log(
     dir: &DataDir,
@@ -38,7 +62,11 @@ pub(crate) fn read_log(
     visit: &mut dyn FnMut(ReadableRecord<'_>),
 ) -> Result<SalvageReport, Fatal> {
     if let Err(error) = std::fs::metadata(dir.wal()) {
-        let damage = Some(Fatal::io("open", dir.wal(), error));
+        let fatal = Fatal::io("open", dir.wal(), error);
+        if !is_damage(&fatal) {
+            return Err(fatal);
+        }
+        let damage = Some(fatal);
         return Ok(SalvageReport { last: base, committed: base, damage, ..Default::default() });
     }
     wal::read_damaged(&Overlay::default(), &dir.wal(), base, visit)
@@ -81,6 +109,24 @@ mod tests {
     use super::super::tests::{append, open_log};
     use super::*;
 
+    /// A link to itself stands for a missing permission, because root can read every file.
+    #[test]
+    fn files_that_cannot_be_opened_do_not_count_as_damaged() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(folder.path()).unwrap();
+        let read = || read_log(&dir, LogId::default(), &mut |_| {});
+        for path in [dir.db(), dir.wal()] {
+            store::disk::remove_all(&path).unwrap();
+        }
+        assert!(BaseState::read(&dir, false).is_ok_and(|base| !base.is_engine));
+        assert!(read().is_ok_and(|report| report.damage.is_some()));
+        for path in [dir.db(), dir.wal()] {
+            std::os::unix::fs::symlink(&path, &path).unwrap();
+        }
+        assert!(matches!(BaseState::read(&dir, false), Err(Fatal::Io { .. })));
+        assert!(matches!(read(), Err(Fatal::Io { .. })));
+    }
+
     #[test]
     fn entries_that_a_later_leader_replaced_are_not_applied() {
         let folder = tempfile::tempdir().unwrap();
@@ -98,7 +144,7 @@ mod tests {
         wal.truncate_after(2);
         put(3, 3, "kept");
         wal.close();
-        let store = BaseState::read(&dir).unwrap().store;
+        let store = BaseState::read(&dir, false).unwrap().store;
         assert_eq!(replay_readable(&dir, &store).unwrap(), None);
         assert_eq!(store.applied(), LogId { term: 3, index: 3 });
         assert_eq!((store.revision(), store.sizes().keys), (4, 1));

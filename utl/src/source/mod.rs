@@ -169,7 +169,7 @@ impl StoppedMember {
 
     /// Opens a member whose log is damaged or missing.
     fn salvage(dir: DataDir) -> Result<Self, Failure> {
-        let store = BaseState::read(&dir).map_err(|fatal| Failure::of_files(&fatal))?.store;
+        let store = BaseState::read(&dir, false).map_err(|fatal| Failure::of_files(&fatal))?.store;
         let damage = salvage::replay_readable(&dir, &store)?;
         let last = store.applied().index;
         if last == 0 {

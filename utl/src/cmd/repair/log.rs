@@ -27,8 +27,13 @@ use crate::member::salvage::{self, BaseState};
 use crate::print;
 
 /// Reports what would be lost, and writes the new log if the user agrees. Returns true if the
-/// engine has the state with which the new log continues.
-pub(super) fn replace_log(dir: &DataDir, yes: bool) -> Result<bool, Failure> {
+/// engine has the state with which the new log continues. `are_rows_intact` is true if the check
+/// has read all rows of the engine.
+pub(super) fn replace_log(
+    dir: &DataDir,
+    are_rows_intact: bool,
+    yes: bool,
+) -> Result<bool, Failure> {
     let failed = |fatal| Failure::of_files(&fatal);
     let unrecoverable = || {
         let message = format!(
@@ -39,7 +44,7 @@ pub(super) fn replace_log(dir: &DataDir, yes: bool) -> Result<bool, Failure> {
         Failure::new(Exit::Error, message)
     };
     let identity = dir.identity().ok_or_else(unrecoverable)?;
-    let base = BaseState::read(dir).map_err(failed)?;
+    let base = BaseState::read(dir, are_rows_intact).map_err(failed)?;
     let applied = base.store.applied();
     let mut memberships = Memberships::of(&base.store);
     let mut visit = |record: ReadableRecord<'_>| memberships.add_record(record);

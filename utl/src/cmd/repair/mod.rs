@@ -74,7 +74,7 @@ impl Repair {
         set_aside_damaged(&dir).map_err(failed)?;
         let mut is_engine_consistent = before.is_engine_consistent;
         if !before.is_log_sound {
-            is_engine_consistent = log::replace_log(&dir, self.yes)?;
+            is_engine_consistent = log::replace_log(&dir, before.engine.is_some(), self.yes)?;
         }
         let log = Log::expect(&dir)?;
         if member::from_snapshot(&dir, &log, u64::MAX).is_err() && before.engine.is_some() {
