@@ -1,4 +1,5 @@
-//! JSON gateway: every gRPC call as JSON over HTTP, as in etcd. A client sends the request with POST.
+//! JSON gateway: etcd's calls as JSON over HTTP, as in etcd. A client sends the request with POST.
+//! `RangeStream`, the services of `kvdpb` and the health service have no JSON form.
 //!
 //! ```text
 //!  POST /v3/kv/range  {"key":"YQ=="}        finds the gRPC method of the path in `ROUTES`

@@ -7,7 +7,7 @@
 //! | `/status` | the cluster and its problems, for a browser |
 //! | `/version`, `/debug/vars`, `/metrics` | version, state of the process, metrics |
 //! | `/debug/pprof/profile` | CPU profile, with `--enable-pprof` |
-//! | `/v3/...` | every gRPC call as JSON: [`crate::http::gateway`] |
+//! | `/v3/...` | etcd's calls, except `RangeStream`, as JSON: [`crate::http::gateway`] |
 //!
 //! A listener may serve only a part of this, see [`ServedProtocols`].
 
