@@ -68,6 +68,14 @@ impl From<etcd_data::Error> for Failure {
     }
 }
 
+/// True if the error shows that files are damaged, absent or of another format. After any other
+/// error, they may have data that must not be given up.
+pub(crate) fn is_damage(fatal: &Fatal) -> bool {
+    use ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    let Fatal::Io { source, .. } = fatal else { return true };
+    fatal.is_media_error() || matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
+}
+
 /// Describes what is wrong with a file, without a remedy.
 pub(crate) fn describe_fatal(fatal: &Fatal) -> String {
     match fatal {

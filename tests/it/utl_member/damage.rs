@@ -64,6 +64,28 @@ async fn an_engine_is_rebuilt() {
         .await;
 }
 
+/// A link to itself stands for a missing permission, because root can read every file.
+#[tokio::test]
+async fn files_that_cannot_be_opened_are_not_repaired() {
+    let mut member = Member::start().await;
+    assert!(member.node.stop().unwrap().success());
+    let dir = member.data_dir();
+    let cannot_be_checked = format!("{dir} cannot be checked: ");
+    for path in [member.node.member_dir().join("db"), member.files("snap").remove(0)] {
+        let moved = member.node.member_dir().join("moved");
+        fs::rename(&path, &moved).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        let (code, verdict) = stdout_of(&["check", &dir]);
+        assert!(code == 1 && verdict.starts_with(&cannot_be_checked), "{verdict}");
+        let error = refusal(&["repair", "--yes", &dir], Path::new("/"));
+        // `repair` fails earlier for a folder, because it creates missing ones.
+        assert!(moved.is_dir() || error.contains(&cannot_be_checked), "{error}");
+        fs::remove_file(&path).unwrap();
+        fs::rename(&moved, &path).unwrap();
+    }
+    assert!(succeeds(&["repair", &dir]).ends_with("; nothing to repair\n"));
+}
+
 #[tokio::test]
 async fn snapshot_files_are_set_aside_and_replaced() {
     let mut member = Member::start().await;

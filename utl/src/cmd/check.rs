@@ -13,7 +13,7 @@ use store::mvcc::{Store, StoreOptions};
 use store::snapshot::{self, Checksum, Snapshot};
 use store::{Fatal, LogId, boot};
 
-use crate::failure::{Exit, Failure, describe_fatal};
+use crate::failure::{Exit, Failure, describe_fatal, is_damage};
 use crate::format::Format;
 use crate::member::{self, Log, undecodable_entry};
 use crate::print::{self, Progress};
@@ -83,6 +83,9 @@ pub(super) struct Report {
     /// True if another version of kvd wrote the engine.
     #[serde(skip)]
     has_other_format: bool,
+    /// The first error that says nothing about the contents of a file, such as a missing permission.
+    #[serde(skip)]
+    pub(super) access_error: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -106,8 +109,23 @@ impl Report {
         self.findings.push(Finding { what: what.into(), is_lossless });
     }
 
+    /// Adds the finding for a file that could not be read.
+    fn add_error(&mut self, fatal: &Fatal, is_lossless: bool) {
+        self.note_access_error(fatal);
+        self.add_finding(describe_fatal(fatal), is_lossless);
+    }
+
+    fn note_access_error(&mut self, fatal: &Fatal) {
+        if !is_damage(fatal) {
+            self.access_error.get_or_insert_with(|| Failure::of_files(fatal).message);
+        }
+    }
+
     /// Returns the result in one line, with what to do.
     pub(super) fn verdict(&self, dir: &str) -> String {
+        if let Some(error) = &self.access_error {
+            return format!("{dir} cannot be checked: {error}");
+        }
         if self.findings.is_empty() {
             let files = match self.snapshot_files {
                 0 => "no snapshot file yet".to_owned(),
@@ -161,7 +179,7 @@ pub(super) fn check(dir: &DataDir) -> Report {
         (Some(log), None) => {
             // The engine must have something to be built from.
             if let Err(fatal) = member::from_snapshot(dir, &log, u64::MAX) {
-                report.add_finding(describe_fatal(&fatal), false);
+                report.add_error(&fatal, false);
             }
         }
         (None, _) => {}
@@ -181,7 +199,7 @@ fn check_log(dir: &DataDir, report: &mut Report) -> Option<Log> {
             return None;
         }
         Err(fatal) => {
-            report.add_finding(describe_fatal(&fatal), false);
+            report.add_error(&fatal, false);
             return None;
         }
     };
@@ -206,7 +224,7 @@ fn check_snapshots(dir: &DataDir, report: &mut Report) -> Vec<(LogId, PathBuf)> 
     let mut files = match snapshot::list(&dir.snap()) {
         Ok(files) => files,
         Err(fatal) => {
-            report.add_finding(describe_fatal(&fatal), false);
+            report.add_error(&fatal, false);
             return Vec::new();
         }
     };
@@ -214,7 +232,7 @@ fn check_snapshots(dir: &DataDir, report: &mut Report) -> Vec<(LogId, PathBuf)> 
         Ok(()) => true,
         Err(fatal) => {
             // Another snapshot file or the engine has the same data.
-            report.add_finding(describe_fatal(&fatal), true);
+            report.add_error(&fatal, true);
             false
         }
     });
@@ -254,6 +272,7 @@ fn check_engine(dir: &DataDir, report: &mut Report) -> Option<Arc<Store>> {
             store
         }
         Err(fatal) => {
+            report.note_access_error(&fatal);
             let what = describe_fatal(&fatal);
             report.add_finding(format!("{}: {what}", dir.db().display()), true);
             None
@@ -282,7 +301,7 @@ fn compare(
                     format!("{db} ends at entry {end}, the log begins at {first}"),
                     true,
                 );
-                report.add_finding(describe_fatal(&fatal), false);
+                report.add_error(&fatal, false);
             }
         }
         return Ok(());
@@ -311,7 +330,7 @@ fn compare(
         Ok(expected) => expected,
         Err(fatal) => {
             // Only the engine has the state.
-            report.add_finding(describe_fatal(&fatal), true);
+            report.add_error(&fatal, true);
             return Ok(());
         }
     };
@@ -325,7 +344,7 @@ fn compare(
                 format!("{db} differs from the state that snapshot and log lead to in {what}");
             report.add_finding(what, true);
         }
-        Err(fatal) => report.add_finding(describe_fatal(&fatal), true),
+        Err(fatal) => report.add_error(&fatal, true),
     }
     Ok(())
 }

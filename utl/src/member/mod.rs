@@ -62,7 +62,7 @@ impl Log {
     }
 
     pub(crate) fn at(folder: &Path) -> Result<Option<Self>, Fatal> {
-        if !folder.exists() {
+        if !folder.try_exists().map_err(|error| Fatal::io("open", folder, error))? {
             return Ok(None);
         }
         // Writes go to memory, so they cannot fail.

@@ -1,6 +1,5 @@
 //! Reads what is left of a member whose log is damaged or missing.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 use store::datadir::DataDir;
@@ -9,7 +8,7 @@ use store::wal::{self, ReadableRecord, SalvageReport};
 use store::{Fatal, LogId, boot};
 
 use super::overlay::Overlay;
-use crate::failure::{Failure, describe_fatal};
+use crate::failure::{Failure, describe_fatal, is_damage};
 
 /// The newest state that can be read without the log.
 pub(crate) struct BaseState {
@@ -45,14 +44,6 @@ fn open_engine(dir: &DataDir, are_rows_intact: bool) -> Result<Option<Arc<Store>
         engine.iter().try_for_each(super::read_all_rows)?;
     }
     Ok(engine)
-}
-
-/// True if the error shows that files are damaged, absent or of another format. After any other
-/// error, they may have data that must not be given up.
-fn is_damage(fatal: &Fatal) -> bool {
-    use ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-    let Fatal::Io { source, .. } = fatal else { return true };
-    fatal.is_media_error() || matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
 }
 
 /// Passes on the readable records after the entry `base`.

@@ -60,6 +60,9 @@ impl Repair {
         log::resume(&dir).map_err(failed)?;
         let name = self.data_dir.display().to_string();
         let before = check(&dir);
+        if before.access_error.is_some() {
+            return Err(Failure::new(Exit::Error, before.verdict(&name)));
+        }
         if before.findings.is_empty() && before.engine.is_some() {
             return print::page(&format!("{}; nothing to repair", before.verdict(&name)));
         }
