@@ -167,7 +167,7 @@ fn replay(
             continue;
         }
         // A command that is refused here was refused by etcd, too.
-        let _ = store.apply(*id, ApplyInput::Command(command))?;
+        let _ = store.apply_within(*id, ApplyInput::Command(command), None)?;
     }
     Ok(store)
 }

@@ -37,6 +37,8 @@ pub enum ApplyInput<'a> {
 #[derive(Debug)]
 pub struct ApplyResult {
     pub outcome: Result<Response, Refusal>,
+    /// False if the response may lack rows; see [`Store::apply_within`].
+    pub has_all_rows: bool,
     /// `None` when no key changed, or when the entry is a deferred deletion.
     pub events: Option<Arc<RevisionEvents>>,
     /// See [`StoreOptions::immediate_deletions_max`](super::StoreOptions).
@@ -74,7 +76,7 @@ impl Response {
     }
 }
 
-fn row_bytes(rows: &[EncodedKeyValue]) -> usize {
+pub(super) fn row_bytes(rows: &[EncodedKeyValue]) -> usize {
     rows.iter().map(|row| row.as_bytes().len()).sum()
 }
 
@@ -119,10 +121,21 @@ impl Store {
     /// # Errors
     /// When the engine fails. The entry may be partly applied then, and the process must stop.
     pub fn apply(&self, id: LogId, input: ApplyInput<'_>) -> Result<ApplyResult, Fatal> {
+        self.apply_within(id, input, Some(usize::MAX))
+    }
+
+    /// Like [`Store::apply`], but reads no more rows for the response once they exceed
+    /// `response_bytes_max`, and none if that is `None`. The effect on the state is the same.
+    pub fn apply_within(
+        &self,
+        id: LogId,
+        input: ApplyInput<'_>,
+        response_bytes_max: Option<usize>,
+    ) -> Result<ApplyResult, Fatal> {
         let mut position =
             self.apply_position.lock().expect("a panic while applying ends the process");
         assert!(id > position.applied, "entries are applied in order, each once");
-        let mut write = CommandWriter::begin(self, position.revision);
+        let mut write = CommandWriter::begin(self, position.revision, response_bytes_max);
         let outcome = match input {
             ApplyInput::Blank => Ok(Response::None),
             ApplyInput::Membership(membership) => {
@@ -144,9 +157,10 @@ impl Store {
             }
         };
         let (revision, deferred) = (write.revision(), write.deferred.take());
+        let has_all_rows = write.response_room.is_some();
         let events = write.finish(id);
         *position = ApplyPosition { applied: id, revision };
-        Ok(ApplyResult { outcome, events, deferred })
+        Ok(ApplyResult { outcome, has_all_rows, events, deferred })
     }
 }
 

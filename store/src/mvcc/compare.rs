@@ -6,7 +6,7 @@ use proto::EncodedKeyValue;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, RangeRequest};
 
-use super::range::RangeWork;
+use super::range::{ChunkBounds, RangeWork};
 use super::rows::{self, KeyValueFields};
 use super::span::KeySpan;
 use super::state::State;
@@ -15,28 +15,45 @@ use crate::Fatal;
 use crate::engine::Blocking;
 use crate::mutants::{Bug, injected};
 
+/// Bounds of the keys of a condition that are in memory at a time.
+const CHUNK_KEYS: i64 = 1024;
+const CHUNK_BOUNDS: ChunkBounds = ChunkBounds { bytes_max: 1 << 20, counts_all: false };
+
 /// Evaluates one condition in bounded steps, at one revision.
 pub(super) struct CompareWork {
-    /// Reads the keys of the condition, if the index is not enough to decide it.
+    /// Reads the next chunk of the keys, if the index is not enough to decide the condition.
     range: RangeWork,
+    revision: i64,
     result: Option<bool>,
 }
 
+/// Begins to read the keys of a condition from `key` on.
+fn begin_chunk(state: &State, compare: &Compare, key: Vec<u8>, revision: i64) -> RangeWork {
+    let target = CompareTarget::try_from(compare.target);
+    let request = RangeRequest {
+        key,
+        range_end: compare.range_end.clone(),
+        limit: CHUNK_KEYS,
+        keys_only: !matches!(target, Ok(CompareTarget::Value | CompareTarget::Lease)),
+        ..RangeRequest::default()
+    };
+    RangeWork::begin_chunk(state, &request, (revision, -1), CHUNK_BOUNDS)
+        .expect("the current revision is neither compacted nor in the future")
+}
+
 impl CompareWork {
-    /// Begins at `revision`, which must be the current one.
+    /// Begins at `revision`, which must be the current one, or pinned.
     pub(super) fn begin(state: &State, compare: &Compare, revision: i64) -> Self {
-        let request = RangeRequest {
-            key: compare.key.clone(),
-            range_end: compare.range_end.clone(),
-            ..RangeRequest::default()
-        };
         let result = decide_in_memory(state, compare, revision);
         let range = match result {
             Some(_) => RangeWork::empty(revision),
-            None => RangeWork::begin(state, &request, revision, -1)
-                .expect("the current revision is neither compacted nor in the future"),
+            None => begin_chunk(state, compare, compare.key.clone(), revision),
         };
-        Self { range, result }
+        Self { range, revision, result }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.range.held_bytes()
     }
 
     pub(super) fn step(&mut self, store: &Store, compare: &Compare) -> Result<Step<bool>, Fatal> {
@@ -53,11 +70,16 @@ impl CompareWork {
         if let Some(result) = self.result {
             return Ok(Some(Step::Done(result)));
         }
-        let step = self.range.step_if(store, blocking)?;
-        Ok(step.map(|step| match step {
-            Step::More => Step::More,
-            Step::Done(response) => Step::Done(holds_for_all(compare, &response.kvs)),
-        }))
+        let chunk = match self.range.step_if(store, blocking)? {
+            Some(Step::Done(chunk)) => chunk,
+            unfinished => return Ok(unfinished.map(|_| Step::More)),
+        };
+        let holds = holds_for_all(compare, &chunk.kvs);
+        let Some(last) = chunk.kvs.last().filter(|_| holds && chunk.more) else {
+            return Ok(Some(Step::Done(holds)));
+        };
+        self.range = begin_chunk(&store.state(), compare, rows::key_after(last), self.revision);
+        Ok(Some(Step::More))
     }
 }
 

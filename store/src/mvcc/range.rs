@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
@@ -33,6 +34,9 @@ pub(super) const STEP_KEYS: usize = 512;
 /// exceed the bytes.
 const STEP_FETCHES: usize = 1024;
 const STEP_FETCH_BYTES: usize = 1 << 20;
+/// Maximum number of candidates that are filtered and sorted while the lock is held, or on a thread
+/// that must not block.
+pub(super) const STEP_CANDIDATES: usize = 4096;
 
 /// A range in progress; see [`Store::range`].
 pub struct RangeRead {
@@ -68,7 +72,7 @@ impl RangeRead {
     }
 
     /// Approximate bytes that the read holds in memory, including rows that it shares with the
-    /// store.
+    /// store, and rows that it has selected and not read yet.
     pub fn held_bytes(&self) -> usize {
         self.work.held_bytes()
     }
@@ -83,6 +87,31 @@ pub(super) struct RangeWork {
     count: i64,
     /// Bytes of the keys and rows in `candidates`.
     bytes: usize,
+    /// The value that `bytes` will have when the selected rows are read.
+    expected_bytes: usize,
+}
+
+/// Bounds of a range that is one of several chunks.
+#[derive(Clone, Copy)]
+pub(super) struct ChunkBounds {
+    /// The response ends with the value that exceeds this many bytes, as if that were the limit of
+    /// the request.
+    pub(super) bytes_max: usize,
+    /// If false, the walk ends after the limit, and the count is exact only without `more`.
+    pub(super) counts_all: bool,
+}
+
+impl ChunkBounds {
+    const WHOLE: Self = Self { bytes_max: usize::MAX, counts_all: true };
+}
+
+/// The part of a row that a fetch keeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RowPart {
+    Generation,
+    /// The key, the revisions and the version.
+    Head,
+    Whole,
 }
 
 /// Result of reading rows in one step.
@@ -101,8 +130,7 @@ struct RangePlan {
     current: i64,
     /// Maximum number of keys in the response.
     limit: usize,
-    /// Bytes of values after which the response ends.
-    bytes_max: usize,
+    bounds: ChunkBounds,
     /// Maximum number of candidates to collect, in key order.
     candidates_max: usize,
     keys_only: bool,
@@ -129,8 +157,12 @@ enum Stage {
         from: Vec<u8>,
         end: Option<Vec<u8>>,
     },
+    /// The walk has collected more than [`STEP_CANDIDATES`].
+    Walked,
     /// Reads the rows that filtering and sorting need, from this position on.
-    FetchForSort(usize),
+    FetchForSort(usize, RowPart),
+    /// Filters and sorts more than [`STEP_CANDIDATES`].
+    Sort,
     /// Reads the rows of the response, from this position on.
     Fetch(usize),
     Done,
@@ -153,8 +185,12 @@ enum CandidateRow {
 impl RangeWork {
     /// A range that finds nothing.
     pub(super) fn empty(current: i64) -> Self {
-        let plan = RangePlan::new(&RangeRequest::default(), current, current);
-        Self { plan, stage: Stage::Done, candidates: Vec::new(), count: 0, bytes: 0 }
+        Self::new(RangePlan::new(&RangeRequest::default(), current, current))
+    }
+
+    fn new(plan: RangePlan) -> Self {
+        let (candidates, count, bytes, expected_bytes) = Default::default();
+        Self { plan, stage: Stage::Done, candidates, count, bytes, expected_bytes }
     }
 
     /// Checks the revision against `current` and `compacted`, and does the first step.
@@ -164,16 +200,15 @@ impl RangeWork {
         current: i64,
         compacted: i64,
     ) -> Result<Self, Refusal> {
-        Self::begin_chunk(state, request, (current, compacted), usize::MAX)
+        Self::begin_chunk(state, request, (current, compacted), ChunkBounds::WHOLE)
     }
 
-    /// Like `begin`. The response ends with the value that exceeds `bytes_max` bytes, as if that were
-    /// the limit of the request.
+    /// Like `begin`, for a part of a range.
     pub(super) fn begin_chunk(
         state: &State,
         request: &RangeRequest,
         (current, compacted): (i64, i64),
-        bytes_max: usize,
+        bounds: ChunkBounds,
     ) -> Result<Self, Refusal> {
         if request.revision > current {
             return Err(Refusal::FutureRevision);
@@ -185,9 +220,8 @@ impl RangeWork {
         if revision < compacted && !injected(Bug::ReadsCompactedRevision) {
             return Err(Refusal::Compacted);
         }
-        let plan = RangePlan { bytes_max, ..RangePlan::new(request, revision, current) };
         let mut work =
-            Self { plan, stage: Stage::Done, candidates: Vec::new(), count: 0, bytes: 0 };
+            Self::new(RangePlan { bounds, ..RangePlan::new(request, revision, current) });
         let RangeRequest { key, range_end, .. } = request;
         match state.is_deleting(KeySpan::of(key, range_end), revision) {
             true => {
@@ -210,7 +244,7 @@ impl RangeWork {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.bytes + self.candidates.capacity() * size_of::<Candidate>()
+        self.bytes.max(self.expected_bytes) + self.candidates.capacity() * size_of::<Candidate>()
     }
 
     pub(super) fn step(&mut self, store: &Store) -> Result<Step<RangeResponse>, Fatal> {
@@ -226,7 +260,9 @@ impl RangeWork {
         let mut blocked = false;
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Done => return Ok(Some(Step::Done(self.respond()))),
-            stage @ Stage::AfterDeletion { .. } if blocking == Blocking::Forbidden => {
+            stage @ (Stage::AfterDeletion { .. } | Stage::Walked | Stage::Sort)
+                if blocking == Blocking::Forbidden =>
+            {
                 (self.stage, blocked) = (stage, true);
             }
             Stage::AfterDeletion { key, range_end } => {
@@ -234,18 +270,20 @@ impl RangeWork {
                 self.begin_walk(&store.state(), &key, &range_end);
             }
             Stage::Walk { from, end } => self.collect_range(&store.state(), &from, end.as_deref()),
-            Stage::FetchForSort(next) => {
-                match self.fetch(store, next..usize::MAX, false, blocking)? {
+            Stage::Walked => self.select(),
+            Stage::FetchForSort(next, part) => {
+                match self.fetch(store, next..usize::MAX, part, blocking)? {
+                    Fetched::All if self.has_many_candidates() => self.stage = Stage::Sort,
                     Fetched::All => self.filter_and_sort(),
-                    Fetched::Until(next) => self.stage = Stage::FetchForSort(next),
+                    Fetched::Until(next) => self.stage = Stage::FetchForSort(next, part),
                     Fetched::Blocked(next) => {
-                        (self.stage, blocked) = (Stage::FetchForSort(next), true)
+                        (self.stage, blocked) = (Stage::FetchForSort(next, part), true)
                     }
                 }
             }
+            Stage::Sort => self.filter_and_sort(),
             Stage::Fetch(next) => {
-                let RangePlan { limit, keys_only, .. } = self.plan;
-                match self.fetch(store, next..limit, keys_only, blocking)? {
+                match self.fetch(store, next..self.plan.limit, self.plan.row_part(), blocking)? {
                     Fetched::All => {}
                     Fetched::Until(next) => self.stage = Stage::Fetch(next),
                     Fetched::Blocked(next) => (self.stage, blocked) = (Stage::Fetch(next), true),
@@ -277,26 +315,57 @@ impl RangeWork {
     fn collect_range(&mut self, state: &State, from: &[u8], end: Option<&[u8]>) {
         let mut collector = CandidateCollector { work: self, state, budget: STEP_KEYS };
         match state.index.walk(from, end, &mut collector) {
-            Some(from) => self.stage = Stage::Walk { from, end: end.map(<[u8]>::to_vec) },
-            None => self.finish_walk(),
+            Some(from) if !self.has_all_it_needs() => {
+                self.stage = Stage::Walk { from, end: end.map(<[u8]>::to_vec) }
+            }
+            _ => self.finish_walk(),
         }
     }
 
-    /// Called when all candidates are collected: decides which rows to read next.
+    /// True if the rest of the range has no effect on the response.
+    fn has_all_it_needs(&self) -> bool {
+        !self.plan.bounds.counts_all && self.candidates.len() >= self.plan.candidates_max
+    }
+
+    fn has_many_candidates(&self) -> bool {
+        self.candidates.len() > STEP_CANDIDATES
+    }
+
+    /// Called with the lock held, when all candidates are collected.
     fn finish_walk(&mut self) {
-        let sort_target = self.plan.sort.map(|(target, _)| target);
-        let needs_generation =
-            matches!(sort_target, Some(SortTarget::Version | SortTarget::Create))
-                || self.plan.filter.by_create();
-        let needs_row = |candidate: &Candidate| {
-            candidate.is_in_engine()
-                && (sort_target == Some(SortTarget::Value)
-                    || needs_generation && candidate.generation.is_none())
+        match self.has_many_candidates() {
+            true => self.stage = Stage::Walked,
+            false => self.select(),
+        }
+    }
+
+    /// Decides which rows to read next.
+    fn select(&mut self) {
+        let part = match self.plan.sort.map(|(target, _)| target) {
+            Some(SortTarget::Value) => RowPart::Whole,
+            Some(SortTarget::Version | SortTarget::Create) => RowPart::Generation,
+            _ if self.plan.filter.by_create() => RowPart::Generation,
+            _ => return self.filter_and_sort(),
         };
-        match self.candidates.iter().any(needs_row) {
-            true => self.stage = Stage::FetchForSort(0),
+        match self.expect_rows(usize::MAX, part) {
+            true => self.stage = Stage::FetchForSort(0, part),
             false => self.filter_and_sort(),
         }
+    }
+
+    /// Counts the bytes of the rows that the first `count` candidates lack. True if there are any.
+    fn expect_rows(&mut self, count: usize, part: RowPart) -> bool {
+        let (mut has_any, mut bytes) = (false, self.bytes);
+        for candidate in self.candidates.iter().take(count).filter(|it| it.lacks(part)) {
+            has_any = true;
+            bytes += match part {
+                RowPart::Generation => 0,
+                RowPart::Head => candidate.key_bytes,
+                RowPart::Whole => candidate.key_bytes + candidate.record.value_bytes(),
+            };
+        }
+        self.expected_bytes = bytes;
+        has_any
     }
 
     fn filter_and_sort(&mut self) {
@@ -310,16 +379,16 @@ impl RangeWork {
                 _ => compare(target, a, b),
             });
         }
-        if self.plan.bytes_max < usize::MAX && !self.plan.keys_only {
+        if self.plan.bounds.bytes_max < usize::MAX && !self.plan.keys_only {
             let mut bytes = 0;
             let fits = |candidate: &&Candidate| {
                 let before = bytes;
                 bytes += candidate.record.value_bytes();
-                before <= self.plan.bytes_max
+                before <= self.plan.bounds.bytes_max
             };
             self.plan.limit = self.candidates.iter().take(limit).take_while(fits).count();
         }
-        let needs_fetch = self.candidates.iter().take(self.plan.limit).any(Candidate::is_in_engine);
+        let needs_fetch = self.expect_rows(self.plan.limit, self.plan.row_part());
         self.stage = if needs_fetch { Stage::Fetch(0) } else { Stage::Done };
     }
 
@@ -328,31 +397,35 @@ impl RangeWork {
         &mut self,
         store: &Store,
         positions: Range<usize>,
-        keys_only: bool,
+        part: RowPart,
         blocking: Blocking,
     ) -> Result<Fetched, Fatal> {
         let (mut rows, mut bytes, mut fetched) = (0, 0, Fetched::All);
         let mut wanted = Vec::new();
         let found = self.candidates.iter_mut().enumerate();
         for (position, candidate) in found.take(positions.end).skip(positions.start) {
-            let CandidateRow::InEngine(key) = &candidate.row else { continue };
+            if !candidate.lacks(part) {
+                continue;
+            }
             if rows == STEP_FETCHES || bytes >= STEP_FETCH_BYTES {
                 fetched = Fetched::Until(position);
                 break;
             }
             rows += 1;
             let at = candidate.record.revision();
-            let row = match candidate.generation.filter(|_| keys_only) {
+            match candidate.generation.filter(|_| part == RowPart::Head) {
                 // The index has all that the response needs.
-                Some(generation) => Some(rows::encode(key, generation, at.main, b"", 0)),
-                None => store.cached(at),
-            };
-            match row {
-                Some(row) => self.bytes += candidate.load(row),
-                None => {
-                    bytes += candidate.key_bytes + candidate.record.value_bytes();
-                    wanted.push(at);
+                Some(generation) => {
+                    let head = rows::encode(candidate.key(), generation, at.main, b"", 0);
+                    self.bytes += candidate.load(head, RowPart::Whole);
                 }
+                None => match store.cached(at) {
+                    Some(row) => self.bytes += candidate.load(row, part),
+                    None => {
+                        bytes += candidate.key_bytes + candidate.record.value_bytes();
+                        wanted.push(at);
+                    }
+                },
             }
         }
         if wanted.is_empty() {
@@ -361,10 +434,9 @@ impl RangeWork {
         let Some(rows) = store.read_many(&wanted, blocking)? else {
             return Ok(Fetched::Blocked(positions.start));
         };
-        let in_engine =
-            self.candidates[positions.start..].iter_mut().filter(|it| it.is_in_engine());
-        for (row, candidate) in rows.into_iter().zip(in_engine) {
-            self.bytes += candidate.load(row);
+        let lacking = self.candidates[positions.start..].iter_mut().filter(|it| it.lacks(part));
+        for (row, candidate) in rows.into_iter().zip(lacking) {
+            self.bytes += candidate.load(row, part);
         }
         Ok(fetched)
     }
@@ -382,9 +454,12 @@ impl RangeWork {
             CandidateRow::Loaded(row) => row,
             CandidateRow::InEngine(_) => unreachable!("all rows of the response were read"),
         });
+        // `collect` would keep the buffer of all candidates.
+        let mut selected = Vec::with_capacity(kvs.len());
+        selected.extend(kvs);
         RangeResponse {
             header: Some(ResponseHeader { revision: self.plan.current, ..Default::default() }),
-            kvs: kvs.collect(),
+            kvs: selected,
             more,
             count: self.count,
         }
@@ -395,6 +470,11 @@ impl RangePlan {
     /// True if the keys are needed without the rows that have them.
     fn needs_keys(&self) -> bool {
         self.keys_only || self.sort.is_some()
+    }
+
+    /// The part of each row that the response has.
+    fn row_part(&self) -> RowPart {
+        if self.keys_only { RowPart::Head } else { RowPart::Whole }
     }
 
     fn new(request: &RangeRequest, revision: i64, current: i64) -> Self {
@@ -410,23 +490,25 @@ impl RangePlan {
             Ok(0) | Err(_) => usize::MAX,
             Ok(limit) => limit,
         };
-        // One key beyond the limit shows that there are more. If a sort target is given without an
-        // order, etcd only sorts the first `limit + 1` keys, so the response depends on this
-        // number.
-        let candidates_max = match (request.count_only, order) {
-            (true, _) => 0,
-            (false, SortOrder::None) if filter == Filter::NONE => limit.saturating_add(1),
-            _ => usize::MAX,
-        };
         let sort = match (order, target) {
             (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,
             sorted => Some((sorted.1, sorted.0)),
+        };
+        // One key beyond the limit shows that there are more. If a sort target is given without an
+        // order, etcd only sorts the first `limit + 1` keys, so the response depends on this
+        // number.
+        let takes_first_keys =
+            (order == SortOrder::None || sort.is_none()) && filter == Filter::NONE;
+        let candidates_max = match request.count_only {
+            true => 0,
+            false if takes_first_keys => limit.saturating_add(1),
+            false => usize::MAX,
         };
         Self {
             revision,
             current,
             limit,
-            bytes_max: usize::MAX,
+            bounds: ChunkBounds::WHOLE,
             candidates_max,
             keys_only: request.keys_only,
             sort,
@@ -453,12 +535,25 @@ impl Filter {
 }
 
 impl Candidate {
-    fn is_in_engine(&self) -> bool {
+    /// True if this part of the row is not in memory.
+    fn lacks(&self, part: RowPart) -> bool {
         matches!(self.row, CandidateRow::InEngine(_))
+            && (part != RowPart::Generation || self.generation.is_none())
     }
 
-    /// Sets the row. Returns its length.
-    fn load(&mut self, row: EncodedKeyValue) -> usize {
+    /// Keeps a part of the row. Returns the bytes that this adds.
+    fn load(&mut self, row: EncodedKeyValue, part: RowPart) -> usize {
+        let row = match part {
+            RowPart::Generation => {
+                self.generation = Some(rows::own_fields(&row).generation);
+                return 0;
+            }
+            // Copied, because a slice would keep the value in memory.
+            RowPart::Head => {
+                EncodedKeyValue::from_bytes(Bytes::copy_from_slice(rows::head(&row).as_bytes()))
+            }
+            RowPart::Whole => row,
+        };
         let bytes = row.as_bytes().len();
         self.row = CandidateRow::Loaded(row);
         bytes
@@ -514,7 +609,7 @@ impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
         if !full || leaf.newest() > self.work.plan.revision {
             return LeafAction::Enter;
         }
-        if self.budget == 0 {
+        if self.budget == 0 || self.work.has_all_it_needs() {
             return LeafAction::Stop;
         }
         self.budget -= 1;
@@ -523,7 +618,7 @@ impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
     }
 
     fn slot(&mut self, key: KeyParts<'s>, slot: &'s Slot) -> ControlFlow<()> {
-        if self.budget == 0 {
+        if self.budget == 0 || self.work.has_all_it_needs() {
             return ControlFlow::Break(());
         }
         self.budget -= 1;

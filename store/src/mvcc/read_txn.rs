@@ -124,6 +124,7 @@ impl TxnRead {
     /// Approximate bytes that the read holds in memory.
     pub fn held_bytes(&self) -> usize {
         let range_bytes = match &self.stage {
+            Stage::Compare(_, Some(work)) => work.held_bytes(),
             Stage::Run(_, _, Some(work)) => work.held_bytes(),
             _ => 0,
         };

@@ -163,6 +163,11 @@ pub(super) fn head(kv: &EncodedKeyValue) -> EncodedKeyValue {
     EncodedKeyValue::from_bytes(kv.as_bytes().slice(..own_fields(kv).head_end))
 }
 
+/// The lowest key after that of the version.
+pub(super) fn key_after(kv: &EncodedKeyValue) -> Vec<u8> {
+    [&kv.as_bytes()[own_fields(kv).key], &[0]].concat()
+}
+
 /// The same version without its value; shares the bytes where it can.
 pub(super) fn without_value(kv: &EncodedKeyValue) -> EncodedKeyValue {
     let field = own_fields(kv).value_field;

@@ -52,8 +52,7 @@ impl CommandWriter<'_> {
                 None => None,
                 _ if position == 2 && injected(Bug::LeavesOperationOut) => None,
                 Some(Request::RequestRange(request)) => {
-                    let response = self.range(request)?.expect("its revision was checked");
-                    Some(Response::ResponseRange(response))
+                    Some(Response::ResponseRange(self.range(request)?))
                 }
                 Some(Request::RequestPut(request)) => {
                     let response = self.put_request(request)?.expect("its key was checked");

@@ -10,6 +10,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::event::EventType;
 
+use super::apply::row_bytes;
 use super::deletion::DeferredDeletion;
 use super::index::{Index, IndexVisitor};
 use super::key_list::KeyParts;
@@ -35,6 +36,8 @@ pub(super) struct CommandWriter<'a> {
     pub(super) changes: i64,
     /// Set if this command is a deletion that is deferred.
     pub(super) deferred: Option<DeferredDeletion>,
+    /// Bytes of rows that the response may still take. `None` if it lacks rows; no more are read then.
+    pub(super) response_room: Option<usize>,
 }
 
 pub(super) fn header(revision: i64) -> ResponseHeader {
@@ -42,8 +45,12 @@ pub(super) fn header(revision: i64) -> ResponseHeader {
 }
 
 impl<'a> CommandWriter<'a> {
-    pub(super) fn begin(store: &'a Store, revision: i64) -> Self {
-        Self { store, state: None, revision_before: revision, changes: 0, deferred: None }
+    pub(super) fn begin(
+        store: &'a Store,
+        revision_before: i64,
+        response_room: Option<usize>,
+    ) -> Self {
+        Self { store, state: None, revision_before, changes: 0, deferred: None, response_room }
     }
 
     pub(super) fn state(&mut self) -> &mut State {
@@ -89,8 +96,9 @@ impl<'a> CommandWriter<'a> {
         request: &PutRequest,
     ) -> Result<Result<PutResponse, Refusal>, Fatal> {
         let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
+        let prev_kv = *prev_kv && self.response_room.is_some();
         let mut previous = None;
-        if *prev_kv || *ignore_value || *ignore_lease {
+        if prev_kv || *ignore_value || *ignore_lease {
             self.release();
             previous = self.store.live_version(key)?;
             if previous.is_none() && (*ignore_value || *ignore_lease) {
@@ -107,7 +115,14 @@ impl<'a> CommandWriter<'a> {
             None => self.put(key, value, *lease),
         }
         let header = Some(header(self.revision()));
-        Ok(Ok(PutResponse { header, prev_kv: previous.filter(|_| *prev_kv) }))
+        let prev_kv = previous.filter(|row| prev_kv && self.take_room(row.as_bytes().len()));
+        Ok(Ok(PutResponse { header, prev_kv }))
+    }
+
+    /// Counts rows of the response. False if they do not fit.
+    fn take_room(&mut self, bytes: usize) -> bool {
+        self.response_room = self.response_room.and_then(|room| room.checked_sub(bytes));
+        self.response_room.is_some()
     }
 
     pub(super) fn delete_request(
@@ -118,8 +133,7 @@ impl<'a> CommandWriter<'a> {
         if request.prev_kv {
             let (key, range_end) = (request.key.clone(), request.range_end.clone());
             let range = RangeRequest { key, range_end, ..RangeRequest::default() };
-            let range = self.range(&range)?.expect("the current revision can be read");
-            prev_kvs = range.kvs;
+            prev_kvs = self.range(&range)?.kvs;
         }
         let deleted = match &request.range_end[..] {
             [] => i64::from(self.delete(&request.key)),
@@ -128,25 +142,24 @@ impl<'a> CommandWriter<'a> {
         Ok(DeleteRangeResponse { header: Some(header(self.revision())), deleted, prev_kvs })
     }
 
-    /// Reads the current state, including the changes of this command so far.
-    pub(super) fn range(
-        &mut self,
-        request: &RangeRequest,
-    ) -> Result<Result<RangeResponse, Refusal>, Fatal> {
+    /// Reads the current state, including the changes of this command so far. The revision of the
+    /// request must have been checked. The response is empty if its rows do not fit.
+    pub(super) fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Fatal> {
+        let Some(room) = self.response_room else { return Ok(RangeResponse::default()) };
         self.release();
-        let begun = {
+        let mut work = {
             let state = self.store.state();
             RangeWork::begin(&state, request, self.revision(), state.compacted)
+                .expect("its revision was checked")
         };
-        let mut work = match begun {
-            Ok(work) => work,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        loop {
+        while work.held_bytes() <= room {
             if let Step::Done(response) = work.step(self.store)? {
-                return Ok(Ok(response));
+                let fits = self.take_room(row_bytes(&response.kvs));
+                return Ok(if fits { response } else { RangeResponse::default() });
             }
         }
+        self.response_room = None;
+        Ok(RangeResponse::default())
     }
 
     fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {

@@ -24,9 +24,9 @@ type Range<'r> = (std::ops::Bound<&'r [u8]>, std::ops::Bound<&'r [u8]>);
 
 /// An engine that has nothing in memory, and counts the reads.
 #[derive(Clone, Default)]
-struct ColdEngine {
+pub(super) struct ColdEngine {
     rows: MemoryEngine,
-    reads: Arc<AtomicU64>,
+    pub(super) reads: Arc<AtomicU64>,
 }
 
 impl Engine for ColdEngine {
@@ -93,13 +93,13 @@ fn put(key: &str, prev_kv: bool) -> Command {
     Command::from(Op::Put(put))
 }
 
-fn range_of(key: &str, range_end: &str) -> RangeRequest {
+pub(super) fn range_of(key: &str, range_end: &str) -> RangeRequest {
     RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
 /// Alternates between steps without the disk, as long as there are any, and one step with it, until
 /// the read is done. Also returns how often the disk was needed.
-fn read_in_turns<R, T>(
+pub(super) fn read_in_turns<R, T>(
     mut read: R,
     engine: &ColdEngine,
     try_step: fn(&mut R) -> Result<Option<Step<T>>, ReadError>,
@@ -188,7 +188,7 @@ fn a_streamed_range_that_is_not_continued_does_not_block_compactions() {
     assert!(matches!(stream.step(1 << 20), Err(ReadError::Refused(Refusal::Compacted))));
 }
 
-fn compare(key: &str, target: CompareTarget, target_union: TargetUnion) -> Compare {
+pub(super) fn compare(key: &str, target: CompareTarget, target_union: TargetUnion) -> Compare {
     let (target, target_union) = (target.into(), Some(target_union));
     Compare { key: key.into(), target, target_union, ..Default::default() }
 }

@@ -8,6 +8,7 @@ mod deletion;
 mod growth;
 mod lengths;
 mod members;
+mod memory;
 mod model;
 mod random;
 mod usage;

@@ -1,0 +1,206 @@
+//! Reads and commands hold no more rows than their responses need.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+};
+use proto::internal::{Command, command::Op};
+
+use super::apply_next;
+use super::blocking::{ColdEngine, compare, range_of, read_in_turns};
+use crate::LogId;
+use crate::mvcc::range::STEP_CANDIDATES;
+use crate::mvcc::stream::ROW_OVERHEAD_BYTES;
+use crate::mvcc::{ApplyInput, ApplyResult, RangeRead, Response, Step, Store, StoreOptions};
+
+const KEYS: usize = STEP_CANDIDATES + 100;
+const VALUE_BYTES: usize = 2000;
+const ALL_BYTES: usize = KEYS * VALUE_BYTES;
+/// The last revision at which each key has its first version.
+const FILLED: i64 = KEYS as i64 + 1;
+
+fn key(number: usize) -> String {
+    format!("k{number:05}")
+}
+
+fn put(number: usize, byte: u8) -> PutRequest {
+    PutRequest { key: key(number).into(), value: vec![byte; VALUE_BYTES], ..Default::default() }
+}
+
+/// A store whose rows are all in the engine. Only the last key has another value, in its second
+/// version.
+fn filled_store() -> (Arc<Store>, ColdEngine) {
+    let engine = ColdEngine::default();
+    let options = StoreOptions { cache_bytes: 0, ..StoreOptions::default() };
+    let store = Store::open(Arc::new(engine.clone()), options).unwrap();
+    for put in (0..KEYS).map(|number| put(number, b'a')).chain([put(KEYS - 1, b'b')]) {
+        apply_next(&store, &Command::from(Op::Put(put)));
+    }
+    store.checkpoint().unwrap();
+    (store, engine)
+}
+
+fn all() -> RangeRequest {
+    range_of("k", "l")
+}
+
+/// Returns the response, and the most bytes that the read has held.
+fn read(store: &Arc<Store>, request: &RangeRequest) -> (RangeResponse, usize) {
+    let (mut read, mut held) = (store.range(request).unwrap(), 0);
+    loop {
+        let step = read.step().unwrap();
+        held = held.max(read.held_bytes());
+        if let Step::Done(response) = step {
+            return (response, held);
+        }
+    }
+}
+
+fn apply(store: &Store, op: Op, response_bytes_max: Option<usize>) -> ApplyResult {
+    let id = LogId { term: 1, index: store.applied().index + 1 };
+    store.apply_within(id, ApplyInput::Command(&Command::from(op)), response_bytes_max).unwrap()
+}
+
+fn ops(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
+    requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
+}
+
+#[test]
+fn a_range_counts_its_rows_before_it_reads_them() {
+    let (store, engine) = filled_store();
+    let before = engine.reads.load(Ordering::Relaxed);
+    let mut read = store.range(&all()).unwrap();
+    while read.held_bytes() < ALL_BYTES {
+        assert!(matches!(read.step().unwrap(), Step::More));
+    }
+    assert_eq!(engine.reads.load(Ordering::Relaxed), before);
+}
+
+#[test]
+fn a_sorted_range_keeps_only_the_values_of_its_response() {
+    let (store, _) = filled_store();
+    // The index does not have the generation of the last key at this revision.
+    let newest = RangeRequest {
+        revision: FILLED,
+        limit: 1,
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..all()
+    };
+    let (response, held) = read(&store, &newest);
+    assert_eq!(
+        response.kvs,
+        read(&store, &RangeRequest { revision: FILLED, ..range_of(&key(KEYS - 1), "") }).0.kvs
+    );
+    assert!(held < ALL_BYTES / 8, "{held}");
+    assert_eq!(response.kvs.capacity(), 1);
+
+    let first = RangeRequest { limit: 1, sort_order: SortOrder::Ascend.into(), ..all() };
+    let (response, held) = read(&store, &first);
+    assert_eq!((response.kvs.len(), response.count, response.more), (1, KEYS as i64, true));
+    assert!(held < 2 * VALUE_BYTES, "{held}");
+}
+
+#[test]
+fn many_keys_are_sorted_on_a_thread_that_may_block() {
+    let (store, engine) = filled_store();
+    let sort_order = SortOrder::Descend.into();
+    let request = RangeRequest { keys_only: true, sort_order, ..all() };
+    let read = store.range(&request).unwrap();
+    let (response, blocked) = read_in_turns(read, &engine, RangeRead::try_step, RangeRead::step);
+    assert_eq!((response.kvs.len(), blocked), (KEYS, 1));
+}
+
+#[test]
+fn a_condition_over_a_range_is_decided_in_chunks() {
+    let (store, engine) = filled_store();
+    let value = |byte| TargetUnion::Value(vec![byte; VALUE_BYTES]);
+    let over_all = |target, result: CompareResult, operand| Compare {
+        range_end: "l".into(),
+        result: result.into(),
+        ..compare("k", target, operand)
+    };
+    for (condition, holds, reads_rows) in [
+        (over_all(CompareTarget::Value, CompareResult::Less, value(b'c')), true, true),
+        (over_all(CompareTarget::Value, CompareResult::Equal, value(b'a')), false, true),
+        (
+            over_all(CompareTarget::Version, CompareResult::Less, TargetUnion::Version(3)),
+            true,
+            false,
+        ),
+        (
+            over_all(CompareTarget::Version, CompareResult::Less, TargetUnion::Version(2)),
+            false,
+            false,
+        ),
+    ] {
+        let before = engine.reads.load(Ordering::Relaxed);
+        let txn = TxnRequest { compare: vec![condition], ..Default::default() };
+        let mut read = store.read_txn(&txn).unwrap();
+        let response = loop {
+            assert!(read.held_bytes() < ALL_BYTES / 4);
+            if let Step::Done(response) = read.step().unwrap() {
+                break response;
+            }
+        };
+        assert_eq!(response.succeeded, holds, "{txn:?}");
+        assert_eq!(engine.reads.load(Ordering::Relaxed) > before, reads_rows);
+        assert_eq!(apply(&store, Op::Txn(txn), Some(0)).outcome, Ok(Response::Txn(response)));
+    }
+}
+
+#[test]
+fn a_command_has_its_effect_without_the_rows_of_its_response() {
+    let delete = DeleteRangeRequest { key: key(1).into(), range_end: "l".into(), prev_kv: true };
+    let success = ops([
+        Request::RequestRange(all()),
+        Request::RequestPut(PutRequest { prev_kv: true, ..put(0, b'c') }),
+        Request::RequestDeleteRange(delete.clone()),
+    ]);
+    let txn = TxnRequest { success, ..Default::default() };
+    for op in [Op::DeleteRange(delete), Op::Txn(txn)] {
+        let whole = apply(&filled_store().0, op.clone(), Some(3 * ALL_BYTES));
+        assert!(whole.has_all_rows && whole.outcome.unwrap().held_bytes() > ALL_BYTES);
+        for response_bytes_max in [None, Some(ALL_BYTES / 2)] {
+            let (store, engine) = filled_store();
+            let before = engine.reads.load(Ordering::Relaxed);
+            let applied = apply(&store, op.clone(), response_bytes_max);
+            assert_eq!(engine.reads.load(Ordering::Relaxed), before, "the engine was read");
+            assert!(!applied.has_all_rows);
+            assert_eq!(format!("{:?}", applied.events), format!("{:?}", whole.events));
+        }
+    }
+}
+
+#[test]
+fn the_operations_of_a_transaction_share_the_limit_of_its_response() {
+    let (store, _) = filled_store();
+    for (count, fits) in [(3, true), (4, false)] {
+        let puts = (0..count).map(|number| PutRequest { prev_kv: true, ..put(number, b'c') });
+        let txn = TxnRequest { success: ops(puts.map(Request::RequestPut)), ..Default::default() };
+        assert_eq!(apply(&store, Op::Txn(txn), Some(4 * VALUE_BYTES)).has_all_rows, fits);
+    }
+}
+
+#[test]
+fn a_streamed_range_knows_the_size_of_its_chunks() {
+    const CHUNK_BYTES: usize = 1 << 20;
+    let (store, _) = filled_store();
+    let head_bytes = ROW_OVERHEAD_BYTES + key(0).len();
+    let row_bytes = head_bytes + VALUE_BYTES;
+    for (request, bytes) in [
+        (all(), CHUNK_BYTES),
+        (RangeRequest { limit: 3, ..all() }, 3 * row_bytes),
+        (RangeRequest { count_only: true, ..all() }, 0),
+        (RangeRequest { keys_only: true, ..range_of("k", &key(10)) }, 10 * head_bytes),
+        (range_of(&key(7), ""), row_bytes),
+    ] {
+        let stream = store.range_stream(&request).unwrap();
+        assert_eq!(stream.largest_chunk_bytes(CHUNK_BYTES), bytes, "{request:?}");
+    }
+}
