@@ -20,6 +20,8 @@ pub enum Unavailable {
     NeverProposed,
     /// The command was applied, but its response was large, and there was no memory for it.
     AnswerDropped,
+    /// The command was applied, but its response is above `--max-response-bytes`.
+    AnswerTooLarge,
 }
 
 /// Raft status as this member sees it.

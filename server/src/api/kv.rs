@@ -177,6 +177,24 @@ impl Kv {
         }
     }
 
+    /// Begins a streamed range, and reserves the memory of one chunk until its end. So a stream that
+    /// makes progress does not fail for lack of memory.
+    async fn try_begin_chunks(
+        &self,
+        client: &Client,
+        range: &RangeRequest,
+    ) -> KvResult<RangeChunks> {
+        let authorized_at =
+            self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
+        let read = self.replica.store().range_stream(range).map_err(status::refused)?;
+        let chunk_bytes = self.request_bytes_max.min(response_buffer::bytes_max());
+        let mut claim = budget::RESPONSES.claim();
+        response_buffer::reserve(&mut claim, read.largest_chunk_bytes(chunk_bytes))?;
+        let (replica, identity) = (self.replica.clone(), self.identity);
+        let (read, waiting) = (Some(read), None);
+        Ok((RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity }, claim))
+    }
+
     async fn read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         self.barrier(check::is_serializable(txn)).await?;
         Box::pin(retry_until_memory_is_free(|| self.try_read_txn(client, txn))).await
@@ -333,14 +351,9 @@ impl kv_server::Kv for Kv {
         }
         self.barrier(range.serializable).await?;
         self.wait_for_deletion(&range).await;
-        let authorized_at =
-            self.replica.authorizer().authorize(&client, &[Need::of_range(&range)]).await?;
-        let read = self.replica.store().range_stream(&range).map_err(status::refused)?;
-        let (replica, identity) = (self.replica.clone(), self.identity);
-        let chunk_bytes = self.request_bytes_max;
-        let (read, waiting) = (Some(read), None);
-        let chunks = RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity };
-        Ok(Response::new(Box::pin(chunks)))
+        let begin = || self.try_begin_chunks(&client, &range);
+        let (chunks, claim) = retry_until_memory_is_free(begin).await?;
+        Ok(response_buffer::with_reservation(Box::pin(chunks), claim))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

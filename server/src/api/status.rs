@@ -88,6 +88,11 @@ pub fn unavailable(why: Unavailable) -> Status {
             Code::Unavailable,
             "the request was applied, but too many responses are waiting to be read",
         ),
+        Unavailable::AnswerTooLarge => etcd(
+            Code::Unavailable,
+            "the request was applied, but its response needs more memory than \
+             --max-response-bytes; use smaller ranges or leave out prev_kv",
+        ),
         Unavailable::LeaderFailed => {
             etcd(Code::Unavailable, "request timed out, possibly due to previous leader failure")
         }

@@ -95,11 +95,8 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         compaction_pause: positive(duration("compaction-sleep-interval")?),
         defragment_threshold: defragment_threshold(s)?,
         unhealthy_while_defragmenting: gate(s, "StopGRPCServiceOnDefrag")?,
-        log_cache_bytes: memory_bytes(s, &memory::LOG_CACHE, 0)?,
-        recent_bytes_max: memory_bytes(s, &memory::RECENT_ROWS, 1 << 20)?,
-        client_memory_bytes: memory_bytes(s, &memory::CLIENTS, 16 << 20)?,
+        memory: memory_limits(s)?,
         log_segment_bytes: super::LOG_SEGMENT_BYTES,
-        row_cache_bytes: bytes(s, "row-cache-bytes", 0, MEMORY_BYTES_MAX)? as usize,
         disk_reserve: Some(bytes(s, "disk-reserve-bytes", 0, i64::MAX)?).filter(|bytes| *bytes > 0),
         lock_memory: flag("memory-mlock")?,
         grpc_threads: grpc_threads(s)?,
@@ -134,6 +131,16 @@ fn campaigns(s: &Settings) -> Result<CampaignOptions, Error> {
 
 fn progress_interval(s: &Settings) -> Result<Duration, Error> {
     s.parse("watch-progress-notify-interval", progress_notify)
+}
+
+fn memory_limits(s: &Settings) -> Result<memory::MemoryLimits, Error> {
+    Ok(memory::MemoryLimits {
+        log_cache_bytes: memory_bytes(s, &memory::LOG_CACHE, 0)?,
+        recent_bytes_max: memory_bytes(s, &memory::RECENT_ROWS, 1 << 20)?,
+        client_memory_bytes: memory_bytes(s, &memory::CLIENTS, 16 << 20)?,
+        max_response_bytes: memory_bytes(s, &memory::RESPONSE, 1 << 20)?,
+        row_cache_bytes: bytes(s, "row-cache-bytes", 0, MEMORY_BYTES_MAX)? as usize,
+    })
 }
 
 fn memory_bytes(s: &Settings, option: &memory::MemoryOption, min: i64) -> Result<usize, Error> {

@@ -4,6 +4,21 @@
 use std::fs;
 use std::path::Path;
 
+/// Values of the options for memory, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryLimits {
+    /// Log entries in memory that are not applied or replicated yet.
+    pub log_cache_bytes: usize,
+    /// Rows in memory that no checkpoint has moved to the engine yet.
+    pub recent_bytes_max: usize,
+    /// Memory that all clients together may occupy.
+    pub client_memory_bytes: usize,
+    /// Keys and values of one response.
+    pub max_response_bytes: usize,
+    /// Cache for rows read from the engine.
+    pub row_cache_bytes: usize,
+}
+
 /// An option whose default is a part of the memory.
 pub struct MemoryOption {
     pub name: &'static str,
@@ -22,6 +37,14 @@ pub const CLIENTS: MemoryOption = MemoryOption {
     max: 512 << 20,
     effect: "fewer large requests and responses at a time",
 };
+/// A response is in memory twice while it is encoded. The clients of etcd take no more than `max`.
+pub const RESPONSE: MemoryOption = MemoryOption {
+    name: "max-response-bytes",
+    divisor: 4,
+    min: 32 << 20,
+    max: 2 << 30,
+    effect: "a larger range has to be read in pages",
+};
 pub const RECENT_ROWS: MemoryOption = MemoryOption {
     name: "recent-bytes-max",
     divisor: 64,
@@ -36,7 +59,7 @@ pub const LOG_CACHE: MemoryOption = MemoryOption {
     max: 8 << 20,
     effect: "more disk reads for members that lag",
 };
-pub const OPTIONS: [MemoryOption; 3] = [CLIENTS, RECENT_ROWS, LOG_CACHE];
+pub const OPTIONS: [MemoryOption; 4] = [CLIENTS, RESPONSE, RECENT_ROWS, LOG_CACHE];
 
 impl MemoryOption {
     /// Returns the default for this much memory, in whole mebibytes.
@@ -99,16 +122,19 @@ mod tests {
 
     #[test]
     fn defaults_are_parts_of_the_memory_within_bounds() {
-        for (memory, expected) in
-            [(0, [32, 2, 1]), (512, [128, 8, 4]), (1024, [256, 16, 8]), (65_536, [512, 16, 8])]
-        {
+        for (memory, expected) in [
+            (0, [32, 32, 2, 1]),
+            (512, [128, 128, 8, 4]),
+            (1024, [256, 256, 16, 8]),
+            (65_536, [512, 2048, 16, 8]),
+        ] {
             assert_eq!(OPTIONS.map(|option| option.default_for(memory << 20) >> 20), expected);
         }
     }
 
     #[test]
     fn the_log_names_only_the_defaults_that_are_reduced() {
-        assert_eq!(reductions(2 << 30, |_| false), None);
+        assert_eq!(reductions(8 << 30, |_| false), None);
         assert_eq!(
             reductions(512 << 20, |name| name != RECENT_ROWS.name).unwrap(),
             "the member has 512 MiB of memory, so --recent-bytes-max is 8MiB and not 16MiB (more \

@@ -154,14 +154,7 @@ pub struct Config {
     pub unhealthy_while_defragmenting: bool,
     /// Size of a file of the log. It has no option: only `kvsim` uses smaller files.
     pub log_segment_bytes: u64,
-    /// Limit in bytes for log entries in memory that are not applied or replicated yet.
-    pub log_cache_bytes: usize,
-    /// Limit in bytes for rows in memory that no checkpoint has moved to the engine yet.
-    pub recent_bytes_max: usize,
-    /// Memory that clients may occupy.
-    pub client_memory_bytes: usize,
-    /// Size in bytes of the cache for rows read from the engine.
-    pub row_cache_bytes: usize,
+    pub memory: memory::MemoryLimits,
     /// Configured reserve in bytes; None: `disk_reserve_bytes` computes it.
     pub disk_reserve: Option<u64>,
     /// True if the memory of the process is locked, so that it is never swapped out.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::limits;
 
@@ -50,13 +50,15 @@ pub struct BudgetShare {
     size: usize,
 }
 
+const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+
 /// Error: the budget has no room for the requested size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BudgetExhausted;
 
 impl From<BudgetExhausted> for Status {
     fn from(BudgetExhausted: BudgetExhausted) -> Status {
-        Status::resource_exhausted("etcdserver: too many requests")
+        Status::resource_exhausted(TOO_MANY_REQUESTS)
     }
 }
 
@@ -81,7 +83,7 @@ impl Budget {
         let mut is_last = false;
         loop {
             match attempt().await {
-                Err(status) if status.code() == Code::ResourceExhausted && !is_last => {}
+                Err(status) if status.message() == TOO_MANY_REQUESTS && !is_last => {}
                 result => return result,
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait_max);

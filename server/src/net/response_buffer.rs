@@ -7,9 +7,9 @@
 //! The piece that a connection holds counts towards [`budget::IN_FLIGHT_RESPONSES`].
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex, Weak};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
@@ -23,6 +23,20 @@ use tonic::{Code, Status};
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use panics::lock;
+
+/// Value of `--max-response-bytes`.
+static BYTES_MAX: AtomicUsize = AtomicUsize::new(GRPC_MESSAGE_BYTES_MAX);
+/// The length of a gRPC message has 32 bits.
+const GRPC_MESSAGE_BYTES_MAX: usize = u32::MAX as usize;
+
+pub fn set_bytes_max(bytes: usize) {
+    BYTES_MAX.store(bytes.clamp(1, GRPC_MESSAGE_BYTES_MAX), Relaxed);
+}
+
+/// Returns the memory that the rows of one response may take.
+pub fn bytes_max() -> usize {
+    BYTES_MAX.load(Relaxed)
+}
 
 /// Memory that a service has reserved for its response; an extension of the response. A service
 /// reserves memory as soon as it holds something large, and the reservation lasts until all of the
@@ -55,6 +69,11 @@ pub fn with_reservation<T>(message: T, claim: BudgetShare) -> tonic::Response<T>
 pub fn reserve(claim: &mut BudgetShare, bytes: usize) -> Result<(), Status> {
     match bytes {
         0..=limits::RESPONSE_CHUNK_BYTES => Ok(()),
+        bytes if bytes > bytes_max() => Err(Status::resource_exhausted(format!(
+            "etcdserver: the response needs more memory than --max-response-bytes ({}); request \
+             fewer keys at a time, or raise that option",
+            bytes_max()
+        ))),
         bytes => Ok(grow(claim, bytes)?),
     }
 }
@@ -101,7 +120,8 @@ fn claim_of(response: &mut Response<Body>) -> Option<BudgetShare> {
 struct BufferedBody {
     buffered: Arc<BufferedResponse>,
     kind: MethodKind,
-    /// Reservation that lasts until the end: that of a stream which has all of its messages in memory.
+    /// Reservation that lasts until the end: that of a stream which has all of its messages in memory, or
+    /// has reserved memory for one at a time.
     lasting_bytes: usize,
 }
 
@@ -135,6 +155,8 @@ struct RemainingBody {
     /// Rest of the last frame.
     data: Bytes,
     claim: BudgetShare,
+    /// The task that waits for `body`. It is woken if the body is dropped.
+    waiting: Option<Waker>,
 }
 
 static CLOCK: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -166,8 +188,10 @@ fn drop_stalled(timeout: Duration) -> usize {
         let lost = (remaining.body.take(), std::mem::take(&mut remaining.data));
         // A reservation can always shrink.
         let _ = remaining.claim.resize(0);
+        let waiting = remaining.waiting.take();
         drop(remaining);
         drop(lost);
+        waiting.into_iter().for_each(Waker::wake);
         bytes
     };
     all.into_iter().filter(stalled).map(drop_body).sum()
@@ -176,7 +200,12 @@ fn drop_stalled(timeout: Duration) -> usize {
 impl BufferedBody {
     fn new(body: Body, claim: BudgetShare, kind: MethodKind) -> BufferedBody {
         let lasting_bytes = if kind == MethodKind::ServerStream { claim.size() } else { 0 };
-        let remaining = Mutex::new(RemainingBody { body: Some(body), data: Bytes::new(), claim });
+        let remaining = Mutex::new(RemainingBody {
+            body: Some(body),
+            data: Bytes::new(),
+            claim,
+            waiting: None,
+        });
         let buffered =
             Arc::new(BufferedResponse { remaining, last_read: AtomicU64::new(now_ms()) });
         let mut all = lock(&RESPONSES);
@@ -216,9 +245,13 @@ impl hyper::body::Body for BufferedBody {
                     Status::new(dropped_code(*kind), "etcdserver: the response was not read");
                 return Poll::Ready(Some(Err(slow)));
             };
-            let frame = match ready!(Pin::new(body).poll_frame(cx)) {
-                Some(Ok(frame)) => frame,
-                other => return Poll::Ready(other),
+            let frame = match Pin::new(body).poll_frame(cx) {
+                Poll::Ready(Some(Ok(frame))) => frame,
+                Poll::Pending => {
+                    remaining.waiting = (*lasting_bytes > 0).then(|| cx.waker().clone());
+                    return Poll::Pending;
+                }
+                other => return other,
             };
             remaining.data = match frame.into_data() {
                 Ok(data) if data.len() <= limits::RESPONSE_CHUNK_BYTES => {
@@ -229,7 +262,7 @@ impl hyper::body::Body for BufferedBody {
                 Err(frame) => return Poll::Ready(Some(Ok(frame))),
             };
             let size = remaining.data.len().max(remaining.claim.size());
-            if *kind == MethodKind::Unary {
+            if *kind == MethodKind::Unary || *lasting_bytes > 0 {
                 // The service has reserved memory for the rows. Their encoding must not make the call fail.
                 force_grow(&mut remaining.claim, size);
             } else if let Err(exhausted) = grow(&mut remaining.claim, size) {
@@ -261,7 +294,7 @@ impl hyper::body::Body for BufferedBody {
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
+    use std::task::Wake;
 
     use hyper::body::Body as _;
 
@@ -273,6 +306,15 @@ mod tests {
         match Pin::new(unsent).poll_frame(&mut cx) {
             Poll::Ready(frame) => frame.map(|frame| frame.map(|f| f.into_data().unwrap())),
             Poll::Pending => panic!("all of it is there"),
+        }
+    }
+
+    #[derive(Default)]
+    struct WakeCounter(AtomicUsize);
+
+    impl Wake for WakeCounter {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Relaxed);
         }
     }
 
@@ -305,6 +347,16 @@ mod tests {
         let mut stream = BufferedBody::new(first_message, claim, MethodKind::ServerStream);
         assert!(poll(&mut stream).is_some_and(|piece| piece.is_ok()));
         assert_eq!(drop_stalled(Duration::ZERO), size, "the other messages are in memory");
+
+        let mut claim = budget::RESPONSES.claim();
+        claim.force_resize(size);
+        let (_service, pieces) = tokio::sync::mpsc::channel(1);
+        let body = Body::new(RequestBody::pieces(pieces));
+        let mut waiting = BufferedBody::new(body, claim, MethodKind::ServerStream);
+        let wakes = Arc::new(WakeCounter::default());
+        let waker = Waker::from(wakes.clone());
+        assert!(Pin::new(&mut waiting).poll_frame(&mut Context::from_waker(&waker)).is_pending());
+        assert_eq!((drop_stalled(Duration::ZERO), wakes.0.load(Relaxed)), (size, 1));
 
         let response = Bytes::from(vec![7; size]);
         let body = Body::new(RequestBody::Whole(Some(response.clone())));

@@ -237,7 +237,7 @@ fn open_log(
 ) -> anyhow::Result<(Wal, Recovered)> {
     let options = WalOptions {
         segment_bytes: config.log_segment_bytes,
-        cache_bytes: config.log_cache_bytes,
+        cache_bytes: config.memory.log_cache_bytes,
         fsync: config.fsync,
         ..WalOptions::new(|fatal| stop::fatal(&fatal))
     };
@@ -263,8 +263,8 @@ fn store_options(config: &Config) -> boot::Options {
     boot::Options {
         store: StoreOptions {
             max_txn_ops: config.max_txn_ops,
-            recent_bytes_max: config.recent_bytes_max,
-            cache_bytes: config.row_cache_bytes,
+            recent_bytes_max: config.memory.recent_bytes_max,
+            cache_bytes: config.memory.row_cache_bytes,
             compaction_batch: config.compaction_batch.unwrap_or(defaults.compaction_batch),
             immediate_deletions_max: store::mvcc::DELETED_KEYS_MAX,
             ..defaults

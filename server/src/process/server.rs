@@ -17,10 +17,10 @@ use crate::lease::Lessor;
 use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
 use crate::monitor::MonitorState;
-use crate::net::budget;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
 use crate::net::tls::{self, Connector};
+use crate::net::{budget, response_buffer};
 use crate::process::bootstrap::{self, PeerTransport};
 use crate::process::member::Member;
 use crate::process::setup::replace_if_data_is_lost;
@@ -209,7 +209,8 @@ impl Member {
         let lessor = Arc::new(Lessor::new(self.store_handle.clone()));
         let lease_requests = mpsc::unbounded_channel();
         let admission = Arc::new(admission(config, &self.store_handle));
-        budget::set_client_memory(config.client_memory_bytes);
+        budget::set_client_memory(config.memory.client_memory_bytes);
+        response_buffer::set_bytes_max(config.memory.max_response_bytes);
         let shared = Arc::new(ReplicaContext {
             member_id: self.identity.member_id,
             quota: Quota::new(config.quota_backend_bytes, config.strict_etcd_quota),
@@ -290,7 +291,7 @@ impl Member {
             forwarded: forwarded.clone(),
             snapshots: self.snapshots.clone(),
             waker: waker.clone(),
-            backlog_bytes_max: config.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100,
+            backlog_bytes_max: config.memory.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100,
             written_bytes: 0,
         }
     }
@@ -374,15 +375,17 @@ fn spawn_raft(
 }
 
 fn admission(config: &Config, store_handle: &Arc<StoreHandle>) -> AdmissionControl {
-    let part =
-        limits::part_of_client_memory(limits::PROPOSAL_BYTES_MAX, config.client_memory_bytes);
+    let part = limits::part_of_client_memory(
+        limits::PROPOSAL_BYTES_MAX,
+        config.memory.client_memory_bytes,
+    );
     // A few of the largest requests always have room.
     let proposal_bytes_max = part.max(2 * config.max_request_bytes);
     AdmissionControl::new(
         store_handle.clone(),
         config.max_request_bytes,
         proposal_bytes_max,
-        config.recent_bytes_max,
+        config.memory.recent_bytes_max,
     )
 }
 
@@ -416,7 +419,7 @@ fn raft_options(config: &Config) -> raft::RaftOptions {
 
 fn replica_options(config: &Config) -> ReplicaOptions {
     ReplicaOptions {
-        recent_bytes_max: config.recent_bytes_max,
+        recent_bytes_max: config.memory.recent_bytes_max,
         timeout: request_timeout(config),
         election_timeout: config.election_timeout,
     }
@@ -482,11 +485,12 @@ impl MemberParts {
 
 fn watch_limits(config: &Config) -> crate::watch::Limits {
     let defaults = crate::watch::Limits::default();
-    let lane_bytes = limits::part_of_client_memory(defaults.lane_bytes, config.client_memory_bytes);
+    let lane_bytes =
+        limits::part_of_client_memory(defaults.lane_bytes, config.memory.client_memory_bytes);
     crate::watch::Limits {
         progress_interval: config.watch_progress_notify_interval,
         // The ring shares most of its events with the rows that wait for a checkpoint.
-        ring_bytes: config.recent_bytes_max / 2,
+        ring_bytes: config.memory.recent_bytes_max / 2,
         lane_bytes,
         ..defaults
     }

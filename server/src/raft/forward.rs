@@ -62,6 +62,11 @@ impl ForwardedProposals {
         number
     }
 
+    /// True if this member has forwarded the proposal, and its caller may still wait.
+    pub fn has_waiter(&self, origin: u64, number: u64) -> bool {
+        origin == self.origin && self.lock().contains_key(&number)
+    }
+
     /// Removes a proposal that is being applied and returns its waiter. `None` if another member
     /// forwarded it, or if its caller has stopped waiting.
     pub fn take(&self, proposal: &Proposal) -> Option<ProposalWaiter> {

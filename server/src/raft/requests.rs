@@ -95,10 +95,11 @@ impl ProposalWaiter {
 fn reserve_response(outcome: Outcome) -> Answer {
     let mut reservation = budget::RESPONSES.claim();
     let bytes = outcome.held_bytes();
+    let outcome = outcome.0.ok_or(Unavailable::AnswerTooLarge)?;
     if bytes > limits::RESPONSE_CHUNK_BYTES {
         response_buffer::grow(&mut reservation, bytes).map_err(|_| Unavailable::AnswerDropped)?;
     }
-    Ok(Completion { outcome: outcome.0, reservation })
+    Ok(Completion { outcome, reservation })
 }
 
 type Pending = Vec<(AnswerSender<Completion>, Answer)>;

@@ -22,6 +22,7 @@ use super::types::{self, Entry, Outcome, Proposal, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
 use crate::limits;
+use crate::net::response_buffer;
 use crate::observer;
 use crate::raft::requests::{CompletionQueues, ProposalWaiter};
 use crate::storage::maintenance_waker::MaintenanceWaker;
@@ -106,17 +107,25 @@ impl StateMachine {
     ) -> io::Result<()> {
         let id = types::log_id(&entry.log_id);
         batch.began.get_or_insert_with(Instant::now);
+        let proposal = match &entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal),
+            _ => None,
+        };
         let applied = match (command, &entry.payload) {
-            (Some(command), _) => self.apply_command(store, id, command).await?,
+            (Some(command), _) => {
+                // The leader has a responder for a forwarded proposal too, but not its client.
+                let has_client = match proposal.and_then(Proposal::origin) {
+                    Some((origin, number)) => self.forwarded.has_waiter(origin, number),
+                    None => responder.is_some(),
+                };
+                let response_bytes_max = has_client.then(response_buffer::bytes_max);
+                self.apply_command(store, id, command, response_bytes_max).await?
+            }
             (None, EntryPayload::Membership(membership)) => {
                 let membership = types::membership_message(membership);
                 store.apply(id, ApplyInput::Membership(&membership)).map_err(io::Error::other)?
             }
             (None, _) => store.apply(id, ApplyInput::Blank).map_err(io::Error::other)?,
-        };
-        let proposal = match &entry.payload {
-            EntryPayload::Normal(proposal) => Some(proposal),
-            _ => None,
         };
         if let Some(observer) = observer::get() {
             observer.applied(id, proposal.map_or(&[], Proposal::command_bytes), &applied, store);
@@ -126,7 +135,7 @@ impl StateMachine {
             self.hub.publish(std::mem::take(&mut batch.events));
             self.spawn_deferred_deletion(store.clone(), deletion);
         }
-        let outcome = Outcome(applied.outcome);
+        let outcome = Outcome(applied.has_all_rows.then_some(applied.outcome));
         batch.written_bytes += proposal.map_or(0, Proposal::command_len);
         if let Some(responder) = responder {
             batch.answer_bytes += outcome.held_bytes();
@@ -156,13 +165,15 @@ impl StateMachine {
         store: &Arc<Store>,
         id: LogId,
         mut command: Command,
+        response_bytes_max: Option<usize>,
     ) -> io::Result<ApplyResult> {
         let began = Instant::now();
         let applied;
         if store.apply_would_block(&command) {
-            (command, applied) = apply_on_blocking_thread(store.clone(), id, command).await?;
+            (command, applied) =
+                apply_on_blocking_thread(store.clone(), id, command, response_bytes_max).await?;
         } else {
-            applied = store.apply(id, ApplyInput::Command(&command));
+            applied = store.apply_within(id, ApplyInput::Command(&command), response_bytes_max);
         }
         let (applied, took) = (applied.map_err(io::Error::other)?, began.elapsed());
         METRICS.count_command(&command, &applied, took);
@@ -355,9 +366,10 @@ async fn apply_on_blocking_thread(
     store: Arc<Store>,
     id: LogId,
     command: Command,
+    response_bytes_max: Option<usize>,
 ) -> Result<(Command, Result<ApplyResult, Fatal>), io::Error> {
     let work = move || {
-        let applied = store.apply(id, ApplyInput::Command(&command));
+        let applied = store.apply_within(id, ApplyInput::Command(&command), response_bytes_max);
         (command, applied)
     };
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)

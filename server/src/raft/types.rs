@@ -65,14 +65,15 @@ pub struct Node {
     pub to_vote: bool,
 }
 
-/// Result of a command in the state machine.
+/// Result of a command in the state machine. `None` if its rows were too large, or if no client waits
+/// for them at this member.
 #[derive(Clone, Debug)]
-pub struct Outcome(pub Result<Response, store::Refusal>);
+pub struct Outcome(pub Option<Result<Response, store::Refusal>>);
 
 impl Outcome {
     /// Size of the rows in the result, in bytes.
     pub fn held_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, Response::held_bytes)
+        self.0.iter().flatten().map(Response::held_bytes).sum()
     }
 }
 

@@ -68,14 +68,13 @@ impl MemberOptions {
         };
         // These sizes are below the minimums of their options.
         let Settings { log_segment_bytes, recent_bytes_max, cache_bytes, .. } = self.settings;
-        Config {
-            log_segment_bytes,
+        let memory = config::memory::MemoryLimits {
             recent_bytes_max,
             log_cache_bytes: cache_bytes,
             row_cache_bytes: cache_bytes,
-            disk_reserve: Some(0),
-            ..config
-        }
+            ..config.memory
+        };
+        Config { log_segment_bytes, memory, disk_reserve: Some(0), ..config }
     }
 }
 

@@ -8,8 +8,8 @@ use prost::Message;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 
 use super::{AttackedMember, WAIT_TIMEOUT, assert_retryable, send, shut_down, status_line};
@@ -223,6 +223,53 @@ async fn unread_range_streams() {
         shut_down(streams);
     }
     member.check_recovery("range streams unread").await;
+}
+
+/// The budget has room for five chunks. Each stream waits for one, and then gets all of its keys.
+#[tokio::test]
+async fn range_streams_that_have_begun_are_completed() {
+    let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
+    fill(&member).await;
+    let read = async |mut client: Client| {
+        let mut chunks = loop {
+            match client.kv.range_stream(everything()).await {
+                Ok(chunks) => break chunks.into_inner(),
+                Err(status) => assert_eq!(status.message(), "etcdserver: too many requests"),
+            }
+        };
+        let mut keys = 0;
+        while let Some(chunk) = chunks.message().await.unwrap() {
+            keys += chunk.range_response.unwrap().kvs.len();
+        }
+        keys
+    };
+    let mut reads = tokio::task::JoinSet::new();
+    for _ in 0..10 {
+        reads.spawn(read(Client::connect(&member.node.endpoint()).await.unwrap()));
+    }
+    assert_eq!(reads.join_all().await, [VALUES; 10]);
+}
+
+#[tokio::test]
+async fn a_response_above_its_limit_is_an_error() {
+    let member = AttackedMember::start(&["--max-response-bytes=8MiB"]);
+    let mut client = fill(&member).await;
+    let in_txn = RequestOp { request: Some(Request::RequestRange(everything())) };
+    let txn = TxnRequest { success: vec![in_txn], ..Default::default() };
+    for status in
+        [client.kv.range(everything()).await.unwrap_err(), client.kv.txn(txn).await.unwrap_err()]
+    {
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert!(status.message().contains("--max-response-bytes (8388608)"), "{status:?}");
+    }
+    let page = client.kv.range(RangeRequest { limit: 7, ..everything() }).await.unwrap();
+    assert_eq!(page.get_ref().kvs.len(), 7);
+
+    let RangeRequest { key, range_end, .. } = everything();
+    let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
+    let status = client.kv.delete_range(delete).await.unwrap_err();
+    assert!(status.message().contains("was applied, but its response needs more"), "{status:?}");
+    assert_eq!(client.kv.range(everything()).await.unwrap().get_ref().count, 0);
 }
 
 #[tokio::test]

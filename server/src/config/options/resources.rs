@@ -14,6 +14,13 @@ pub static OPTIONS: &[OptionSpec] = &[
          quarter of the memory of the machine or its cgroup.",
     ),
     option(
+        "max-response-bytes",
+        Bytes,
+        "2GiB",
+        "Memory that the keys and values of one response may take. The default is at most a \
+         quarter of the memory.",
+    ),
+    option(
         "recent-bytes-max",
         Bytes,
         "16MiB",

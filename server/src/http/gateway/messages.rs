@@ -62,7 +62,8 @@ pub fn take_frame(bytes: &mut BytesMut) -> Option<Bytes> {
 
 /// Returns a message as JSON.
 pub fn to_json(kind: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, Status> {
-    let mut json = Vec::new();
+    // Base64 takes a third more. A buffer that grows would be in memory twice meanwhile.
+    let mut json = Vec::with_capacity(message.len() + message.len() / 2);
     json::write(kind, message, &mut json).map_err(|error| Status::internal(error.to_string()))?;
     Ok(json)
 }

@@ -21,6 +21,8 @@ use crate::net::budget;
 use crate::net::response_buffer::{self, ReservedMemory};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
+/// A message that is converted is in memory as protobuf, decoded, and as JSON.
+const CONVERSION_COPIES: usize = 3;
 
 /// Converts the response of a service. The first message of a stream decides about the HTTP status.
 pub async fn translate(
@@ -153,7 +155,13 @@ impl ResponseMessages {
                 // would not be counted.
                 if !self.call.is_server_streaming && message.len() > limits::JSON_WHOLE_BYTES_MAX {
                     let call = self.call.clone();
-                    let write = move || to_json(&call.response, &message);
+                    // The call was executed, and its own reservation has ended with its last byte.
+                    let mut claim = budget::RESPONSES.claim();
+                    response_buffer::force_grow(&mut claim, message.len() * CONVERSION_COPIES);
+                    let write = move || {
+                        let _claim = claim;
+                        to_json(&call.response, &message)
+                    };
                     self.conversion = Some(tokio::task::spawn_blocking(write));
                     continue;
                 }
