@@ -51,7 +51,10 @@ all_three_work() {
   until_true pi2 "kvctl endpoint health --cluster"
 }
 
-three_pis_join_before() { with_systemd 3; }
+three_pis_join_before() {
+  with_systemd 3
+  wait_for_slow_members
+}
 
 three_pis_join_after() {
   all_three_work
@@ -184,6 +187,9 @@ notifications_after() {
   until_true pi1 "{ kvctl doctor || true; } | grep -c 'cannot send a notification: connection refused' | grep -x 3"
 }
 
-wear_before() { joined 1; }
+wear_before() {
+  joined 1
+  wait_for_slow_members
+}
 
 wear_after() { on pi1 "kvctl status | grep 'wear of pi1: .* of 10 TB are used'"; }

@@ -35,8 +35,13 @@ machine() {
 # on NAME COMMANDS: runs the commands as root in a new shell on the machine.
 on() {
   nsenter --target "$(cat "$lan/$1/pid")" --mount --net --uts --root \
-    env -C /root -i HOME=/root "PATH=$PATH" TERM=dumb bash -euo pipefail -c "source /mock_services.sh; $2"
+    env -C /root -i HOME=/root "PATH=$PATH" TERM=dumb ${kvctl_timeout:+"KVCTL_COMMAND_TIMEOUT=$kvctl_timeout"} \
+    bash -euo pipefail -c "source /mock_services.sh; $2"
 }
+
+# For steps in which every member runs. `kvctl status` leaves out what a member has not sent within 2 s, and the load
+# of other tests must not decide the result.
+wait_for_slow_members() { kvctl_timeout=60s; }
 
 # copy_to NAME FILE PATH: copies a file from the folder `$given` to PATH on the machine.
 copy_to() {

@@ -17,6 +17,7 @@ one_pi_before() { new_machines 1; }
 
 one_pi_after() {
   on pi1 "kvctl get greeting" | grep hello
+  wait_for_slow_members
   on pi1 "kvctl doctor"
 }
 
@@ -30,7 +31,10 @@ other_machines_after() {
   on pi2 "! kvctl --endpoints https://10.0.0.1:2379 get greeting"
 }
 
-three_pis_tls_before() { new_machines 3; }
+three_pis_tls_before() {
+  new_machines 3
+  wait_for_slow_members
+}
 
 three_pis_tls_after() {
   local client="--cert /etc/kvd/client.crt --key /etc/kvd/client.key" n
@@ -41,7 +45,10 @@ three_pis_tls_after() {
   done
 }
 
-three_pis_before() { new_machines 3; }
+three_pis_before() {
+  new_machines 3
+  wait_for_slow_members
+}
 
 three_pis_after() {
   [ "$(on pi2 "kvctl member list" | grep -c started)" = 3 ]
@@ -93,7 +100,10 @@ monitoring_before() {
   on pi1 "echo 'FLAGS=--data-dir=/var/lib/kvd' >/etc/default/kvd; systemctl start kvd; kvctl put key value"
 }
 
-monitoring_after() { on pi1 "kvctl status" | grep '1 of 1 members'; }
+monitoring_after() {
+  wait_for_slow_members
+  on pi1 "kvctl status" | grep '1 of 1 members'
+}
 
 # Starts a cluster of three kvd members, and writes five keys.
 members() {
