@@ -76,8 +76,9 @@ impl Response {
     }
 }
 
+/// Memory of the rows of a response.
 pub(super) fn row_bytes(rows: &[EncodedKeyValue]) -> usize {
-    rows.iter().map(|row| row.as_bytes().len()).sum()
+    size_of_val(rows) + rows.iter().map(|row| row.as_bytes().len()).sum::<usize>()
 }
 
 fn txn_bytes(txn: &TxnResponse) -> usize {

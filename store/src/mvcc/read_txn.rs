@@ -7,6 +7,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 
+use super::apply::row_bytes;
 use super::compact::Pin;
 use super::compare::CompareWork;
 use super::range::RangeWork;
@@ -109,8 +110,7 @@ impl TxnRead {
                     }
                     Some(Step::More) => *work = Some(range_work),
                     Some(Step::Done(response)) => {
-                        self.bytes +=
-                            response.kvs.iter().map(|kv| kv.as_bytes().len()).sum::<usize>();
+                        self.bytes += row_bytes(&response.kvs);
                         let response = Some(Response::ResponseRange(response));
                         self.responses.push(ResponseOp { response });
                         *position += 1;

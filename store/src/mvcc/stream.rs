@@ -9,9 +9,10 @@ use super::index::IndexVisitor;
 use super::key_list::KeyParts;
 use super::range::{ChunkBounds, RangeWork, STEP_CANDIDATES};
 use super::slot::Slot;
+use super::span::KeySpan;
 use super::store::{Step, Store};
 use super::write::header;
-use super::{check, rows, span_end};
+use super::{check, rows};
 use crate::engine::Blocking;
 use crate::{ReadError, Refusal};
 
@@ -67,9 +68,9 @@ impl RangeStream {
     pub fn largest_chunk_bytes(&self, bytes: usize) -> usize {
         let Some(rest) = self.rest.as_ref().filter(|rest| !rest.count_only) else { return 0 };
         let single_key_end = [&rest.key[..], &[0]].concat();
-        let end = match &rest.range_end[..] {
-            [] => Some(&single_key_end[..]),
-            end => span_end(end),
+        let end = match KeySpan::of(&rest.key, &rest.range_end) {
+            KeySpan::Key(_) => Some(&single_key_end[..]),
+            KeySpan::Range { end, .. } => end,
         };
         let mut size =
             RangeSize { request: rest, keys_left: self.left(), budget: STEP_CANDIDATES, bytes: 0 };

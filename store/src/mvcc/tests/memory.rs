@@ -107,6 +107,47 @@ fn a_sorted_range_keeps_only_the_values_of_its_response() {
 }
 
 #[test]
+fn a_range_drops_the_keys_that_its_limit_or_filter_leaves_out() {
+    let (store, _) = filled_store();
+    let last = KEYS - 1;
+    let sorted = |target: SortTarget, order: SortOrder| RangeRequest {
+        limit: 3,
+        sort_target: target.into(),
+        sort_order: order.into(),
+        ..all()
+    };
+    let from_2000 = RangeRequest { min_create_revision: 2002, limit: 3, ..all() };
+    for (request, numbers, more) in [
+        (sorted(SortTarget::Key, SortOrder::Descend), [last, last - 1, last - 2], true),
+        (sorted(SortTarget::Mod, SortOrder::Ascend), [0, 1, 2], true),
+        // Keys with equal versions or values stay in key order.
+        (sorted(SortTarget::Version, SortOrder::Descend), [last, 0, 1], true),
+        (sorted(SortTarget::Value, SortOrder::Descend), [last, 0, 1], true),
+        (RangeRequest { revision: FILLED, ..from_2000.clone() }, [2000, 2001, 2002], true),
+        (RangeRequest { max_mod_revision: 2004, ..from_2000 }, [2000, 2001, 2002], false),
+        (RangeRequest { min_mod_revision: FILLED - 2, ..all() }, [last - 2, last - 1, last], false),
+        // The way in which etcd's clients find the holder of a lock.
+        (
+            RangeRequest {
+                max_create_revision: 3002,
+                ..sorted(SortTarget::Create, SortOrder::Descend)
+            },
+            [3000, 2999, 2998],
+            true,
+        ),
+    ] {
+        let (response, held) = read(&store, &request);
+        let row_of = |number| {
+            let single = RangeRequest { revision: request.revision, ..range_of(&key(number), "") };
+            read(&store, &single).0.kvs.remove(0)
+        };
+        assert_eq!(response.kvs, numbers.map(row_of), "{request:?}");
+        assert_eq!((response.count, response.more), (KEYS as i64, more), "{request:?}");
+        assert!(held < 10 * VALUE_BYTES, "{held} {request:?}");
+    }
+}
+
+#[test]
 fn many_keys_are_sorted_on_a_thread_that_may_block() {
     let (store, engine) = filled_store();
     let sort_order = SortOrder::Descend.into();

@@ -4,22 +4,28 @@
 //! A range walks over the index, collects candidates and counts. Then it filters and sorts the
 //! candidates. Then it reads the missing rows. Once it only has to count, it skips whole leaves
 //! that have not changed since its revision.
+//!
+//! If a filter, or a limit after a sort, leaves out keys, the range filters and sorts during the walk
+//! as well. Its memory thus depends on the size of the response, not on the number of keys.
 
-use std::cmp::Ordering;
+mod candidate;
+mod plan;
+
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use proto::EncodedKeyValue;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
+use self::candidate::{Candidate, CandidateRow, RowPart, compare};
+pub(super) use self::plan::ChunkBounds;
+use self::plan::{Filter, RangePlan};
 use super::compact::Pin;
 use super::index::{IndexVisitor, LeafAction};
 use super::key_list::KeyParts;
 use super::leaf::Leaf;
 use super::rows;
-use super::slot::{Generation, Record, Slot};
+use super::slot::Slot;
 use super::span::KeySpan;
 use super::state::State;
 use super::store::{Step, Store};
@@ -34,6 +40,9 @@ pub(super) const STEP_KEYS: usize = 512;
 /// exceed the bytes.
 const STEP_FETCHES: usize = 1024;
 const STEP_FETCH_BYTES: usize = 1 << 20;
+/// Bytes of keys and values that one step adds to a range that drops candidates. The last key may exceed
+/// them. The tests have few keys, and need several steps as well.
+const STEP_PRUNED_BYTES: usize = if cfg!(test) { 4 } else { 256 << 10 };
 /// Maximum number of candidates that are filtered and sorted while the lock is held, or on a thread
 /// that must not block.
 pub(super) const STEP_CANDIDATES: usize = 4096;
@@ -89,29 +98,16 @@ pub(super) struct RangeWork {
     bytes: usize,
     /// The value that `bytes` will have when the selected rows are read.
     expected_bytes: usize,
+    /// Number of candidates at which the walk pauses to drop those that cannot be in the response.
+    prune_at: usize,
+    /// The rest of the walk during such a pause.
+    paused_walk: Option<Walk>,
 }
 
-/// Bounds of a range that is one of several chunks.
-#[derive(Clone, Copy)]
-pub(super) struct ChunkBounds {
-    /// The response ends with the value that exceeds this many bytes, as if that were the limit of
-    /// the request.
-    pub(super) bytes_max: usize,
-    /// If false, the walk ends after the limit, and the count is exact only without `more`.
-    pub(super) counts_all: bool,
-}
-
-impl ChunkBounds {
-    const WHOLE: Self = Self { bytes_max: usize::MAX, counts_all: true };
-}
-
-/// The part of a row that a fetch keeps.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RowPart {
-    Generation,
-    /// The key, the revisions and the version.
-    Head,
-    Whole,
+/// The keys that a walk has not visited yet.
+struct Walk {
+    from: Vec<u8>,
+    end: Option<Vec<u8>>,
 }
 
 /// Result of reading rows in one step.
@@ -123,40 +119,13 @@ enum Fetched {
     Blocked(usize),
 }
 
-/// The request in the form in which it is executed.
-struct RangePlan {
-    revision: i64,
-    /// The revision the response reports.
-    current: i64,
-    /// Maximum number of keys in the response.
-    limit: usize,
-    bounds: ChunkBounds,
-    /// Maximum number of candidates to collect, in key order.
-    candidates_max: usize,
-    keys_only: bool,
-    sort: Option<(SortTarget, SortOrder)>,
-    filter: Filter,
-}
-
-/// Limits of the mod and create revisions; 0 means no limit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Filter {
-    min_mod: i64,
-    max_mod: i64,
-    min_create: i64,
-    max_create: i64,
-}
-
 enum Stage {
     /// A deferred deletion has to be finished before these keys are read.
     AfterDeletion {
         key: Vec<u8>,
         range_end: Vec<u8>,
     },
-    Walk {
-        from: Vec<u8>,
-        end: Option<Vec<u8>>,
-    },
+    Walk(Walk),
     /// The walk has collected more than [`STEP_CANDIDATES`].
     Walked,
     /// Reads the rows that filtering and sorting need, from this position on.
@@ -168,20 +137,6 @@ enum Stage {
     Done,
 }
 
-/// A key that is live at the revision of the range.
-struct Candidate {
-    record: Record,
-    generation: Option<Generation>,
-    key_bytes: usize,
-    row: CandidateRow,
-}
-
-enum CandidateRow {
-    Loaded(EncodedKeyValue),
-    /// The row is not read from the engine yet. Has the key if [`RangePlan::needs_keys`].
-    InEngine(Box<[u8]>),
-}
-
 impl RangeWork {
     /// A range that finds nothing.
     pub(super) fn empty(current: i64) -> Self {
@@ -189,8 +144,9 @@ impl RangeWork {
     }
 
     fn new(plan: RangePlan) -> Self {
-        let (candidates, count, bytes, expected_bytes) = Default::default();
-        Self { plan, stage: Stage::Done, candidates, count, bytes, expected_bytes }
+        let (candidates, count, bytes, expected_bytes, paused_walk) = Default::default();
+        let (stage, prune_at) = (Stage::Done, plan.prune_at(0));
+        Self { plan, stage, candidates, count, bytes, expected_bytes, prune_at, paused_walk }
     }
 
     /// Checks the revision against `current` and `compacted`, and does the first step.
@@ -269,7 +225,9 @@ impl RangeWork {
                 store.finish_deletion(self.plan.revision);
                 self.begin_walk(&store.state(), &key, &range_end);
             }
-            Stage::Walk { from, end } => self.collect_range(&store.state(), &from, end.as_deref()),
+            Stage::Walk(Walk { from, end }) => {
+                self.collect_range(&store.state(), &from, end.as_deref())
+            }
             Stage::Walked => self.select(),
             Stage::FetchForSort(next, part) => {
                 match self.fetch(store, next..usize::MAX, part, blocking)? {
@@ -313,12 +271,14 @@ impl RangeWork {
     }
 
     fn collect_range(&mut self, state: &State, from: &[u8], end: Option<&[u8]>) {
-        let mut collector = CandidateCollector { work: self, state, budget: STEP_KEYS };
-        match state.index.walk(from, end, &mut collector) {
-            Some(from) if !self.has_all_it_needs() => {
-                self.stage = Stage::Walk { from, end: end.map(<[u8]>::to_vec) }
+        let mut collector = CandidateCollector { work: self, state, budget: STEP_KEYS, bytes: 0 };
+        let rest = state.index.walk(from, end, &mut collector).filter(|_| !self.has_all_it_needs());
+        match rest.map(|from| Walk { from, end: end.map(<[u8]>::to_vec) }) {
+            Some(rest) if self.candidates.len() < self.prune_at => self.stage = Stage::Walk(rest),
+            rest => {
+                self.paused_walk = rest;
+                self.finish_walk();
             }
-            _ => self.finish_walk(),
         }
     }
 
@@ -331,7 +291,7 @@ impl RangeWork {
         self.candidates.len() > STEP_CANDIDATES
     }
 
-    /// Called with the lock held, when all candidates are collected.
+    /// Called with the lock held, when the walk has ended or is paused.
     fn finish_walk(&mut self) {
         match self.has_many_candidates() {
             true => self.stage = Stage::Walked,
@@ -358,11 +318,7 @@ impl RangeWork {
         let (mut has_any, mut bytes) = (false, self.bytes);
         for candidate in self.candidates.iter().take(count).filter(|it| it.lacks(part)) {
             has_any = true;
-            bytes += match part {
-                RowPart::Generation => 0,
-                RowPart::Head => candidate.key_bytes,
-                RowPart::Whole => candidate.key_bytes + candidate.record.value_bytes(),
-            };
+            bytes += candidate.bytes_of(part);
         }
         self.expected_bytes = bytes;
         has_any
@@ -379,17 +335,34 @@ impl RangeWork {
                 _ => compare(target, a, b),
             });
         }
-        if self.plan.bounds.bytes_max < usize::MAX && !self.plan.keys_only {
+        if sort.is_some() || filter != Filter::NONE {
+            self.candidates.truncate(limit.saturating_add(1));
+            self.bytes = self.candidates.iter().map(Candidate::held_bytes).sum();
+        }
+        if let Some(rest) = self.paused_walk.take() {
+            return self.resume_walk(rest);
+        }
+        if self.plan.bounds.bytes_max < usize::MAX {
             let mut bytes = 0;
             let fits = |candidate: &&Candidate| {
                 let before = bytes;
-                bytes += candidate.record.value_bytes();
+                bytes += candidate.bytes_of(self.plan.row_part());
                 before <= self.plan.bounds.bytes_max
             };
             self.plan.limit = self.candidates.iter().take(limit).take_while(fits).count();
         }
         let needs_fetch = self.expect_rows(self.plan.limit, self.plan.row_part());
         self.stage = if needs_fetch { Stage::Fetch(0) } else { Stage::Done };
+    }
+
+    fn resume_walk(&mut self, rest: Walk) {
+        let kept = self.candidates.len();
+        self.prune_at = self.plan.prune_at(kept);
+        if self.plan.sort.is_none() && kept > self.plan.limit {
+            // The other keys come after these, so they only have to be counted.
+            self.plan.candidates_max = kept;
+        }
+        (self.stage, self.expected_bytes) = (Stage::Walk(rest), self.bytes);
     }
 
     /// Reads the rows at `positions`, as many as one step may.
@@ -422,7 +395,7 @@ impl RangeWork {
                 None => match store.cached(at) {
                     Some(row) => self.bytes += candidate.load(row, part),
                     None => {
-                        bytes += candidate.key_bytes + candidate.record.value_bytes();
+                        bytes += candidate.bytes_of(RowPart::Whole);
                         wanted.push(at);
                     }
                 },
@@ -442,10 +415,10 @@ impl RangeWork {
     }
 
     fn respond(&mut self) -> RangeResponse {
-        let RangePlan { limit, keys_only, sort, .. } = self.plan;
+        let RangePlan { limit, keys_only, .. } = self.plan;
         // As in etcd: with `keys_only` it reads the rows only to sort them by value, and only then
         // returns leases.
-        let with_lease = matches!(sort, Some((SortTarget::Value, _)));
+        let with_lease = self.plan.sorts_by_value();
         let more = self.candidates.len() > limit;
         let kvs = std::mem::take(&mut self.candidates).into_iter().take(limit);
         let kvs = kvs.map(|candidate| match candidate.row {
@@ -466,141 +439,14 @@ impl RangeWork {
     }
 }
 
-impl RangePlan {
-    /// True if the keys are needed without the rows that have them.
-    fn needs_keys(&self) -> bool {
-        self.keys_only || self.sort.is_some()
-    }
-
-    /// The part of each row that the response has.
-    fn row_part(&self) -> RowPart {
-        if self.keys_only { RowPart::Head } else { RowPart::Whole }
-    }
-
-    fn new(request: &RangeRequest, revision: i64, current: i64) -> Self {
-        let order = SortOrder::try_from(request.sort_order).unwrap_or_default();
-        let target = SortTarget::try_from(request.sort_target).unwrap_or_default();
-        let filter = Filter {
-            min_mod: request.min_mod_revision,
-            max_mod: request.max_mod_revision,
-            min_create: request.min_create_revision,
-            max_create: request.max_create_revision,
-        };
-        let limit = match usize::try_from(request.limit) {
-            Ok(0) | Err(_) => usize::MAX,
-            Ok(limit) => limit,
-        };
-        let sort = match (order, target) {
-            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,
-            sorted => Some((sorted.1, sorted.0)),
-        };
-        // One key beyond the limit shows that there are more. If a sort target is given without an
-        // order, etcd only sorts the first `limit + 1` keys, so the response depends on this
-        // number.
-        let takes_first_keys =
-            (order == SortOrder::None || sort.is_none()) && filter == Filter::NONE;
-        let candidates_max = match request.count_only {
-            true => 0,
-            false if takes_first_keys => limit.saturating_add(1),
-            false => usize::MAX,
-        };
-        Self {
-            revision,
-            current,
-            limit,
-            bounds: ChunkBounds::WHOLE,
-            candidates_max,
-            keys_only: request.keys_only,
-            sort,
-            filter,
-        }
-    }
-}
-
-impl Filter {
-    const NONE: Self = Self { min_mod: 0, max_mod: 0, min_create: 0, max_create: 0 };
-
-    fn by_create(&self) -> bool {
-        self.min_create != 0 || self.max_create != 0
-    }
-
-    fn matches(&self, candidate: &Candidate) -> bool {
-        let within = |revision: i64, min: i64, max: i64| {
-            (min == 0 || revision >= min) && (max == 0 || revision <= max)
-        };
-        within(candidate.record.main, self.min_mod, self.max_mod)
-            && (!self.by_create()
-                || within(candidate.generation().created, self.min_create, self.max_create))
-    }
-}
-
-impl Candidate {
-    /// True if this part of the row is not in memory.
-    fn lacks(&self, part: RowPart) -> bool {
-        matches!(self.row, CandidateRow::InEngine(_))
-            && (part != RowPart::Generation || self.generation.is_none())
-    }
-
-    /// Keeps a part of the row. Returns the bytes that this adds.
-    fn load(&mut self, row: EncodedKeyValue, part: RowPart) -> usize {
-        let row = match part {
-            RowPart::Generation => {
-                self.generation = Some(rows::own_fields(&row).generation);
-                return 0;
-            }
-            // Copied, because a slice would keep the value in memory.
-            RowPart::Head => {
-                EncodedKeyValue::from_bytes(Bytes::copy_from_slice(rows::head(&row).as_bytes()))
-            }
-            RowPart::Whole => row,
-        };
-        let bytes = row.as_bytes().len();
-        self.row = CandidateRow::Loaded(row);
-        bytes
-    }
-
-    fn generation(&self) -> Generation {
-        match (&self.generation, &self.row) {
-            (Some(generation), _) => *generation,
-            (None, CandidateRow::Loaded(row)) => rows::own_fields(row).generation,
-            (None, CandidateRow::InEngine(_)) => unreachable!("the row was not loaded"),
-        }
-    }
-
-    fn value(&self) -> &[u8] {
-        match &self.row {
-            CandidateRow::Loaded(row) => &row.as_bytes()[rows::own_fields(row).value],
-            CandidateRow::InEngine(_) => unreachable!("the row was not loaded"),
-        }
-    }
-}
-
-/// Compares two candidates by the sort target. Candidates are collected in key order and the sort
-/// is stable, so equal ones stay in key order. Only a descending sort by key reverses it.
-fn compare(target: SortTarget, a: &Candidate, b: &Candidate) -> Ordering {
-    match target {
-        SortTarget::Key => a.key().cmp(b.key()),
-        SortTarget::Version => a.generation().version.cmp(&b.generation().version),
-        SortTarget::Create => a.generation().created.cmp(&b.generation().created),
-        SortTarget::Mod => a.record.main.cmp(&b.record.main),
-        SortTarget::Value => a.value().cmp(b.value()),
-    }
-}
-
-impl Candidate {
-    fn key(&self) -> &[u8] {
-        match &self.row {
-            CandidateRow::Loaded(row) => &row.as_bytes()[rows::own_fields(row).key],
-            CandidateRow::InEngine(key) => key,
-        }
-    }
-}
-
 /// Collects candidates during a walk.
 struct CandidateCollector<'w, 's> {
     work: &'w mut RangeWork,
     state: &'s State,
+    /// Number of keys and leaves that may still be visited.
     budget: usize,
+    /// Bytes of the keys of this step that may be dropped, and of their values if a sort needs them.
+    bytes: usize,
 }
 
 impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
@@ -618,7 +464,7 @@ impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
     }
 
     fn slot(&mut self, key: KeyParts<'s>, slot: &'s Slot) -> ControlFlow<()> {
-        if self.budget == 0 || self.work.has_all_it_needs() {
+        if self.budget == 0 || self.bytes >= STEP_PRUNED_BYTES || self.work.has_all_it_needs() {
             return ControlFlow::Break(());
         }
         self.budget -= 1;
@@ -633,16 +479,13 @@ impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
                     }
                     None => CandidateRow::InEngine(Box::default()),
                 };
-                self.work.bytes += match &row {
-                    CandidateRow::Loaded(row) => row.as_bytes().len(),
-                    CandidateRow::InEngine(key) => key.len(),
-                };
-                self.work.candidates.push(Candidate {
-                    record,
-                    generation,
-                    key_bytes: key.len(),
-                    row,
-                });
+                let candidate = Candidate { record, generation, key_bytes: key.len(), row };
+                self.work.bytes += candidate.held_bytes();
+                if self.work.prune_at < usize::MAX {
+                    let needs_value = self.work.plan.sorts_by_value();
+                    self.bytes += key.len() + if needs_value { record.value_bytes() } else { 0 };
+                }
+                self.work.candidates.push(candidate);
             }
         }
         ControlFlow::Continue(())
