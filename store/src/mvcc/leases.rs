@@ -363,4 +363,11 @@ impl Store {
         keys.retain(|key| !state.is_deleting(KeySpan::Key(key), state.revision));
         Some(keys)
     }
+
+    /// The first key of a lease that is not before `from`.
+    pub(super) fn next_lease_key(&self, id: i64, from: &[u8]) -> Option<Vec<u8>> {
+        let state = self.state();
+        let mut keys = state.leases.slots[state.leases.handle(id)?.position()].keys.from(from);
+        keys.find(|key| !state.is_deleting(KeySpan::Key(key), state.revision)).map(<[u8]>::to_vec)
+    }
 }

@@ -34,10 +34,13 @@ use proto::internal::Caller;
 
 use super::store::Store;
 use crate::Refusal;
-use permissions::KeyPermissions;
+use permissions::{KeyPermissions, Ranges};
 
 /// Name of the administrator, and of the role that permits everything.
 pub const ROOT: &str = "root";
+
+/// Returns the first key of a lease that is not before the given key.
+type NextLeaseKey<'f> = &'f dyn Fn(i64, &[u8]) -> Option<Vec<u8>>;
 
 /// Users and roles at one moment.
 #[derive(Debug)]
@@ -120,13 +123,12 @@ impl Auth {
         }
     }
 
-    /// Checks that the caller has all permissions that a request needs. `keys_of` returns the keys
-    /// of a lease.
-    pub fn check(
+    /// Checks that the caller has all permissions that a request needs.
+    fn check(
         &self,
         caller: &Caller,
         needs: &[Need<'_>],
-        keys_of: &dyn Fn(i64) -> Vec<Vec<u8>>,
+        next_key: NextLeaseKey<'_>,
     ) -> Result<(), Refusal> {
         if !self.enabled {
             return Ok(());
@@ -134,17 +136,13 @@ impl Auth {
         for need in needs {
             match need {
                 Need::Root => self.check_root(caller)?,
-                Need::Read { key, end } => {
-                    self.check_keys(caller, key, end, KeyPermissions::may_read)?
-                }
-                Need::Write { key, end } => {
-                    self.check_keys(caller, key, end, KeyPermissions::may_write)?
-                }
+                Need::Read { key, end } => self.check_keys(caller, key, end, |it| &it.read)?,
+                Need::Write { key, end } => self.check_keys(caller, key, end, |it| &it.write)?,
                 Need::ReadKeysOf(lease) => {
-                    self.check_leased(caller, keys_of, *lease, KeyPermissions::may_read)?;
+                    self.check_leased(caller, next_key, *lease, |it| &it.read)?;
                 }
                 Need::WriteKeysOf(lease) => {
-                    self.check_leased(caller, keys_of, *lease, KeyPermissions::may_write)?;
+                    self.check_leased(caller, next_key, *lease, |it| &it.write)?;
                 }
             }
         }
@@ -154,15 +152,22 @@ impl Auth {
     fn check_leased(
         &self,
         caller: &Caller,
-        keys_of: &dyn Fn(i64) -> Vec<Vec<u8>>,
+        next_key: NextLeaseKey<'_>,
         lease: i64,
-        is_permitted: fn(&KeyPermissions, &[u8], &[u8]) -> bool,
+        permitted: fn(&KeyPermissions) -> &Ranges,
     ) -> Result<(), Refusal> {
         // As in etcd, the auth revision of root is not checked here.
         if self.check_root(caller).is_ok() {
             return Ok(());
         }
-        keys_of(lease).iter().try_for_each(|key| self.check_keys(caller, key, b"", is_permitted))
+        // A lease may have millions of keys. One of them is checked for each permitted range.
+        let mut next = next_key(lease, b"");
+        while let Some(key) = next {
+            self.check_keys(caller, &key, b"", permitted)?;
+            let permissions = self.key_permissions_of(&caller.user);
+            next = permitted(&permissions).end_after(&key).and_then(|end| next_key(lease, end));
+        }
+        Ok(())
     }
 
     fn check_keys(
@@ -170,7 +175,7 @@ impl Auth {
         caller: &Caller,
         key: &[u8],
         end: &[u8],
-        is_permitted: fn(&KeyPermissions, &[u8], &[u8]) -> bool,
+        permitted: fn(&KeyPermissions) -> &Ranges,
     ) -> Result<(), Refusal> {
         if caller.auth_revision == 0 {
             return Err(Refusal::UserEmpty);
@@ -182,7 +187,7 @@ impl Auth {
             return Err(Refusal::PermissionDenied);
         }
         let allowed = self.has_role(&caller.user, ROOT)
-            || is_permitted(&self.key_permissions_of(&caller.user), key, end);
+            || permitted(&self.key_permissions_of(&caller.user)).contains_range(key, end);
         allowed.then_some(()).ok_or(Refusal::PermissionDenied)
     }
 
@@ -244,6 +249,6 @@ impl Store {
         caller: &Caller,
         needs: &[Need<'_>],
     ) -> Result<(), Refusal> {
-        auth.check(caller, needs, &|lease| self.lease_keys(lease).unwrap_or_default())
+        auth.check(caller, needs, &|lease, from| self.next_lease_key(lease, from))
     }
 }

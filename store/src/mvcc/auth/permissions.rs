@@ -131,8 +131,8 @@ fn add_txn<'r>(request: &'r TxnRequest, needs: &mut Vec<Need<'r>>) {
 /// roles.
 #[derive(Debug, Default)]
 pub(super) struct KeyPermissions {
-    read: Ranges,
-    write: Ranges,
+    pub(super) read: Ranges,
+    pub(super) write: Ranges,
 }
 
 impl KeyPermissions {
@@ -149,14 +149,6 @@ impl KeyPermissions {
             }
         }
         Self { read: Ranges::union(read), write: Ranges::union(write) }
-    }
-
-    pub(super) fn may_read(&self, key: &[u8], end: &[u8]) -> bool {
-        self.read.contains_range(key, end)
-    }
-
-    pub(super) fn may_write(&self, key: &[u8], end: &[u8]) -> bool {
-        self.write.contains_range(key, end)
     }
 }
 
@@ -175,7 +167,7 @@ fn range_of(key: &[u8], end: &[u8]) -> Range {
 
 /// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
-struct Ranges(Vec<Range>);
+pub(super) struct Ranges(Vec<Range>);
 
 impl Ranges {
     fn union(mut ranges: Vec<Range>) -> Self {
@@ -198,12 +190,21 @@ impl Ranges {
 
     /// True if one of the ranges contains the whole range. A range that ends before it begins has
     /// no keys, and counts as its first key; in etcd this depends on the other permissions.
-    fn contains_range(&self, key: &[u8], end: &[u8]) -> bool {
-        let after = self.0.partition_point(|(start, _)| start.as_slice() <= key);
-        let Some((_, upto)) = after.checked_sub(1).map(|at| &self.0[at]) else { return false };
+    pub(super) fn contains_range(&self, key: &[u8], end: &[u8]) -> bool {
+        let Some((_, upto)) = self.last_from(key) else { return false };
         let Some(upto) = upto else { return true };
         let (_, end) = range_of(key, end);
         end.is_some_and(|end| *upto >= end) && upto.as_slice() > key
+    }
+
+    /// Returns the end of the range that contains a key. `None` if that range has no end.
+    pub(super) fn end_after(&self, key: &[u8]) -> Option<&[u8]> {
+        self.last_from(key)?.1.as_deref()
+    }
+
+    /// Returns the last range that starts at or before a key.
+    fn last_from(&self, key: &[u8]) -> Option<&Range> {
+        self.0[..self.0.partition_point(|(start, _)| start.as_slice() <= key)].last()
     }
 }
 

@@ -48,16 +48,43 @@ proptest! {
             perm_type: 0, key: key.clone(), range_end: end.clone(),
         }).collect();
         let permits = KeyPermissions::of(permissions.iter());
-        prop_assert!(!permits.may_write(&requested.0, &requested.1));
-        if permits.may_read(&requested.0, &requested.1) {
+        prop_assert!(!permits.write.contains_range(&requested.0, &requested.1));
+        if permits.read.contains_range(&requested.0, &requested.1) {
             for key in keys().iter().filter(|key| contains(&requested, key)) {
                 prop_assert!(granted.iter().any(|range| contains(range, key)), "{key:?} was not granted");
             }
         }
         for key in keys() {
             let is_granted = granted.iter().any(|range| contains(range, &key));
-            prop_assert_eq!(permits.may_read(&key, b""), is_granted);
+            prop_assert_eq!(permits.read.contains_range(&key, b""), is_granted);
         }
+    }
+
+    #[test]
+    fn a_lease_is_permitted_if_each_of_its_keys_is(
+        granted in prop::collection::vec(range(), 0..6),
+        leased in prop::collection::btree_set(prop::sample::select(keys()), 0..5),
+    ) {
+        let key_permission = granted.iter().map(|(key, end)| Permission {
+            perm_type: 0, key: key.clone(), range_end: end.clone(),
+        }).collect();
+        let user = User { roles: vec!["role".into()], ..User::default() };
+        let auth = Auth {
+            enabled: true,
+            users: [("user".into(), Arc::new(user))].into(),
+            roles: [("role".into(), Arc::new(Role { key_permission, ..Role::default() }))].into(),
+            ..Auth::default()
+        };
+        let lookups = std::cell::Cell::new(0);
+        let next_key = |_, from: &[u8]| {
+            lookups.set(lookups.get() + 1);
+            leased.range(from.to_vec()..).next().cloned()
+        };
+        let caller = Caller { user: "user".into(), auth_revision: auth.revision };
+        let checked = auth.check(&caller, &[Need::ReadKeysOf(1)], &next_key);
+        let is_granted = |key: &Vec<u8>| granted.iter().any(|range| contains(range, key));
+        prop_assert_eq!(checked.is_ok(), leased.iter().all(is_granted));
+        prop_assert!(lookups.get() <= granted.len() + 1);
     }
 }
 
@@ -70,14 +97,17 @@ fn adjacent_permissions_are_merged() {
         read_permission("x", b"\0"),
     ];
     let permits = KeyPermissions::of(granted.iter());
-    assert!(permits.may_read(b"a", b"e"));
-    assert!(permits.may_read(b"f", b"f\0"));
-    assert!(permits.may_read(b"y", b"\0"));
-    assert!(!permits.may_read(b"a", b"f\0"));
-    assert!(!permits.may_read(b"a", b"\0"));
-    assert!(!permits.may_read(b"f", b"\0"), "one key is not all that follow it");
-    assert!(permits.may_read(b"b", b"a"), "a range without keys counts as its first key");
-    assert!(!permits.may_read(b"f", b"g"));
+    assert!(permits.read.contains_range(b"a", b"e"));
+    assert!(permits.read.contains_range(b"f", b"f\0"));
+    assert!(permits.read.contains_range(b"y", b"\0"));
+    assert!(!permits.read.contains_range(b"a", b"f\0"));
+    assert!(!permits.read.contains_range(b"a", b"\0"));
+    assert!(!permits.read.contains_range(b"f", b"\0"), "one key is not all that follow it");
+    assert!(
+        permits.read.contains_range(b"b", b"a"),
+        "a range without keys counts as its first key"
+    );
+    assert!(!permits.read.contains_range(b"f", b"g"));
 }
 
 fn user(name: &str) -> Op {
