@@ -19,7 +19,7 @@ const GATES: &[(&str, Effect)] = &[
     ("AllAlpha", Effect::None("kvd has no alpha features")),
     ("AllBeta", Effect::None("kvd has no beta features")),
     ("CompactHashCheck", Effect::Used),
-    ("FastLeaseKeepAlive", Effect::None("keepalives share a round anyway")),
+    ("FastLeaseKeepAlive", Effect::None("a keepalive always waits for committed entries")),
     ("InitialCorruptCheck", Effect::Used),
     ("LeaseCheckpoint", Effect::None(LEASE_CHECKPOINTS)),
     ("LeaseCheckpointPersist", Effect::None(LEASE_CHECKPOINTS)),

@@ -18,6 +18,8 @@ pub struct Deadlines {
     order: BTreeSet<(u64, i64)>,
     /// Expired leases, and when their revocation is to be tried again.
     revoking: BTreeMap<i64, u64>,
+    /// Time from which `due_checkpoints` looks at the leases again.
+    next_checkpoint_check: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +52,8 @@ pub enum Renewal {
 
 impl Deadlines {
     pub fn new(began: Instant) -> Self {
-        Self { began, leases: HashMap::new(), order: BTreeSet::new(), revoking: BTreeMap::new() }
+        let (leases, order, revoking) = Default::default();
+        Self { began, leases, order, revoking, next_checkpoint_check: 0 }
     }
 
     /// Returns the deadlines of a leader that was just elected. It has no record of when the one
@@ -104,6 +107,14 @@ impl Deadlines {
                 self.set(id, seconds(ttl), CheckpointState::None, now);
                 Renewal::Renewed
             }
+        }
+    }
+
+    /// Gives a lease its full TTL again unless it has expired, whatever the state of its checkpoint.
+    pub fn extend(&mut self, id: i64, ttl: i64, now: Instant) {
+        let now_millis = self.elapsed_millis(now);
+        if let Some(deadline) = self.leases.get(&id).filter(|it| it.end > now_millis) {
+            self.set(id, seconds(ttl), deadline.checkpoint, now);
         }
     }
 
@@ -184,6 +195,9 @@ impl Deadlines {
     /// TTL again. Returns at most `max`.
     pub fn due_checkpoints(&mut self, max: usize, now: Instant) -> Vec<LeaseCheckpoint> {
         let now_millis = self.elapsed_millis(now);
+        if now_millis < self.next_checkpoint_check {
+            return Vec::new();
+        }
         let interval = limits::LEASE_CHECKPOINT_INTERVAL.as_secs();
         let due = |deadline: &Deadline| {
             let since = u64::from(deadline.since);
@@ -198,6 +212,11 @@ impl Deadlines {
                 (seconds_of(now_millis), CheckpointState::Proposed);
             let remaining_ttl = (deadline.end - now_millis).div_ceil(1000) as i64;
             checkpoints.push(LeaseCheckpoint { id: *id, remaining_ttl });
+        }
+        // After a full batch, the next call returns more.
+        if checkpoints.len() < max {
+            let pause = limits::LEASE_CHECKPOINT_CHECK_INTERVAL;
+            self.next_checkpoint_check = self.elapsed_millis(now + pause);
         }
         checkpoints
     }
@@ -288,10 +307,10 @@ mod tests {
         let mut deadlines = Deadlines::new(start);
         deadlines.grant(1, 300, start);
         deadlines.grant(2, 1000, start);
-        assert!(deadlines.due_checkpoints(9, start + 299 * SECOND).is_empty());
+        assert!(deadlines.due_checkpoints(9, start + 290 * SECOND).is_empty());
         let checkpoints = deadlines.due_checkpoints(9, start + 300 * SECOND);
         assert_eq!(checkpoints, [LeaseCheckpoint { id: 2, remaining_ttl: 701 }]);
-        assert!(deadlines.due_checkpoints(9, start + 301 * SECOND).is_empty());
+        assert!(deadlines.due_checkpoints(9, start + 310 * SECOND).is_empty());
         assert_eq!(deadlines.renew(2, 1000, start + 400 * SECOND), Renewal::Undecided);
         deadlines.settle_checkpoint(2);
         assert_eq!(deadlines.renew(2, 1000, start + 400 * SECOND), Renewal::HasCheckpoint);
@@ -301,6 +320,29 @@ mod tests {
         let rest = deadlines.due_checkpoints(9, start + 900 * SECOND);
         assert_eq!(rest, [LeaseCheckpoint { id: 2, remaining_ttl: 101 }]);
         assert!(deadlines.due_checkpoints(9, start + 999 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn all_of_many_long_leases_get_a_checkpoint_within_an_interval() {
+        let start = Instant::now();
+        let leases: Vec<Lease> = (1..=500).map(|id| lease(id, 86_400, 0)).collect();
+        let mut deadlines = Deadlines::after_election(&leases, SECOND, start);
+        let (mut now, mut ids) = (start, BTreeSet::new());
+        while now < start + 2 * limits::LEASE_CHECKPOINT_INTERVAL {
+            ids.extend(deadlines.due_checkpoints(5, now).iter().map(|checkpoint| checkpoint.id));
+            now += limits::LEASE_CHECK_INTERVAL;
+        }
+        assert_eq!(ids.len(), leases.len());
+    }
+
+    #[test]
+    fn a_lease_with_a_checkpoint_is_extended_unless_it_has_expired() {
+        let start = Instant::now();
+        let leases = [lease(7, 600, 5), lease(8, 600, 2)];
+        let mut deadlines = Deadlines::after_election(&leases, Duration::ZERO, start);
+        [7, 8].into_iter().for_each(|id| deadlines.extend(id, 600, start + 4 * SECOND));
+        assert_eq!(deadlines.due(9, start + 6 * SECOND), [8]);
+        assert_eq!(deadlines.renew(7, 600, start + 6 * SECOND), Renewal::HasCheckpoint);
     }
 
     #[test]

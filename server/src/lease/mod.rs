@@ -4,7 +4,8 @@
 //!   expired leases. The command is valid only in an entry of the leader's own term, so a deposed
 //!   leader revokes nothing.
 //! - A lease is renewed in the leader's memory, after a ReadIndex round has confirmed the
-//!   leadership, and before the client gets the answer. Nothing is written.
+//!   leadership, and before the client gets the answer. Nothing is written. Its deadline also moves
+//!   when the request arrives, so it does not expire while the answer waits.
 //! - A new leader has no record of when a lease was last renewed. So each lease gets its full TTL
 //!   again and an election timeout: it may expire late, but never early.
 //! - Long leases must expire even if the leader changes often. So their remaining TTL is written to
@@ -183,6 +184,11 @@ impl Lessor {
         Some((leading.term, due)).filter(|(_, due)| !due.is_empty())
     }
 
+    /// True if [`Lessor::due`] has returned the lease in this term, and it still exists.
+    pub fn has_expired(&self, term: u64, id: i64) -> bool {
+        self.proposed().expired.get(&id) == Some(&term)
+    }
+
     /// Returns checkpoints for long leases, and the term in which to propose them.
     pub fn due_checkpoints(&self, max: usize) -> Option<(u64, Vec<LeaseCheckpoint>)> {
         let mut leading = self.lock();
@@ -196,6 +202,17 @@ impl Lessor {
     /// lease.
     fn has_caught_up(&self, leading: &LeaderState) -> bool {
         self.store_handle.load().applied().term >= leading.term
+    }
+
+    /// Moves the deadline of a lease before its renewal can be answered. This needs no confirmation of
+    /// the leadership, because a lease may always expire late.
+    pub fn extend(&self, id: i64) {
+        if let Some(leading) = &mut *self.lock()
+            && let Some(lease) = self.store_handle.load().lease(id)
+            && !injected(Bug::ForgetsRenewals)
+        {
+            leading.deadlines.extend(id, lease.ttl, Instant::now());
+        }
     }
 
     /// Renews a lease as the leader. Returns the term, the TTL in seconds, and the result. `None`
@@ -354,7 +371,8 @@ mod tests {
         let ((proposed, mut proposals), (request_tx, requests)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let consensus = StalledDisks { status, proposed };
-        task::start(consensus, Arc::new(member.lessor), request_tx.clone(), requests);
+        let lessor = Arc::new(member.lessor);
+        task::start(consensus, lessor.clone(), request_tx.clone(), requests);
         let renew = |id| {
             let (answer, answered) = oneshot::channel();
             let request = LeaseRequest::Renew(id);
@@ -366,6 +384,10 @@ mod tests {
         let other = tokio::time::timeout(Duration::from_secs(30), renew(ID + 1)).await;
         assert_eq!(other.expect("it does not wait for the log").unwrap().unwrap().ttl, Some(10));
         assert!(with_checkpoint.try_recv().is_err(), "the checkpoint is still in the log");
+        assert!(
+            lessor.time_to_live(ID).unwrap().ttl > Some(TTL / 2),
+            "it does not expire meanwhile"
+        );
     }
 
     #[test]
@@ -415,11 +437,14 @@ mod tests {
         assert_eq!(member.lessor.due_at(9, ended), Some((1, vec![ID])));
         member.lessor.stop_leading();
         member.lessor.start_leading(1, Duration::ZERO);
+        member.lessor.extend(ID);
         assert_eq!(member.renew(), Renewal::Undecided);
+        assert!(member.lessor.has_expired(1, ID));
         member.apply(1, Op::LeaseRevoke(LeaseRevokeRequest { id: ID }));
         assert_eq!(member.renew(), Renewal::Unknown);
         // Another lease may have the same ID.
         member.apply(1, Op::LeaseGrant(LeaseGrantRequest { id: ID, ttl: TTL }));
+        assert!(!member.lessor.has_expired(1, ID));
         member.lessor.stop_leading();
         member.lessor.start_leading(1, Duration::ZERO);
         assert_eq!(member.renew(), Renewal::Renewed);

@@ -65,7 +65,6 @@ struct LeaseTask<C> {
     /// have expired.
     expired_leases: VecDeque<(u64, i64)>,
     revoking: JoinSet<()>,
-    last_checkpoint_at: Instant,
 }
 
 /// Starts the lease task. `request_tx` is the sending end of `requests`.
@@ -85,7 +84,6 @@ pub fn start(
         is_batch_running: false,
         expired_leases: VecDeque::new(),
         revoking: JoinSet::new(),
-        last_checkpoint_at: Instant::now(),
     };
     tokio::spawn(task.run(requests, batch_done_rx));
 }
@@ -112,15 +110,27 @@ impl<C: LeaseConsensus> LeaseTask<C> {
                 Some(_) = self.revoking.join_next() => {}
                 _ = interval.tick() => self.collect_expired(),
                 Some(call) = request_rx.recv() => {
-                    self.waiting.push(call);
+                    self.receive(call);
                     while let Ok(call) = request_rx.try_recv() {
-                        self.waiting.push(call);
+                        self.receive(call);
                     }
                 }
             }
             self.revoke();
             self.start_batch();
         }
+    }
+
+    /// Queues a request. A renewal moves the deadline at once, because its answer may wait for the
+    /// disk until the old deadline has passed.
+    fn receive(&mut self, call: PendingLeaseRequest) {
+        if call.answer.is_closed() {
+            return;
+        }
+        if let LeaseRequest::Renew(id) = call.request {
+            self.context.lessor.extend(id);
+        }
+        self.waiting.push(call);
     }
 
     /// Starts or ends the lessor's work as the leader, according to the Raft status.
@@ -144,21 +154,17 @@ impl<C: LeaseConsensus> LeaseTask<C> {
         {
             self.expired_leases.extend(due.into_iter().map(|id| (term, id)));
         }
-        if self.last_checkpoint_at.elapsed() >= limits::LEASE_CHECKPOINT_CHECK_INTERVAL {
-            self.last_checkpoint_at = Instant::now();
-            if let Some((term, checkpoints)) =
-                self.context.lessor.due_checkpoints(limits::LEASE_CHECKPOINTS_MAX)
-            {
-                let context = self.context.clone();
-                tokio::spawn(async move {
-                    let ids: Vec<i64> =
-                        checkpoints.iter().map(|checkpoint| checkpoint.id).collect();
-                    let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-                    // If these checkpoints are lost, the next ones make up for them.
-                    let _ = context.propose(op, term).await;
-                    context.lessor.settle_checkpoints(term, ids);
-                });
-            }
+        if let Some((term, checkpoints)) =
+            self.context.lessor.due_checkpoints(limits::LEASE_CHECKPOINTS_MAX)
+        {
+            let context = self.context.clone();
+            tokio::spawn(async move {
+                let ids: Vec<i64> = checkpoints.iter().map(|checkpoint| checkpoint.id).collect();
+                let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+                // If these checkpoints are lost, the next ones make up for them.
+                let _ = context.propose(op, term).await;
+                context.lessor.settle_checkpoints(term, ids);
+            });
         }
     }
 
@@ -167,6 +173,10 @@ impl<C: LeaseConsensus> LeaseTask<C> {
         while self.revoking.len() < limits::LEASE_REVOKES_MAX
             && let Some((term, id)) = self.expired_leases.pop_front()
         {
+            // A client may have revoked the lease meanwhile, and granted another with its ID.
+            if !self.context.lessor.has_expired(term, id) {
+                continue;
+            }
             let context = self.context.clone();
             self.revoking.spawn(async move {
                 METRICS.leases.expired.add(1);
