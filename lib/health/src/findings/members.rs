@@ -148,8 +148,8 @@ pub(super) fn card_change(survey: &Survey, member: &Member) -> String {
     }
     format!(
         "kvctl snapshot save FILE as a backup, systemctl stop {}, copy its settings, data directory \
-         and --wal-dir to the new card (cp -a), and start it there; writes fail meanwhile, and the \
-         old card must not start again",
+         and --wal-dir to the new card (cp -a) without member/wear.json, and start it there; writes \
+         fail meanwhile, and the old card must not start again",
         survey.service_name()
     )
 }
