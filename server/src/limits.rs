@@ -9,8 +9,11 @@ pub const APPLY_BYTES_MAX: usize = 1 << 20;
 pub const APPLY_MESSAGES_MAX: u64 = 1 << 16;
 
 /// Bytes of entries in one message to a follower. On a slow link, several messages fit between two
-/// heartbeats, and the 64 messages that openraft lets wait for a follower's disk fit into its memory.
+/// heartbeats. A single entry may be larger.
 pub const APPEND_BYTES_MAX: usize = 512 << 10;
+
+/// Bytes of the messages of a leader that wait for a follower's disk. openraft limits only their number.
+pub const UNANSWERED_APPEND_BYTES_MAX: u32 = 32 << 20;
 
 /// Bytes of entries in a message from which on a follower keeps them in the buffer that received them.
 pub const APPEND_BYTES_SHARED_MIN: usize = 32 << 10;
@@ -25,6 +28,10 @@ pub const PEER_READ_BYTES: usize = 64 << 10;
 /// Bytes of proposals that wait for a result. Above it, connections that write much get "too many
 /// requests". Others have a quarter more.
 pub const PROPOSAL_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes of forwarded proposals that wait for a result at the leader, in multiples of its own limit.
+/// Two followers at their limits stay below it.
+pub const FORWARDED_PROPOSALS_FACTOR: usize = 3;
 
 /// Rows that wait in memory for a checkpoint, in percent of the configured limit. Above the first
 /// value, a compaction pauses for the checkpoint. Above the second, the proposals of connections

@@ -282,6 +282,9 @@ impl Member {
         waker: &MaintenanceWaker,
         forwarded: &Arc<raft::ForwardedProposals>,
     ) -> raft::StateMachine {
+        let backlog_bytes_max = config.memory.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100;
+        let half_of_memory =
+            usize::try_from(crate::config::memory::available_bytes() / 2).unwrap_or(usize::MAX);
         raft::StateMachine {
             store_handle: self.store_handle.clone(),
             hub: hub.clone(),
@@ -291,7 +294,8 @@ impl Member {
             forwarded: forwarded.clone(),
             snapshots: self.snapshots.clone(),
             waker: waker.clone(),
-            backlog_bytes_max: config.memory.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100,
+            backlog_bytes_max,
+            fatal_backlog_bytes: half_of_memory,
             written_bytes: 0,
         }
     }
@@ -491,6 +495,7 @@ fn watch_limits(config: &Config) -> crate::watch::Limits {
         progress_interval: config.watch_progress_notify_interval,
         // The ring shares most of its events with the rows that wait for a checkpoint.
         ring_bytes: config.memory.recent_bytes_max / 2,
+        previous_bytes: config.memory.max_response_bytes,
         lane_bytes,
         ..defaults
     }

@@ -3,8 +3,8 @@
 //! of the connections that write much, and all others only if that is not enough.
 //!
 //! The member that receives a client's proposal checks it, and counts its bytes until the proposal
-//! has a result, even if the client gives up earlier. The leader checks forwarded proposals again,
-//! because they enter its log first.
+//! has a result, even if the client gives up earlier. The leader checks and counts forwarded proposals
+//! again, because they enter its log first, and a follower forgets those whose clients have given up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -37,6 +37,8 @@ pub struct AdmissionControl {
     recent_bytes_max: usize,
     /// Bytes of the proposals that have no result yet.
     waiting_bytes: AtomicUsize,
+    /// Bytes of the proposals of other members that have no result yet.
+    forwarded_bytes: AtomicUsize,
     /// Updated by the maintenance thread.
     pub disk: DiskGauge,
 }
@@ -54,6 +56,18 @@ impl Drop for ProposalReservation {
     }
 }
 
+/// Counts the bytes of forwarded proposals until it is dropped.
+pub struct ForwardedReservation {
+    admission: Arc<AdmissionControl>,
+    bytes: usize,
+}
+
+impl Drop for ForwardedReservation {
+    fn drop(&mut self) {
+        self.admission.forwarded_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 impl AdmissionControl {
     pub fn new(
         store_handle: Arc<StoreHandle>,
@@ -61,13 +75,14 @@ impl AdmissionControl {
         proposal_bytes_max: usize,
         recent_bytes_max: usize,
     ) -> Self {
-        let (waiting_bytes, disk) = Default::default();
+        let (waiting_bytes, forwarded_bytes, disk) = Default::default();
         Self {
             store_handle,
             request_bytes_max,
             proposal_bytes_max,
             recent_bytes_max,
             waiting_bytes,
+            forwarded_bytes,
             disk,
         }
     }
@@ -101,6 +116,14 @@ impl AdmissionControl {
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         METRICS.raft.proposals_pending.add(1);
         Ok(ProposalReservation { admission: self.clone(), bytes })
+    }
+
+    /// Counts a message with proposals of another member. `None` if too many have no result yet.
+    pub fn claim_forwarded(self: &Arc<Self>, bytes: usize) -> Option<ForwardedReservation> {
+        let before = self.forwarded_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let reservation = ForwardedReservation { admission: self.clone(), bytes };
+        (before < limits::FORWARDED_PROPOSALS_FACTOR * self.proposal_bytes_max)
+            .then_some(reservation)
     }
 
     /// True if proposals have to pass [`Self::delay`].

@@ -21,6 +21,7 @@ use proto::peer::{ProposeRequest, ProposeResponse, RefusedProposal};
 use store::mutants::{Bug, injected};
 use tokio::sync::mpsc;
 
+use super::admission::ForwardedReservation;
 use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{CallError, PeerChannelKind, PeerPool, with_timeout};
 use super::types::{Proposal, ProposalCallback, ProposalResponder, Types};
@@ -177,15 +178,25 @@ pub enum AcceptError {
 }
 
 /// Writes another member's proposals to the log. Refusals are sent to `refusal_tx`. All proposals are
-/// decided once its last clone is dropped.
+/// decided once it is dropped.
 pub async fn accept(
     raft: &RaftNode,
     context: &RaftContext,
     request: ProposeRequest,
-    refusal_tx: &mpsc::UnboundedSender<RefusedProposal>,
+    refusal_tx: mpsc::UnboundedSender<RefusedProposal>,
 ) -> Result<(), AcceptError> {
     let status = context.status();
     let leads = status.leader == context.member_id && status.term == request.term;
+    let bytes = request.proposals.iter().map(Bytes::len).sum();
+    let Some(_reservation) = context.admission.claim_forwarded(bytes) else {
+        let reason = if leads { Reason::TooManyRequests } else { Reason::NotLeader };
+        for position in 0..request.proposals.len() as u32 {
+            // The receiver is gone if the other member has stopped waiting.
+            let _ = refusal_tx.send(refused(position, reason));
+        }
+        return Ok(());
+    };
+    let message = Arc::new(ForwardedMessage { refusal_tx, _reservation });
     if leads {
         // Once for all proposals. If it was not enough, each is refused below.
         let _ = context.admission.wait_for_checkpoint().await;
@@ -204,7 +215,7 @@ pub async fn accept(
             Err(Unavailable::NoSpace) => Reason::NoSpace,
             Err(_) => Reason::TooManyRequests,
             Ok(()) => {
-                let callback = ProposalCallback::Peer { position, refusal_tx: refusal_tx.clone() };
+                let callback = ProposalCallback::Peer { position, message: message.clone() };
                 let write = raft.write(proposal).with_leader(CommittedLeaderId::new(request.term));
                 write
                     .responder(ProposalResponder::new(callback))
@@ -213,12 +224,24 @@ pub async fn accept(
                 continue;
             }
         };
-        // The receiver is gone if the other member has stopped waiting.
-        let _ = refusal_tx.send(refused(position, reason));
+        message.refuse(position, reason);
     }
     Ok(())
 }
 
-pub fn refused(position: u32, reason: Reason) -> RefusedProposal {
+/// A message of another member, of whose proposals some have no result yet.
+pub struct ForwardedMessage {
+    refusal_tx: mpsc::UnboundedSender<RefusedProposal>,
+    _reservation: ForwardedReservation,
+}
+
+impl ForwardedMessage {
+    pub fn refuse(&self, position: u32, reason: Reason) {
+        // The receiver is gone if the other member has stopped waiting.
+        let _ = self.refusal_tx.send(refused(position, reason));
+    }
+}
+
+fn refused(position: u32, reason: Reason) -> RefusedProposal {
     RefusedProposal { position, reason: reason.into() }
 }

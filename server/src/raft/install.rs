@@ -8,9 +8,9 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::alias::{LogIdOf, SnapshotOf, VoteOf};
 use openraft::errors::Fatal as Stopped;
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest};
 use openraft::storage::Snapshot;
 use store::Fatal;
 use store::boot::Installation;
@@ -79,6 +79,27 @@ impl Installer {
         let installed = self.prepare_and_install(vote, info, install_guard).await;
         METRICS.raft.snapshots_installing.subtract(1);
         installed
+    }
+
+    /// Answers a snapshot whose last entry this member has applied, like a heartbeat. Returns this
+    /// member's vote. The leader sends a file again if it did not get the answer, and a second
+    /// installation would need the same time, disk space and memory as the first.
+    pub async fn confirm_applied(
+        &self,
+        vote: VoteOf<Types>,
+        last: LogIdOf<Types>,
+    ) -> Result<VoteOf<Types>, Status> {
+        let (prev_log_id, entries, leader_commit) = (Some(last), Vec::new(), None);
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+        match self.raft.append_entries(heartbeat).await.map_err(stopped)? {
+            AppendEntriesResponse::HigherVote(own) => return Ok(own),
+            AppendEntriesResponse::Success => {}
+            _ => return Err(Status::unavailable("the log does not have the applied entries yet")),
+        }
+        // The leader counts every entry up to the snapshot's last one as stored here.
+        let log = self.log.clone();
+        tokio::task::spawn_blocking(move || log.wait_flushed(last.index)).await.map_err(stopped)?;
+        Ok(vote)
     }
 
     async fn prepare_and_install(

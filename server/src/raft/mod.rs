@@ -21,6 +21,7 @@
 
 pub mod admission;
 pub mod answer_group;
+mod append_window;
 mod change;
 mod core;
 mod corruption;

@@ -25,7 +25,7 @@ use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
 use super::peer_pool::{AddressBook, LOST_LOG, LocalIdentity, PeerPool, REMOVED};
 use super::types::{self, Types};
-use super::{change, corruption, snapshot_transfer, wire};
+use super::{append_window, change, corruption, snapshot_transfer, wire};
 use crate::lease::{self, PendingLeaseRequest};
 use crate::limits;
 use crate::storage::snapshots::Snapshots;
@@ -224,8 +224,10 @@ impl peer_server::Peer for PeerService {
         let (term, error_slot) = (Arc::<AtomicU64>::default(), Arc::<Mutex<_>>::default());
         let requests =
             requests(self.clone(), request.into_inner(), term.clone(), error_slot.clone());
+        let (requests, mut unanswered) = append_window::limit(requests);
         let liveness = self.context.liveness.clone();
         let answers = self.raft.stream_append(requests).map(move |result| {
+            unanswered.remove_oldest();
             let result = result.map_err(stopped)?;
             if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
                 liveness.record_message(term.load(Ordering::Relaxed));
@@ -316,6 +318,15 @@ impl peer_server::Peer for PeerService {
         let vote = vote.ok_or_else(|| malformed("it has no vote"))?;
         let checked = self.peers.log_check.snapshot(vote.leader_id.term, head.applied);
         checked.map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
+        // An earlier transfer of the same file may still be installed.
+        drop(self.snapshots.installing().await);
+        let applied = self.context.store_handle.load().applied();
+        if let Some(last) = wire::to_log_id(head.applied).filter(|it| it.index <= applied.index) {
+            while snapshot_transfer::next_piece(&mut pieces).await?.is_some() {}
+            let vote = Some(wire::vote(&self.installer.confirm_applied(vote, last).await?));
+            return Ok(Response::new(peer::InstallSnapshotResponse { vote }));
+        }
+        snapshot_transfer::make_room(&self.snapshots, head.bytes, applied).await;
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.snapshots.incoming_path(from, number);
         tracing::info!(from = format!("{from:x}"), bytes = head.bytes, "receiving a snapshot file");
@@ -343,13 +354,12 @@ impl peer_server::Peer for PeerService {
         let message = request.into_inner();
         self.check(message.identity)?;
         let (refusal_tx, mut refusals) = mpsc::unbounded_channel();
-        forward::accept(&self.raft, &self.context, message, &refusal_tx).await.map_err(
-            |error| match error {
+        forward::accept(&self.raft, &self.context, message, refusal_tx).await.map_err(|error| {
+            match error {
                 forward::AcceptError::Malformed(what) => malformed(what),
                 forward::AcceptError::Stopped(fatal) => stopped(fatal),
-            },
-        )?;
-        drop(refusal_tx);
+            }
+        })?;
         let mut refused = Vec::new();
         while let Some(refusal) = refusals.recv().await {
             refused.push(refusal);

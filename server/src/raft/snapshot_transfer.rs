@@ -199,12 +199,29 @@ impl Drop for IncomingFile {
     }
 }
 
-/// Checks that the disk has space for the rest of a file, and for the engine that is built from it
-/// beside the one in use. That engine is up to a tenth larger than the file; space for a quarter
-/// more is required. Space for the log comes first, and an installation cannot be stopped half-way.
+/// Disk space for the rest of a file, and for the engine that is built from it beside the one in use.
+/// That engine is up to a tenth larger than the file; space for a quarter more is required.
+fn needed_bytes(bytes: u64, received: u64) -> u64 {
+    bytes.saturating_sub(received).saturating_add(bytes).saturating_add(bytes / 4)
+}
+
+/// Removes this member's older snapshot files if a file of `bytes` does not fit otherwise.
+pub async fn make_room(snapshots: &Arc<Snapshots>, bytes: u64, applied: store::LogId) {
+    let snapshots = snapshots.clone();
+    let remove = move || {
+        if !snapshots.space().has_room(needed_bytes(bytes, 0))
+            && let Err(fatal) = snapshots.remove_extra_files(applied)
+        {
+            crate::stop::fatal(&fatal);
+        }
+    };
+    // A panic ends the process.
+    let _ = tokio::task::spawn_blocking(remove).await;
+}
+
+/// Space for the log comes first, and an installation cannot be stopped half-way.
 fn check_disk_space(space: &Space, bytes: u64, received: u64) -> Result<(), Status> {
-    let (remaining, engine) = (bytes.saturating_sub(received), bytes.saturating_add(bytes / 4));
-    space.check(remaining.saturating_add(engine)).map_err(|no_room| {
+    space.check(needed_bytes(bytes, received)).map_err(|no_room| {
         tracing::warn!(bytes, "a snapshot file from the leader is refused: {no_room}");
         Status::resource_exhausted(no_room.to_string())
     })

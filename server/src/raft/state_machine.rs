@@ -53,6 +53,8 @@ pub struct StateMachine {
     pub waker: MaintenanceWaker,
     /// Bytes of rows in memory above which applying waits for a checkpoint.
     pub backlog_bytes_max: usize,
+    /// Bytes of rows in memory above which the member stops, if waiting has not helped.
+    pub fatal_backlog_bytes: usize,
     /// Bytes of commands applied since the rows in memory were last checked. They are added up over
     /// several calls of `apply`, because members that catch up, and slow ones, get their entries a
     /// few at a time. Results of commands are not counted.
@@ -237,11 +239,11 @@ impl RaftStateMachine<Types> for StateMachine {
             for committed in group.drain(..) {
                 self.apply_entry(&store, committed, &mut batch).await?;
                 if batch.is_full() {
-                    self.finish_batch(std::mem::take(&mut batch)).await;
+                    self.finish_batch(std::mem::take(&mut batch)).await?;
                 }
             }
         }
-        self.finish_batch(batch).await;
+        self.finish_batch(batch).await?;
         self.store_handle.notify_applied();
         if store.checkpoint_due() {
             self.waker.wake();
@@ -314,30 +316,39 @@ impl StateMachine {
         old_store
     }
 
-    async fn finish_batch(&mut self, batch: ApplyBatch) {
+    async fn finish_batch(&mut self, batch: ApplyBatch) -> io::Result<()> {
         self.written_bytes += batch.written_bytes;
         let should_check_backlog =
             batch.events.len() >= BATCH_ENTRIES_MAX || self.written_bytes >= BATCH_BYTES_MAX;
         self.publish_results(batch);
         if should_check_backlog {
             self.written_bytes = 0;
-            self.wait_for_checkpoint().await;
+            self.wait_for_checkpoint().await?;
         }
+        Ok(())
     }
 
     /// Waits while too many rows are in memory: a member that catches up applies faster than its
     /// disk takes rows, and nothing else keeps the leader from sending more. After some rounds of
     /// the maintenance thread, applying continues even if the rows could not be written, as on a
-    /// full disk.
-    async fn wait_for_checkpoint(&self) {
+    /// full disk: later entries may free space.
+    async fn wait_for_checkpoint(&self) -> io::Result<()> {
         let mut rounds = self.store_handle.rounds();
         for _ in 0..limits::APPLY_WAITS_MAX {
             if self.store_handle.load().backlog_bytes() <= self.backlog_bytes_max {
-                return;
+                return Ok(());
             }
             self.store_handle.notify_applied();
             self.waker.wake();
             let _ = tokio::time::timeout(limits::APPLY_WAIT_MAX, rounds.changed()).await;
+        }
+        match self.store_handle.load().backlog_bytes() {
+            bytes if bytes > self.fatal_backlog_bytes => Err(io::Error::other(format!(
+                "{} MiB of changes wait in memory, because the disk of the data directory is full \
+                 or too slow for a checkpoint; free space on it, or replace it",
+                bytes >> 20
+            ))),
+            _ => Ok(()),
         }
     }
 

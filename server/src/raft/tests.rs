@@ -159,6 +159,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
         snapshots: Arc::new(snapshots),
         waker,
         backlog_bytes_max,
+        fatal_backlog_bytes: NO_BOUND,
         written_bytes: 0,
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
@@ -328,5 +329,32 @@ fn single_entries_respect_the_apply_backpressure() {
         store_handle.load().checkpoint().expect("written");
         store_handle.on_maintenance_done();
         assert!(apply.as_mut().poll(&mut context).is_ready(), "entry {index} has room");
+    }
+}
+
+#[tokio::test]
+async fn applying_fails_if_no_checkpoint_frees_the_memory() {
+    let (_guard, _log, mut machine) = open(0).expect("a machine");
+    machine.fatal_backlog_bytes = 4 << 20;
+    let store_handle = machine.store_handle.clone();
+    // On a full disk, each round of the maintenance thread ends without a checkpoint.
+    tokio::spawn(async move {
+        loop {
+            store_handle.on_maintenance_done();
+            tokio::task::yield_now().await;
+        }
+    });
+    for index in 1..=5 {
+        let put = PutRequest { key: b"k".to_vec(), value: vec![7; 1 << 20], ..Default::default() };
+        let proposal = Proposal::new(&Command::from(Op::Put(put)));
+        let id = types::openraft_log_id(store::LogId { term: 1, index }).expect("a position");
+        let entry = Entry::new(id, openraft::EntryPayload::Normal(proposal));
+        // The largest revision does not count.
+        match machine.apply(tokio_stream::iter([Ok((entry, None))])).await {
+            Ok(()) => assert!(index < 5),
+            Err(error) => {
+                assert!(index == 5 && error.to_string().contains("free space"), "{error}")
+            }
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! folder counts from 1, as etcd does, with 0 for "nothing yet".
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
@@ -14,13 +15,13 @@ use openraft::raft::responder::Responder;
 use openraft::{RaftTypeConfig, vote::leader_id_std};
 use prost::Message;
 use proto::internal;
-use proto::peer::RefusedProposal;
 use proto::peer::refused_proposal::Reason;
 use store::LogId;
 use store::entry::{BLANK, COMMAND, COMMAND_HEAD, FORWARDED, FORWARDED_HEAD, MEMBERSHIP};
 use store::mvcc::Response;
 use tokio::sync::{mpsc, oneshot};
 
+use super::forward::ForwardedMessage;
 use crate::consensus::Unavailable;
 use crate::raft::requests::ProposalWaiter;
 use crate::storage::snapshots::SnapshotInfo;
@@ -289,7 +290,7 @@ pub enum ProposalCallback {
     },
     /// Another member, which is notified of a refusal only. It gets the result of an accepted
     /// proposal by applying the entry.
-    Peer { position: u32, refusal_tx: mpsc::UnboundedSender<RefusedProposal> },
+    Peer { position: u32, message: Arc<ForwardedMessage> },
     /// The lease task of this leader. It receives true if the proposal was applied. A refused
     /// proposal is not tried again.
     Lessor(oneshot::Sender<bool>),
@@ -318,9 +319,8 @@ impl<T: Send + 'static> Responder<Types, T> for ProposalResponder<T> {
 fn deliver(callback: ProposalCallback, result: ClientWriteResult<Types>) {
     let refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
     match callback {
-        // The receiver is dropped only if the process stops or the connection broke.
-        ProposalCallback::Peer { position, refusal_tx } if refused => {
-            let _ = refusal_tx.send(super::forward::refused(position, Reason::NotLeader));
+        ProposalCallback::Peer { position, message } if refused => {
+            message.refuse(position, Reason::NotLeader)
         }
         ProposalCallback::Client { waiter, proposal, retry_tx } if refused => {
             drop(retry_tx.send((proposal, waiter)))

@@ -299,11 +299,17 @@ impl Snapshots {
         self.installing.clone().lock_owned()
     }
 
-    /// Builds and opens the state of an accepted file, beside the one in use.
+    /// Builds and opens the state of an accepted file, beside the one in use. If that fails, the file
+    /// is removed, because the leader sends it again.
     pub fn prepare_installation(&self, path: &Path) -> Result<Installation, Fatal> {
         let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let received = Snapshot::open(path, Checksum::Skip)?;
-        Installation::prepare(&self.paths, &received, &self.options)
+        let prepared = Snapshot::open(path, Checksum::Skip)
+            .and_then(|received| Installation::prepare(&self.paths, &received, &self.options));
+        if prepared.is_err() && !self.lock().files.iter().any(|own| own.path == path) {
+            // If this fails, the file is removed with the older ones.
+            let _ = std::fs::remove_file(path);
+        }
+        prepared
     }
 
     /// Called when the state of that file is in use. openraft must not get an older file.

@@ -43,6 +43,13 @@ pub struct Disk {
     pub size: u64,
 }
 
+impl Disk {
+    fn of(dir: &Path) -> Option<Self> {
+        let stat = rustix::fs::statvfs(dir).ok()?;
+        Some(Self { free: stat.f_bavail * stat.f_frsize, size: stat.f_blocks * stat.f_frsize })
+    }
+}
+
 /// Level of the free space on the disk of the data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
@@ -150,32 +157,27 @@ impl Space {
 
     /// Returns the disk with less free space. `None` if no disk can be measured.
     pub fn disk(&self) -> Option<Disk> {
-        self.fuller_disk().map(|(_, disk)| disk)
+        let disks = [&self.dir, &self.log_dir].into_iter().filter_map(|dir| Disk::of(dir));
+        disks.min_by_key(|disk| disk.free)
     }
 
-    fn fuller_disk(&self) -> Option<(&Path, Disk)> {
-        let disks = [&self.dir, &self.log_dir].into_iter().filter_map(|dir| {
-            let stat = rustix::fs::statvfs(dir).ok()?;
-            let (free, size) = (stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize);
-            Some((dir.as_path(), Disk { free, size }))
-        });
-        disks.min_by_key(|(_, disk)| disk.free)
-    }
-
-    /// Checks that the disk has room for `bytes` beside what the log needs next. If the disk cannot
-    /// be measured, the write is attempted.
+    /// Checks that the data's disk has room for `bytes` beside what the log needs next. If the disk
+    /// cannot be measured, the write is attempted.
+    ///
+    /// Another disk of the log does not count: if it is full, only a snapshot file frees space there.
+    /// The log's needs always count, because two file systems may share their space.
     pub fn check(&self, bytes: u64) -> Result<(), NoRoom> {
-        let Some((dir, Disk { free, .. })) = self.fuller_disk() else { return Ok(()) };
+        let Some(Disk { free, .. }) = Disk::of(&self.dir) else { return Ok(()) };
         let needed = bytes.saturating_add(self.log_bytes());
         match free >= needed {
             true => Ok(()),
-            false => Err(NoRoom { dir: dir.to_owned(), needed, free }),
+            false => Err(NoRoom { dir: self.dir.clone(), needed, free }),
         }
     }
 
     /// Limits the merges of value files to half of the space that the next checkpoint leaves.
     pub fn limit_merges(&self, store: &Store) {
-        let free = self.disk().map_or(u64::MAX, |disk| disk.free);
+        let free = Disk::of(&self.dir).map_or(u64::MAX, |disk| disk.free);
         store.limit_merges(
             free.saturating_sub(self.log_bytes()).saturating_sub(checkpoint_bytes(store)) / 2,
         );

@@ -36,9 +36,12 @@ impl Installation {
         options: &Options,
     ) -> Result<Self, Fatal> {
         rebuild::remove_leftovers(paths)?;
-        let dir = rebuild::build(paths, rebuild::EngineContent::Snapshot(snapshot), options)?;
-        let (engine, store) = open_built(dir, options)?;
-        Ok(Self { paths: paths.clone(), engine, store })
+        let built = rebuild::build(paths, rebuild::EngineContent::Snapshot(snapshot), options);
+        match built.and_then(|dir| open_built(dir, options)) {
+            Ok((engine, store)) => Ok(Self { paths: paths.clone(), engine, store }),
+            // The next attempt needs the disk space.
+            Err(fatal) => rebuild::remove_leftovers(paths).and(Err(fatal)),
+        }
     }
 
     pub fn store(&self) -> &Arc<Store> {

@@ -417,6 +417,17 @@ fn an_installed_snapshot_replaces_the_state() {
 }
 
 #[test]
+fn a_failed_installation_leaves_no_files() {
+    let (leader, _) = Member::with_history();
+    let follower = Member::new();
+    let _store = follower.open().unwrap();
+    let snapshot = Snapshot::open(&leader.files[1], Checksum::Verify).unwrap();
+    std::fs::File::create(&leader.files[1]).unwrap();
+    assert!(Installation::prepare(&follower.paths(), &snapshot, &Member::options()).is_err());
+    assert_eq!(follower.names(), ["db", "snap"]);
+}
+
+#[test]
 fn installing_a_snapshot_keeps_a_damaged_engine() {
     let (mut member, before) = Member::with_history();
     mark_for_rebuild(&member.paths()).unwrap();

@@ -1,11 +1,13 @@
 //! Requests that are refused before they are appended to the log, at any member.
 
 use harness::Members;
+use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 use tonic::Code;
 
+use super::disks::can_slow_disks;
 use super::*;
 
 /// Returns a put inside of nested transactions.
@@ -73,6 +75,33 @@ async fn abandoned_writes_release_their_memory() {
     let taken = async || client.clone().kv.put(large(WRITES)).await.ok();
     cluster.wait("a large write is taken", taken).await.unwrap();
     cluster.wait_converged().await.unwrap();
+}
+
+/// A follower forgets the proposals whose clients have given up, but the leader still has them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
+    if Target::from_env().unwrap() == Target::Etcd || !can_slow_disks() {
+        return;
+    }
+    // The limit for proposals is 4 MiB.
+    let cluster = start_stable(three_members().arg("--client-memory-bytes=32MiB"));
+    let leader = cluster.leader().await.unwrap();
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    let first = cluster.wait_status(leader).await.unwrap().raft_index;
+    let client = cluster.client(followers[0]).await.unwrap();
+    let hung = followers.map(|it| FaultyDisk::of(cluster.node(it), DiskFault::Hangs).unwrap());
+    let is_refused = async || {
+        let value = vec![1; 1 << 20];
+        let mut request = Request::new(PutRequest { key: "a".into(), value, ..Default::default() });
+        request.set_timeout(Duration::from_millis(300));
+        let status = client.clone().kv.put(request).await.unwrap_err();
+        let written = cluster.wait_status(leader).await.unwrap().raft_index - first;
+        assert!(written <= 16, "the leader has written {written} entries");
+        (status.message() == "etcdserver: too many requests").then_some(())
+    };
+    cluster.wait("a write is refused", is_refused).await.unwrap();
+    drop(hung);
+    put(&cluster, followers[0], "a", "1").await;
 }
 
 /// The leader's log has to store every write first, whichever member has received it.

@@ -6,7 +6,7 @@ use harness::Members;
 use harness::lag::{self, Absence, LagTest};
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::{CompactionRequest, SnapshotRequest};
-use proto::internal::Vote;
+use proto::internal::{LogId, Vote};
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{Identity, SnapshotHead, SnapshotPiece, snapshot_piece::Piece};
 use tokio_stream::StreamExt as _;
@@ -301,6 +301,32 @@ async fn a_snapshot_larger_than_the_free_space_is_refused() {
     assert!(log.lines().any(warned), "{log}");
     assert_eq!(incoming(&cluster, follower), Vec::<PathBuf>::new());
     cluster.wait_converged().await.unwrap();
+}
+
+/// The leader sends a file again if the answer was lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_applied_entries_is_confirmed_without_being_stored() {
+    if Target::from_env().unwrap() == Target::Etcd {
+        return;
+    }
+    let cluster = start_stable(three_members());
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    put(&cluster, follower, "a", "1").await;
+    let status = cluster.wait_status(follower).await.unwrap();
+    let vote = Vote { term: status.raft_term, member_id: status.leader, committed: true };
+    let mut peer = PeerClient::connect(cluster.node(follower).peer_url()).await.unwrap();
+    for term in [vote.term, vote.term - 1] {
+        // The disk has no room for this file.
+        let mut pieces = first_pieces(&cluster, follower, 1 << 60).await;
+        let Some(Piece::Head(head)) = &mut pieces[0].piece else { unreachable!() };
+        head.vote = Some(Vote { term, ..vote });
+        head.applied = Some(LogId { term: vote.term, index: status.raft_applied_index });
+        let answer = peer.install_snapshot(tokio_stream::iter(pieces)).await.unwrap();
+        assert_eq!(answer.get_ref().vote, Some(vote));
+    }
+    assert_eq!(cluster.snapshots_installed(follower), 0);
+    put(&cluster, follower, "a", "2").await;
 }
 
 /// A sender that loses power does not close its connections.
