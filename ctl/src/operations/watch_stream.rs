@@ -297,12 +297,12 @@ impl Watches {
 
 /// Returns the reason why the server canceled a watch, in the words of Go's client.
 fn cancel_text(response: &WatchResponse) -> String {
-    if response.compact_revision != 0 {
-        "etcdserver: mvcc: required revision has been compacted".to_owned()
-    } else if response.cancel_reason.is_empty() {
-        "etcdserver: mvcc: required revision is a future revision".to_owned()
-    } else {
+    if !response.cancel_reason.is_empty() {
         server_text(&Status::failed_precondition(response.cancel_reason.as_str()))
+    } else if response.compact_revision != 0 {
+        "etcdserver: mvcc: required revision has been compacted".to_owned()
+    } else {
+        "etcdserver: mvcc: required revision is a future revision".to_owned()
     }
 }
 

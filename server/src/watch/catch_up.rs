@@ -16,7 +16,7 @@ use store::mvcc::{HistoryLimits, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Refusal};
 use tokio::task::JoinError;
 
-use super::hub::{HistorySource, Hub, Limits, Run};
+use super::hub::{Hub, Limits, Run};
 use super::lane::{Lane, LaneState};
 use super::stream::Outgoing;
 use super::watcher::{Batch, Position, WatchOptions, Watcher, read_previous};
@@ -96,6 +96,8 @@ impl Lane {
 /// Reason why a step failed.
 enum Failure {
     Compacted,
+    /// The previous values of this revision exceed [`Limits::previous_bytes`].
+    TooLarge(i64),
     WouldBlock,
     Fatal(Fatal),
 }
@@ -145,7 +147,7 @@ impl StepRead {
         if self.follows_ring
             && let (Some(runs), published) = runs_since(self.next)
         {
-            return self.read_runs(source, &runs, self.next, published);
+            return self.read_runs(hub, &runs, self.next, published);
         }
         if self.next < source.compacted() {
             return Err(Failure::Compacted);
@@ -159,43 +161,39 @@ impl StepRead {
             return Ok(StepResult { batch: Batch::default(), next, published });
         }
         match runs_since(changed) {
-            (Some(runs), published) => self.read_runs(source, &runs, changed, published),
-            (None, published) => self.read_history(source, changed, published),
+            (Some(runs), published) => self.read_runs(hub, &runs, changed, published),
+            (None, published) => self.read_history(hub, changed, published),
         }
     }
 
     fn read_runs(
         &self,
-        source: &dyn HistorySource,
+        hub: &Hub,
         runs: &[(usize, Run)],
         from: i64,
         published: i64,
     ) -> Result<StepResult, Failure> {
         let revisions = runs.iter().flat_map(|(_, run)| run.iter());
         let end = revisions.clone().next_back().map_or(from, |last| last.main + 1);
-        let (batch, rest) = self.collect(source, revisions.filter(|it| it.main >= from))?;
+        let (batch, rest) = self.collect(hub, revisions.filter(|it| it.main >= from))?;
         Ok(StepResult { batch, next: rest.unwrap_or(end), published })
     }
 
-    fn read_history(
-        &self,
-        source: &dyn HistorySource,
-        from: i64,
-        published: i64,
-    ) -> Result<StepResult, Failure> {
-        let history = source.history(from, self.room, self.options.span.keys(), self.blocking)?;
+    fn read_history(&self, hub: &Hub, from: i64, published: i64) -> Result<StepResult, Failure> {
+        let history =
+            hub.source.history(from, self.room, self.options.span.keys(), self.blocking)?;
         let history = history.ok_or(Failure::WouldBlock)?;
         let skipped = usize::from(injected(Bug::SkipsRevisionCatchingUp));
         // What is not published yet will come through the ring.
         let revisions = history.events.iter().skip(skipped).filter(|it| it.main <= published);
-        let (batch, rest) = self.collect(source, revisions)?;
+        let (batch, rest) = self.collect(hub, revisions)?;
         Ok(StepResult { batch, next: rest.unwrap_or(history.next.min(published + 1)), published })
     }
 
     /// Returns the wanted events of these revisions, and the first revision for which there is no room.
     fn collect<'r>(
         &self,
-        source: &dyn HistorySource,
+        hub: &Hub,
         revisions: impl Iterator<Item = &'r Arc<RevisionEvents>>,
     ) -> Result<(Batch, Option<i64>), Failure> {
         let mut batch = Batch::default();
@@ -203,29 +201,34 @@ impl StepRead {
             if batch.revisions >= self.room.revisions || batch.bytes >= self.room.bytes {
                 return Ok((batch, Some(revision.main)));
             }
-            self.add(source, revision, &mut batch)?;
+            self.add(hub, revision, &mut batch)?;
         }
         Ok((batch, None))
     }
 
-    fn add(
-        &self,
-        source: &dyn HistorySource,
-        revision: &RevisionEvents,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
+    fn add(&self, hub: &Hub, revision: &RevisionEvents, batch: &mut Batch) -> Result<(), Failure> {
         let WatchOptions { span, prev_kv, .. } = &*self.options;
+        let mut previous_bytes = 0;
         for change in &revision.events {
             if !self.options.wants(change.kind) || !span.contains(change.key()) {
                 continue;
             }
-            let read = || read_previous(source, revision.main, change, self.blocking);
+            let read = || read_previous(&*hub.source, revision.main, change, self.blocking);
             let previous = match prev_kv.then(read).transpose()? {
                 Some(RowRead::Found(row)) => Some(row),
                 Some(RowRead::WouldBlock) => return Err(Failure::WouldBlock),
                 Some(RowRead::Absent) | None => None,
             };
-            batch.push(revision.main, change, previous);
+            previous_bytes += previous.as_ref().map_or(0, |row| row.as_bytes().len());
+            match self.blocking {
+                Blocking::Forbidden if previous_bytes > hub.limits.lane_previous_bytes() => {
+                    return Err(Failure::WouldBlock);
+                }
+                _ if previous_bytes > hub.limits.previous_bytes => {
+                    return Err(Failure::TooLarge(revision.main));
+                }
+                _ => batch.push(revision.main, change, previous),
+            }
         }
         Ok(())
     }
@@ -276,7 +279,13 @@ impl LaneState {
     fn caught_up_to(&mut self, key: usize, read: Result<StepResult, Failure>) -> Step {
         let result = match read {
             Ok(result) => result,
-            Err(Failure::Compacted) => return Step::Response(self.cancel_compacted(key)),
+            Err(Failure::Compacted) => {
+                let compacted = self.hub.source.compacted();
+                return Step::Response(self.cancel_compacted(key, compacted, String::new()));
+            }
+            Err(Failure::TooLarge(revision)) => {
+                return Step::Response(self.cancel_too_large(key, revision));
+            }
             Err(Failure::WouldBlock) => unreachable!("such a step is repeated on another thread"),
             Err(Failure::Fatal(fatal)) => {
                 self.hub.fail(fatal);
@@ -318,18 +327,31 @@ impl LaneState {
         Step::Response(outgoing)
     }
 
-    /// Cancels a watcher because its next revision was compacted. The revision in the header is 0,
-    /// as in etcd.
-    fn cancel_compacted(&mut self, key: usize) -> Outgoing {
+    /// Cancels a watcher as if the revision were compacted. That is the only cancellation after which
+    /// clients read the keys again, and do not resume before the same revision.
+    fn cancel_too_large(&mut self, key: usize, revision: i64) -> Outgoing {
+        let reason = format!(
+            "etcdserver: the previous values of revision {revision} need more memory than \
+             --max-response-bytes ({}); watch without prev_kv, delete fewer keys at a time, or \
+             raise that option",
+            self.hub.limits.previous_bytes
+        );
+        tracing::warn!(%reason, "canceled a watcher");
+        self.cancel_compacted(key, revision + 1, reason)
+    }
+
+    /// Cancels a watcher that cannot get the revisions before `compact_revision`. The revision in the
+    /// header is 0, as in etcd.
+    fn cancel_compacted(&mut self, key: usize, compact_revision: i64, reason: String) -> Outgoing {
         let mut watcher = self.remove_watcher(key);
         // A smaller reservation always succeeds.
         let _ = watcher.reservation.resize(limits::ENDED_WATCHER_BYTES);
         self.streams[watcher.stream].compacted.insert(watcher.id, watcher.reservation);
-        let compact_revision = self.hub.source.compacted();
         let response = WatchResponse {
             watch_id: watcher.id,
             canceled: true,
             compact_revision,
+            cancel_reason: reason,
             ..Default::default()
         };
         Outgoing::control(0, response)

@@ -32,6 +32,8 @@ pub struct Limits {
     /// leaves space for a revision of the largest request that is accepted by default, within the
     /// 4 MiB that most clients accept.
     pub batch_bytes: usize,
+    /// Bytes of the previous values of one revision, for one watcher. Above it the watcher is canceled.
+    pub previous_bytes: usize,
     /// Bytes waiting on all streams of a lane. Above it the lane is crowded: `queue_bytes` and
     /// `batch_bytes` are replaced by `crowded_bytes`, so that many slow readers do not hold much
     /// more than one.
@@ -54,6 +56,7 @@ impl Default for Limits {
             queue_bytes: 256 << 10,
             batch_revisions: 1000,
             batch_bytes: 5 << 19,
+            previous_bytes: 256 << 20,
             lane_bytes: 32 << 20,
             crowded_bytes: 32 << 10,
             step_revisions: 250,
@@ -68,6 +71,11 @@ impl Limits {
     /// in a lane that is not crowded.
     pub(super) fn within_lane(&self, bytes_max: usize, held_bytes: usize) -> usize {
         if held_bytes < self.lane_bytes { bytes_max } else { bytes_max.min(self.crowded_bytes) }
+    }
+
+    /// Bytes of previous values that are read at once on a thread that must not block.
+    pub(super) fn lane_previous_bytes(&self) -> usize {
+        self.lane_bytes.min(self.previous_bytes)
     }
 
     /// True if a batch with `events` may get another one, when the batches of all watchers have

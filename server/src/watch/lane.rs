@@ -133,7 +133,7 @@ impl LaneState {
     /// Adds a run's events to the batches of the synced watchers that want them.
     fn match_run(&mut self, run: &Run, source: &dyn HistorySource) -> Result<(), Fatal> {
         let Self { hub, index, watchers, watchers_with_batch, cursor, held_bytes, .. } = self;
-        let mut all_events = 0;
+        let (mut all_events, mut previous_bytes) = (0, 0);
         for revision in run.iter().filter(|revision| revision.main > *cursor) {
             for change in &revision.events {
                 // Read for the first watcher that wants it.
@@ -154,6 +154,7 @@ impl LaneState {
                     let previous = options.prev_kv.then(|| &*previous.get_or_insert_with(read));
                     all_events += 1;
                     batch.is_abandoned = matches!(previous, Some(Ok(RowRead::WouldBlock)))
+                        || (options.prev_kv && previous_bytes > hub.limits.lane_previous_bytes())
                         || !hub.limits.may_match(batch.events.len(), all_events, *held_bytes);
                     let prev_kv = match previous {
                         Some(Ok(RowRead::Found(row))) => Some(row.clone()),
@@ -161,7 +162,9 @@ impl LaneState {
                     };
                     batch.push(revision.main, change, prev_kv);
                 });
-                previous.transpose()?;
+                if let Some(RowRead::Found(row)) = previous.transpose()? {
+                    previous_bytes += row.as_bytes().len();
+                }
             }
         }
         self.cursor = run.last().expect("a run is never empty").main;

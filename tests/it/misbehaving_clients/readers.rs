@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use harness::Client;
 use prost::Message;
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
@@ -264,12 +265,45 @@ async fn a_response_above_its_limit_is_an_error() {
     }
     let page = client.kv.range(RangeRequest { limit: 7, ..everything() }).await.unwrap();
     assert_eq!(page.get_ref().kvs.len(), 7);
+    let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Value.into());
+    let largest = RangeRequest { limit: 1, sort_order, sort_target, ..everything() };
+    assert_eq!(client.kv.range(largest).await.unwrap().get_ref().kvs.len(), 1);
 
     let RangeRequest { key, range_end, .. } = everything();
     let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
     let status = client.kv.delete_range(delete).await.unwrap_err();
     assert!(status.message().contains("was applied, but its response needs more"), "{status:?}");
     assert_eq!(client.kv.range(everything()).await.unwrap().get_ref().count, 0);
+}
+
+#[tokio::test]
+async fn a_watcher_is_canceled_if_the_previous_values_of_a_revision_exceed_the_limit() {
+    let member = AttackedMember::start(&["--max-response-bytes=8MiB"]);
+    let mut client = fill(&member).await;
+    let RangeRequest { key, range_end, .. } = everything();
+    let mut watchers = Vec::new();
+    // The last range has the keys 1 and 10 to 12.
+    for (key, range_end, prev_kv) in [
+        (key.clone(), range_end.clone(), true),
+        (key.clone(), range_end.clone(), false),
+        ("value 1".into(), "value 13".into(), true),
+    ] {
+        let create = WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let responses = client.watch.watch(tokio_stream::iter([request])).await;
+        let mut responses = responses.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
+        watchers.push(responses);
+    }
+    let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+    let revision = client.kv.delete_range(delete).await.unwrap().get_ref().header.unwrap().revision;
+
+    let canceled = watchers[0].message().await.unwrap().unwrap();
+    assert_eq!((canceled.canceled, canceled.compact_revision), (true, revision + 1));
+    assert!(canceled.cancel_reason.contains("--max-response-bytes (8388608)"), "{canceled:?}");
+    assert_eq!(watchers[1].message().await.unwrap().unwrap().events.len(), VALUES);
+    let events = watchers[2].message().await.unwrap().unwrap().events;
+    assert_eq!(events.iter().filter(|event| event.prev_kv.is_some()).count(), 4);
 }
 
 #[tokio::test]

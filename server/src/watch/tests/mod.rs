@@ -37,6 +37,7 @@ const LIMITS: Limits = Limits {
     queue_bytes: 2000,
     batch_revisions: 4,
     batch_bytes: 900,
+    previous_bytes: 5000,
     lane_bytes: 4000,
     crowded_bytes: 400,
     step_revisions: 2,
