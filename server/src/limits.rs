@@ -30,8 +30,10 @@ pub const PEER_READ_BYTES: usize = 64 << 10;
 pub const PROPOSAL_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes of forwarded proposals that wait for a result at the leader, in multiples of its own limit.
-/// Two followers at their limits stay below it.
+/// Two followers at their limits stay below it. Small messages have one multiple more, so that they
+/// are not refused because of bulk writers.
 pub const FORWARDED_PROPOSALS_FACTOR: usize = 3;
+pub const SMALL_FORWARD_BYTES_MAX: usize = 64 << 10;
 
 /// Rows that wait in memory for a checkpoint, in percent of the configured limit. Above the first
 /// value, a compaction pauses for the checkpoint. Above the second, the proposals of connections

@@ -110,10 +110,11 @@ impl Deadlines {
         }
     }
 
-    /// Gives a lease its full TTL again unless it has expired, whatever the state of its checkpoint.
+    /// Gives a lease its full TTL again unless it has expired or has more, whatever the state of its
+    /// checkpoint.
     pub fn extend(&mut self, id: i64, ttl: i64, now: Instant) {
-        let now_millis = self.elapsed_millis(now);
-        if let Some(deadline) = self.leases.get(&id).filter(|it| it.end > now_millis) {
+        let (now_millis, end) = (self.elapsed_millis(now), self.elapsed_millis(now + seconds(ttl)));
+        if let Some(deadline) = self.leases.get(&id).filter(|it| now_millis < it.end && it.end <= end) {
             self.set(id, seconds(ttl), deadline.checkpoint, now);
         }
     }
@@ -343,6 +344,14 @@ mod tests {
         [7, 8].into_iter().for_each(|id| deadlines.extend(id, 600, start + 4 * SECOND));
         assert_eq!(deadlines.due(9, start + 6 * SECOND), [8]);
         assert_eq!(deadlines.renew(7, 600, start + 6 * SECOND), Renewal::HasCheckpoint);
+    }
+
+    #[test]
+    fn extending_a_lease_keeps_the_time_that_an_election_has_added() {
+        let start = Instant::now();
+        let mut deadlines = Deadlines::after_election(&[lease(7, 10, 0)], 2 * SECOND, start);
+        deadlines.extend(7, 10, start);
+        assert!(deadlines.due(9, start + 11 * SECOND).is_empty());
     }
 
     #[test]

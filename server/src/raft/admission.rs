@@ -122,8 +122,9 @@ impl AdmissionControl {
     pub fn claim_forwarded(self: &Arc<Self>, bytes: usize) -> Option<ForwardedReservation> {
         let before = self.forwarded_bytes.fetch_add(bytes, Ordering::Relaxed);
         let reservation = ForwardedReservation { admission: self.clone(), bytes };
-        (before < limits::FORWARDED_PROPOSALS_FACTOR * self.proposal_bytes_max)
-            .then_some(reservation)
+        let is_small = bytes <= limits::SMALL_FORWARD_BYTES_MAX;
+        let factor = limits::FORWARDED_PROPOSALS_FACTOR + usize::from(is_small);
+        (before < factor * self.proposal_bytes_max).then_some(reservation)
     }
 
     /// True if proposals have to pass [`Self::delay`].

@@ -97,8 +97,8 @@ impl Installer {
             _ => return Err(Status::unavailable("the log does not have the applied entries yet")),
         }
         // The leader counts every entry up to the snapshot's last one as stored here.
-        let log = self.log.clone();
-        tokio::task::spawn_blocking(move || log.wait_flushed(last.index)).await.map_err(stopped)?;
+        let (log, upto) = (self.log.clone(), types::log_id(&last).index);
+        tokio::task::spawn_blocking(move || log.wait_flushed(upto)).await.map_err(stopped)?;
         Ok(vote)
     }
 

@@ -321,7 +321,7 @@ impl peer_server::Peer for PeerService {
         // An earlier transfer of the same file may still be installed.
         drop(self.snapshots.installing().await);
         let applied = self.context.store_handle.load().applied();
-        if let Some(last) = wire::to_log_id(head.applied).filter(|it| it.index <= applied.index) {
+        if let Some(last) = wire::to_log_id(head.applied.filter(|it| it.index <= applied.index)) {
             while snapshot_transfer::next_piece(&mut pieces).await?.is_some() {}
             let vote = Some(wire::vote(&self.installer.confirm_applied(vote, last).await?));
             return Ok(Response::new(peer::InstallSnapshotResponse { vote }));

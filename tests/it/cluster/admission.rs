@@ -100,6 +100,9 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
         (status.message() == "etcdserver: too many requests").then_some(())
     };
     cluster.wait("a write is refused", is_refused).await.unwrap();
+    let mut small = Request::new(PutRequest { key: "b".into(), ..Default::default() });
+    small.set_timeout(Duration::from_millis(300));
+    assert_ne!(client.clone().kv.put(small).await.unwrap_err().code(), Code::ResourceExhausted);
     drop(hung);
     put(&cluster, followers[0], "a", "1").await;
 }

@@ -313,17 +313,23 @@ async fn a_snapshot_of_applied_entries_is_confirmed_without_being_stored() {
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     put(&cluster, follower, "a", "1").await;
+    cluster.wait_converged().await.unwrap();
     let status = cluster.wait_status(follower).await.unwrap();
     let vote = Vote { term: status.raft_term, member_id: status.leader, committed: true };
     let mut peer = PeerClient::connect(cluster.node(follower).peer_url()).await.unwrap();
-    for term in [vote.term, vote.term - 1] {
+    let applied = status.raft_applied_index;
+    for (term, index, expected) in [
+        (vote.term, applied, Ok(Some(vote))),
+        (vote.term - 1, applied, Ok(Some(vote))),
+        (vote.term, applied + 1, Err(Code::ResourceExhausted)),
+    ] {
         // The disk has no room for this file.
         let mut pieces = first_pieces(&cluster, follower, 1 << 60).await;
         let Some(Piece::Head(head)) = &mut pieces[0].piece else { unreachable!() };
         head.vote = Some(Vote { term, ..vote });
-        head.applied = Some(LogId { term: vote.term, index: status.raft_applied_index });
-        let answer = peer.install_snapshot(tokio_stream::iter(pieces)).await.unwrap();
-        assert_eq!(answer.get_ref().vote, Some(vote));
+        head.applied = Some(LogId { term: vote.term, index });
+        let answer = peer.install_snapshot(tokio_stream::iter(pieces)).await;
+        assert_eq!(answer.map(|it| it.get_ref().vote).map_err(|it| it.code()), expected);
     }
     assert_eq!(cluster.snapshots_installed(follower), 0);
     put(&cluster, follower, "a", "2").await;
