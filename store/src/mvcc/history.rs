@@ -210,15 +210,25 @@ fn event(row: StoredRow, previous: Option<Revision>) -> ChangeEvent {
 
 fn from_ram(state: &State, from: i64, count: usize, span: KeySpan<'_>) -> HistoryStep {
     let end = from.max(state.history_end() + 1);
-    if let Some(Changes { mut records, end, .. }) = span.changes(&state.index, from..end, count) {
-        records.dedup_by_key(|record| record.main);
-        let events = |record: &Record| state.events(record.main).expect("it has rows").clone();
-        return (records.iter().map(events).collect(), end);
+    if let Some(Changes { records, end, .. }) = span.changes(&state.index, from..end, count) {
+        let revisions = records.chunk_by(|a, b| a.main == b.main);
+        return (revisions.map(|records| events_in_ram(state, records)).collect(), end);
     }
     let mut revisions = state.events_from(from).take_while(|it| it.main < end);
     let examined = revisions.by_ref().take(STEP_REVISIONS);
     let wanted = examined.filter(|it| it.events.iter().any(|event| span.contains(event.key())));
     (wanted.cloned().collect(), revisions.next().map_or(end, |next| next.main))
+}
+
+/// Returns the events of some records of one revision. The revision may have millions of others, which
+/// each watcher would have to examine.
+fn events_in_ram(state: &State, records: &[Record]) -> Arc<RevisionEvents> {
+    let all = state.events(records[0].main).expect("it has rows");
+    if records.len() == all.events.len() {
+        return all.clone();
+    }
+    let event = |record: &Record| state.row(record.revision()).expect("it has rows").clone();
+    Arc::new(RevisionEvents { main: all.main, events: records.iter().map(event).collect() })
 }
 
 fn bytes_of(events: &RevisionEvents) -> usize {

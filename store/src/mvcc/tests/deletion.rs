@@ -87,3 +87,14 @@ fn the_history_ends_before_an_unfinished_deletion() {
     }
     assert_eq!(harness.store.next_change(13, KeySpan::Key(b"b9")).unwrap(), 13);
 }
+
+#[test]
+fn the_history_of_a_key_has_only_its_event_of_a_large_deletion() {
+    let harness = deleting(false);
+    harness.store.finish_deletion(13);
+    let limits = HistoryLimits { revisions: 100, bytes: 1 << 20 };
+    let history = harness.store.history(13, limits, KeySpan::Key(b"b5"), Blocking::Forbidden);
+    let revisions = history.unwrap().unwrap().events;
+    let keys: Vec<_> = revisions.iter().flat_map(|it| &it.events).map(|it| it.key()).collect();
+    assert_eq!(keys, [b"b5"]);
+}
