@@ -321,7 +321,9 @@ mod tests {
             }
             let mut from = Some(Vec::new());
             while let Some(key) = from {
-                from = index.trim(&key, main + 1, random.random_range(1..300), |_, _| {});
+                let (budget, mut dropped) = (random.random_range(1..300), 0);
+                from = index.trim(&key, main + 1, budget, |_, _| dropped += 1);
+                assert!(dropped <= budget, "{dropped} of {budget}");
             }
             let mut all = Vec::new();
             index.walk(b"", None, &mut all);

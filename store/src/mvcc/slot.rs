@@ -210,7 +210,7 @@ impl Slot {
 
     /// Drops the records that a compaction at `main` drops: all before the newest record at or
     /// below `main`, and that one, too, if it is a tombstone below `main`. Drops at most `budget`
-    /// older records in one call.
+    /// records in one call.
     pub(super) fn trim(
         &mut self,
         main: i64,
@@ -241,6 +241,10 @@ impl Slot {
             }
         }
         if self.older.is_none() && dead(&self.newest) {
+            if *budget == 0 {
+                return CompactedSlot::Unfinished;
+            }
+            *budget -= 1;
             dropped(self.newest);
             return CompactedSlot::Emptied;
         }
