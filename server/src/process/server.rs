@@ -297,6 +297,7 @@ impl Member {
             backlog_bytes_max,
             fatal_backlog_bytes: half_of_memory,
             written_bytes: 0,
+            changes: 0,
         }
     }
 

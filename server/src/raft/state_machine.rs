@@ -59,6 +59,8 @@ pub struct StateMachine {
     /// several calls of `apply`, because members that catch up, and slow ones, get their entries a
     /// few at a time. Results of commands are not counted.
     pub written_bytes: usize,
+    /// Keys that were put or deleted since applying last yielded.
+    pub changes: usize,
 }
 
 /// A committed entry, and the receiver of its result.
@@ -132,6 +134,7 @@ impl StateMachine {
         if let Some(observer) = observer::get() {
             observer.applied(id, proposal.map_or(&[], Proposal::command_bytes), &applied, store);
         }
+        batch.changes += applied.events.iter().map(|it| it.events.len()).sum::<usize>();
         batch.events.extend(applied.events);
         if let Some(deletion) = applied.deferred {
             self.hub.publish(std::mem::take(&mut batch.events));
@@ -193,6 +196,8 @@ struct ApplyBatch {
     answers: Vec<(ApplyResponder<Types>, Outcome)>,
     /// Results for clients of this member whose proposals were forwarded to the leader.
     forwarded: Vec<(ProposalWaiter, Outcome)>,
+    /// Number of keys that were put or deleted.
+    changes: usize,
     /// Size of the commands.
     written_bytes: usize,
     answer_bytes: usize,
@@ -204,6 +209,7 @@ impl ApplyBatch {
         self.answers.len() + self.forwarded.len() >= BATCH_ENTRIES_MAX
             || self.events.len() >= BATCH_ENTRIES_MAX
             || self.written_bytes + self.answer_bytes >= BATCH_BYTES_MAX
+            || self.changes >= CHANGES_PER_TURN
     }
 }
 
@@ -211,6 +217,9 @@ impl ApplyBatch {
 /// events are published and their proposals answered.
 const BATCH_ENTRIES_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Keys that are put or deleted before the other tasks of the raft thread run. A small command may
+/// delete thousands, and the leader has to send heartbeats.
+const CHANGES_PER_TURN: usize = 4096;
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
@@ -318,9 +327,17 @@ impl StateMachine {
 
     async fn finish_batch(&mut self, batch: ApplyBatch) -> io::Result<()> {
         self.written_bytes += batch.written_bytes;
-        let should_check_backlog =
-            batch.events.len() >= BATCH_ENTRIES_MAX || self.written_bytes >= BATCH_BYTES_MAX;
+        self.changes += batch.changes;
+        let ends_turn = self.changes >= CHANGES_PER_TURN;
+        let should_check_backlog = ends_turn
+            || batch.events.len() >= BATCH_ENTRIES_MAX
+            || self.written_bytes >= BATCH_BYTES_MAX;
         self.publish_results(batch);
+        if ends_turn {
+            self.changes = 0;
+            self.store_handle.notify_applied();
+            tokio::task::yield_now().await;
+        }
         if should_check_backlog {
             self.written_bytes = 0;
             self.wait_for_checkpoint().await?;

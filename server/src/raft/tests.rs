@@ -161,6 +161,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
         backlog_bytes_max,
         fatal_backlog_bytes: NO_BOUND,
         written_bytes: 0,
+        changes: 0,
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
 }
@@ -357,4 +358,30 @@ async fn applying_fails_if_no_checkpoint_frees_the_memory() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn applying_yields_between_commands_that_delete_many_keys() {
+    const GROUPS: usize = 8;
+    let (_guard, _log, mut machine) = open(NO_BOUND).expect("a machine");
+    let store = machine.store_handle.load();
+    for number in 0..GROUPS * store::mvcc::DELETED_KEYS_MAX {
+        let key = format!("{}/{number}", number % GROUPS).into();
+        let put = Command::from(Op::Put(PutRequest { key, ..Default::default() }));
+        let id = store::LogId { term: 1, index: store.applied().index + 1 };
+        store.apply(id, store::mvcc::ApplyInput::Command(&put)).expect("applied");
+    }
+    let first = store.applied().index + 1;
+    let deletions = (0..GROUPS as u64).map(|group| {
+        let (key, range_end) = (format!("{group}/").into(), format!("{group}0").into());
+        let delete = proto::etcdserverpb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        let delete = Command::from(Op::DeleteRange(delete));
+        assert!(!store.apply_would_block(&delete));
+        let id = store::LogId { term: 1, index: first + group };
+        let id = types::openraft_log_id(id).expect("a position");
+        Ok((Entry::new(id, openraft::EntryPayload::Normal(Proposal::new(&delete))), None))
+    });
+    let apply = machine.apply(tokio_stream::iter(deletions));
+    assert!(futures_util::FutureExt::now_or_never(apply).is_none());
+    assert_eq!(store.applied().index, first + 1);
 }
