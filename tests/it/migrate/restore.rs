@@ -68,6 +68,24 @@ async fn three_members_restored_one_by_one_are_a_cluster() {
     assert!(["n1", "n2", "n3"].iter().all(|name| names.iter().any(|it| it == name)), "{names:?}");
 }
 
+/// The log of a restored member begins after entry 1, so a new member needs its snapshot file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_joins_a_restored_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let _saved = saved(&dir.path().join("saved.db")).await;
+    let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, 1) };
+    let mut cluster = Cluster::prepare(options).unwrap();
+    let (data, url) = (cluster.node(0).data_dir(), cluster.node(0).peer_url());
+    let list = format!("n1={url}");
+    let args = ["snapshot", "restore", "saved.db", "--name=n1", "--initial-cluster", &list];
+    let more = ["--data-dir", data.to_str().unwrap(), "--initial-advertise-peer-urls", &url];
+    succeed(&[&args[..], &more].concat(), dir.path());
+    cluster.start_all().unwrap();
+    let added = cluster.add_and_start(0, false).await.unwrap();
+    let mut client = Client::connect(&cluster.node(added).endpoint()).await.unwrap();
+    assert_eq!(get(&mut client, "k/049").await.unwrap(), [19; 99]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flags_determine_the_revision_of_restored_data() {
     let dir = tempfile::tempdir().unwrap();
