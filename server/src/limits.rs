@@ -336,6 +336,9 @@ pub const TOKEN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Keepalive requests of one stream that may wait for their responses.
 pub const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
+/// Largest response with keys that is encoded on a gRPC thread. Its other clients wait meanwhile.
+pub const INLINE_ENCODING_BYTES_MAX: usize = 8 << 20;
+
 /// Largest message that the JSON gateway converts as a whole. Larger ones are converted in parts and, unless
 /// they belong to a stream, on another thread.
 pub const JSON_WHOLE_BYTES_MAX: usize = 64 << 10;

@@ -5,7 +5,11 @@ use std::time::{Duration, Instant};
 
 use harness::machine_faults::WallClock;
 use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest,
+};
 use tokio::task::JoinSet;
 
 use crate::watch::resident_bytes;
@@ -187,4 +191,24 @@ async fn leases_ignore_the_wall_clock() {
     let year = |line: &str| line.get(..4).and_then(|year| year.parse::<u32>().ok());
     let years: Vec<u32> = log.lines().filter_map(year).collect();
     assert!(years.last() < years.first(), "{log}");
+}
+
+/// The member copies the keys in steps of 4096.
+#[tokio::test]
+async fn all_keys_of_a_large_lease_are_listed() {
+    let node = Node::start_one(Target::from_env().unwrap()).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    client.lease.lease_grant(LeaseGrantRequest { ttl: 3600, id: 7 }).await.unwrap();
+    let keys: Vec<Vec<u8>> = (0..8192).map(|number| format!("{number:04}").into()).collect();
+    for keys in keys.chunks(128) {
+        let puts = keys.iter().map(|key| {
+            let put = PutRequest { key: key.clone(), lease: 7, ..Default::default() };
+            RequestOp { request: Some(Request::RequestPut(put)) }
+        });
+        client.kv.txn(TxnRequest { success: puts.collect(), ..Default::default() }).await.unwrap();
+    }
+    let request = LeaseTimeToLiveRequest { id: 7, keys: true };
+    let mut listed = client.lease.lease_time_to_live(request).await.unwrap().into_inner().keys;
+    listed.sort();
+    assert!(listed == keys, "{} keys are listed", listed.len());
 }

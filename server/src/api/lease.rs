@@ -26,6 +26,9 @@ use crate::limits;
 use crate::net::response_buffer;
 use crate::replica::{LeaseQuery, Replica};
 
+/// Keys of a lease that are copied while the store's lock is held once.
+const STEP_KEYS: usize = 4096;
+
 #[derive(Clone)]
 pub struct Lease {
     replica: Replica,
@@ -150,18 +153,11 @@ impl lease_server::Lease for Lease {
         if keys && lease_ttl.ttl.is_some() {
             self.replica.read_barrier().await.map_err(status::unavailable)?;
             // The lease may have expired meanwhile.
-            match self.replica.store().lease_keys(id) {
+            match self.attached_keys(&client, id).await? {
                 Some(keys) => attached = keys,
                 None => lease_ttl = LeaseTtl::default(),
             }
             authorizer.recheck(authorized_at)?;
-            // More keys may have been attached after the first check, so the returned ones are checked.
-            if authorizer.is_enabled() {
-                let needs = attached.iter().map(|key| Need::Read { key, end: b"" });
-                let needs: Vec<Need<'_>> = needs.collect();
-                let authorized_at = authorizer.authorize(&client, &needs).await?;
-                authorizer.recheck(authorized_at)?;
-            }
         }
         let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
         let (ttl, granted_ttl) = (lease_ttl.ttl.unwrap_or(-1), lease_ttl.granted);
@@ -242,6 +238,31 @@ impl Lease {
             .await
             .map(|()| self.replica.query_lease(LeaseRequest::Renew(id)));
         PendingKeepAlive { response, query }
+    }
+
+    /// Returns the keys of a lease, or `None` if it has ended. Other requests go on between two steps.
+    async fn attached_keys(
+        &self,
+        client: &Client,
+        id: i64,
+    ) -> Result<Option<Vec<Vec<u8>>>, Status> {
+        let (authorizer, mut attached, mut from) =
+            (self.replica.authorizer(), Vec::new(), Vec::new());
+        while let Some(keys) = self.replica.store().lease_keys_from(id, &from, STEP_KEYS) {
+            // More keys may have been attached after the first check, so the returned ones are checked.
+            if authorizer.is_enabled() {
+                let needs: Vec<_> = keys.iter().map(|key| Need::Read { key, end: b"" }).collect();
+                authorizer.recheck(authorizer.authorize(client, &needs).await?)?;
+            }
+            let next = keys.get(STEP_KEYS - 1).map(|last| [last, &[0][..]].concat());
+            attached.extend(keys);
+            match next {
+                Some(next) => from = next,
+                None => return Ok(Some(attached)),
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(None)
     }
 
     /// Checks that the client may renew a lease: it needs write permission for the keys of the lease.

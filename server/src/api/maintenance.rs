@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 use proto::internal::{self, command::Op};
-use store::mvcc::{HashKvRead, HashRead, Response as StoreResponse};
+use store::mvcc::{HashKvRead, HashRead, Response as StoreResponse, Store};
 use store::wal::Wal;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
@@ -116,7 +116,11 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn hash(&self, _request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let store = self.replica.store();
         let began = Instant::now();
-        let hash = disk::run(store.hash(), HashRead::step).await?;
+        // Begun on the other thread too, because that takes long with many leases.
+        let step = |(store, read): &mut (Arc<Store>, Option<HashRead>)| {
+            read.get_or_insert_with(|| store.hash()).step()
+        };
+        let hash = disk::run((store.clone(), None), step).await?;
         METRICS.kv.hash_durations.record(began.elapsed());
         let header = Some(self.identity.header(&self.replica, store.revision()));
         Ok(Response::new(HashResponse { header, hash }))

@@ -54,19 +54,23 @@ impl Services {
         let call: UnaryCall = match name {
             "Range" => {
                 let range = Message::decode(message).ok()?;
-                Box::pin(async move { response(start, kv.serve_range(&client, &range).await) })
+                Box::pin(
+                    async move { response(start, kv.serve_range(&client, &range).await).await },
+                )
             }
             "Put" => {
                 let (put, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(start, kv.serve_put(&writer, put).await) })
+                Box::pin(async move { response(start, kv.serve_put(&writer, put).await).await })
             }
             "Txn" => {
                 let (txn, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(start, kv.serve_txn(&writer, txn).await) })
+                Box::pin(async move { response(start, kv.serve_txn(&writer, txn).await).await })
             }
             "DeleteRange" => {
                 let (delete, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(start, kv.serve_delete(&writer, delete).await) })
+                Box::pin(
+                    async move { response(start, kv.serve_delete(&writer, delete).await).await },
+                )
             }
             _ => return None,
         };
@@ -85,7 +89,7 @@ impl Services {
     }
 }
 
-fn response<A: Message>(start: CallStart, result: KvResult<A>) -> UnaryResponse {
+async fn response<A: Message + 'static>(start: CallStart, result: KvResult<A>) -> UnaryResponse {
     let took = start.at.elapsed();
     slow::log_slow_call(start.method.path(), took);
     let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
@@ -94,6 +98,16 @@ fn response<A: Message>(start: CallStart, result: KvResult<A>) -> UnaryResponse 
         Ok(response) => response,
         Err(status) => return UnaryResponse::Other(status.into_http()),
     };
+    if reserved.size() <= limits::INLINE_ENCODING_BYTES_MAX {
+        return encode(&message, reserved);
+    }
+    let encoded = tokio::task::spawn_blocking(move || encode(&message, reserved)).await;
+    encoded.unwrap_or_else(|error| {
+        UnaryResponse::Other(Status::internal(error.to_string()).into_http())
+    })
+}
+
+fn encode(message: &impl Message, reserved: BudgetShare) -> UnaryResponse {
     let length = message.encoded_len();
     let mut encoded = Vec::with_capacity(MESSAGE_HEADER_BYTES + length);
     encoded.put_u8(0);

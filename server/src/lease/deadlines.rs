@@ -67,8 +67,10 @@ impl Deadlines {
             let duration = Duration::from_secs(seconds.max(0).unsigned_abs()) + grace;
             let checkpoint =
                 if lease.remaining > 0 { CheckpointState::Some } else { CheckpointState::None };
-            deadlines.set(lease.id, duration, checkpoint, now);
+            deadlines.leases.insert(lease.id, deadlines.deadline(duration, checkpoint, now));
         }
+        // Faster than inserting them one by one. The raft thread sends no heartbeats meanwhile.
+        deadlines.order = deadlines.leases.iter().map(|(id, it)| (it.end, *id)).collect();
         deadlines
     }
 
@@ -77,13 +79,18 @@ impl Deadlines {
         now.saturating_duration_since(self.began).as_millis() as u64
     }
 
-    fn set(&mut self, id: i64, duration: Duration, checkpoint: CheckpointState, now: Instant) {
-        self.remove(id);
+    fn deadline(&self, duration: Duration, checkpoint: CheckpointState, now: Instant) -> Deadline {
         let since = seconds_of(self.elapsed_millis(now));
         // Rounded up: no lease may expire early.
         let end = self.elapsed_millis(now + duration) + 1;
-        self.leases.insert(id, Deadline { end, since, checkpoint });
-        self.order.insert((end, id));
+        Deadline { end, since, checkpoint }
+    }
+
+    fn set(&mut self, id: i64, duration: Duration, checkpoint: CheckpointState, now: Instant) {
+        self.remove(id);
+        let deadline = self.deadline(duration, checkpoint, now);
+        self.leases.insert(id, deadline);
+        self.order.insert((deadline.end, id));
     }
 
     pub fn grant(&mut self, id: i64, ttl: i64, now: Instant) {
@@ -114,7 +121,9 @@ impl Deadlines {
     /// checkpoint.
     pub fn extend(&mut self, id: i64, ttl: i64, now: Instant) {
         let (now_millis, end) = (self.elapsed_millis(now), self.elapsed_millis(now + seconds(ttl)));
-        if let Some(deadline) = self.leases.get(&id).filter(|it| now_millis < it.end && it.end <= end) {
+        if let Some(deadline) =
+            self.leases.get(&id).filter(|it| now_millis < it.end && it.end <= end)
+        {
             self.set(id, seconds(ttl), deadline.checkpoint, now);
         }
     }

@@ -116,22 +116,24 @@ impl Store {
         self.state().hashes.iter().rev().copied().collect()
     }
 
-    /// Begins the hash of all rows and tables, without the data in which members may differ.
+    /// Begins the hash of all rows and tables, without the data in which members may differ. This
+    /// encodes all leases and users.
     pub fn hash(self: &Arc<Self>) -> HashRead {
         let state = self.state();
         let mut meta = state.meta();
-        let pin = self.pin(state.compacted);
+        let (pin, leases, auth) = (self.pin(state.compacted), state.leases.list(), self.auth());
+        drop(state);
         let members = meta.members.iter().map(|member| {
             let id = format!("{:x}", member.id);
             (id.into(), format!("{member:?}").into())
         });
         meta.tables.insert("members".into(), members.collect());
-        let leases = state.leases.list().into_iter().map(|lease| {
+        let leases = leases.into_iter().map(|lease| {
             let (key, value) = lease.to_bucket();
             (Bytes::copy_from_slice(&key), value.into())
         });
         meta.tables.insert("lease".into(), leases.collect());
-        self.auth().put_tables(&mut meta.tables);
+        auth.put_tables(&mut meta.tables);
         let scheduled = row_key(Revision::new(meta.compacted, 0), false);
         let meta_table = [("scheduledCompactRev".into(), scheduled.into())];
         meta.tables.insert("meta".into(), meta_table.into());

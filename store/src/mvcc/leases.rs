@@ -357,17 +357,16 @@ impl Store {
     }
 
     /// The keys of a lease, in order; `None` if there is no such lease.
-    pub fn lease_keys(&self, id: i64) -> Option<Vec<Vec<u8>>> {
-        let state = self.state();
-        let mut keys = state.leases.first_keys(state.leases.handle(id)?, usize::MAX);
-        keys.retain(|key| !state.is_deleting(KeySpan::Key(key), state.revision));
-        Some(keys)
+    #[cfg(test)]
+    pub(super) fn lease_keys(&self, id: i64) -> Option<Vec<Vec<u8>>> {
+        self.lease_keys_from(id, &[], usize::MAX)
     }
 
-    /// The first key of a lease that is not before `from`.
-    pub(super) fn next_lease_key(&self, id: i64, from: &[u8]) -> Option<Vec<u8>> {
+    /// The first `count` keys of a lease that are not before `from`; `None` if there is no such lease.
+    pub fn lease_keys_from(&self, id: i64, from: &[u8], count: usize) -> Option<Vec<Vec<u8>>> {
         let state = self.state();
-        let mut keys = state.leases.slots[state.leases.handle(id)?.position()].keys.from(from);
-        keys.find(|key| !state.is_deleting(KeySpan::Key(key), state.revision)).map(<[u8]>::to_vec)
+        let keys = state.leases.slots[state.leases.handle(id)?.position()].keys.from(from);
+        let live = keys.filter(|key| !state.is_deleting(KeySpan::Key(key), state.revision));
+        Some(live.take(count).map(<[u8]>::to_vec).collect())
     }
 }

@@ -249,6 +249,6 @@ impl Store {
         caller: &Caller,
         needs: &[Need<'_>],
     ) -> Result<(), Refusal> {
-        auth.check(caller, needs, &|lease, from| self.next_lease_key(lease, from))
+        auth.check(caller, needs, &|lease, from| self.lease_keys_from(lease, from, 1)?.pop())
     }
 }
