@@ -29,7 +29,7 @@ use super::log_check::{Acknowledged, LOST_DATA};
 use super::peer_pool::{
     CallError, PeerChannelKind, PeerConnection, PeerPool, failed, with_timeout,
 };
-use super::replication_stream::{ReplicationStallDetector, count_requests, revocable};
+use super::replication_stream::{ReplicationStallDetector, UnansweredRequests, count_requests, revocable};
 use super::runtime::OwnDeadline;
 use super::state_machine::SnapshotFile;
 use super::types::{self, Node, Types};
@@ -127,6 +127,36 @@ fn report_lost_data(peer: &metrics::Peer, error: &CallError) {
     }
 }
 
+/// Decodes and records the answers of a replication stream.
+struct AnswerReader {
+    term: u64,
+    peer: &'static metrics::Peer,
+    acknowledged: Arc<Acknowledged>,
+    unanswered: UnansweredRequests,
+}
+
+impl AnswerReader {
+    /// `None` if openraft must not get the answer.
+    fn read(
+        &self,
+        answer: Result<proto::peer::ReplicateResponse, tonic::Status>,
+        stall_detector: &mut ReplicationStallDetector,
+    ) -> Option<Result<StreamAppendResult<Types>, RPCError<Types>>> {
+        let answer = answer.map_err(|status| {
+            let error = failed(&status);
+            report_lost_data(self.peer, &error);
+            to_rpc_error(&error)
+        });
+        let answer = answer.and_then(|answer| wire::to_replicated(answer).map_err(malformed));
+        let Ok(Ok(upto)) = &answer else { return Some(answer) };
+        let upto = upto.as_ref().map(types::log_id).unwrap_or_default();
+        stall_detector.answered(upto.index);
+        self.peer.match_index.store(upto.index, Ordering::Relaxed);
+        self.acknowledged.record(self.term, upto);
+        self.unanswered.answer(upto.index).then_some(answer)
+    }
+}
+
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 type Replicating<'s> = BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>;
 
@@ -155,16 +185,19 @@ impl RaftNetworkV2<Types> for PeerLink {
             };
             let sent = Arc::<AtomicU64>::default();
             let start_index = first.prev_log_id.map_or(0, |id| id.index + 1);
-            let term = first.vote.leader_id.term;
+            let (term, unanswered) = (first.vote.leader_id.term, UnansweredRequests::default());
+            let reader = AnswerReader { term, peer, acknowledged, unanswered };
             let mut stall_detector =
                 ReplicationStallDetector::new(sent.clone(), start_index, self.purge.clone());
             // The connection may ask for requests after openraft has dropped the answers, and after
             // the entries for these requests were purged.
             let (revoker, input) = revocable(input);
             let requests = count_requests(tokio_stream::once(first).chain(input), sent);
-            let last_acknowledged = acknowledged.clone();
+            let (acknowledged, unanswered) = (reader.acknowledged.clone(), reader.unanswered.clone());
             let requests = requests.map(move |request| {
-                wire::append(identity, &request, committed(&last_acknowledged, &request))
+                let last = request.entries.last().map(|it| &it.log_id).or(request.prev_log_id.as_ref());
+                unanswered.add(last.map_or(0, |id| types::log_id(id).index));
+                wire::append(identity, &request, committed(&acknowledged, &request))
             });
             let call = self.connection.client.replicate(requests);
             let answers = with_timeout(limits::APPEND_TIMEOUT, call).await.map_err(|error| {
@@ -177,20 +210,7 @@ impl RaftNetworkV2<Types> for PeerLink {
                 if answer.is_err() {
                     stall_detector.expect(log.flushed());
                 }
-                let answer = answer.ok().map(|answer| {
-                    let answer = answer.map_err(|status| {
-                        let error = failed(&status);
-                        report_lost_data(peer, &error);
-                        to_rpc_error(&error)
-                    })?;
-                    wire::to_replicated(answer).map_err(malformed)
-                });
-                if let Some(Ok(Ok(upto))) = &answer {
-                    let upto = upto.as_ref().map(types::log_id).unwrap_or_default();
-                    stall_detector.answered(upto.index);
-                    peer.match_index.store(upto.index, Ordering::Relaxed);
-                    acknowledged.record(term, upto);
-                }
+                let answer = answer.ok().and_then(|answer| reader.read(answer, &mut stall_detector));
                 let answer = match stall_detector.is_stalled(Instant::now()) {
                     true => Some(Err(to_rpc_error(&CallError::Timeout(limits::APPEND_TIMEOUT)))),
                     false => answer,

@@ -318,7 +318,7 @@ impl peer_server::Peer for PeerService {
         let vote = vote.ok_or_else(|| malformed("it has no vote"))?;
         let checked = self.peers.log_check.snapshot(vote.leader_id.term, head.applied);
         checked.map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
-        // An earlier transfer of the same file may still be installed.
+        // The installation of an earlier transfer of this file may still be running.
         drop(self.snapshots.installing().await);
         let applied = self.context.store_handle.load().applied();
         if let Some(last) = wire::to_log_id(head.applied.filter(|it| it.index <= applied.index)) {
@@ -372,8 +372,7 @@ impl peer_server::Peer for PeerService {
         request: Request<peer::ReadIndexRequest>,
     ) -> Answer<peer::ReadIndexResponse> {
         self.check(request.into_inner().identity)?;
-        // openraft 0.10.0-alpha.37 may confirm leadership with a response that was sent before this
-        // request. So this member must also have had a quorum within the last election timeout.
+        // Refused at once if this member has had no quorum within the last election timeout.
         if self.context.status().leader != self.me.member_id {
             return Err(Status::unavailable("not the leader"));
         }
