@@ -338,7 +338,10 @@ impl RaftDriver {
                 () = liveness.wait_new_leader() => self.refresh_leader().await?,
                 Some(proposal) = retries.recv() => self.proposals.push(proposal),
                 _ = tick.tick() => self.tick().await?,
-                Ok(()) = purge.changed() => self.purge(*purge.borrow_and_update()).await?,
+                Ok(()) = purge.changed() => {
+                    let upto = *purge.borrow_and_update();
+                    self.purge(upto).await?;
+                }
                 Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
                 _ = stop.wait_for(|stop| *stop) => break,
                 Some(batch) = requests.recv() => self.serve(batch).await?,
