@@ -53,11 +53,16 @@ impl ReadIndexTask {
                 waiting.push(more);
             }
             let leader = status.borrow_and_update().leader;
-            if leader != 0
-                && let Some(read_index) = self.request_read_index(leader).await
-            {
-                self.answer(std::mem::take(&mut waiting), read_index);
-                continue;
+            if leader != 0 {
+                tokio::select! {
+                    biased;
+                    read_index = self.request_read_index(leader) => if let Some(read_index) = read_index {
+                        self.answer(std::mem::take(&mut waiting), read_index);
+                        continue;
+                    },
+                    // A lost leader would fail the round only after an election timeout.
+                    Ok(_) = status.wait_for(|status| status.leader != leader) => continue,
+                }
             }
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { return },
