@@ -17,7 +17,7 @@ use openraft::raft::Precondition;
 use proto::internal::MemberNode;
 use proto::peer::{ChangeMembersRequest, NewMember, change_members_request};
 
-use super::core::{RaftContext, RaftNode};
+use super::core::{RaftContext, RaftNode, read_state};
 use super::peer_pool::{CallError, PeerChannelKind, PeerPool, with_timeout};
 use super::rules::ReconfigContext;
 use super::types::{Membership, Node, Payload, Types};
@@ -448,11 +448,21 @@ async fn transfer(
     is_done: impl Fn(u64) -> bool,
 ) -> Result<(), AdminError> {
     let stopped = |_| AdminError::Unavailable(Unavailable::Stopped);
+    let timeout: Duration = 2 * context.election_timeout;
+    // openraft 0.10.0-alpha.37 serves no clients until `to` leads, even if `to` has just been removed.
+    let membership_guard = tokio::time::timeout(timeout, context.membership_lock.lock()).await;
+    let membership_guard = membership_guard.map_err(|_| AdminError::TransferTimeout)?;
+    let is_voter = read_state(raft, move |state| {
+        state.membership_state.effective().voter_ids().any(|id| id == to)
+    });
+    if is_voter.await != Some(true) {
+        return Err(AdminError::BadTransferee);
+    }
     raft.trigger().transfer_leader(to).await.map_err(stopped)?;
+    drop(membership_guard);
     METRICS.raft.transferee.store(to, Ordering::Relaxed);
     let mut status = context.status.clone();
     let transferred = status.wait_for(|status| is_done(status.leader));
-    let timeout: Duration = 2 * context.election_timeout;
     let wait_result = tokio::time::timeout(timeout, transferred).await;
     METRICS.raft.transferee.store(0, Ordering::Relaxed);
     match wait_result {
