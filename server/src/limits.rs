@@ -30,9 +30,10 @@ pub const PEER_READ_BYTES: usize = 64 << 10;
 pub const PROPOSAL_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes of forwarded proposals that wait for a result at the leader, in multiples of its own limit.
-/// Two followers at their limits stay below it. Small messages have one multiple more, so that they
-/// are not refused because of bulk writers.
+/// Two followers at their limits stay below it.
 pub const FORWARDED_PROPOSALS_FACTOR: usize = 3;
+/// For messages of up to this size the factor is one higher, so that they are not refused because of
+/// bulk writers.
 pub const SMALL_FORWARD_BYTES_MAX: usize = 64 << 10;
 
 /// Rows that wait in memory for a checkpoint, in percent of the configured limit. Above the first
@@ -336,7 +337,8 @@ pub const TOKEN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Keepalive requests of one stream that may wait for their responses.
 pub const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
-/// Largest response with keys that is encoded on a gRPC thread. Its other clients wait meanwhile.
+/// Largest response that the fast path for unary calls encodes on its gRPC thread, whose other clients
+/// wait meanwhile.
 pub const INLINE_ENCODING_BYTES_MAX: usize = 8 << 20;
 
 /// Largest message that the JSON gateway converts as a whole. Larger ones are converted in parts and, unless

@@ -23,6 +23,7 @@ use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::lease::{LeaseRequest, LeaseTtl};
 use crate::limits;
+use crate::net::budget::{self, BudgetShare};
 use crate::net::response_buffer;
 use crate::replica::{LeaseQuery, Replica};
 
@@ -149,11 +150,11 @@ impl lease_server::Lease for Lease {
         let mut query = self.replica.query_lease(LeaseRequest::TimeToLive(id));
         let mut lease_ttl =
             self.replica.lease_response(&mut query).await.map_err(status::unavailable)?;
-        let mut attached = Vec::new();
+        let (mut attached, mut claim) = (Vec::new(), budget::RESPONSES.claim());
         if keys && lease_ttl.ttl.is_some() {
             self.replica.read_barrier().await.map_err(status::unavailable)?;
             // The lease may have expired meanwhile.
-            match self.attached_keys(&client, id).await? {
+            match self.attached_keys(&client, id, &mut claim).await? {
                 Some(keys) => attached = keys,
                 None => lease_ttl = LeaseTtl::default(),
             }
@@ -161,13 +162,8 @@ impl lease_server::Lease for Lease {
         }
         let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
         let (ttl, granted_ttl) = (lease_ttl.ttl.unwrap_or(-1), lease_ttl.granted);
-        response_buffer::reserve_encoded(LeaseTimeToLiveResponse {
-            header,
-            id,
-            ttl,
-            granted_ttl,
-            keys: attached,
-        })
+        let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: attached };
+        Ok(response_buffer::with_reservation(response, claim))
     }
 
     async fn lease_leases(
@@ -245,10 +241,14 @@ impl Lease {
         &self,
         client: &Client,
         id: i64,
+        claim: &mut BudgetShare,
     ) -> Result<Option<Vec<Vec<u8>>>, Status> {
         let (authorizer, mut attached, mut from) =
             (self.replica.authorizer(), Vec::new(), Vec::new());
+        let mut bytes = 0;
         while let Some(keys) = self.replica.store().lease_keys_from(id, &from, STEP_KEYS) {
+            bytes += size_of_val(&keys[..]) + keys.iter().map(Vec::len).sum::<usize>();
+            response_buffer::reserve(claim, bytes)?;
             // More keys may have been attached after the first check, so the returned ones are checked.
             if authorizer.is_enabled() {
                 let needs: Vec<_> = keys.iter().map(|key| Need::Read { key, end: b"" }).collect();

@@ -116,7 +116,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn hash(&self, _request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let store = self.replica.store();
         let began = Instant::now();
-        // Begun on the other thread too, because that takes long with many leases.
+        // `Store::hash` runs on the other thread too, because it encodes all leases.
         let step = |(store, read): &mut (Arc<Store>, Option<HashRead>)| {
             read.get_or_insert_with(|| store.hash()).step()
         };
@@ -195,8 +195,10 @@ impl maintenance_server::Maintenance for Maintenance {
         claim.resize(1)?;
         let store = self.replica.store();
         let snapshots = self.snapshots.clone();
-        let data = tokio::task::spawn_blocking(move || SnapshotData::open(snapshots, store));
-        let data = data.await.map_err(|error| Status::internal(error.to_string()))??;
+        // The thread keeps the claim, because it continues if the client cancels the call.
+        let open = move || SnapshotData::open(snapshots, store).map(|data| (data, claim));
+        let opened = tokio::task::spawn_blocking(open).await;
+        let (data, claim) = opened.map_err(|error| Status::internal(error.to_string()))??;
         let version = self.replica.versions().cluster();
         let (sender, stream) =
             SnapshotSender::new(version.map_or_else(String::new, |it| it.to_string()));

@@ -117,8 +117,8 @@ impl Deadlines {
         }
     }
 
-    /// Gives a lease its full TTL again unless it has expired or has more, whatever the state of its
-    /// checkpoint.
+    /// Gives a lease its full TTL again unless it has expired or has more time left, whatever the
+    /// state of its checkpoint.
     pub fn extend(&mut self, id: i64, ttl: i64, now: Instant) {
         let (now_millis, end) = (self.elapsed_millis(now), self.elapsed_millis(now + seconds(ttl)));
         if let Some(deadline) =

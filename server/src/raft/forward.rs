@@ -229,7 +229,7 @@ pub async fn accept(
     Ok(())
 }
 
-/// A message of another member, of whose proposals some have no result yet.
+/// A message from another member with proposals that have no result yet.
 pub struct ForwardedMessage {
     refusal_tx: mpsc::UnboundedSender<RefusedProposal>,
     _reservation: ForwardedReservation,

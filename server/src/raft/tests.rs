@@ -371,6 +371,7 @@ async fn applying_yields_between_commands_that_delete_many_keys() {
         let id = store::LogId { term: 1, index: store.applied().index + 1 };
         store.apply(id, store::mvcc::ApplyInput::Command(&put)).expect("applied");
     }
+    machine.hub.reset_to_revision(store.revision());
     let first = store.applied().index + 1;
     let deletions = (0..GROUPS as u64).map(|group| {
         let (key, range_end) = (format!("{group}/").into(), format!("{group}0").into());

@@ -164,7 +164,7 @@ impl Space {
     /// Checks that the data's disk has room for `bytes` beside what the log needs next. If the disk
     /// cannot be measured, the write is attempted.
     ///
-    /// Another disk of the log does not count: if it is full, only a snapshot file frees space there.
+    /// A separate disk for the log is not checked: if it is full, only a snapshot file frees space there.
     /// The log's needs always count, because two file systems may share their space.
     pub fn check(&self, bytes: u64) -> Result<(), NoRoom> {
         let Some(Disk { free, .. }) = Disk::of(&self.dir) else { return Ok(()) };

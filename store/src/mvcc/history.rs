@@ -1,5 +1,5 @@
-//! Past events, for watchers that start at an old revision or have fallen behind. Events in RAM are
-//! returned as they were published. Older ones are rebuilt from the engine.
+//! Past events, for watchers that start at an old revision or have fallen behind. Recent events are
+//! in RAM. Older ones are rebuilt from the engine.
 //!
 //! The index names the revisions that changed a key of the watcher, and only these are read. If the
 //! watcher has too many keys for that, all revisions are read.

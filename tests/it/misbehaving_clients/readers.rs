@@ -178,16 +178,22 @@ async fn unread_ranges_on_many_streams() {
 
 #[tokio::test]
 async fn unread_leases() {
-    const KEYS: usize = 400;
-    const KEY_BYTES: usize = 100 << 10;
+    // The member copies the keys in steps of 4096.
+    const KEYS: usize = 8192;
+    const KEY_BYTES: usize = 5 << 10;
     let member = AttackedMember::start(&[]);
     let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
     let grant = LeaseGrantRequest { ttl: 3600, id: 7 };
     client.lease.lease_grant(grant).await.unwrap();
-    for number in 0..KEYS {
+    let put = |number| {
         let mut key = format!("{number}/").into_bytes();
         key.resize(KEY_BYTES, b'k');
-        client.kv.put(PutRequest { key, lease: 7, ..Default::default() }).await.unwrap();
+        let put = PutRequest { key, lease: 7, ..Default::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    for first in (0..KEYS).step_by(64) {
+        let success = (first..first + 64).map(put).collect();
+        client.kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
     }
     let request = LeaseTimeToLiveRequest { id: 7, keys: true };
     for window_bytes in [0, 100_000] {

@@ -44,8 +44,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "snapshot-log-bytes",
         Bytes,
         "64MiB",
-        "Log growth after which a snapshot is written, or twice the size of the live data if \
-         that is more.",
+        "Log growth after which a snapshot is written, or twice the size of the data with \
+         its history if that is more.",
     ),
     option(
         "log-retention-bytes",
