@@ -98,8 +98,10 @@ async fn a_member_rebuilds_its_engine_and_snapshots() {
     test.start_clients(ClientOptions::default());
     let leader = test.cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
-    let written = async || (snapshots(&test.cluster, follower).len() > 1).then_some(());
-    test.cluster.wait("the follower has two snapshot files", written).await.unwrap();
+    while snapshots(&test.cluster, follower).len() < 2 {
+        wait_for_writes(&test).await;
+        snapshots::write_file(&test.cluster, follower).await;
+    }
     let damages: [fn(&Cluster, usize); 4] = [
         |cluster, member| fs::remove_dir_all(cluster.node(member).member_dir().join("db")).unwrap(),
         |cluster, member| fs::remove_file(snapshots(cluster, member).last().unwrap()).unwrap(),

@@ -357,7 +357,7 @@ async fn a_stalled_snapshot_transfer_times_out() {
 }
 
 /// Makes a member write a snapshot file of its present state.
-async fn write_file(cluster: &Cluster, member: usize) {
+pub(super) async fn write_file(cluster: &Cluster, member: usize) {
     let mut client = cluster.client(member).await.unwrap();
     let mut stream = client.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     while stream.message().await.unwrap().is_some() {}
