@@ -1,5 +1,6 @@
 //! Background work of a member: checkpoints, snapshots, compactions, and log lines about the cluster.
 
+mod burst;
 pub mod compaction;
 pub mod events;
 pub mod slow_disk;

@@ -29,7 +29,9 @@ use super::log_check::{Acknowledged, LOST_DATA};
 use super::peer_pool::{
     CallError, PeerChannelKind, PeerConnection, PeerPool, failed, with_timeout,
 };
-use super::replication_stream::{ReplicationStallDetector, UnansweredRequests, count_requests, revocable};
+use super::replication_stream::{
+    ReplicationStallDetector, UnansweredRequests, count_requests, revocable,
+};
 use super::runtime::OwnDeadline;
 use super::state_machine::SnapshotFile;
 use super::types::{self, Node, Types};
@@ -193,9 +195,11 @@ impl RaftNetworkV2<Types> for PeerLink {
             // the entries for these requests were purged.
             let (revoker, input) = revocable(input);
             let requests = count_requests(tokio_stream::once(first).chain(input), sent);
-            let (acknowledged, unanswered) = (reader.acknowledged.clone(), reader.unanswered.clone());
+            let (acknowledged, unanswered) =
+                (reader.acknowledged.clone(), reader.unanswered.clone());
             let requests = requests.map(move |request| {
-                let last = request.entries.last().map(|it| &it.log_id).or(request.prev_log_id.as_ref());
+                let last =
+                    request.entries.last().map(|it| &it.log_id).or(request.prev_log_id.as_ref());
                 unanswered.add(last.map_or(0, |id| types::log_id(id).index));
                 wire::append(identity, &request, committed(&acknowledged, &request))
             });
@@ -210,7 +214,8 @@ impl RaftNetworkV2<Types> for PeerLink {
                 if answer.is_err() {
                     stall_detector.expect(log.flushed());
                 }
-                let answer = answer.ok().and_then(|answer| reader.read(answer, &mut stall_detector));
+                let answer =
+                    answer.ok().and_then(|answer| reader.read(answer, &mut stall_detector));
                 let answer = match stall_detector.is_stalled(Instant::now()) {
                     true => Some(Err(to_rpc_error(&CallError::Timeout(limits::APPEND_TIMEOUT)))),
                     false => answer,

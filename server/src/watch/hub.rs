@@ -201,6 +201,14 @@ impl Hub {
         drop(displaced);
     }
 
+    /// Frees most of the ring, unless a lagging watcher may still read it.
+    pub fn release_old_revisions(&self) {
+        if self.stats().lagging == 0 {
+            let displaced = self.ring().shrink(self.limits.ring_bytes / 32);
+            drop(displaced);
+        }
+    }
+
     fn held(&self) -> MutexGuard<'_, HeldRuns> {
         self.held.lock().expect("no panic under the lock")
     }
@@ -339,11 +347,16 @@ impl Ring {
     fn push(&mut self, bytes: usize, run: Run) -> Vec<(usize, Run)> {
         let consecutive = run.windows(2).all(|pair| pair[1].main == pair[0].main + 1);
         assert!(consecutive && first(&run) == self.last + 1, "revisions are published in order");
-        let mut displaced = Vec::new();
         self.last = run.last().expect("a run is never empty").main;
         self.runs.push_back((bytes, run));
         self.bytes += bytes;
-        while self.bytes > self.bytes_max
+        self.shrink(self.bytes_max)
+    }
+
+    /// Removes and returns the oldest runs, until the others have `bytes_max` at most.
+    fn shrink(&mut self, bytes_max: usize) -> Vec<(usize, Run)> {
+        let mut displaced = Vec::new();
+        while self.bytes > bytes_max
             && let Some(oldest) = self.runs.pop_front()
         {
             self.bytes -= oldest.0;
