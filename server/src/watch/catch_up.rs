@@ -208,7 +208,7 @@ impl StepRead {
 
     fn add(&self, hub: &Hub, revision: &RevisionEvents, batch: &mut Batch) -> Result<(), Failure> {
         let WatchOptions { span, prev_kv, .. } = &*self.options;
-        let mut previous_bytes = 0;
+        let (mut previous_bytes, mut large_read) = (0, None);
         for change in &revision.events {
             if !self.options.wants(change.kind) || !span.contains(change.key()) {
                 continue;
@@ -220,15 +220,16 @@ impl StepRead {
                 Some(RowRead::Absent) | None => None,
             };
             previous_bytes += previous.as_ref().map_or(0, |row| row.as_bytes().len());
-            match self.blocking {
-                Blocking::Forbidden if previous_bytes > hub.limits.lane_previous_bytes() => {
+            if previous_bytes > hub.limits.lane_previous_bytes() {
+                if self.blocking == Blocking::Forbidden {
                     return Err(Failure::WouldBlock);
                 }
-                _ if previous_bytes > hub.limits.previous_bytes => {
+                if previous_bytes > hub.limits.previous_bytes {
                     return Err(Failure::TooLarge(revision.main));
                 }
-                _ => batch.push(revision.main, change, previous),
+                large_read.get_or_insert_with(|| panics::lock(&hub.large_read));
             }
+            batch.push(revision.main, change, previous);
         }
         Ok(())
     }

@@ -105,6 +105,8 @@ pub struct Hub {
     /// Threads that read from the disk: for watchers that follow the ring, and for other lagging ones.
     pub(super) ring_threads: DiskThreads,
     pub(super) history_threads: DiskThreads,
+    /// Held by the one of these threads that reads more previous values than a lane may hold.
+    pub(super) large_read: Mutex<()>,
     /// Locked before `ring`.
     held: Mutex<HeldRuns>,
     ring: Mutex<Ring>,
@@ -135,7 +137,7 @@ impl Hub {
         on_fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     ) -> Arc<Self> {
         let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
-        let (held, signals, closed) = Default::default();
+        let (large_read, held, signals, closed) = Default::default();
         let [ring_threads, history_threads] =
             [limits::WATCH_DISK_READS_MAX; 2].map(DiskThreads::new);
         Arc::new(Self {
@@ -143,6 +145,7 @@ impl Hub {
             limits,
             ring_threads,
             history_threads,
+            large_read,
             held,
             ring,
             signals,
