@@ -9,15 +9,6 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 
 use super::*;
 
-/// Command that delays the return of each sync. `-D` keeps the server a child of this process.
-fn slow_disk(millis: u32) -> Vec<String> {
-    let inject = format!("inject=fdatasync,fsync:delay_exit={}", millis * 1000);
-    let trace = "trace=fdatasync,fsync";
-    ["strace", "-D", "-f", "-q", "--seccomp-bpf", "-e", trace, "-e", &inject, "-o", "/dev/null"]
-        .map(str::to_owned)
-        .to_vec()
-}
-
 pub(super) fn can_slow_disks() -> bool {
     let found = Command::new("strace").arg("-V").output().is_ok();
     if !found {
@@ -64,19 +55,16 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
     }
     let mut test = start_test();
     let slow = test.cluster.leader().await.unwrap();
-    test.cluster.stop(slow).unwrap();
-    test.cluster.node_mut(slow).options_mut().wrapper = slow_disk(200);
-    test.cluster.start_again(slow).unwrap();
-    test.cluster.leader().await.unwrap();
-    test.cluster.move_leader(slow).await.unwrap();
-    let started = Instant::now();
+    // Longer than the other members need for a commit, even on a busy machine.
+    let fault = DiskFault::Slow(Duration::from_secs(2));
+    let slow_disk = FaultyDisk::of(test.cluster.node(slow), fault).unwrap();
     test.start_clients(ClientOptions { compact: false, ..ClientOptions::default() });
     let moved = async || {
         let leader = test.cluster.leader().await.ok()?;
         (leader != slow).then_some(())
     };
     test.cluster.wait("a member with a fast disk leads", moved).await.unwrap();
-    eprintln!("a leader that syncs in 200 ms handed over after {:?}", started.elapsed());
+    assert!(test.cluster.node(slow).log().contains("transferring the leadership"));
     for _ in 0..5 {
         wait_for_writes(&test).await;
         assert_ne!(
@@ -85,6 +73,7 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
             "the slow member does not lead again"
         );
     }
+    drop(slow_disk);
     check(&mut test).await;
 }
 

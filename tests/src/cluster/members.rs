@@ -288,7 +288,8 @@ async fn agreed_leader(cluster: &impl Members, members: &[usize]) -> Option<usiz
 
 /// Revision, hash and compacted revision of one member.
 async fn hash_position(cluster: &impl Members, member: usize) -> Option<(i64, u32, i64)> {
+    // A hash reads all rows, which takes seconds on a busy machine.
     let request = cluster.hash_kv(member, 0);
-    let answer = tokio::time::timeout(STATUS_TIMEOUT, request).await.ok()?.ok()?;
+    let answer = tokio::time::timeout(POLL_TIMEOUT, request).await.ok()?.ok()?;
     Some((answer.hash_revision, answer.hash, answer.compact_revision))
 }
