@@ -45,9 +45,11 @@ fn log_contains(wal: &Wal, id: LogId) -> Result<bool, Fatal> {
     if wal.purged().is_some_and(|purged| purged.index >= id.index) {
         return Ok(true);
     }
-    // An entry of a newer term is not a leftover. These files do not show what it is, so the log is
-    // kept.
-    Ok(wal.log_id(id.index)?.is_some_and(|logged| logged.term >= id.term))
+    // A file never replaces committed entries. An entry that is not committed may have a newer term
+    // than the one that replaces it (figure 8 of the Raft paper).
+    Ok(wal
+        .log_id(id.index)?
+        .is_some_and(|logged| logged == id || id.index <= wal.committed_index()))
 }
 
 fn is_intact(path: &Path, applied: LogId) -> Result<bool, Fatal> {

@@ -55,13 +55,13 @@ fn append(wal: &Wal, entries: impl Iterator<Item = LogId>) {
 }
 
 /// Returns the events of a follower's log during an installation. The log has `tail` entries after
-/// the committed ones, from a leader that was deposed.
-fn installation(tail: u64) -> Vec<Event> {
+/// the committed ones, from the deposed leader of `term`.
+fn installation(term: u64, tail: u64) -> Vec<Event> {
     let disk = SimulatedDisk::new();
     disk.record_events();
     let (wal, _) = open_log(&disk);
     vote(&wal);
-    append(&wal, (1..=COMMITTED + tail).map(|index| entry(4, index)));
+    append(&wal, (1..=COMMITTED + tail).map(|index| entry(term, index)));
     disk.mark(ACCEPTED);
     if COMMITTED + tail >= SNAPSHOT.index {
         wal.truncate_after(COMMITTED);
@@ -189,9 +189,9 @@ fn a_snapshot_installation_survives_a_power_cut() {
     let mut follower = Member::new();
     state_at(&mut follower, COMMITTED).checkpoint().unwrap();
     let steps = steps(&follower, &leader.files[0]);
-    // The log is shorter than the snapshot, or longer.
-    for tail in [2, 2 * SNAPSHOT.index] {
-        let logs = logs(&installation(tail));
+    // The log is shorter than the snapshot, or longer. Its last term is older, or newer.
+    for (term, tail) in [(4, 2), (4, 2 * SNAPSHOT.index), (6, 2 * SNAPSHOT.index)] {
+        let logs = logs(&installation(term, tail));
         assert!(logs.len() > 2, "before, purged, and with more entries");
         for (position, log) in logs.iter().enumerate() {
             // The log does not matter to a new engine that is incomplete: one is enough.
@@ -224,10 +224,27 @@ fn a_damaged_snapshot_is_not_adopted() {
     let store = state_at(&mut member, SNAPSHOT.index);
     member.snapshot(&store);
     flip(&member.files[0], 9000);
-    let log = logs(&installation(2)).remove(0);
+    let log = logs(&installation(4, 2)).remove(0);
     let (wal, recovered) = open_log(&log);
     let last = wal.last();
     adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
     assert_eq!((wal.last(), last), (last, Some(entry(4, COMMITTED + 2))));
+    wal.close();
+}
+
+#[test]
+fn a_snapshot_does_not_replace_committed_entries() {
+    let mut member = Member::new();
+    let store = state_at(&mut member, SNAPSHOT.index);
+    member.snapshot(&store);
+    let (disk, last) = (SimulatedDisk::new(), entry(6, 2 * SNAPSHOT.index));
+    let (wal, _) = open_log(&disk);
+    append(&wal, (1..=last.index).map(|index| entry(last.term, index)));
+    wal.save_committed(entry(last.term, SNAPSHOT.index));
+    vote(&wal);
+    wal.close();
+    let (wal, recovered) = open_log(&disk);
+    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
+    assert_eq!((wal.purged(), wal.last()), (None, Some(last)));
     wal.close();
 }
