@@ -5,6 +5,7 @@ mod old_data;
 
 use std::time::{Duration, Instant};
 
+use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk, StalledSync};
 use harness::{Cluster, ClusterOptions, EXIT_PERMANENT, Members, Target, free_port};
 use proto::etcdserverpb::{
@@ -410,4 +411,52 @@ async fn leadership_is_not_transferred_to_a_lagging_member() {
     drop(disk);
     cluster.wait_converged().await.unwrap();
     cluster.move_leader(late).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_learner_that_is_down_is_not_promoted_beside_a_single_voter() {
+    let mut cluster = cluster(1);
+    let learner = cluster.add_and_start(0, true).await.unwrap();
+    let id = cluster.id(learner).await.unwrap();
+    for _ in 0..30 {
+        put(&cluster, 0, "1").await;
+    }
+    let range = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
+    let has_all = async || {
+        let read = cluster.client(learner).await.ok()?.kv.range(range.clone()).await.ok()?;
+        (read.get_ref().header?.revision > 30).then_some(())
+    };
+    cluster.wait("the learner has all entries", has_all).await.unwrap();
+    cluster.kill(learner).unwrap();
+    let mut client = cluster.client(0).await.unwrap();
+    let refused = client.cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
+    let text = "etcdserver: can only promote a learner member which is in sync with leader";
+    assert_eq!(refused.message(), text);
+    put(&cluster, 0, "2").await;
+}
+
+#[tokio::test]
+async fn a_voter_is_not_removed_while_the_disk_of_another_hangs() {
+    if !FaultyDisk::is_possible() {
+        return;
+    }
+    let cluster = stable_cluster();
+    put(&cluster, 0, "1").await;
+    let leader = cluster.leader().await.unwrap();
+    let id = cluster.id((leader + 2) % 3).await.unwrap();
+    let disk = FaultyDisk::of(cluster.node((leader + 1) % 3), DiskFault::Hangs).unwrap();
+    put(&cluster, leader, "2").await;
+    put(&cluster, leader, "3").await;
+    let mut client = cluster.client(leader).await.unwrap();
+    let refused = client.cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: unhealthy cluster");
+    put(&cluster, leader, "4").await;
+    drop(disk);
+    cluster.remove(leader, id).await.unwrap();
+
+    let page = HttpRequest::get(&cluster.node(leader).endpoint(), "/metrics").send();
+    let page = page.unwrap().text().unwrap();
+    let active = page.lines().filter(|line| line.starts_with("etcd_network_active_peers"));
+    let removed: Vec<&str> = active.filter(|line| line.contains(&format!("{id:x}"))).collect();
+    assert!(matches!(removed[..], [line] if line.ends_with(" 0")), "{removed:?}");
 }

@@ -290,8 +290,9 @@ fn match_members<'a>(
             add_command(config)
         );
     };
+    // `kvd join` has written the list itself, and a member may have been removed since.
     ensure!(
-        list.len() == answer.members.len(),
+        config.join.pki_dir.is_some() || list.len() == answer.members.len(),
         "{option}: it lists {} members, but {} lists {}; list exactly those",
         list.len(),
         answer.from,

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::Instant as _;
 use openraft::alias::StoredMembershipOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftPayload;
@@ -19,7 +18,8 @@ use proto::peer::{ChangeMembersRequest, NewMember, change_members_request};
 
 use super::core::{RaftContext, RaftNode, read_state};
 use super::peer_pool::{CallError, PeerChannelKind, PeerPool, with_timeout};
-use super::rules::ReconfigContext;
+use super::progress::{has_answered, has_reached, is_up_to_date, match_index, wait_until};
+use super::rules::{ReconfigContext, quorum};
 use super::types::{Membership, Node, Payload, Types};
 use super::{probe, types, wire};
 use crate::consensus::Unavailable;
@@ -79,10 +79,6 @@ const NOT_LEADER_CODE: u32 = 100;
 /// Code of the answer if the receiver lost its leadership during the change, or stops. The next
 /// leader may commit the entry.
 const UNKNOWN_OUTCOME_CODE: u32 = 101;
-
-/// Maximum number of entries that a member may lack to get its vote after it was added to a single
-/// voter, or to get the leadership.
-const VOTE_LAG_MAX: u64 = 1000;
 
 pub fn refusal_code(error: AdminError) -> u32 {
     match error {
@@ -161,7 +157,9 @@ pub async fn change(
                 change: Some(message(&change)),
             };
             let call = connection.client.change_members(request);
-            match with_timeout(limits::REQUEST_TIMEOUT_BASE, call).await {
+            // The leader may wait for its probes, and then for the new voters.
+            let timeout = limits::REQUEST_TIMEOUT_BASE + 2 * context.election_timeout;
+            match with_timeout(timeout, call).await {
                 Ok(answer) => {
                     outcome_unknown |= answer.refusal == UNKNOWN_OUTCOME_CODE;
                     from_code(answer.refusal)
@@ -205,9 +203,44 @@ pub async fn change_as_leader(
         return Ok(());
     }
     permit(&metrics, context, &answering, &change).map_err(AdminError::Refused)?;
+    if context.strict_reconfig_check {
+        check_new_quorum(raft, context, &metrics, &answering, &change).await?;
+    }
     append(raft, stored, &change).await?;
     METRICS.raft.promotions.add(u64::from(matches!(change, Change::Promote { .. })));
     Ok(())
+}
+
+/// Refuses a change that the new voters could not commit. etcd's rules permit the promotion of a
+/// learner that is down, and count a member that answers heartbeats while its disk hangs.
+async fn check_new_quorum(
+    raft: &RaftNode,
+    context: &RaftContext,
+    before: &RaftMetrics<Types>,
+    answering: &BTreeSet<u64>,
+    change: &Change,
+) -> Result<(), AdminError> {
+    let stored = &before.membership_config;
+    let voters: BTreeSet<u64> = next_membership(stored, change)?.voter_ids().collect();
+    if voters == stored.voter_ids().collect() {
+        return Ok(());
+    }
+    let is_ready =
+        |now: &RaftMetrics<Types>, id: u64| answering.contains(&id) && has_reached(now, id, before);
+    let has_quorum = |now: &RaftMetrics<Types>| {
+        voters.iter().filter(|id| is_ready(now, **id)).count() >= quorum(voters.len())
+    };
+    if wait_until(raft, context.election_timeout, has_quorum).await {
+        return Ok(());
+    }
+    let now = raft.metrics().borrow_watched().clone();
+    Err(match change {
+        _ if now.current_leader != Some(now.id) => AdminError::NotLeader,
+        Change::Promote { id } if !is_ready(&now, *id) => {
+            AdminError::Refused(ChangeError::LearnerNotReady)
+        }
+        _ => AdminError::Refused(ChangeError::Unhealthy),
+    })
 }
 
 async fn append(
@@ -297,16 +330,7 @@ fn permit_without_leader(context: &RaftContext, change: &Change) -> Result<(), C
     }
 }
 
-/// Index up to which a member's log is known to match the leader's. The first entry has index 1.
-fn match_index(metrics: &RaftMetrics<Types>, id: u64) -> Option<u64> {
-    if id == metrics.id {
-        return metrics.last_log_index.map(|index| index + 1);
-    }
-    let matching = metrics.replication.as_ref()?.get(&id).copied().flatten();
-    matching.map(|id| id.index + 1)
-}
-
-/// ID of a member that was added as a voter, has no vote yet, and has caught up.
+/// ID of a member that was added as a voter, has no vote yet, and answers.
 pub fn next_to_promote(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -316,32 +340,22 @@ pub fn next_to_promote(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
         .nodes()
         .filter(|(id, node)| node.to_vote && !voters.contains(id))
         .map(|(id, _)| *id);
-    waiting.find(|id| is_up_to_date(&metrics, context, *id))
+    waiting.find(|id| has_answered(&metrics, context, *id))
 }
 
-/// True if a member answers and lacks at most [`VOTE_LAG_MAX`] entries of the leader's log.
-fn is_up_to_date(metrics: &RaftMetrics<Types>, context: &RaftContext, id: u64) -> bool {
-    let last = metrics.last_log_index.map_or(0, |index| index + 1);
-    let lag = match_index(metrics, id).map(|matching| last.saturating_sub(matching));
-    lag.is_some_and(|entries| entries <= VOTE_LAG_MAX) && has_answered(metrics, context, id)
-}
-
-/// Promotes a member that has caught up to voter. Does nothing if another change is under way: the
-/// next tick tries again.
+/// Promotes a member to voter if it catches up within an election timeout. Does nothing if another
+/// change is under way: the next tick tries again.
 pub async fn promote_caught_up(raft: &RaftNode, context: &RaftContext, id: u64) {
+    let before = raft.metrics().borrow_watched().clone();
+    if !wait_until(raft, context.election_timeout, |now| has_reached(now, id, &before)).await {
+        return;
+    }
     let Ok(_membership_guard) = context.membership_lock.try_lock() else { return };
     let stored = raft.metrics().borrow_watched().membership_config.clone();
     let is_waiting = stored.get_node(&id).is_some() && !stored.voter_ids().any(|it| it == id);
     if is_waiting && append(raft, &stored, &Change::Promote { id }).await.is_ok() {
         tracing::info!("member {id:x} has caught up and is promoted to voter");
     }
-}
-
-/// True if the member has acknowledged a heartbeat within the last election timeout, or is the
-/// leader.
-fn has_answered(metrics: &RaftMetrics<Types>, context: &RaftContext, id: u64) -> bool {
-    let acked = metrics.heartbeat.as_ref().and_then(|times| times.get(&id).copied().flatten());
-    id == metrics.id || acked.is_some_and(|at| at.elapsed() < context.election_timeout)
 }
 
 /// Returns the membership after the change.
@@ -394,27 +408,13 @@ pub async fn move_leader(
     if to == context.member_id {
         return Ok(());
     }
-    if !becomes_up_to_date(raft, context, to).await {
+    // As soon as a transfer starts, openraft 0.10.0-alpha.37 serves no clients and sends no
+    // heartbeats until the other member leads, even if that member has to catch up first.
+    let timeout: Duration = 2 * context.election_timeout;
+    if !wait_until(raft, timeout, |metrics| is_up_to_date(metrics, context, to)).await {
         return Err(AdminError::TransferTimeout);
     }
     transfer(raft, context, to, |leader| leader == to).await
-}
-
-/// Waits until a member has caught up, for as long as a transfer may take. As soon as a transfer
-/// starts, openraft 0.10.0-alpha.37 serves no clients and sends no heartbeats until the other
-/// member leads, even if that member has to catch up first.
-async fn becomes_up_to_date(raft: &RaftNode, context: &RaftContext, id: u64) -> bool {
-    let timeout: Duration = 2 * context.election_timeout;
-    let mut metrics = raft.metrics();
-    let up_to_date = async {
-        while !is_up_to_date(&metrics.borrow_watched(), context, id) {
-            if metrics.changed().await.is_err() {
-                return false;
-            }
-        }
-        true
-    };
-    tokio::time::timeout(timeout, up_to_date).await.unwrap_or(false)
 }
 
 /// Transfers leadership to the voter that has most of the log. Does nothing if this member does not

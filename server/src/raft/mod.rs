@@ -42,6 +42,7 @@ pub mod peer_pages;
 mod peer_pool;
 mod peer_server;
 mod probe;
+mod progress;
 mod read_index;
 mod replication_stream;
 pub mod requests;

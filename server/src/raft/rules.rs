@@ -122,7 +122,7 @@ impl ReconfigContext<'_> {
     }
 }
 
-fn quorum(voters: usize) -> usize {
+pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 

@@ -26,7 +26,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     disk(&mut text);
     sources.disk(&mut text);
     sources.monitor(&mut text);
-    peers(&mut text, sources.identity.member_id);
+    peers(&mut text, sources);
     health(&mut text);
     calls::write(&mut text, sources.extensive);
     process::write(&mut text);
@@ -209,7 +209,7 @@ fn disk(text: &mut MetricsPage) {
 }
 
 /// Writes the traffic of clients, and the metrics of the other members.
-fn peers(text: &mut MetricsPage, own: u64) {
+fn peers(text: &mut MetricsPage, sources: &MemberMetrics) {
     let clients = &METRICS.clients;
     let name = "etcd_network_client_grpc_received_bytes_total";
     text.counter(name, "Bytes received from gRPC clients.", &clients.received);
@@ -218,6 +218,12 @@ fn peers(text: &mut MetricsPage, own: u64) {
     let peers = lock(&METRICS.raft.peers);
     if peers.is_empty() {
         return;
+    }
+    // No probe reaches a removed member, so its gauges would keep their last values.
+    let store = sources.replica.store();
+    for (_, peer) in peers.iter().filter(|(id, _)| store.is_removed(*id)) {
+        peer.set_reachable(false);
+        peer.set_lost_data(false);
     }
     let peers: Vec<(String, &Peer)> =
         peers.iter().map(|(id, peer)| (format!("{id:x}"), *peer)).collect();
@@ -246,7 +252,7 @@ fn peers(text: &mut MetricsPage, own: u64) {
     }
     transfers(text, &SENT_SNAPSHOTS, &peers);
     transfers(text, &RECEIVED_SNAPSHOTS, &peers);
-    let own = format!("{own:x}");
+    let own = format!("{:x}", sources.identity.member_id);
     let name = "etcd_network_active_peers";
     text.family(name, "gauge", "1 if the peer is reachable.");
     for (id, peer) in &peers {
