@@ -86,6 +86,8 @@ pub struct Connection<S, H> {
     /// Bytes of data that the client may send, and bytes that were read since the last window update.
     pub(super) receive_window: usize,
     pub(super) read: usize,
+    /// Bytes of data that the client may send on a new stream, even before it has read the settings.
+    pub(super) stream_receive_window: usize,
     pub(super) last_stream: u32,
     pub(super) pings: PingCounter,
     keepalive: Option<Keepalive>,
@@ -112,9 +114,11 @@ where
         let streams_max = options.concurrent_streams_max.min(limits::H2_STREAMS_MAX);
         let mut output = Output::new();
         let data_frame_bytes_max = options.data_frame_bytes_max.unwrap_or(PAYLOAD_BYTES_MAX);
+        // A stream whose data is not read must leave a part of the window to the others.
+        let stream_window = limits::H2_STREAM_WINDOW.min(window / 2);
         let settings = [
             (setting::MAX_CONCURRENT_STREAMS, streams_max),
-            (setting::INITIAL_WINDOW_SIZE, limits::H2_STREAM_WINDOW),
+            (setting::INITIAL_WINDOW_SIZE, stream_window),
             (setting::MAX_FRAME_SIZE, data_frame_bytes_max as u32),
             (setting::MAX_HEADER_LIST_SIZE, limits::H2_HEADER_LIST_BYTES_MAX),
         ];
@@ -144,6 +148,7 @@ where
             stream_send_window: i64::from(WINDOW_DEFAULT),
             receive_window: window.max(WINDOW_DEFAULT) as usize,
             read: 0,
+            stream_receive_window: stream_window.max(WINDOW_DEFAULT) as usize,
             last_stream: 0,
             pings: PingCounter::new(options.ping_interval_min),
             keepalive: options.keepalive_interval.map(|interval| Keepalive::new(interval, timeout)),

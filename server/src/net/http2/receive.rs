@@ -241,7 +241,7 @@ where
         let slot = self.streams.insert(Stream {
             id,
             send_window: self.stream_send_window,
-            receive_window: limits::H2_STREAM_WINDOW as usize,
+            receive_window: self.stream_receive_window,
             read: 0,
             is_receiving: !is_last,
             is_blocked: false,

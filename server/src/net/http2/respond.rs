@@ -54,7 +54,7 @@ where
             Progress::Unary(UnaryResponse::Other(response)) | Progress::Response(response) => {
                 self.send_response(slot, response);
             }
-            Progress::Body => self.send_body(slot),
+            Progress::Body => self.send_in_order(slot),
         }
     }
 
@@ -65,7 +65,7 @@ where
         self.output.grpc_head(id);
         let window = stream.send_window.min(self.send_window);
         let fits = message.len() <= PAYLOAD_BYTES_MAX && message.len() as i64 <= window;
-        if fits && self.output.accepts_message() {
+        if fits && self.blocked.is_empty() && self.output.accepts_message() {
             self.send_window -= message.len() as i64;
             self.output.data(id, &message, false);
             self.output.grpc_end(id);
@@ -74,7 +74,7 @@ where
         }
         let body = Body::new(UnaryBody(None));
         stream.state = StreamState::Response(ResponseBody { body, data: message.into() });
-        self.send_body(slot);
+        self.send_in_order(slot);
     }
 
     fn send_response(&mut self, slot: usize, mut response: Response<Body>) {
@@ -89,7 +89,16 @@ where
         }
         let (body, data) = (response.into_body(), Bytes::new());
         stream.state = StreamState::Response(ResponseBody { body, data });
-        self.send_body(slot);
+        self.send_in_order(slot);
+    }
+
+    /// Continues a response after those that wait for room. Otherwise a series of small responses
+    /// could take all of the window, and a watch on the same connection would get none.
+    fn send_in_order(&mut self, slot: usize) {
+        match self.blocked.is_empty() {
+            true => self.send_body(slot),
+            false => self.block(slot),
+        }
     }
 
     /// Sends as much of a response's body as there is and the client accepts.

@@ -23,6 +23,10 @@ use crate::net::page::Answer;
 /// Number of unused slots for streams from which their memory is freed when no stream is open.
 const SLOTS_KEPT: usize = 32;
 
+/// The same while a few streams stay open, such as watches.
+const SLOTS_KEPT_WITH_STREAMS: usize = 512;
+const FEW_STREAMS: usize = 16;
+
 pub(super) struct Stream {
     pub(super) id: u32,
     /// Bytes of data that the client accepts.
@@ -153,12 +157,22 @@ impl Streams {
     pub(super) fn remove(&mut self, slot: usize) -> Stream {
         let stream = self.open.remove(slot);
         self.slots.remove(&stream.id);
-        if self.open.is_empty() && self.wakers.len() > SLOTS_KEPT {
-            self.open = Slab::new();
-            self.slots = HashMap::new();
-            self.wakers = Vec::new();
+        let kept = if self.open.is_empty() { SLOTS_KEPT } else { SLOTS_KEPT_WITH_STREAMS };
+        if self.open.len() <= FEW_STREAMS && self.wakers.len() > kept {
+            self.shrink();
         }
         stream
+    }
+
+    /// Frees the slots after the last one in use, if that leaves few.
+    fn shrink(&mut self) {
+        self.slots.shrink_to_fit();
+        let used = self.slots.values().max().map_or(0, |last| last + 1);
+        if used <= SLOTS_KEPT_WITH_STREAMS {
+            self.open.shrink_to_fit();
+            self.wakers.truncate(used);
+            self.wakers.shrink_to_fit();
+        }
     }
 
     /// The stream in this slot, and the waker for its call.

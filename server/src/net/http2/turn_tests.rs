@@ -141,6 +141,39 @@ fn blocked_streams_continue_only_until_the_end_of_the_turn() {
 }
 
 #[test]
+fn a_new_response_waits_behind_a_blocked_one() {
+    let (mut client, mut server) = connect();
+    server.send_window = 0;
+    client.open(1, "/unary");
+    client.send(kind::DATA, flag::END_STREAM, 1, b"message");
+    turn(&mut server);
+    client.send(kind::WINDOW_UPDATE, 0, 0, &7_u32.to_be_bytes());
+    client.open(3, "/unary");
+    client.send(kind::DATA, flag::END_STREAM, 3, b"message");
+    turn(&mut server);
+    assert_eq!(server.streams.open.iter().map(|(_, it)| it.id).collect::<Vec<_>>(), [3]);
+}
+
+#[test]
+fn the_slots_of_many_calls_are_freed_while_one_stream_stays_open() {
+    let (mut client, mut server) = connect();
+    server.streams_max = 5000;
+    let streams = (0..4000_u32).map(|n| 2 * n + 1);
+    streams.clone().for_each(|stream| client.open(stream, "/wait"));
+    while server.streams.open.len() < 4000 {
+        turn(&mut server);
+    }
+    for stream in streams.skip(1).rev() {
+        server.remove(server.streams.find(stream).unwrap());
+    }
+    assert!(server.streams.open.capacity() < 1000);
+    client.open(8001, "/echo");
+    client.send(kind::DATA, flag::END_STREAM, 8001, b"message");
+    turn(&mut server);
+    assert_eq!((server.last_stream, server.streams.open.len()), (8001, 1));
+}
+
+#[test]
 fn trailers_need_no_window() {
     let (mut client, mut server) = connect();
     server.stream_send_window = 4;
