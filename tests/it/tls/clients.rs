@@ -334,3 +334,24 @@ fn a_failed_handshake_affects_no_other_connection() {
     drop(handshake);
     server.wait_for_log("the other side closed the connection during the handshake");
 }
+
+/// A resumed session would be accepted after its certificate has expired.
+#[test]
+fn sessions_with_client_certificates_are_not_resumed() {
+    let server = TlsServer::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
+    if !server.is_kvd() {
+        return;
+    }
+    let good = server.ca.issue("good", &client_for("good")).unwrap();
+    let config = client_with_certificate(&server.ca.cert, &good);
+    for _ in 0..2 {
+        let name = "127.0.0.1".try_into().unwrap();
+        let connection = rustls::ClientConnection::new(config.clone(), name).unwrap();
+        let socket = TcpStream::connect(server.address()).unwrap();
+        let mut stream = rustls::StreamOwned::new(connection, socket);
+        stream.write_all(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        // Tickets arrive before the response.
+        std::io::Read::read_exact(&mut stream, &mut [0; 8]).unwrap();
+        assert_eq!(stream.conn.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    }
+}

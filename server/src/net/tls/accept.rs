@@ -251,6 +251,11 @@ fn server_config(settings: &Settings) -> anyhow::Result<ServerConfig> {
     let mut config = builder.with_cert_resolver(x509::key_pair(&own.cert, &own.key)?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.ignore_client_order = !x509::has_aes_instructions();
+    if settings.asks_for_certificates() {
+        // A resumed session has no check of the certificate, which may have expired since.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     Ok(config)
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, ensure};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair as RcgenKeyPair};
@@ -16,6 +16,9 @@ use x509_parser::time::ASN1Time;
 
 use super::pki::replace_file;
 use crate::config::tls::KeyPair;
+
+/// Time until a failed load is tried again. Its cause may pass, such as a lack of file descriptors.
+const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Value built from files. It is built again when one of them was replaced or written to.
 pub struct Reloadable<T> {
@@ -28,6 +31,8 @@ pub struct Reloadable<T> {
 struct State<T> {
     stamps: Vec<Option<FileStamp>>,
     value: Arc<T>,
+    /// Set if the last load has failed.
+    retry_at: Option<Instant>,
 }
 
 /// Identity, size and times of a file, which stay the same as long as its content, owner and mode do.
@@ -51,7 +56,7 @@ impl<T> Reloadable<T> {
         // again.
         let stamps = stamps(&files);
         let value = Arc::new(load()?);
-        let state = Mutex::new(State { stamps, value });
+        let state = Mutex::new(State { stamps, value, retry_at: None });
         Ok(Self { description, files, load: Box::new(load), state })
     }
 
@@ -61,13 +66,17 @@ impl<T> Reloadable<T> {
         // A poisoned lock means a panic, and a panic aborts the process.
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
-        if state.stamps != stamps {
+        let has_changed = state.stamps != stamps;
+        if has_changed || state.retry_at.is_some_and(|at| at <= Instant::now()) {
             state.stamps = stamps;
-            match (self.load)() {
+            let loaded = (self.load)();
+            state.retry_at = loaded.is_err().then(|| Instant::now() + RELOAD_RETRY_INTERVAL);
+            match loaded {
                 Ok(value) => {
                     state.value = Arc::new(value);
                     tracing::info!("reloaded {}: its files changed", self.description);
                 }
+                Err(_) if !has_changed => {}
                 Err(error) => tracing::warn!(
                     "cannot reload {}; the previous version stays in use: {error:#}",
                     self.description
@@ -194,6 +203,19 @@ mod tests {
             fs::set_permissions(file.path(), fs::Permissions::from_mode(0o640)).unwrap();
         }
         assert_eq!(*loaded.current(), 0o640);
+    }
+
+    #[test]
+    fn a_failed_load_is_tried_again() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let results = Mutex::new(vec![Ok(2), Err(anyhow!("too many open files")), Ok(1)]);
+        let load = move || results.lock().unwrap().pop().unwrap();
+        let loaded = Reloadable::new("a key", vec![file.path().to_owned()], load).unwrap();
+        fs::write(file.path(), "renewed").unwrap();
+        assert_eq!(*loaded.current(), 1);
+        *loaded.state.lock().unwrap().retry_at.as_mut().unwrap() = Instant::now();
+        assert_eq!(*loaded.current(), 2);
+        assert_eq!(loaded.state.lock().unwrap().retry_at, None);
     }
 
     #[test]
