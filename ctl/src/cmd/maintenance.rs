@@ -95,8 +95,11 @@ async fn request_alarms(
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "kvd frees space by itself, and responds at once. An etcd member blocks all
-requests meanwhile.")]
+#[command(
+    after_help = "kvd frees space by itself, and serves requests while it is defragmented. An etcd
+member blocks all requests meanwhile. There is no time limit unless
+--command-timeout is given."
+)]
 pub(crate) struct Defrag {
     #[arg(hide = true)]
     args: Vec<String>,
@@ -137,9 +140,10 @@ impl Defrag {
 
 async fn defragment(options: &Options, endpoint: &str) -> Result<(), Failure> {
     let mut session = Session::open(options.for_endpoint(endpoint)).await?;
-    let call = session.call(CallKind::Write, |to| async move {
-        to.maintenance().defragment(DefragmentRequest {}).await
-    });
+    // The copy of a large database takes minutes on an SD card.
+    let kind = options.command_timeout_set.map_or(CallKind::UnboundedWrite, |_| CallKind::Write);
+    let call = session
+        .call(kind, |to| async move { to.maintenance().defragment(DefragmentRequest {}).await });
     call.await.map(drop)
 }
 

@@ -32,6 +32,8 @@ pub struct Retention {
 pub struct LogGrowth {
     pub entries: u64,
     pub bytes: u64,
+    /// True if less than three times the size of the data is free. A snapshot file needs twice.
+    pub is_short_of_space: bool,
 }
 
 impl Retention {
@@ -54,10 +56,11 @@ impl Retention {
     }
 
     /// True if a snapshot of `data_bytes` is due. Large snapshots are spaced so that they write no
-    /// more to the disk than the log does.
+    /// more to the disk than the log does, unless the log would take the space that the file needs.
     pub fn is_snapshot_due(&self, growth: LogGrowth, data_bytes: u64) -> bool {
+        let spacing = if growth.is_short_of_space { data_bytes / 2 } else { 2 * data_bytes };
         let has_entries = self.snapshot_entries.is_some_and(|entries| growth.entries >= entries);
-        growth.bytes > self.snapshot_log_bytes.max(2 * data_bytes)
+        growth.bytes > self.snapshot_log_bytes.max(spacing)
             || (has_entries && data_bytes <= growth.bytes.max(SMALL_SNAPSHOT_BYTES))
     }
 }

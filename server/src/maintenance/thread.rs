@@ -228,13 +228,15 @@ impl MaintenanceThread {
         let written = schedule.wal_bytes_before_start + self.wal.bytes_written();
         let compacted = Some(self.store().compaction_finished());
         let sizes = self.store().sizes();
+        let data_bytes = sizes.live_bytes + sizes.history_bytes;
         let growth = LogGrowth {
             entries: self.store().applied().index.saturating_sub(self.newest_snapshot_index()),
             bytes: written.saturating_sub(schedule.log_bytes),
+            is_short_of_space: !self.snapshots.space().has_room(3 * data_bytes),
         };
         // On a full disk, a compaction frees space only once the log is purged, which takes a new
         // snapshot file.
-        let due = self.retention.is_snapshot_due(growth, sizes.live_bytes + sizes.history_bytes)
+        let due = self.retention.is_snapshot_due(growth, data_bytes)
             || self.snapshots.needs_replacement()
             || (self.shared.admission.disk.is_full() && compacted != schedule.compacted);
         let waits = schedule.not_before.is_some_and(|until| Instant::now() < until);

@@ -94,7 +94,8 @@ impl Defragmenter {
             stop::fatal(&fatal);
         }
         let sizes = store.sizes();
-        self.snapshots.space().check(sizes.live_bytes + sizes.history_bytes)?;
+        // The files are larger than their rows, and the log grows during the copy.
+        self.snapshots.space().check((sizes.live_bytes + sizes.history_bytes) * 3 / 2)?;
         Ok(store.defragment()?)
     }
 }

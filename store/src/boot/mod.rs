@@ -41,6 +41,7 @@ use attempts::OpenAttempts;
 pub use init::{InitProgress, init_from_source};
 pub use install::Installation;
 use rebuild::EngineContent;
+pub use rebuild::needs_space_of_engine;
 use watchdog::{WatchdogError, run_with_watchdog};
 
 pub use read_only::{difference, open_engine_read_only, open_snapshot_read_only};
@@ -136,6 +137,9 @@ pub fn open(
     let reason = reason.unwrap_or_else(|| "it is missing".into());
     let described = from.as_ref().map_or("the log".into(), |path| path.display().to_string());
     tracing::warn!(reason, from = described, "rebuilding the engine");
+    if let Some(from) = &from {
+        rebuild::make_room(paths, from, aside)?;
+    }
     let content = source.as_ref().map(|(snapshot, _)| EngineContent::Snapshot(snapshot));
     rebuild::replace(paths, content, options, aside)?;
     rebuild::remove_leftovers(paths)?;

@@ -69,6 +69,26 @@ pub(super) enum EngineContent<'a> {
     Store(&'a SnapshotSource),
 }
 
+/// True if a rebuild from the file `snapshot` has too little room beside the old engine.
+pub fn needs_space_of_engine(paths: &StatePaths, snapshot: &Path) -> bool {
+    let (Ok(file), Ok(disk)) = (snapshot.metadata(), rustix::fs::statvfs(&paths.db)) else {
+        return false;
+    };
+    disk.f_bavail.saturating_mul(disk.f_frsize) < 2 * file.len()
+}
+
+/// Removes an engine that cannot be used if there is no room for a new one beside it. The verified
+/// file `snapshot` and the log have all of its data.
+pub(super) fn make_room(paths: &StatePaths, snapshot: &Path, aside: &str) -> Result<(), Fatal> {
+    if !needs_space_of_engine(paths, snapshot) {
+        return Ok(());
+    }
+    tracing::warn!("the disk has no room to keep the old files of the engine; removing them");
+    move_aside(paths, aside)?;
+    sync_parent(&paths.db)?;
+    remove(&paths.db.with_extension(aside))
+}
+
 /// Replaces the engine by one with `content`, or removes it if there is none. The old engine gets
 /// the extension `aside`, and replaces an earlier one there.
 pub(super) fn replace(
@@ -134,4 +154,26 @@ pub(super) fn remove_leftovers(paths: &StatePaths) -> Result<(), Fatal> {
 
 fn remove(dir: &Path) -> Result<(), Fatal> {
     remove_all(dir).map_err(|error| Fatal::io("remove", dir, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_old_engine_is_removed_only_if_its_space_is_needed() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = StatePaths { db: dir.path().join("db"), snap: dir.path().join("snap") };
+        std::fs::create_dir(&paths.db).unwrap();
+        std::fs::write(paths.db.join("rows"), "damaged").unwrap();
+        let snapshot = tempfile::NamedTempFile::new_in(&dir).unwrap();
+        make_room(&paths, snapshot.path(), DAMAGED_EXTENSION).unwrap();
+        assert!(paths.has_engine());
+
+        // A sparse file takes no space.
+        let disk = rustix::fs::statvfs(dir.path()).unwrap();
+        snapshot.as_file().set_len(disk.f_bavail * disk.f_frsize).unwrap();
+        make_room(&paths, snapshot.path(), DAMAGED_EXTENSION).unwrap();
+        assert!(!paths.has_engine() && !paths.db.with_extension(DAMAGED_EXTENSION).exists());
+    }
 }

@@ -71,6 +71,10 @@ impl RemovalBacklog {
         self.records.len()
     }
 
+    pub(super) fn value_bytes(&self) -> usize {
+        self.records.iter().map(|record| record.value_bytes()).sum()
+    }
+
     /// Counts a row that is in the engine.
     pub(super) fn add_stored_row(&mut self, record: Record) {
         *self.stored_bytes_by_bucket.entry(bucket(record)).or_default() += ROW_BYTES;

@@ -26,10 +26,19 @@ fn a_count_of_entries_makes_a_snapshot_due_earlier() {
         ("--snapshot-count=100", 100, 10 * MIB, 10 * MIB, true),
         ("--snapshot-count=100", 1, 65 * MIB, 0, true),
     ] {
-        let growth = LogGrowth { entries, bytes: log_bytes };
+        let growth = LogGrowth { entries, bytes: log_bytes, is_short_of_space: false };
         let found = config(args, "").retention.is_snapshot_due(growth, data_bytes);
         assert_eq!(found, is_due, "{args} {growth:?} {data_bytes}");
     }
+}
+
+#[test]
+fn snapshots_are_due_earlier_if_the_disk_is_short_of_space() {
+    let retention = config("", "").retention;
+    let growth = |bytes| LogGrowth { entries: 1, bytes, is_short_of_space: true };
+    assert!(!retention.is_snapshot_due(growth(100 * MIB), 200 * MIB));
+    assert!(retention.is_snapshot_due(growth(101 * MIB), 200 * MIB));
+    assert!(!retention.is_snapshot_due(growth(64 * MIB), MIB));
 }
 
 #[test]

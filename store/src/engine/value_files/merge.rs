@@ -78,7 +78,11 @@ fn files_to_merge(files: &[ValueFile], bytes_max: u64) -> Option<Range<usize>> {
 }
 
 fn small_neighbours(files: &[ValueFile], bytes_max: u64) -> Option<Range<usize>> {
-    let is_sparse = |file: &ValueFile| file.live_bytes * 2 < u64::from(file.row_bytes());
+    let removed = |file: &ValueFile| u64::from(file.row_bytes()).saturating_sub(file.live_bytes);
+    // `bytes_max` follows the free disk space. If that is less than the removed rows take, a tenth
+    // of a file is worth a copy.
+    let parts = if files.iter().map(removed).sum::<u64>() > bytes_max { 10 } else { 2 };
+    let is_sparse = |file: &ValueFile| removed(file) * parts > u64::from(file.row_bytes());
     let is_small = |file: &ValueFile| file.live_bytes < SHORT_BYTES || is_sparse(file);
     let mut start = 0;
     while start < files.len() {

@@ -374,3 +374,21 @@ fn a_merge_copies_no_more_than_its_limit() {
     assert!(!fixture.files.can_merge(2000) && fixture.files.can_merge(3000));
     fixture.check();
 }
+
+#[test]
+fn files_with_few_removed_rows_are_merged_if_the_disk_is_short_of_space() {
+    let mut fixture = Fixture::new();
+    let at = |main| Revision::new(main, 0);
+    for first in [1, 11, 21] {
+        let rows = (first..first + 10).map(|main| (at(main), Bytes::from(vec![7; 1000])));
+        fixture.append(at(first), rows.collect());
+        fixture.flush();
+    }
+    (1..31).filter(|main| main % 10 > 5).for_each(|main| fixture.remove(at(main)));
+    assert!(!fixture.files.can_merge(u64::MAX));
+    assert!(fixture.files.can_merge(7000));
+    fixture.files.merge_some(dir(), 7000).unwrap();
+    fixture.flush();
+    assert_eq!(fixture.files.files()[0].row_bytes(), 6 * (1000 + CRC_BYTES as u32));
+    fixture.check();
+}

@@ -33,7 +33,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Repairs the damage that 'kvutl check' finds
 ///
 /// db/ is rebuilt from the newest snapshot file and the log. Damaged files are kept beside what
-/// replaces them, so there must be space for both. This loses no data.
+/// replaces them, except an old db/ whose space is needed. This loses no data.
 ///
 /// A log that is damaged after the last entry in db/ is truncated after the last readable entry,
 /// and all later entries are lost. Revisions then continue 1,000,000,000 later, and all earlier
@@ -134,7 +134,10 @@ pub(super) fn rebuild(dir: &DataDir, log: &Log) -> Result<(), Failure> {
     let failed = |fatal| Failure::of_files(&fatal);
     let paths = StatePaths::of(dir);
     let _progress = Progress::of_unknown_length(format!("building {}", paths.db.display()));
-    check_free_space(dir.path(), estimate_engine_bytes(dir, log)?)?;
+    let newest = snapshot::list(&paths.snap).map_err(failed)?.into_iter().next();
+    let is_removed = newest.is_some_and(|(_, file)| boot::needs_space_of_engine(&paths, &file));
+    let freed = if is_removed { allocated_bytes(&paths.db) } else { 0 };
+    check_free_space(dir.path(), estimate_engine_bytes(dir, log)?.saturating_sub(freed))?;
     let options = boot::Options {
         store: StoreOptions::default(),
         engine: Default::default(),
