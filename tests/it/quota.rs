@@ -267,6 +267,20 @@ async fn kubernetes_can_compact_at_the_quota_and_on_a_full_disk() {
     assert_no_space(&server.client.kv.txn(put("key/0", 11)).await.unwrap_err());
     server.client.kv.txn(put("compact_rev_key", 11)).await.unwrap();
 
+    // The data is far beyond the quota, as it is after the deletion of many keys.
+    server.node.stop().unwrap();
+    server.node.options_mut().args = vec![format!("--quota-backend-bytes={}", QUOTA / 2)];
+    server.node.start_again().unwrap();
+    server.client = Client::connect(&server.node.endpoint()).await.unwrap();
+    let mut admitted = 0;
+    while server.client.kv.txn(put("compact_rev_key", 12)).await.is_ok() {
+        admitted += 1;
+        assert!(admitted < 300, "the announcements have no limit");
+    }
+    assert!(admitted > 200, "{admitted} announcements were admitted");
+    server.compact().await;
+    server.client.kv.txn(put("compact_rev_key", 13)).await.unwrap();
+
     let mut server = Server::start(&["--disk-reserve-bytes=1000000TiB"]).await;
     server.wait_logged("disk is nearly full").await;
     assert_no_space(&server.client.kv.txn(put("key/0", 11)).await.unwrap_err());

@@ -30,7 +30,7 @@ use crate::replica::Replica;
 const KEY_COST: u64 = 256;
 const LEASE_COST: u64 = 64;
 
-/// Bytes beyond the quota up to which Kubernetes can announce a compaction.
+/// Bytes that the announcements of Kubernetes may add at the quota between two compactions.
 const COMPACTION_RESERVE_BYTES: u64 = 64 << 10;
 
 /// Percentages of the quota at which a warning is logged.
@@ -44,6 +44,26 @@ pub struct Quota {
     raise_lock: Mutex<()>,
     /// Cost of the refused write that raised the alarm on this member; 0 once [`watch`] has read it.
     refused_bytes: AtomicU64,
+    reserve: std::sync::Mutex<CompactionReserve>,
+}
+
+/// Use of [`COMPACTION_RESERVE_BYTES`] since the compaction at a revision.
+#[derive(Default)]
+struct CompactionReserve {
+    compacted: i64,
+    used_bytes: u64,
+}
+
+impl CompactionReserve {
+    /// Returns false if too little is left.
+    fn take(&mut self, compacted: i64, bytes: u64) -> bool {
+        if self.compacted != compacted {
+            *self = Self { compacted, used_bytes: 0 };
+        }
+        let fits = self.used_bytes + bytes <= COMPACTION_RESERVE_BYTES;
+        self.used_bytes += if fits { bytes } else { 0 };
+        fits
+    }
 }
 
 /// Decision of the quota about a command.
@@ -57,7 +77,8 @@ pub enum QuotaDecision {
 
 impl Quota {
     pub fn new(bytes: Option<u64>, strict: bool) -> Self {
-        Self { bytes, strict, raise_lock: Mutex::new(()), refused_bytes: AtomicU64::new(0) }
+        let (raise_lock, refused_bytes, reserve) = Default::default();
+        Self { bytes, strict, raise_lock, refused_bytes, reserve }
     }
 
     /// Decides about a command. `waiting_bytes` are proposed and not applied yet.
@@ -74,8 +95,10 @@ impl Quota {
         if full.is_none() && (!alarms.no_space || alarms.corrupt) {
             return QuotaDecision::Admitted;
         }
-        let is_in_reserve = full.is_none_or(|quota| used < quota + COMPACTION_RESERVE_BYTES);
-        if !self.strict && is_in_reserve && is_kubernetes_compaction(op) {
+        // Deletions add tombstones, so the data may be beyond the quota by any amount.
+        let is_in_reserve =
+            || full.is_none() || panics::lock(&self.reserve).take(store.compacted(), cost);
+        if !self.strict && is_kubernetes_compaction(op) && is_in_reserve() {
             return QuotaDecision::Admitted;
         }
         match full {
