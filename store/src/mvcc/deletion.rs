@@ -118,6 +118,14 @@ impl State {
         deletion.is_some_and(|it| it.main <= revision && it.overlaps(&self.leases, span))
     }
 
+    /// Start and end of the keys that the deferred deletion of a range has not reached yet.
+    pub(super) fn deleting_range(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        match &self.deletion.as_ref()?.remaining {
+            Remaining::Range { from, end } => Some((from, end.as_deref())),
+            Remaining::Lease(_) => None,
+        }
+    }
+
     /// True if a command has to finish the deferred deletion first.
     pub(super) fn deletion_conflicts_with(&self, op: &Op) -> bool {
         self.deletion.as_ref().is_some_and(|it| it.conflicts_with(&self.leases, op))

@@ -365,8 +365,13 @@ impl Store {
     /// The first `count` keys of a lease that are not before `from`; `None` if there is no such lease.
     pub fn lease_keys_from(&self, id: i64, from: &[u8], count: usize) -> Option<Vec<Vec<u8>>> {
         let state = self.state();
-        let keys = state.leases.slots[state.leases.handle(id)?.position()].keys.from(from);
-        let live = keys.filter(|key| !state.is_deleting(KeySpan::Key(key), state.revision));
-        Some(live.take(count).map(<[u8]>::to_vec).collect())
+        let keys = &state.leases.slots[state.leases.handle(id)?.position()].keys;
+        let Some((start, end)) = state.deleting_range() else {
+            return Some(keys.from(from).take(count).map(<[u8]>::to_vec).collect());
+        };
+        // The deleted keys are skipped in one step, because the lock is held.
+        let before = keys.from(from).take_while(|key| *key < start);
+        let after = end.into_iter().flat_map(|end| keys.from(end.max(from).max(start)));
+        Some(before.chain(after).take(count).map(<[u8]>::to_vec).collect())
     }
 }
