@@ -7,6 +7,8 @@
 //!
 //! A call uses the other services with the credentials of its client, so it has the client's permissions.
 //! If a client gives up while it waits, its key is deleted, because the client does not know the key yet.
+//! If it gives up while its key is being written, the key stays, as in etcd: the client may have repeated
+//! the call meanwhile, and a late deletion would take the lock from it.
 
 mod local_client;
 mod queue;
