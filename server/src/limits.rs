@@ -161,12 +161,15 @@ pub const CONNECTIONS_MAX: usize = 12 << 10;
 /// Connections of other members. Each member has a few.
 pub const PEER_CONNECTIONS_MAX: usize = 256;
 
+/// Connections to `--listen-metrics-urls`. Clients that use up theirs must not make probes fail.
+pub const METRICS_CONNECTIONS_MAX: usize = 64;
+
 /// Time without data on a connection of another member before it is pinged, and the time limit for
 /// the response. The connection of a member that lost power must not take up a place for hours.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(5);
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// File descriptors reserved for the log, the engine, snapshots and other members.
+/// File descriptors reserved for the log, the engine, snapshots, other members and monitoring.
 pub const FILES_RESERVED: u64 = 512;
 
 /// Total bytes of incomplete messages on all connections, and the bytes of each message that are not

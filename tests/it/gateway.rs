@@ -89,6 +89,20 @@ fn cve_2018_1098_and_1099_origins_and_hosts_are_limited() {
     assert_eq!(ask(&start(&options), "GET", there).0, 200);
 }
 
+#[test]
+fn probes_are_answered_while_clients_use_all_connections() {
+    let metrics = format!("http://127.0.0.1:{}", free_port());
+    let mut options = NodeOptions::new(Target::Kvd).arg(format!("--listen-metrics-urls={metrics}"));
+    // Half of the files are for clients.
+    options.wrapper = vec!["prlimit".into(), "--nofile=256:256".into()];
+    let node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
+    let endpoint = node.endpoint();
+    let create = r#"{"create_request":{"key":"aw=="}}"#;
+    let watch = |_| HttpRequest::post(&endpoint, "/v3/watch", create).send().unwrap();
+    let _watches: Vec<_> = (0..128).map(watch).collect();
+    assert_eq!(HttpRequest::get(&metrics, "/livez").send().unwrap().status, 200);
+}
+
 /// Listeners for HTTP only, and for metrics only.
 #[test]
 fn separate_listeners_for_http_and_metrics() {

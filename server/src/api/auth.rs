@@ -97,14 +97,20 @@ impl Auth {
         &self,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, Status> {
-        self.barrier().await?;
         let pb::AuthenticateRequest { name, password } = request;
+        let password = crate::auth::Passwords::truncated(password);
+        self.barrier().await?;
         loop {
             let revision = check_password(&self.replica, &name, &password).await?;
             let response = match &self.authorizer().tokens {
                 Tokens::Simple(_) => self.simple_token(name.clone()).await?,
                 Tokens::Jwt(jwt) => {
-                    let token = jwt.sign(&name, revision).map_err(|_| status::verify_only())?;
+                    // An RSA signature takes as long as hundreds of requests.
+                    let (jwt, name) = (jwt.clone(), name.clone());
+                    let sign = move || jwt.sign(&name, revision);
+                    let signed = self.authorizer().passwords.run_queued(sign).await;
+                    let token =
+                        signed.map_err(status::password)?.map_err(|_| status::verify_only())?;
                     pb::AuthenticateResponse { header: self.header(), token }
                 }
                 Tokens::None => return Err(status::refused(Refusal::AuthFailed)),

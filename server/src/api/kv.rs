@@ -151,7 +151,7 @@ impl Kv {
         range: &RangeRequest,
     ) -> KvResult<RangeResponse> {
         let authorized_at =
-            self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
+            self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
         let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().range(range).map_err(status::refused)?;
         loop {
@@ -185,7 +185,7 @@ impl Kv {
         range: &RangeRequest,
     ) -> KvResult<RangeChunks> {
         let authorized_at =
-            self.replica.authorizer().authorize(client, &[Need::of_range(range)]).await?;
+            self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
         let read = self.replica.store().range_stream(range).map_err(status::refused)?;
         let chunk_bytes = self.request_bytes_max.min(response_buffer::bytes_max());
         let mut claim = budget::RESPONSES.claim();
@@ -201,7 +201,8 @@ impl Kv {
     }
 
     async fn try_read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
-        let authorized_at = self.replica.authorizer().authorize(client, &Need::of_txn(txn)).await?;
+        let authorized_at =
+            self.replica.authorizer().authorize_read(client, &Need::of_txn(txn)).await?;
         let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().read_txn(txn).map_err(status::refused)?;
         loop {

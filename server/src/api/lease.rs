@@ -250,7 +250,8 @@ impl Lease {
             bytes += size_of_val(&keys[..]) + keys.iter().map(Vec::len).sum::<usize>();
             response_buffer::reserve(claim, bytes)?;
             // More keys may have been attached after the first check, so the returned ones are checked.
-            if authorizer.is_enabled() {
+            // As in etcd, root needs no current token.
+            if authorizer.check_root(client).await.is_err() {
                 let needs: Vec<_> = keys.iter().map(|key| Need::Read { key, end: b"" }).collect();
                 authorizer.recheck(authorizer.authorize(client, &needs).await?)?;
             }

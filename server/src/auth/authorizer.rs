@@ -79,9 +79,23 @@ impl Authorizer {
     pub async fn check_access(&self, path: &str, client: &Client) -> Result<(), Denied> {
         match Access::of(path) {
             None => Err(Denied(Refusal::PermissionDenied)),
+            Some(Access::Fields) if path.starts_with("/etcdserverpb.KV/") => {
+                self.wait_for_token(client).await
+            }
             Some(Access::Open | Access::Fields) => Ok(()),
             Some(Access::User) => self.check_user(client).await,
             Some(Access::Root) => self.check_root(client).await,
+        }
+    }
+
+    /// Waits for the entry of a token before the request is read, because a request that has been
+    /// read is in no budget while it waits.
+    async fn wait_for_token(&self, client: &Client) -> Result<(), Denied> {
+        match &client.token {
+            Some(token) if !self.tokens.wait_issued(token, &self.store).await => {
+                Err(Denied(Refusal::InvalidAuthToken))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -105,14 +119,34 @@ impl Authorizer {
         client: &Client,
         needs: &[Need<'_>],
     ) -> Result<AuthorizedAt, Denied> {
+        let (of_token, of_store) = self.check_needs(client, needs).await?;
+        Ok(AuthorizedAt(if of_token == 0 { 0 } else { of_store }))
+    }
+
+    /// Like [`Self::authorize`], for a read of keys. As in etcd, it also fails if the token
+    /// shows that this member lacks a change of users or roles.
+    pub async fn authorize_read(
+        &self,
+        client: &Client,
+        needs: &[Need<'_>],
+    ) -> Result<AuthorizedAt, Denied> {
+        let (of_token, of_store) = self.check_needs(client, needs).await?;
+        match of_token > of_store {
+            true => Err(Denied(Refusal::OldAuthRevision)),
+            false => Ok(AuthorizedAt(of_token)),
+        }
+    }
+
+    /// Returns the auth revisions of the client's token and of the permissions that were checked.
+    async fn check_needs(&self, client: &Client, needs: &[Need<'_>]) -> Result<(u64, u64), Denied> {
         if !self.is_enabled() {
-            return Ok(AuthorizedAt::default());
+            return Ok((0, 0));
         }
         let caller = self.caller(client).await?.unwrap_or_default();
         let store = self.store.load();
         let auth = store.auth();
         store.check_needs(&auth, &caller, needs)?;
-        Ok(AuthorizedAt(if caller.auth_revision == 0 { 0 } else { auth.revision() }))
+        Ok((caller.auth_revision, auth.revision()))
     }
 
     /// Checks that users and roles have not changed since the permissions were checked.

@@ -53,13 +53,23 @@ impl Passwords {
         .await
     }
 
+    /// Drops the bytes of a password that bcrypt ignores, so that they do not wait in memory.
+    pub fn truncated(password: String) -> String {
+        let end = password.char_indices().map(|(at, _)| at).find(|at| *at >= PASSWORD_BYTES_MAX);
+        match end {
+            Some(end) => password[..end].to_owned(),
+            None => password,
+        }
+    }
+
     /// Returns true if the password matches the hash. An invalid hash matches no password.
     pub async fn matches(&self, password: String, hash: &[u8]) -> Result<bool, PasswordError> {
         let Ok(hash) = String::from_utf8(hash.to_vec()) else { return Ok(false) };
         self.run_queued(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 
-    async fn run_queued<T: Send + 'static>(
+    /// Runs work that takes milliseconds of a core on another thread.
+    pub async fn run_queued<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PasswordError> {
@@ -93,6 +103,15 @@ mod tests {
         assert_eq!(passwords.matches(String::new(), b"").await, Ok(false));
         let long = "x".repeat(PASSWORD_BYTES_MAX + 1);
         assert_eq!(passwords.hash(long).await, Err(PasswordError::TooLong));
+    }
+
+    #[tokio::test]
+    async fn a_long_password_is_cut_to_the_bytes_that_count() {
+        let long = format!("x{}", "\u{e9}".repeat(1000));
+        let hash = bcrypt::hash(&long, 4).unwrap();
+        let password = Passwords::truncated(long);
+        assert_eq!(password.len(), PASSWORD_BYTES_MAX + 1);
+        assert_eq!(Passwords::new(4).matches(password, hash.as_bytes()).await, Ok(true));
     }
 
     /// The runtime has one thread, on which the test has to continue.

@@ -315,7 +315,7 @@ fn spawn_monitor_tasks(monitor: &Monitor, config: &Config, report: &ReportSource
     }
 }
 
-pub fn connection_options(config: &Config) -> ConnectionOptions {
+fn connection_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
         concurrent_streams_max: config.max_concurrent_streams,
         ping_interval_min: Some(config.grpc_keepalive.min_time),

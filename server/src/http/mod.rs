@@ -1,6 +1,7 @@
 //! HTTP for clients: gRPC calls, the JSON gateway, and pages such as `/health` and `/metrics`.
 
 pub mod client_runtime;
+mod deadline;
 pub mod gateway;
 pub mod pages;
 pub mod services;

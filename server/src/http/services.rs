@@ -30,6 +30,7 @@ use crate::api::{
 };
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
+use crate::http::deadline::{self, deadline_of};
 use crate::http::pages::Pages;
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted};
@@ -159,6 +160,19 @@ impl Services {
         if let Err(status) = self.check(request.headers(), request.uri().path()) {
             return error_response(status);
         }
+        if self.replica.has_caught_up() || NEW_MEMBER_PATHS.contains(&request.uri().path()) {
+            return self.call_if_permitted(request);
+        }
+        let this = self.clone();
+        Box::pin(async move {
+            match this.replica.catch_up().await {
+                Ok(()) => this.call_if_permitted(request).await,
+                Err(why) => Ok(status::unavailable(why).into_http()),
+            }
+        })
+    }
+
+    fn call_if_permitted(&self, request: Request<RequestBody>) -> Answer {
         if !self.replica.authorizer().is_enabled() {
             return self.call_service(request);
         }
@@ -176,6 +190,7 @@ impl Services {
         let Some(service) = request.uri().path().split('/').nth(1) else {
             return error_response(status::unknown_method(request.uri().path()));
         };
+        let deadline = || deadline_of(request.headers()).unwrap_or(None);
         let response_future: Answer = match service {
             "etcdserverpb.KV" => self.kv.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
@@ -183,8 +198,11 @@ impl Services {
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
             "etcdserverpb.Auth" => self.auth.clone().call(request),
-            "v3lockpb.Lock" => self.lock.clone().call(request),
-            "v3electionpb.Election" => self.election.clone().call(request),
+            // Only these services have unary calls that wait without a time limit of their own.
+            "v3lockpb.Lock" => deadline::until(deadline(), self.lock.clone().call(request)),
+            "v3electionpb.Election" => {
+                deadline::until(deadline(), self.election.clone().call(request))
+            }
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "kvdpb.Backups" => self.backups.clone().call(request),
             "kvdpb.JoinTokens" => self.join_tokens.clone().call(request),
@@ -214,6 +232,24 @@ impl Services {
         Ok(())
     }
 }
+
+/// Calls that a new member answers before it knows whether authentication is enabled. Writes are
+/// checked when they are applied, and these reads only return a state that had no authentication.
+const NEW_MEMBER_PATHS: [&str; 13] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/DeleteRange",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Snapshot",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/kvdpb.Usage/Prefixes",
+    "/etcdserverpb.Cluster/MemberList",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+];
 
 /// Calls that a learner answers. A range must be serializable.
 const LEARNER_PATHS: [&str; 4] = [

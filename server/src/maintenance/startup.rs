@@ -38,7 +38,7 @@ async fn propose_attributes(
     replica: &Replica,
     attributes: &MemberAttributes,
 ) -> Result<(), Unavailable> {
-    replica.read_barrier().await?;
+    replica.catch_up().await?;
     if !is_published(replica, attributes) {
         drop(replica.propose(Op::MemberAttributes(attributes.clone())).await?);
     }

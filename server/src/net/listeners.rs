@@ -102,6 +102,11 @@ pub struct ConnectionDispatcher {
 }
 
 impl ConnectionDispatcher {
+    /// Returns a dispatcher to the same runtimes, whose connections are counted separately.
+    pub fn with_own_limit(&self, connections_max: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(connections_max)), ..self.clone() }
+    }
+
     pub fn accept_all(&self, open: Vec<(BoundSocket, Arc<ListenerConfig>)>) -> std::io::Result<()> {
         for (bound, config) in open {
             tokio::spawn(self.clone().accept(bound.listen()?, config));

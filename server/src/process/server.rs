@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::config::{Config, Url};
 use crate::consensus::RaftStatus;
-use crate::http::client_runtime::{ClientRuntime, MemberTasks, connection_options, runtime};
+use crate::http::client_runtime::{ClientRuntime, MemberTasks, runtime};
 use crate::lease::Lessor;
 use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
@@ -115,7 +115,7 @@ impl Member {
                 peers.accept_all(open.peers)?;
                 tokio::spawn(self.announce_move(tls.to_members.clone()));
                 // Monitoring must be able to see that the member still waits.
-                clients.accept_all(open.metrics)?;
+                clients.with_own_limit(limits::METRICS_CONNECTIONS_MAX).accept_all(open.metrics)?;
                 let mut published = published;
                 let is_published = wait_published(config, &mut published, &parts.shared).await;
                 clients.accept_all(open.clients)?;
@@ -224,6 +224,7 @@ impl Member {
             to_raft,
             lessor: lessor.clone(),
             authorizer: Arc::new(self.authorizer(config)?),
+            has_caught_up: false.into(),
             lease_requests: lease_requests.0.clone(),
         });
         let maintenance = self.maintenance_thread(config, shared.clone(), hub.clone());
@@ -326,7 +327,7 @@ impl Member {
     }
 
     fn authorizer(&self, config: &Config) -> anyhow::Result<Authorizer> {
-        let restarted_at = self.wal.last().map_or(0, |id| id.index);
+        let restarted_at = self.wal.last().unwrap_or_default();
         let tokens = Tokens::new(&config.auth_token, config.auth_token_ttl, restarted_at)
             .context("--auth-token")?;
         Ok(Authorizer::new(self.store_handle.clone(), tokens, Passwords::new(config.bcrypt_cost)))
@@ -432,15 +433,15 @@ fn replica_options(config: &Config) -> ReplicaOptions {
     }
 }
 
-/// Connection options for members: no limit on their pings, and keepalive whatever is set for clients.
+/// Connection options for members. The options for clients do not apply to them.
 fn peer_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
+        concurrent_streams_max: limits::H2_STREAMS_MAX,
         ping_interval_min: None,
         keepalive_interval: Some(limits::PEER_PING_INTERVAL),
         keepalive_timeout: Some(config.peer_timeouts.read.unwrap_or(limits::PEER_PING_TIMEOUT)),
         window_budget: None,
         data_frame_bytes_max: Some(limits::PEER_FRAME_BYTES_MAX),
-        ..connection_options(config)
     }
 }
 

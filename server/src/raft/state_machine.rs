@@ -313,7 +313,9 @@ impl StateMachine {
     /// Replaces the store by the state of a snapshot file. Returns the old store.
     fn replace_store(&self, path: PathBuf, store: Arc<Store>) -> Arc<Store> {
         let revision = store.revision();
-        self.authorizer.tokens.on_snapshot_installed();
+        if store.auth().revision() != self.store_handle.load().auth().revision() {
+            self.authorizer.tokens.on_auth_changes_skipped();
+        }
         self.forwarded.on_snapshot_installed();
         self.snapshots.installed(path, &store);
         let old_store = self.store_handle.replace(store);

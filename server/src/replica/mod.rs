@@ -10,11 +10,12 @@ pub mod quota;
 pub mod records;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::AlarmType;
 use proto::internal::{Caller, Command, command};
-use store::mvcc::{Response, Store};
+use store::mvcc::{Member, Response, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::auth::Authorizer;
@@ -70,6 +71,8 @@ pub struct ReplicaContext {
     pub to_raft: mpsc::UnboundedSender<RequestBatch>,
     pub lessor: Arc<Lessor>,
     pub authorizer: Arc<Authorizer>,
+    /// False until this member has had all committed entries once.
+    pub has_caught_up: AtomicBool,
     pub lease_requests: mpsc::UnboundedSender<lease::PendingLeaseRequest>,
 }
 
@@ -158,6 +161,32 @@ impl Replica {
     /// Returns when a request does not need a deferred deletion to be finished.
     pub async fn wait_for_deletion(&self, needs_it: impl Fn(&Store) -> bool) {
         self.shared.store_handle.wait_for_deletion(needs_it).await;
+    }
+
+    /// False while a new member lacks a part of the log. It may lack the entry that enables
+    /// authentication.
+    pub fn has_caught_up(&self) -> bool {
+        let has_caught_up = &self.shared.has_caught_up;
+        if !has_caught_up.load(Ordering::Acquire) && self.has_published() {
+            has_caught_up.store(true, Ordering::Release);
+        }
+        has_caught_up.load(Ordering::Acquire)
+    }
+
+    /// True if the member table has the client URLs of this member, which it publishes once it has
+    /// caught up.
+    fn has_published(&self) -> bool {
+        let store = self.store();
+        let is_own = |it: &Member| it.id == self.shared.member_id && !it.client_urls.is_empty();
+        // The authorizer follows the store by a moment.
+        store.members().iter().any(is_own) && store.auth_enabled() == self.authorizer().is_enabled()
+    }
+
+    /// Waits until this member has applied all committed entries.
+    pub async fn catch_up(&self) -> Result<(), Unavailable> {
+        self.read_barrier().await?;
+        self.shared.has_caught_up.store(true, Ordering::Release);
+        Ok(())
     }
 
     /// Authentication and authorization of clients.

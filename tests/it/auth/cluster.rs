@@ -75,6 +75,38 @@ async fn a_read_keeps_its_token_at_a_member_that_has_not_enabled_auth_yet() {
     assert_eq!(read.unwrap(), 1);
 }
 
+/// The log of a new member begins before the entry that enables authentication.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
+    let mut cluster = cluster(ClusterOptions::new(Target::Kvd, 1));
+    let mut client = cluster.client(0).await.unwrap();
+    populate(&mut client).await;
+    let new = cluster.add_stopped(0, false).await.unwrap();
+    for n in 0..20 {
+        let (key, value) = (format!("large/{n}").into_bytes(), vec![0; 1 << 20]);
+        client.kv.put(pb::PutRequest { key, value, ..Default::default() }).await.unwrap();
+    }
+    enable(&mut client).await;
+    cluster.cut_after(0, new, 10 << 20);
+    cluster.spawn(new).unwrap();
+    let watch = async || {
+        let mut client = cluster.client(new).await.ok()?;
+        client.maintenance.status(pb::StatusRequest {}).await.ok()?;
+        Some(client.watch.watch(tokio_stream::pending()).await.map(drop))
+    };
+    let opened = cluster.wait("the new member listens", watch).await.unwrap();
+    assert_eq!(opened.unwrap_err().code(), tonic::Code::Unavailable);
+    cluster.heal();
+    let mut client = cluster.client(new).await.unwrap();
+    let asks_for_user = async || {
+        let denied = client.cluster.member_remove(pb::MemberRemoveRequest { id: 1 }).await;
+        let denied = denied.unwrap_err();
+        (denied.code() != tonic::Code::Unavailable).then(|| denied.message().to_owned())
+    };
+    let denied = cluster.wait("the new member catches up", asks_for_user).await.unwrap();
+    assert_eq!(denied, "etcdserver: user name is empty");
+}
+
 /// A change that one member has acknowledged applies to all later reads at other members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_permissions_apply_at_every_member() {

@@ -123,6 +123,10 @@ async fn a_signed_token_is_invalid_after_auth_changes() {
     assert_eq!(put(&mut root, "k1", 0).await.unwrap_err().message(), old);
     let mut both = client.log_in("both", "both").await.unwrap();
     assert_eq!(get(&mut both, "k1").await.unwrap(), 1);
+    both.lease.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    put(&mut both, "k1", 7).await.unwrap();
+    let lease = root.lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true });
+    assert_eq!(lease.await.unwrap().into_inner().keys, [b"k1"], "root needs no current token");
     for invalid in ["", "a.b.c", "abcdefghijklmnop.7", &token[..token.len() - 8]] {
         let status = get(&mut client.with_token(invalid).unwrap(), "k1").await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: invalid auth token", "{invalid}");

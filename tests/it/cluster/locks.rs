@@ -100,3 +100,28 @@ async fn observers_receive_elections_at_other_members() {
     });
     assert_eq!(&last.await.expect("no leader was reported in time").value[..], b"2");
 }
+
+/// The client does not cancel its call, as if it had lost its connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_leaves_the_queue_of_a_lock_at_its_deadline() {
+    use crate::http2::{DATA, END_STREAM, HEADERS, Http2Connection, call, field, frame};
+
+    let cluster = start();
+    for id in [1, 2] {
+        grant(&cluster, 0, id).await;
+    }
+    let mut client = cluster.client(0).await.unwrap();
+    client.lock.lock(LockRequest { name: b"name".into(), lease: 1 }).await.unwrap();
+    let message = prost::Message::encode_to_vec(&LockRequest { name: b"name".into(), lease: 2 });
+    let message = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
+    let more = b"\x00\x0ccontent-type\x10application/grpc\x00\x0cgrpc-timeout\x021S";
+    let head = call(1, "/v3lockpb.Lock/Lock", &[&field(0, 1, "a")[..], more].concat());
+    let mut connection = Http2Connection::connect(cluster.node(0));
+    connection.send(&[head, frame(DATA, END_STREAM, 1, &message)].concat());
+    let ended = tokio::task::spawn_blocking(move || {
+        std::iter::repeat_with(|| connection.receive()).find(|frame| frame.kind == HEADERS)
+    });
+    assert_eq!(ended.await.unwrap().unwrap().flags & END_STREAM, END_STREAM);
+    let has_left = async || try_get(&mut client, "name/2").await.ok()?.is_none().then_some(());
+    cluster.wait("its key is deleted", has_left).await.unwrap();
+}

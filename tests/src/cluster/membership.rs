@@ -38,16 +38,24 @@ impl Cluster {
         self.wipe(member_index)?;
         let id = self.add(by, member_index, is_learner).await?;
         ensure!(id != old, "the id {id:x} is used again");
-        self.start_added(member_index)?;
+        self.configure_added(member_index);
+        self.start_again(member_index)?;
         Ok(id)
     }
 
     /// Adds and starts one more member; returns its index.
     pub async fn add_and_start(&mut self, by: usize, is_learner: bool) -> Result<usize> {
+        let member = self.add_stopped(by, is_learner).await?;
+        self.start_again(member)?;
+        Ok(member)
+    }
+
+    /// Adds one more member without starting it; returns its index.
+    pub async fn add_stopped(&mut self, by: usize, is_learner: bool) -> Result<usize> {
         let member = self.nodes.len();
         self.prepare_node(member)?;
         self.add(by, member, is_learner).await?;
-        self.start_added(member)?;
+        self.configure_added(member);
         Ok(member)
     }
 
@@ -60,11 +68,10 @@ impl Cluster {
     }
 
     /// Starts a member that was added to the cluster.
-    fn start_added(&mut self, member: usize) -> Result<()> {
+    fn configure_added(&mut self, member: usize) {
         let initial = self.initial_cluster(|_| true);
         let options = self.nodes[member].options_mut();
         options.initial_cluster = Some(initial);
         options.args.push("--initial-cluster-state=existing".to_owned());
-        self.start_again(member)
     }
 }

@@ -3,7 +3,7 @@
 mod jwt;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::internal::{Caller, Command, command::Op};
@@ -17,23 +17,23 @@ use jwt::{JwtTokens, KeyFiles};
 
 pub enum Tokens {
     Simple(SimpleTokens),
-    Jwt(Box<JwtTokens>),
+    Jwt(Arc<JwtTokens>),
     None,
 }
 
 impl Tokens {
-    /// `restarted_at` is the index of the last log entry at the start. Tokens up to there are not
+    /// `restarted_at` is the ID of the last log entry at the start. Tokens up to there are not
     /// valid after the start, even if their entries are applied again.
     ///
     /// # Errors
     /// If a key cannot be read or does not fit the method.
-    pub fn new(kind: &TokenKind, ttl: Duration, restarted_at: u64) -> anyhow::Result<Self> {
+    pub fn new(kind: &TokenKind, ttl: Duration, restarted_at: LogId) -> anyhow::Result<Self> {
         Ok(match kind {
             TokenKind::Simple => Self::Simple(SimpleTokens::new(ttl, restarted_at)),
             TokenKind::Jwt { method, public_key, private_key, ttl } => {
                 let files =
                     KeyFiles { public: public_key.as_deref(), private: private_key.as_deref() };
-                Self::Jwt(Box::new(JwtTokens::new(method, files, *ttl)?))
+                Self::Jwt(Arc::new(JwtTokens::new(method, files, *ttl)?))
             }
             TokenKind::None => Self::None,
         })
@@ -61,9 +61,15 @@ impl Tokens {
         }
     }
 
-    /// Called when entries of the log are skipped. They may have removed tokens, so all simple
-    /// tokens are removed.
-    pub fn on_snapshot_installed(&self) {
+    /// Waits until this member has applied the entry that created a token. Returns false after
+    /// [`limits::TOKEN_WAIT_MAX`].
+    pub async fn wait_issued(&self, token: &str, store: &StoreHandle) -> bool {
+        !matches!(self, Self::Simple(_)) || SimpleTokens::wait_issued(token, store).await
+    }
+
+    /// Called when a snapshot replaces entries that have changed users or roles. They may have
+    /// removed tokens, so all simple tokens are removed.
+    pub fn on_auth_changes_skipped(&self) {
         if let Self::Simple(tokens) = self {
             tokens.remove_all();
         }
@@ -80,7 +86,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// and all when it restarts.
 pub struct SimpleTokens {
     ttl: Duration,
-    restarted_at: u64,
+    restarted_at: LogId,
     table: Mutex<TokenTable>,
 }
 
@@ -95,7 +101,7 @@ struct IssuedToken {
 }
 
 impl SimpleTokens {
-    fn new(ttl: Duration, restarted_at: u64) -> Self {
+    fn new(ttl: Duration, restarted_at: LogId) -> Self {
         let table = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
         Self { ttl, restarted_at, table: Mutex::new(table) }
     }
@@ -110,15 +116,17 @@ impl SimpleTokens {
         (0..LENGTH).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
     }
 
+    async fn wait_issued(token: &str, store: &StoreHandle) -> bool {
+        let index = token.split_once('.').and_then(|(_, index)| index.parse().ok());
+        let Some(index) = index else { return true };
+        tokio::time::timeout(limits::TOKEN_WAIT_MAX, store.wait_applied(index)).await == Ok(true)
+    }
+
     /// Returns the user of a token. If this member lags, waits until it has applied the token's log entry.
     async fn caller(&self, token: &str, store: &StoreHandle) -> Option<Caller> {
-        let (_, index) = token.split_once('.')?;
-        let index = index.parse().ok()?;
-        let applied = store.wait_applied(index);
-        tokio::time::timeout(limits::TOKEN_WAIT_MAX, applied)
-            .await
-            .ok()
-            .filter(|applied| *applied)?;
+        if !Self::wait_issued(token, store).await {
+            return None;
+        }
         let auth_revision = store.load().auth().revision();
         let user = self.use_token(token, Instant::now())?;
         Some(Caller { user, auth_revision })
@@ -133,8 +141,10 @@ impl SimpleTokens {
     }
 
     fn applied(&self, id: LogId, op: &Op) {
+        // A new leader may replace the end of the log, so the index alone does not decide.
+        let is_new = id.term > self.restarted_at.term || id.index > self.restarted_at.index;
         match op {
-            Op::IssueToken(issued) if id.index > self.restarted_at => {
+            Op::IssueToken(issued) if is_new => {
                 let token = format!("{}.{}", issued.letters, id.index);
                 self.issue(token, issued.user.clone(), Instant::now());
             }
@@ -182,7 +192,7 @@ mod tests {
 
     #[test]
     fn using_a_token_extends_its_lifetime() {
-        let tokens = SimpleTokens::new(TTL, 0);
+        let tokens = SimpleTokens::new(TTL, LogId::default());
         let token = issue(&tokens, 7);
         let mut now = Instant::now();
         for _ in 0..3 {
@@ -195,7 +205,7 @@ mod tests {
 
     #[test]
     fn user_and_auth_changes_invalidate_tokens() {
-        let tokens = SimpleTokens::new(TTL, 0);
+        let tokens = SimpleTokens::new(TTL, LogId::default());
         let id = LogId { term: 1, index: 9 };
         let name = || "u".to_owned();
         let password = proto::internal::NewPassword { name: name(), ..Default::default() };
@@ -213,9 +223,17 @@ mod tests {
 
     #[test]
     fn replayed_entries_issue_no_tokens() {
-        let tokens = SimpleTokens::new(TTL, 5);
+        let tokens = SimpleTokens::new(TTL, LogId { term: 1, index: 5 });
         let (old, new) = (issue(&tokens, 5), issue(&tokens, 6));
         assert_eq!(tokens.use_token(&old, Instant::now()), None);
         assert!(tokens.use_token(&new, Instant::now()).is_some());
+    }
+
+    #[test]
+    fn an_entry_that_replaces_the_end_of_the_log_issues_its_token() {
+        let tokens = SimpleTokens::new(TTL, LogId { term: 1, index: 300 });
+        let op = Op::IssueToken(IssueToken { user: "u".into(), letters: "abc".into() });
+        tokens.applied(LogId { term: 2, index: 105 }, &op);
+        assert!(tokens.use_token("abc.105", Instant::now()).is_some());
     }
 }

@@ -25,7 +25,6 @@ mod messages;
 mod reply;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
@@ -33,10 +32,11 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use hyper::body::Body;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 use tonic::{Code, Status};
 
 use self::messages::{GatewayCall, JsonValues, call, framed};
+use crate::http::deadline::{deadline_exceeded, deadline_of};
 use crate::http::services::Services;
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
@@ -276,45 +276,10 @@ fn find_route(path: &str) -> Option<(&'static str, Arc<GatewayCall>)> {
     Some((path, call(path)?))
 }
 
-/// Time limit of a call through the gateway, in the format of gRPC: `500m` is 500 ms.
-const TIMEOUT_HEADER: &str = "grpc-timeout";
-
-/// Returns the deadline of a call. `None`: no time limit.
-///
-/// # Errors
-/// If the header is invalid.
-fn deadline_of(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
-    let Some(text) = headers.get(TIMEOUT_HEADER) else { return Ok(None) };
-    let text = String::from_utf8_lossy(text.as_bytes());
-    match parse_timeout(&text) {
-        Some(Duration::ZERO) => Ok(None),
-        // If the clock cannot represent the deadline, there is no time limit.
-        Some(timeout) => Ok(Instant::now().checked_add(timeout)),
-        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
-    }
-}
-
-/// Returns the error for a call whose deadline has passed.
-fn deadline_exceeded() -> Status {
-    Status::deadline_exceeded("context deadline exceeded")
-}
-
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let (unit_at, unit) = text.char_indices().next_back()?;
-    let number: u64 = text[..unit_at].parse().ok()?;
-    Some(match unit {
-        'H' => Duration::from_secs(number.saturating_mul(3600)),
-        'M' => Duration::from_secs(number.saturating_mul(60)),
-        'S' => Duration::from_secs(number),
-        'm' => Duration::from_millis(number),
-        'u' => Duration::from_micros(number),
-        'n' => Duration::from_nanos(number),
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -347,23 +312,5 @@ mod tests {
         let late = forwarded_codes(r#"{"ID":"1"} {"ID""#).await;
         assert_eq!(late, [Code::Ok, Code::DeadlineExceeded]);
         assert_eq!(forwarded_codes(r#"{"ID":"1"} {"ID":"x"}"#).await, [Code::Ok]);
-    }
-
-    #[test]
-    fn grpc_timeouts_have_a_number_and_a_unit() {
-        for (text, want) in [
-            ("500m", Some(Duration::from_millis(500))),
-            ("2H", Some(Duration::from_secs(7200))),
-            ("3M", Some(Duration::from_secs(180))),
-            ("7u", Some(Duration::from_micros(7))),
-            ("0S", Some(Duration::ZERO)),
-            ("5", None),
-            ("S", None),
-            ("", None),
-            ("-1S", None),
-            ("1\u{b5}", None),
-        ] {
-            assert_eq!(parse_timeout(text), want, "{text}");
-        }
     }
 }

@@ -14,8 +14,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::deadline_exceeded;
 use super::messages::{GatewayCall, take_frame, to_json};
+use crate::http::deadline::deadline_exceeded;
 use crate::limits;
 use crate::net::budget;
 use crate::net::response_buffer::{self, ReservedMemory};

@@ -1,5 +1,5 @@
-//! JSON web tokens: user and auth revision, signed. Members do not store them. A token is valid
-//! until it expires, or until users or roles change, because its auth revision is then an old one.
+//! JSON web tokens: user and auth revision, signed. A token is valid until it expires. After a change
+//! of users or roles its auth revision is an old one, and it gives no access to keys.
 //!
 //! The claims are checked here, in the same way for every method. The keys only sign and verify.
 
@@ -7,17 +7,24 @@ mod keys;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use panics::lock;
 use proto::internal::Caller;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use keys::{Method, PrivateKey, PublicKey};
+
+/// Number and largest size of the tokens whose signatures need no second check.
+const VERIFIED_TOKENS_MAX: usize = 512;
+const VERIFIED_TOKEN_BYTES_MAX: usize = 2048;
 
 pub struct JwtTokens {
     /// Name of the signature method.
@@ -26,6 +33,8 @@ pub struct JwtTokens {
     private: Option<PrivateKey>,
     public: PublicKey,
     ttl: Duration,
+    /// Clients send their token with each call, and a signature costs more than the call.
+    verified: Mutex<HashMap<String, ReceivedClaims>>,
 }
 
 /// PEM files of the keys. Without the private one, tokens can only be verified.
@@ -55,7 +64,7 @@ struct ReceivedHeader {
 
 /// Claims of a received token. As in etcd, numbers may have a fraction, and times are optional: 0
 /// is the same as no time, and any other time is checked.
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 struct ReceivedClaims {
     username: String,
     revision: f64,
@@ -81,7 +90,7 @@ impl JwtTokens {
         let Some(public) = derived.or(public) else {
             bail!("sign-method {alg} needs a key: priv-key=, or pub-key= to check tokens only");
         };
-        Ok(Self { alg: method.name(), private, public, ttl })
+        Ok(Self { alg: method.name(), private, public, ttl, verified: Mutex::default() })
     }
 
     pub fn sign(&self, user: &str, revision: u64) -> Result<String, VerifyOnly> {
@@ -106,6 +115,20 @@ impl JwtTokens {
 
     /// Returns the claims of a token if it is valid at `now`, in seconds since the Unix epoch.
     fn check(&self, token: &str, now: u64) -> Result<ReceivedClaims, &'static str> {
+        let known = lock(&self.verified).get(token).cloned();
+        let claims = known.map_or_else(|| self.verify(token), Ok)?;
+        let now = now as f64;
+        if claims.exp != 0.0 && now >= claims.exp.floor() {
+            return Err("it has expired");
+        }
+        if claims.nbf != 0.0 && now < claims.nbf.floor() {
+            return Err("it is not valid yet");
+        }
+        Ok(claims)
+    }
+
+    /// Returns the claims of a token if its signature is valid.
+    fn verify(&self, token: &str) -> Result<ReceivedClaims, &'static str> {
         let parts = token.rsplit_once('.').and_then(|(message, signature)| {
             message.split_once('.').map(|(header, claims)| (message, header, claims, signature))
         });
@@ -119,12 +142,12 @@ impl JwtTokens {
             return Err("its signature is invalid");
         }
         let claims: ReceivedClaims = decoded(claims).ok_or("its claims cannot be decoded")?;
-        let now = now as f64;
-        if claims.exp != 0.0 && now >= claims.exp.floor() {
-            return Err("it has expired");
-        }
-        if claims.nbf != 0.0 && now < claims.nbf.floor() {
-            return Err("it is not valid yet");
+        if token.len() <= VERIFIED_TOKEN_BYTES_MAX {
+            let mut verified = lock(&self.verified);
+            if verified.len() == VERIFIED_TOKENS_MAX {
+                verified.clear();
+            }
+            verified.insert(token.to_owned(), claims.clone());
         }
         Ok(claims)
     }

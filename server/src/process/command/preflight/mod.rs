@@ -209,7 +209,11 @@ fn check_log_outputs(context: &mut PreflightContext<'_>) {
 
 /// Checks the method and the keys of `--auth-token=jwt,...`.
 fn check_token_keys(context: &mut PreflightContext<'_>) {
-    if let Err(error) = Tokens::new(&context.config.auth_token, context.config.auth_token_ttl, 0) {
+    if let Err(error) = Tokens::new(
+        &context.config.auth_token,
+        context.config.auth_token_ttl,
+        store::LogId::default(),
+    ) {
         context.problem(
             "auth-token",
             format!("{error:#}"),
