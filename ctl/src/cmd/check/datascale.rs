@@ -6,8 +6,8 @@ use clap::Args;
 
 use super::perf::print_errors;
 use super::{
-    CheckArgs, LoadSize, RowGenerator, Schedule, check_prefix_is_unused, delete_keys,
-    open_connections, run_clients,
+    CheckArgs, LoadSize, RowGenerator, Schedule, check_prefix_is_unused, delete_keys, interrupted,
+    open_connections, run_clients, until_signal,
 };
 use crate::failure::{Exit, Failure};
 use crate::operations::lease::Signals;
@@ -64,15 +64,11 @@ impl Datascale {
             () = signals.next() => None,
         };
         let after = resident_memory(&options, "after").await;
-        let deleted = delete_keys(&mut session, &self.prefix).await?;
-        let outcome = outcome.ok_or_else(|| {
-            Failure::new(
-                Exit::Error,
-                "interrupted; the check has no result, and its keys are deleted",
-            )
-        })?;
+        let deleted = until_signal(&mut signals, delete_keys(&mut session, &self.prefix)).await?;
+        let outcome = outcome.ok_or_else(interrupted)?;
         let used = after? - before;
-        self.common.compact_and_defrag(&mut session, &options, &deleted).await?;
+        let freed = self.common.compact_and_defrag(&mut session, &options, &deleted);
+        until_signal(&mut signals, freed).await?;
         if !print_errors(&outcome)? {
             return Err(Failure::already_reported(Exit::Error));
         }

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use crate::failure::{Exit, Failure, connection_error, server_text};
 use crate::go;
 use crate::keys::{Keys, prefix_end};
+use crate::operations::lease::Signals;
 use crate::options::{GlobalArgs, Options};
 use crate::print::{self, Progress, Unit};
 use crate::session::{CallKind, Connection, Session};
@@ -269,4 +270,22 @@ async fn work(
         done.fetch_add(1, Ordering::Relaxed);
     }
     outcome
+}
+
+/// Returns the error of a check that a signal has ended.
+fn interrupted() -> Failure {
+    Failure::new(Exit::Error, "interrupted; the check has no result, and its keys are deleted")
+}
+
+/// Runs a step of the cleanup, which has no time limit, until a signal arrives.
+async fn until_signal<T>(
+    signals: &mut Signals,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        result = step => result,
+        () = signals.next() => {
+            Err(Failure::new(Exit::Error, "interrupted; keys of the check may be left"))
+        }
+    }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{
     CheckArgs, LoadResult, LoadSize, RowGenerator, Schedule, check_prefix_is_unused, delete_keys,
-    open_connections, run_clients,
+    interrupted, open_connections, run_clients, until_signal,
 };
 use crate::arguments::extensions::EXTENSION_HEADING;
 use crate::failure::{Exit, Failure};
@@ -61,19 +61,20 @@ impl Perf {
             outcome = run_clients(&connections, clients, &rows, schedule) => Some(outcome),
             () = signals.next() => None,
         };
-        match delete_keys(&mut session, &self.prefix).await {
-            Ok(deleted) => self.common.compact_and_defrag(&mut session, &options, &deleted).await?,
-            Err(failure) => print::line(&format!(
-                "FAIL: Cleanup failed during key deletion: ERROR({})",
-                failure.text()
-            ))?,
-        }
-        let outcome = outcome.ok_or_else(|| {
-            Failure::new(
-                Exit::Error,
-                "interrupted; the check has no result, and its keys are deleted",
-            )
-        })?;
+        let cleanup = async {
+            match (delete_keys(&mut session, &self.prefix).await, &outcome) {
+                (deleted, None) => deleted.map(drop),
+                (Ok(deleted), Some(_)) => {
+                    self.common.compact_and_defrag(&mut session, &options, &deleted).await
+                }
+                (Err(failure), Some(_)) => print::line(&format!(
+                    "FAIL: Cleanup failed during key deletion: ERROR({})",
+                    failure.text()
+                )),
+            }
+        };
+        until_signal(&mut signals, cleanup).await?;
+        let outcome = outcome.ok_or_else(interrupted)?;
         check_limits(&outcome, f64::from(rate))
     }
 }
