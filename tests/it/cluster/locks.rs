@@ -125,3 +125,24 @@ async fn a_client_leaves_the_queue_of_a_lock_at_its_deadline() {
     let has_left = async || try_get(&mut client, "name/2").await.ok()?.is_none().then_some(());
     cluster.wait("its key is deleted", has_left).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_candidate_without_its_key_is_not_elected() {
+    if Target::from_env().unwrap() == Target::Etcd {
+        return;
+    }
+    let cluster = start();
+    for id in [1, 2] {
+        grant(&cluster, 0, id).await;
+    }
+    let mut client = cluster.client(0).await.unwrap();
+    let campaign = |lease| CampaignRequest { name: b"name".into(), lease, value: Vec::new() };
+    client.election.campaign(campaign(1)).await.unwrap();
+    let mut election = client.election.clone();
+    let second = tokio::spawn(async move { election.campaign(campaign(2)).await });
+    queued(&cluster, 0, "name/2").await;
+    for id in [2, 1] {
+        client.lease.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+    }
+    assert_eq!(second.await.unwrap().unwrap_err().message(), "election: not leader");
+}

@@ -150,11 +150,18 @@ impl election_server::Election for Election {
             }
         }
         let guard = WaiterKeyGuard::new(&client, &leader.key, Some(leader.rev));
-        let turn = queue::wait_turn(&client, &prefix, leader.rev).await;
+        let turn = async {
+            queue::wait_turn(&client, &prefix, leader.rev).await?;
+            client.range(queue::get(&leader.key)).await
+        };
+        let own = turn.await;
         // The key of a client that still waits for the response stays in the queue after an error,
         // as in etcd.
         guard.keep();
-        turn?;
+        // The key may have been deleted meanwhile, and another client is elected then.
+        if queue::first(&own?).is_none_or(|own| own.create_revision != leader.rev) {
+            return Err(not_leader());
+        }
         Ok(Response::new(CampaignResponse { header, leader: Some(leader) }))
     }
 
@@ -216,6 +223,10 @@ impl election_server::Election for Election {
     }
 }
 
+fn not_leader() -> Status {
+    Status::unknown("election: not leader")
+}
+
 fn no_leader_key() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
@@ -231,7 +242,7 @@ async fn proclaim(
     let proclaimed = client.txn(queue::txn(queue::created_at(key, *rev), [put], [])).await?;
     match proclaimed.succeeded {
         true => Ok(proclaimed.header),
-        false => Err(Status::unknown("election: not leader")),
+        false => Err(not_leader()),
     }
 }
 
