@@ -460,15 +460,29 @@ async fn transfer(
     }
     raft.trigger().transfer_leader(to).await.map_err(stopped)?;
     drop(membership_guard);
-    METRICS.raft.transferee.store(to, Ordering::Relaxed);
+    let _transferee = TransfereeGauge::set(to);
     let mut status = context.status.clone();
     let transferred = status.wait_for(|status| is_done(status.leader));
-    let wait_result = tokio::time::timeout(timeout, transferred).await;
-    METRICS.raft.transferee.store(0, Ordering::Relaxed);
-    match wait_result {
+    match tokio::time::timeout(timeout, transferred).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
         Err(_) => Err(AdminError::TransferTimeout),
+    }
+}
+
+/// Reports the target of a transfer until it is dropped, also if the client cancels its call.
+struct TransfereeGauge;
+
+impl TransfereeGauge {
+    fn set(id: u64) -> Self {
+        METRICS.raft.transferee.store(id, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for TransfereeGauge {
+    fn drop(&mut self) {
+        METRICS.raft.transferee.store(0, Ordering::Relaxed);
     }
 }
 

@@ -11,6 +11,7 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use openraft::{Config, Raft, RaftState, SnapshotPolicy};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::confirmation::Confirmations;
 use super::corruption::{self, CorruptionCheckOptions};
 use super::elections::Elections;
 use super::forward::{self, ForwardedProposals};
@@ -114,6 +115,7 @@ pub struct RaftContext {
     pub versions: Arc<Versions>,
     pub reachable_peers: Arc<ReachablePeers>,
     pub incarnations: Arc<Incarnations>,
+    pub confirmations: Arc<Confirmations>,
     pub admission: Arc<AdmissionControl>,
     pub liveness: Arc<LeaderLiveness>,
     pub elections: Arc<Elections>,
@@ -142,6 +144,7 @@ impl RaftContext {
             versions: start.pages.versions.clone(),
             reachable_peers: start.reachable_peers.clone(),
             incarnations: Arc::default(),
+            confirmations: Arc::default(),
             admission: start.admission.clone(),
             liveness: Arc::new(LeaderLiveness::new(start.options.election_timeout)),
             elections: Arc::new(elections),
@@ -199,6 +202,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         elections: context.elections.clone(),
         liveness: context.liveness.clone(),
         incarnations: context.incarnations.clone(),
+        confirmations: context.confirmations.clone(),
         snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), store_handle),
         log: log.clone(),
         purge: purge.clone(),

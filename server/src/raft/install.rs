@@ -5,6 +5,7 @@
 //! openraft gets the file, and the state machine only replaces the old state by it.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -65,16 +66,25 @@ impl Installer {
         Installer { raft, snapshots, log, in_openraft: Arc::default() }
     }
 
-    /// Installs an accepted file. Must be run to its end, whether or not the leader waits for it.
+    /// Verifies a received file, calls `on_accepted`, and installs the file. Must be run to its end,
+    /// whether or not the leader waits for it: an unused file would take the space of the next one.
     ///
     /// # Errors
     /// If there is no disk space, or the file is damaged. The state in use stays as it is.
     pub async fn install(
         self,
         vote: VoteOf<Types>,
-        info: SnapshotInfo,
+        path: PathBuf,
+        on_accepted: impl FnOnce(),
     ) -> Result<SnapshotResponse<Types>, Status> {
         let install_guard = self.snapshots.installing().await;
+        let snapshots = self.snapshots.clone();
+        let accept = move || snapshots.accept(&path, types::check_membership);
+        let info = tokio::task::spawn_blocking(accept)
+            .await
+            .map_err(stopped)?
+            .map_err(|fatal| Status::data_loss(format!("the snapshot file is damaged: {fatal}")))?;
+        on_accepted();
         METRICS.raft.snapshots_installing.add(1);
         let installed = self.prepare_and_install(vote, info, install_guard).await;
         METRICS.raft.snapshots_installing.subtract(1);

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use openraft::ReadPolicy;
 use proto::internal::Command;
 use proto::peer::{LeaseAnswer, LeaseQuestion, LeasesRequest};
 use tokio::sync::{oneshot, watch};
 
+use super::confirmation;
 use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{PeerChannelKind, PeerPool, with_timeout};
-use super::types::{self, Proposal, ProposalCallback, ProposalResponder};
+use super::types::{Proposal, ProposalCallback, ProposalResponder};
 use crate::consensus::RaftStatus;
 use crate::lease::task::LeaseConsensus;
 
@@ -47,10 +47,9 @@ impl LeaseConsensus for RaftLeaseConsensus {
     }
 
     async fn confirm_leadership(&self) -> bool {
-        let Ok(linearizer) = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await else {
+        let Some(read_index) = confirmation::read_index(&self.raft, &self.context).await else {
             return false;
         };
-        let read_index = types::read_index(linearizer.read_log_id());
         self.context.store_handle.wait_read_index(read_index).await
     }
 

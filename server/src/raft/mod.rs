@@ -23,6 +23,7 @@ pub mod admission;
 pub mod answer_group;
 mod append_window;
 mod change;
+mod confirmation;
 mod core;
 mod corruption;
 mod elections;

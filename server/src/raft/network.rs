@@ -18,9 +18,10 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend};
 use store::LogId;
 use store::mutants::{Bug, injected};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, StreamExt as _};
 
+use super::confirmation::{Confirmations, RequestStamp};
 use super::elections::Elections;
 use super::incarnation::Incarnations;
 use super::leader::LeaderLiveness;
@@ -29,9 +30,7 @@ use super::log_check::{Acknowledged, LOST_DATA};
 use super::peer_pool::{
     CallError, PeerChannelKind, PeerConnection, PeerPool, failed, with_timeout,
 };
-use super::replication_stream::{
-    ReplicationStallDetector, UnansweredRequests, count_requests, revocable,
-};
+use super::replication_stream::{ReplicationStallDetector, count_requests, revocable};
 use super::runtime::OwnDeadline;
 use super::state_machine::SnapshotFile;
 use super::types::{self, Node, Types};
@@ -46,6 +45,7 @@ pub struct PeerNetwork {
     pub elections: Arc<Elections>,
     pub liveness: Arc<LeaderLiveness>,
     pub incarnations: Arc<Incarnations>,
+    pub confirmations: Arc<Confirmations>,
     pub snapshot_provider: snapshot_transfer::SnapshotProvider,
     pub log: Log,
     /// Index up to which the log is to be purged.
@@ -65,6 +65,7 @@ impl PeerNetwork {
             elections: self.elections.clone(),
             liveness: self.liveness.clone(),
             incarnations: self.incarnations.clone(),
+            confirmations: self.confirmations.clone(),
             snapshot_provider: self.snapshot_provider.clone(),
             log: self.log.clone(),
             purge: self.purge.clone(),
@@ -83,6 +84,7 @@ pub struct PeerLink {
     elections: Arc<Elections>,
     liveness: Arc<LeaderLiveness>,
     incarnations: Arc<Incarnations>,
+    confirmations: Arc<Confirmations>,
     snapshot_provider: snapshot_transfer::SnapshotProvider,
     log: Log,
     purge: watch::Receiver<u64>,
@@ -132,30 +134,35 @@ fn report_lost_data(peer: &metrics::Peer, error: &CallError) {
 /// Decodes and records the answers of a replication stream.
 struct AnswerReader {
     term: u64,
+    to: u64,
     peer: &'static metrics::Peer,
     acknowledged: Arc<Acknowledged>,
-    unanswered: UnansweredRequests,
+    confirmations: Arc<Confirmations>,
+    /// The requests without an answer, oldest first.
+    unanswered: mpsc::UnboundedReceiver<RequestStamp>,
 }
 
 impl AnswerReader {
-    /// `None` if openraft must not get the answer.
     fn read(
-        &self,
+        &mut self,
         answer: Result<proto::peer::ReplicateResponse, tonic::Status>,
         stall_detector: &mut ReplicationStallDetector,
-    ) -> Option<Result<StreamAppendResult<Types>, RPCError<Types>>> {
+    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
         let answer = answer.map_err(|status| {
             let error = failed(&status);
             report_lost_data(self.peer, &error);
             to_rpc_error(&error)
         });
         let answer = answer.and_then(|answer| wire::to_replicated(answer).map_err(malformed));
-        let Ok(Ok(upto)) = &answer else { return Some(answer) };
+        let Ok(Ok(upto)) = &answer else { return answer };
         let upto = upto.as_ref().map(types::log_id).unwrap_or_default();
         stall_detector.answered(upto.index);
         self.peer.match_index.store(upto.index, Ordering::Relaxed);
         self.acknowledged.record(self.term, upto);
-        self.unanswered.answer(upto.index).then_some(answer)
+        if let Ok(stamp) = self.unanswered.try_recv() {
+            self.confirmations.record(self.to, stamp);
+        }
+        answer
     }
 }
 
@@ -187,20 +194,22 @@ impl RaftNetworkV2<Types> for PeerLink {
             };
             let sent = Arc::<AtomicU64>::default();
             let start_index = first.prev_log_id.map_or(0, |id| id.index + 1);
-            let (term, unanswered) = (first.vote.leader_id.term, UnansweredRequests::default());
-            let reader = AnswerReader { term, peer, acknowledged, unanswered };
+            let (term, to) = (first.vote.leader_id.term, self.connection.to);
+            let (stamps, unanswered) = mpsc::unbounded_channel();
+            let confirmations = self.confirmations.clone();
+            let mut reader =
+                AnswerReader { term, to, peer, acknowledged, confirmations, unanswered };
             let mut stall_detector =
                 ReplicationStallDetector::new(sent.clone(), start_index, self.purge.clone());
             // The connection may ask for requests after openraft has dropped the answers, and after
             // the entries for these requests were purged.
             let (revoker, input) = revocable(input);
             let requests = count_requests(tokio_stream::once(first).chain(input), sent);
-            let (acknowledged, unanswered) =
-                (reader.acknowledged.clone(), reader.unanswered.clone());
+            let (acknowledged, confirmations) =
+                (reader.acknowledged.clone(), reader.confirmations.clone());
             let requests = requests.map(move |request| {
-                let last =
-                    request.entries.last().map(|it| &it.log_id).or(request.prev_log_id.as_ref());
-                unanswered.add(last.map_or(0, |id| types::log_id(id).index));
+                // The receiver is dropped with the answers.
+                let _ = stamps.send(confirmations.stamp(term));
                 wire::append(identity, &request, committed(&acknowledged, &request))
             });
             let call = self.connection.client.replicate(requests);
@@ -214,8 +223,7 @@ impl RaftNetworkV2<Types> for PeerLink {
                 if answer.is_err() {
                     stall_detector.expect(log.flushed());
                 }
-                let answer =
-                    answer.ok().and_then(|answer| reader.read(answer, &mut stall_detector));
+                let answer = answer.ok().map(|answer| reader.read(answer, &mut stall_detector));
                 let answer = match stall_detector.is_stalled(Instant::now()) {
                     true => Some(Err(to_rpc_error(&CallError::Timeout(limits::APPEND_TIMEOUT)))),
                     false => answer,
@@ -245,6 +253,7 @@ impl RaftNetworkV2<Types> for PeerLink {
             let what = AnyError::error("no quorum answers this leader");
             return Err(RPCError::Unreachable(Unreachable::new(&what)));
         }
+        let stamp = self.confirmations.stamp(request.vote.leader_id.term);
         let acknowledged = committed(&self.connection.acknowledged, &request);
         let request = wire::append(self.connection.identity(), &request, acknowledged);
         let (began, peer, mut client) = (Instant::now(), self.peer, self.connection.client.clone());
@@ -278,7 +287,11 @@ impl RaftNetworkV2<Types> for PeerLink {
             peer.round_trips.record(began.elapsed());
             self.incarnations.record_answer(self.connection.to, answer.incarnation, began);
         }
-        wire::to_appended(answer).map_err(malformed)
+        let answer = wire::to_appended(answer).map_err(malformed)?;
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.confirmations.record(self.connection.to, stamp);
+        }
+        Ok(answer)
     }
 
     async fn vote(

@@ -7,16 +7,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use openraft::ReadPolicy;
-use openraft::errors::{LinearizableReadError, RaftError};
 use proto::peer::{ReadIndexRequest, ReadIndexResponse};
 use store::LogId;
 use store::mutants::{Bug, injected};
 use tokio::sync::mpsc;
 
+use super::confirmation;
 use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{PeerChannelKind, PeerPool, with_timeout};
-use super::types;
 use crate::consensus::Unavailable;
 use crate::raft::requests::{CompletionQueues, PendingReads};
 use crate::storage::store_handle::serves;
@@ -90,15 +88,7 @@ impl ReadIndexTask {
             return Some(LogId::default());
         }
         if leads {
-            return match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-                Ok(linearizer) => Some(types::read_index(linearizer.read_log_id())),
-                Err(RaftError::APIError(
-                    LinearizableReadError::ForwardToLeader(_)
-                    | LinearizableReadError::QuorumNotEnough(_),
-                )) => None,
-                // The raft loop detects this by itself.
-                Err(RaftError::Fatal(_)) => None,
-            };
+            return confirmation::read_index(&self.raft, &self.context).await;
         }
         let applied = self.context.store_handle.load().applied();
         let mut peer = self.pool.to(leader, PeerChannelKind::Request);

@@ -1,7 +1,6 @@
 //! The stream of requests that replicates the log to a peer: it ends if the peer or the connection
 //! makes no progress.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +8,6 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
-use panics::lock;
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 
@@ -90,31 +88,6 @@ impl ReplicationStallDetector {
 
     fn is_behind(&self) -> bool {
         self.match_index < *self.purge.borrow()
-    }
-}
-
-/// The last log index of each request of a stream that has no answer yet, oldest first.
-///
-/// openraft 0.10.0-alpha.37 assigns an answer to the newest request that ends at the same entry. That
-/// may be a later one without entries, which only has a new commit index. Its send time would then
-/// confirm the leadership for a read, although the peer has answered before that time.
-///
-/// Requests are created and answers are read on the raft thread, so no request comes between
-/// [`Self::answer`] and openraft's handling of that answer.
-#[derive(Clone, Default)]
-pub struct UnansweredRequests(Arc<Mutex<VecDeque<u64>>>);
-
-impl UnansweredRequests {
-    pub fn add(&self, last_index: u64) {
-        lock(&self.0).push_back(last_index);
-    }
-
-    /// Removes the oldest request. Returns false if openraft must not get its answer. The answer to the
-    /// next request then has the same index.
-    pub fn answer(&self, upto: u64) -> bool {
-        let mut requests = lock(&self.0);
-        requests.pop_front();
-        requests.front().is_none_or(|next| *next > upto)
     }
 }
 
@@ -228,14 +201,6 @@ mod tests {
         assert!(is_stalled_after(&mut detector, LATE), "the follower responds, but lags behind");
         detector.answered(9);
         assert!(!is_stalled_after(&mut detector, SOON));
-    }
-
-    #[test]
-    fn an_answer_is_withheld_while_a_later_request_ends_at_the_same_entry() {
-        let unanswered = UnansweredRequests::default();
-        let last_indexes = [5, 6, 6, 6, 7];
-        last_indexes.into_iter().for_each(|index| unanswered.add(index));
-        assert_eq!(last_indexes.map(|it| unanswered.answer(it)), [true, false, false, true, true]);
     }
 
     #[tokio::test]

@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use openraft::ReadPolicy;
-use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use proto::peer::snapshot_piece::Piece;
 use proto::peer::{self, peer_server};
@@ -17,6 +15,7 @@ use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::confirmation;
 use super::core::{RaftContext, RaftNode};
 use super::forward;
 use super::incarnation::COPIED_DATA_DIR;
@@ -24,7 +23,7 @@ use super::install::Installer;
 use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
 use super::peer_pool::{AddressBook, LOST_LOG, LocalIdentity, PeerPool, REMOVED};
-use super::types::{self, Types};
+use super::types::Types;
 use super::{append_window, change, corruption, snapshot_transfer, wire};
 use crate::lease::{self, PendingLeaseRequest};
 use crate::limits;
@@ -332,15 +331,7 @@ impl peer_server::Peer for PeerService {
         tracing::info!(from = format!("{from:x}"), bytes = head.bytes, "receiving a snapshot file");
         let transfer = METRICS.raft.peer(from).snapshots_received.begin();
         snapshot_transfer::receive(pieces, &path, head.bytes, self.snapshots.space()).await?;
-        let snapshots = self.snapshots.clone();
-        let accepted =
-            tokio::task::spawn_blocking(move || snapshots.accept(&path, types::check_membership))
-                .await;
-        let info = accepted
-            .map_err(stopped)?
-            .map_err(|fatal| Status::data_loss(format!("the snapshot file is damaged: {fatal}")))?;
-        transfer.succeeded();
-        let installed = self.installer.clone().install(vote, info);
+        let installed = self.installer.clone().install(vote, path, move || transfer.succeeded());
         // In a task of its own, so that the file is installed even if the leader stops waiting.
         let response = tokio::spawn(installed).await.map_err(stopped)??;
         let vote = Some(wire::vote(&response.vote));
@@ -376,12 +367,9 @@ impl peer_server::Peer for PeerService {
         if self.context.status().leader != self.me.member_id {
             return Err(Status::unavailable("not the leader"));
         }
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-        let linearizer = linearizer.map_err(|error| match error.fatal() {
-            Some(fatal) => stopped(Fatal::clone(fatal)),
-            None => Status::unavailable(format!("not the leader: {error}")),
-        })?;
-        let LogId { term, index } = types::read_index(linearizer.read_log_id());
+        let read_index = confirmation::read_index(&self.raft, &self.context).await;
+        let LogId { term, index } =
+            read_index.ok_or_else(|| Status::unavailable("no quorum confirms this leader"))?;
         Ok(Response::new(peer::ReadIndexResponse { index, term }))
     }
 

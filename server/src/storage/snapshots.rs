@@ -331,7 +331,6 @@ impl Snapshots {
     ) -> Result<(), Fatal> {
         let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         installation.finish(old_store)?;
-        // Newer files may have been accepted meanwhile, which are not installed yet.
         let in_use = self.lock().files.first().map(|it| it.path.clone()).unwrap_or_default();
         let purgeable = snapshot::prune(&self.paths.snap, self.kept_files, &in_use)?;
         self.lock().purgeable = purgeable;
