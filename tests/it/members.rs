@@ -460,3 +460,18 @@ async fn a_voter_is_not_removed_while_the_disk_of_another_hangs() {
     let removed: Vec<&str> = active.filter(|line| line.contains(&format!("{id:x}"))).collect();
     assert!(matches!(removed[..], [line] if line.ends_with(" 0")), "{removed:?}");
 }
+
+/// Before its first checkpoint, the member finds its old address only in the log.
+#[tokio::test]
+async fn a_killed_member_finds_its_cluster_from_a_new_address() {
+    let mut cluster = start(ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, 3) });
+    put(&cluster, 0, "1").await;
+    let moved = (cluster.leader().await.unwrap() + 1) % 3;
+    put(&cluster, moved, "2").await;
+    cluster.kill(moved).unwrap();
+    put(&cluster, (moved + 1) % 3, "3").await;
+    cluster.node_mut(moved).options_mut().peer_port = free_port();
+    cluster.start_again(moved).unwrap();
+    wait_for(&cluster, moved, "3").await;
+    assert!(cluster.node(moved).log().contains("if the address has changed"));
+}

@@ -3,7 +3,6 @@
 //! One port serves gRPC over HTTP/2 and plain HTTP/1. The content type of the request decides.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use http::{HeaderMap, HeaderValue, Request};
 use proto::MethodKind;
@@ -43,7 +42,7 @@ use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
 use crate::net::response_buffer;
 use crate::replica::Replica;
 use crate::telemetry::metrics::{METRICS, Method};
-use crate::telemetry::slow;
+use crate::telemetry::pending_call::PendingCall;
 use crate::telemetry::spans::CallSpan;
 
 /// The services of one runtime. Cloning shares them.
@@ -132,8 +131,7 @@ impl Services {
         };
         method.started(api::client_version(request.headers()));
         let span = CallSpan::start(&request);
-        let (now, unary) = (Instant::now(), matches!(method.kind(), MethodKind::Unary));
-        let began = self.extensive_metrics.then_some(now);
+        let pending = PendingCall::new(method, self.extensive_metrics);
         let request = match method.kind() {
             MethodKind::BidiStream => request.map(|body| body.counted(method)),
             _ => request,
@@ -141,9 +139,7 @@ impl Services {
         let response_future = self.dispatch(gzip::decompressed(request, self.message_bytes_max));
         Box::pin(async move {
             let response = response_future.await?;
-            if unary {
-                slow::log_slow_call(method.path(), now.elapsed());
-            }
+            let began = pending.into_response();
             let response = match method.reserves_memory() {
                 true => response_buffer::in_pieces_if_claimed(response),
                 false => response_buffer::in_pieces(response, method.kind()),
@@ -160,16 +156,29 @@ impl Services {
         if let Err(status) = self.check(request.headers(), request.uri().path()) {
             return error_response(status);
         }
-        if self.replica.has_caught_up() || NEW_MEMBER_PATHS.contains(&request.uri().path()) {
+        if self.is_ready_for(request.uri().path()) {
             return self.call_if_permitted(request);
         }
         let this = self.clone();
         Box::pin(async move {
-            match this.replica.catch_up().await {
+            let is_local = LOCAL_PATHS.contains(&request.uri().path());
+            let ready = tokio::select! {
+                caught_up = this.replica.catch_up() => caught_up,
+                true = this.replica.wait_replayed(), if is_local => Ok(()),
+            };
+            match ready {
                 Ok(()) => this.call_if_permitted(request).await,
                 Err(why) => Ok(status::unavailable(why).into_http()),
             }
         })
+    }
+
+    /// False if a call has to wait until this member has caught up after its start.
+    fn is_ready_for(&self, path: &str) -> bool {
+        let replica = &self.replica;
+        replica.has_caught_up()
+            || STATUS_PATHS.contains(&path)
+            || LOCAL_PATHS.contains(&path) && replica.has_replayed()
     }
 
     fn call_if_permitted(&self, request: Request<RequestBody>) -> Answer {
@@ -233,22 +242,28 @@ impl Services {
     }
 }
 
-/// Calls that a new member answers before it knows whether authentication is enabled. Writes are
-/// checked when they are applied, and these reads only return a state that had no authentication.
-const NEW_MEMBER_PATHS: [&str; 13] = [
+/// Calls that a member answers while it replays its log.
+const STATUS_PATHS: [&str; 3] = [
+    "/etcdserverpb.Maintenance/Status",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+];
+
+/// Calls that a member answers before it knows the current users and roles. Writes are checked when
+/// they are applied, and the others only use the state that their permissions belong to.
+const LOCAL_PATHS: [&str; 12] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/DeleteRange",
     "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/Snapshot",
+    "/etcdserverpb.Maintenance/Defragment",
     "/etcdserverpb.Maintenance/Hash",
     "/etcdserverpb.Maintenance/HashKV",
-    "/kvdpb.Usage/Prefixes",
     "/etcdserverpb.Cluster/MemberList",
-    "/grpc.health.v1.Health/Check",
-    "/grpc.health.v1.Health/Watch",
+    "/kvdpb.Backups/List",
+    "/kvdpb.Usage/Prefixes",
 ];
 
 /// Calls that a learner answers. A range must be serializable.

@@ -1,7 +1,5 @@
 //! Fast path for Range, Put, Txn and DeleteRange. It supports no streams, compression or spans.
 
-use std::time::Instant;
-
 use bytes::{BufMut as _, Bytes};
 use http::{HeaderValue, header::CONTENT_TYPE};
 use prost::Message;
@@ -16,18 +14,11 @@ use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::http2::{RequestHead, UnaryBody, UnaryCall, UnaryResponse};
 use crate::net::response_buffer::{self, ReservedMemory};
 use crate::telemetry::metrics::{METRICS, Method};
-use crate::telemetry::{slow, spans};
+use crate::telemetry::pending_call::PendingCall;
+use crate::telemetry::spans;
 
 /// Length of the header of a gRPC message: one byte for the compression flag, four for the length.
 const MESSAGE_HEADER_BYTES: usize = 5;
-
-/// Method and start time of a call, for its metrics.
-#[derive(Clone, Copy)]
-struct CallStart {
-    method: Method,
-    at: Instant,
-    is_timed: bool,
-}
 
 impl Services {
     /// Begins a unary call. Returns None if it is none of these, or has to be refused.
@@ -45,31 +36,33 @@ impl Services {
                 && is_grpc(&head.headers)
                 && head.bytes <= limits::HEADER_BYTES_UNCOUNTED
                 && !spans::are_recorded()
+                && self.replica.has_replayed()
                 && self.check(&head.headers, path).is_ok();
         let method = Method::of(path).filter(|_| is_served)?;
-        let start = CallStart { method, at: Instant::now(), is_timed: self.extensive_metrics };
+        let pending = || PendingCall::new(method, self.extensive_metrics);
         let kv = self.kv_service.clone();
         let client = Client::with_name(&head.headers, self.common_name(info).as_ref());
         let writer = |client| Writer { client, writes: info.writes.clone() };
         let call: UnaryCall = match name {
             "Range" => {
-                let range = Message::decode(message).ok()?;
-                Box::pin(
-                    async move { response(start, kv.serve_range(&client, &range).await).await },
-                )
+                let (range, call) = (Message::decode(message).ok()?, pending());
+                Box::pin(async move { response(call, kv.serve_range(&client, &range).await).await })
             }
             "Put" => {
-                let (put, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(start, kv.serve_put(&writer, put).await).await })
+                let (put, writer, call) =
+                    (Message::decode(message).ok()?, writer(client), pending());
+                Box::pin(async move { response(call, kv.serve_put(&writer, put).await).await })
             }
             "Txn" => {
-                let (txn, writer) = (Message::decode(message).ok()?, writer(client));
-                Box::pin(async move { response(start, kv.serve_txn(&writer, txn).await).await })
+                let (txn, writer, call) =
+                    (Message::decode(message).ok()?, writer(client), pending());
+                Box::pin(async move { response(call, kv.serve_txn(&writer, txn).await).await })
             }
             "DeleteRange" => {
-                let (delete, writer) = (Message::decode(message).ok()?, writer(client));
+                let (delete, writer, call) =
+                    (Message::decode(message).ok()?, writer(client), pending());
                 Box::pin(
-                    async move { response(start, kv.serve_delete(&writer, delete).await).await },
+                    async move { response(call, kv.serve_delete(&writer, delete).await).await },
                 )
             }
             _ => return None,
@@ -89,11 +82,8 @@ impl Services {
     }
 }
 
-async fn response<A: Message + 'static>(start: CallStart, result: KvResult<A>) -> UnaryResponse {
-    let took = start.at.elapsed();
-    slow::log_slow_call(start.method.path(), took);
-    let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
-    start.method.ended(code, start.is_timed.then_some(took));
+async fn response<A: Message + 'static>(call: PendingCall, result: KvResult<A>) -> UnaryResponse {
+    call.end(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
     let (message, reserved) = match result {
         Ok(response) => response,
         Err(status) => return UnaryResponse::Other(status.into_http()),

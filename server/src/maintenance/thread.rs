@@ -62,8 +62,10 @@ impl MaintenanceThread {
         let burst_bytes_min = self.shared.options.recent_bytes_max as u64;
         let mut burst =
             BurstDetector::new(burst_bytes_min, self.wal.bytes_written(), Instant::now());
+        let mut auth = self.store().auth();
         self.check_disk_space();
         while signals.wait(pause) {
+            self.mark_auth_changes(&mut auth);
             self.check_disk_space();
             if self.is_short_of_space() {
                 self.snapshots.remove_extra_files(self.store().applied())?;
@@ -94,6 +96,16 @@ impl MaintenanceThread {
 
     fn store(&self) -> Arc<store::mvcc::Store> {
         self.shared.store_handle.load()
+    }
+
+    /// Writes the commit mark after a change of authentication. A start without a quorum applies the
+    /// log only up to the mark, and would serve reads with the permissions from before.
+    fn mark_auth_changes(&self, known: &mut Arc<store::mvcc::Auth>) {
+        let auth = self.store().auth();
+        if (auth.enabled(), auth.revision()) != (known.enabled(), known.revision()) {
+            self.wal.write_committed();
+            *known = auth;
+        }
     }
 
     fn is_short_of_space(&self) -> bool {

@@ -21,7 +21,7 @@ use std::net::{IpAddr, ToSocketAddrs};
 use anyhow::{anyhow, bail, ensure};
 use store::cluster::{InitialMembers, join_urls};
 
-pub use self::copied_data::{check_not_copied, reaches_this_process};
+pub use self::copied_data::{check_not_copied, new_peer_urls, reaches_this_process};
 use self::query::{PeerAnswers, query_members};
 pub use self::query::{PeerTransport, members};
 use crate::config::{ClusterState, Config, InitialMember, Url, ids};

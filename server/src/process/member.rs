@@ -116,9 +116,7 @@ pub struct Member {
     pub identity: Identity,
     /// Random number that this process made at its start.
     pub incarnation: u64,
-    /// Configured peer URLs, if the member table has others.
-    pub new_peer_urls: Vec<String>,
-    /// The same URLs, once they may be announced to the other members.
+    /// Configured peer URLs, if the member table has others, once they may be announced.
     pub announced_urls: raft::MovedTo,
     pub founders: Option<BTreeMap<u64, types::Node>>,
     /// Holds the lock of the directory while the member runs.
@@ -179,10 +177,10 @@ impl Member {
                 .keeping(config.retention.snapshot_files);
         check_log_covers_state(&store, &wal, &snapshots)
             .map_err(|what| lost_log_error(config, stored_identity, &what))?;
-        let (incarnation, mut new_peer_urls) = (rand::random(), Vec::new());
-        if let Some(listed) = store.members().iter().find(|it| it.id == identity.member_id) {
+        let incarnation = rand::random();
+        if let Some(listed) = listed_member(config, identity.member_id, &wal, &store)? {
             let own = Process { member_id: identity.member_id, incarnation };
-            new_peer_urls = bootstrap::check_not_copied(config, own, listed, transport)?;
+            bootstrap::check_not_copied(config, own, &listed, transport)?;
         }
         let vote = recovered.vote.as_deref().map(types::decode_vote).transpose();
         let vote = vote.context("cannot decode the vote in the log")?;
@@ -197,7 +195,6 @@ impl Member {
         Ok(Self {
             identity,
             incarnation,
-            new_peer_urls,
             announced_urls: Default::default(),
             founders,
             log: raft::Log::new(wal.clone(), vote, recovered.committed),
@@ -208,6 +205,24 @@ impl Member {
             _data_dir: data_dir,
         })
     }
+}
+
+/// Returns this member as the member table has it. Until the first checkpoint, only the log has it.
+fn listed_member(
+    config: &Config,
+    id: u64,
+    wal: &Wal,
+    store: &Store,
+) -> anyhow::Result<Option<store::mvcc::Member>> {
+    let listed = store.members().into_iter().find(|member| member.id == id);
+    let (None, Some(last)) = (&listed, wal.last()) else { return Ok(listed) };
+    let nodes = new_cluster::newest_membership(wal, store, last)?.nodes;
+    Ok(nodes.into_iter().find(|node| node.id == id).map(|node| store::mvcc::Member {
+        id,
+        name: config.name.clone(),
+        peer_urls: node.peer_urls,
+        ..Default::default()
+    }))
 }
 
 /// Checks that the log does not end before the state: a checkpoint waits until its last entry is

@@ -66,7 +66,7 @@ pub fn remove_others(
 }
 
 /// Returns the newest membership in the log, or else that of the state.
-fn newest_membership(wal: &Wal, store: &Store, last: LogId) -> anyhow::Result<Membership> {
+pub fn newest_membership(wal: &Wal, store: &Store, last: LogId) -> anyhow::Result<Membership> {
     let mut newest = store.membership().map(|(_, membership)| membership).unwrap_or_default();
     let purged = wal.purged().map_or(0, |purged| purged.index);
     let mut next = store.applied().index.max(purged) + 1;

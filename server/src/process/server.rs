@@ -113,7 +113,7 @@ impl Member {
             let manager = ServiceManager::from_environment();
             let ready = async {
                 peers.accept_all(open.peers)?;
-                tokio::spawn(self.announce_move(tls.to_members.clone()));
+                tokio::spawn(self.announce_move(config, &parts, tls.to_members.clone()));
                 // Monitoring must be able to see that the member still waits.
                 clients.with_own_limit(limits::METRICS_CONNECTIONS_MAX).accept_all(open.metrics)?;
                 let mut published = published;
@@ -225,6 +225,7 @@ impl Member {
             lessor: lessor.clone(),
             authorizer: Arc::new(self.authorizer(config)?),
             has_caught_up: false.into(),
+            replay_end: self.wal.committed_index(),
             lease_requests: lease_requests.0.clone(),
         });
         let maintenance = self.maintenance_thread(config, shared.clone(), hub.clone());
@@ -303,10 +304,24 @@ impl Member {
     }
 
     /// Announces the configured peer URLs if the member table has others and they lead to this process.
-    fn announce_move(&self, connector: Arc<Connector>) -> impl Future<Output = ()> + use<> {
-        let (urls, announced) = (self.new_peer_urls.clone(), self.announced_urls.clone());
+    fn announce_move(
+        &self,
+        config: &Config,
+        parts: &MemberParts,
+        connector: Arc<Connector>,
+    ) -> impl Future<Output = ()> + use<> {
+        let shared = parts.shared.clone();
+        let (config, announced) = (config.clone(), self.announced_urls.clone());
         let own = Process { member_id: self.identity.member_id, incarnation: self.incarnation };
         async move {
+            // The last checkpoint may have an older member table, or none.
+            shared.store_handle.wait_applied(shared.replay_end).await;
+            let members = shared.store_handle.load().members();
+            let Some(listed) = members.into_iter().find(|it| it.id == own.member_id) else {
+                return;
+            };
+            let compare = move || bootstrap::new_peer_urls(&config, &listed);
+            let urls = tokio::task::spawn_blocking(compare).await.unwrap_or_default();
             if let Ok(header) = http::HeaderValue::from_str(&urls.join(","))
                 && bootstrap::reaches_this_process(own, urls, connector).await
             {

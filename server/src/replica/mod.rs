@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::AlarmType;
 use proto::internal::{Caller, Command, command};
-use store::mvcc::{Member, Response, Store};
+use store::mvcc::{Response, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::auth::Authorizer;
@@ -49,6 +49,19 @@ pub struct LeaseQuery {
     deadline: tokio::time::Instant,
 }
 
+/// Counts a failed proposal when it is dropped. As in etcd, one whose client gives up has failed.
+struct ProposalOutcome {
+    has_failed: bool,
+}
+
+impl Drop for ProposalOutcome {
+    fn drop(&mut self) {
+        if self.has_failed {
+            METRICS.raft.proposals_failed.add(1);
+        }
+    }
+}
+
 /// Options of the replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
@@ -71,8 +84,10 @@ pub struct ReplicaContext {
     pub to_raft: mpsc::UnboundedSender<RequestBatch>,
     pub lessor: Arc<Lessor>,
     pub authorizer: Arc<Authorizer>,
-    /// False until this member has had all committed entries once.
+    /// See [`Replica::has_caught_up`].
     pub has_caught_up: AtomicBool,
+    /// Index of the last entry that was known to be committed at the start.
+    pub replay_end: u64,
     pub lease_requests: mpsc::UnboundedSender<lease::PendingLeaseRequest>,
 }
 
@@ -163,23 +178,20 @@ impl Replica {
         self.shared.store_handle.wait_for_deletion(needs_it).await;
     }
 
-    /// False while a new member lacks a part of the log. It may lack the entry that enables
-    /// authentication.
+    /// False until this process has had all committed entries once. It may lack the entries that enable
+    /// authentication or revoke a role.
     pub fn has_caught_up(&self) -> bool {
-        let has_caught_up = &self.shared.has_caught_up;
-        if !has_caught_up.load(Ordering::Acquire) && self.has_published() {
-            has_caught_up.store(true, Ordering::Release);
-        }
-        has_caught_up.load(Ordering::Acquire)
+        self.shared.has_caught_up.load(Ordering::Acquire)
     }
 
-    /// True if the member table has the client URLs of this member, which it publishes once it has
-    /// caught up.
-    fn has_published(&self) -> bool {
-        let store = self.store();
-        let is_own = |it: &Member| it.id == self.shared.member_id && !it.client_urls.is_empty();
-        // The authorizer follows the store by a moment.
-        store.members().iter().any(is_own) && store.auth_enabled() == self.authorizer().is_enabled()
+    /// False while the start applies the log to the last checkpoint, which may be days old.
+    pub fn has_replayed(&self) -> bool {
+        self.has_caught_up() || self.shared.store_handle.has_applied(self.shared.replay_end)
+    }
+
+    /// Returns true once [`Self::has_replayed`] is, or false if this member stops.
+    pub async fn wait_replayed(&self) -> bool {
+        self.shared.store_handle.wait_applied(self.shared.replay_end).await
     }
 
     /// Waits until this member has applied all committed entries.
@@ -253,11 +265,13 @@ impl Replica {
             turn.requests.proposals.push((proposal, waiter));
             answer_rx
         });
+        let mut outcome = ProposalOutcome { has_failed: true };
         let answer = answer_rx.await;
+        outcome.has_failed = answer.is_err();
         durations[usize::from(answer.is_ok())].record(begun.elapsed());
-        answer.map_err(|why| {
-            METRICS.raft.proposals_failed.add(1);
-            if why == Unavailable::Timeout { self.timed_out(begun, before) } else { why }
+        answer.map_err(|why| match why {
+            Unavailable::Timeout => self.timed_out(begun, before),
+            _ => why,
         })
     }
 
@@ -269,6 +283,10 @@ impl Replica {
         op: &command::Op,
     ) -> Result<QuotaDecision, Unavailable> {
         let ReplicaContext { admission, quota, member_id, .. } = &*self.shared;
+        if !self.store().active_alarms().no_space {
+            // A member that lags may lack a compaction, and its alarm would stop all members.
+            self.read_barrier().await?;
+        }
         let removal = self.wait_compacted(self.store().compacted());
         let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
         let store = self.store();

@@ -65,6 +65,11 @@ impl StoreHandle {
         self.applied.subscribe().wait_for(|applied| applied.index >= index).await.is_ok()
     }
 
+    /// True if [`Self::wait_applied`] would return at once.
+    pub fn has_applied(&self, index: u64) -> bool {
+        self.applied.borrow().index >= index
+    }
+
     /// Returns once a read may be served whose read index is `id`; false if it never will.
     pub async fn wait_read_index(&self, id: LogId) -> bool {
         if serves(self.load().applied(), id) {

@@ -3,5 +3,6 @@
 pub mod event_lines;
 pub mod logging;
 pub mod metrics;
+pub mod pending_call;
 pub mod slow;
 pub mod spans;

@@ -127,6 +127,14 @@ impl Wal {
         (state.committed, state.committed_index) = (Some(id), id.index);
     }
 
+    /// Writes the last mark of [`Self::save_committed`] soon, unless it has been written.
+    pub fn write_committed(&self) {
+        let mut state = self.lock();
+        state.is_mark_due = state.committed.is_some();
+        drop(state);
+        self.inner.shared.work_available.notify_one();
+    }
+
     /// Index up to which entries are known to be committed.
     pub fn committed_index(&self) -> u64 {
         self.lock().committed_index
@@ -369,6 +377,7 @@ fn assemble(
         committed_index: replay.state.committed.index,
         is_writer_idle: false,
         closing: false,
+        is_mark_due: false,
         ended: false,
         failed: None,
         purged: replay.state.purged,

@@ -64,6 +64,8 @@ pub(super) struct State {
     pub(super) committed_index: u64,
     pub(super) is_writer_idle: bool,
     pub(super) closing: bool,
+    /// True if the commit mark is written even without other records.
+    pub(super) is_mark_due: bool,
     /// True once the writer thread has ended.
     pub(super) ended: bool,
     pub(super) failed: Option<LogFailure>,

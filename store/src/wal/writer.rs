@@ -83,7 +83,10 @@ impl Writer {
     /// written.
     fn next_group(&mut self) -> Option<Option<LogId>> {
         let mut state = self.shared.lock();
-        while state.queue.is_empty() && !state.closing {
+        while state.queue.is_empty()
+            && !state.closing
+            && !(state.is_mark_due && state.committed.is_some())
+        {
             state.is_writer_idle = true;
             state = self
                 .shared
@@ -91,7 +94,7 @@ impl Writer {
                 .wait(state)
                 .expect("a panic while locked ends the process");
         }
-        state.is_writer_idle = false;
+        (state.is_writer_idle, state.is_mark_due) = (false, false);
         if state.queue.is_empty() && state.committed.is_none() {
             return None;
         }

@@ -107,6 +107,24 @@ async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
     assert_eq!(denied, "etcdserver: user name is empty");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_member_opens_no_watch_before_it_has_caught_up() {
+    let mut cluster = cluster(ClusterOptions::new(Target::Kvd, 3));
+    let mut client = cluster.client(1).await.unwrap();
+    populate(&mut client).await;
+    cluster.stop(0).unwrap();
+    enable(&mut client).await;
+    cluster.cut_off(0);
+    cluster.spawn(0).unwrap();
+    let watch = async || {
+        let mut client = cluster.client(0).await.ok()?;
+        client.maintenance.status(pb::StatusRequest {}).await.ok()?;
+        Some(client.watch.watch(tokio_stream::pending()).await.map(drop))
+    };
+    let opened = cluster.wait("the member listens", watch).await.unwrap();
+    assert_eq!(opened.unwrap_err().code(), tonic::Code::Unavailable);
+}
+
 /// A change that one member has acknowledged applies to all later reads at other members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_permissions_apply_at_every_member() {

@@ -13,8 +13,11 @@ use crate::net::tls::Connector;
 use crate::raft::peer_pages::Process;
 use crate::stop::PermanentFailure;
 
+/// Queries of this process at each of its new peer URLs.
+const ATTEMPTS: usize = 10;
+
 /// Queries the member's addresses for another process with the same identity. `listed` is the
-/// member in the member table. Returns the configured peer URLs if the table has others.
+/// member in the member table.
 ///
 /// # Errors
 /// If there is another process: two must not vote under one ID.
@@ -23,7 +26,7 @@ pub fn check_not_copied(
     own: Process,
     listed: &Member,
     transport: PeerTransport<'_>,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<()> {
     let advertised = &config.initial_advertise_peer_urls;
     let mut urls: Vec<Url> =
         listed.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
@@ -48,25 +51,34 @@ pub fn check_not_copied(
         );
         return Err(PermanentFailure(why).into());
     }
+    Ok(())
+}
+
+/// Returns the configured peer URLs if the member table has others. Resolves host names.
+pub fn new_peer_urls(config: &Config, listed: &Member) -> Vec<String> {
+    let advertised = &config.initial_advertise_peer_urls;
     if same_urls(&listed.peer_urls, &to_strings(advertised)) {
-        return Ok(Vec::new());
+        return Vec::new();
     }
+    let (name, id) = (&listed.name, listed.id);
     tracing::warn!(
         "the member list has {} as the address of {name}, and --initial-advertise-peer-urls says {new}: if the \
          address has changed, run kvctl member update {id:x} --peer-urls={new}",
         listed.peer_urls.join(","),
         new = join_urls(advertised),
     );
-    Ok(to_strings(advertised))
+    to_strings(advertised)
 }
 
-/// Returns true if one of the configured URLs leads to this process. The peer port must already be served.
+/// Returns true if one of the configured URLs leads to this process. The peer port must be open. It
+/// answers a moment after the log is replayed.
 pub async fn reaches_this_process(
     own: Process,
     urls: Vec<String>,
     connector: Arc<Connector>,
 ) -> bool {
-    for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {
+    let attempts = std::iter::repeat_n(&urls, ATTEMPTS).flatten();
+    for url in attempts.filter_map(|url| Url::parse(url).ok()).collect::<Vec<_>>() {
         let query = members(url, connector.clone(), Some(own));
         let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, query).await;
         if answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.process == Some(own))) {

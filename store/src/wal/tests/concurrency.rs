@@ -155,6 +155,23 @@ fn a_flush_does_not_undo_a_concurrent_truncation() {
 }
 
 #[test]
+fn a_commit_mark_is_written_on_request() {
+    let disk = SimulatedDisk::new();
+    let log = open(&disk).unwrap();
+    // Without a mark, the writer thread has nothing to do, and does not end.
+    log.wal.write_committed();
+    assert!(log.append(entries(1, 1..5)));
+    log.wal.save_committed(id(1, 4));
+    log.wal.write_committed();
+    let is_written = |_| {
+        thread::sleep(std::time::Duration::from_millis(5));
+        open(&disk.process_killed()).unwrap().recovered.committed == Some(id(1, 4))
+    };
+    assert!((0..10_000).any(is_written), "the mark is not written");
+    assert!(log.append(entries(1, 5..6)));
+}
+
+#[test]
 fn saving_the_committed_index_causes_no_sync() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
