@@ -19,6 +19,8 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 const SYNCS_TO_START_MAX: usize = 24;
 /// Minimum number of syncs of a checkpoint, which opens, flushes and closes the engine.
 const SYNCS_OF_A_CHECKPOINT_MIN: usize = 10;
+/// Checkpoints with fewer syncs after which a test gives up.
+const OTHER_CHECKPOINTS_MAX: usize = 20;
 /// Size of new data that makes a checkpoint due.
 const RECENT_BYTES: usize = 1 << 20;
 
@@ -98,7 +100,7 @@ async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
     let node = start(member_without_caches());
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     put(&mut client, "old", RECENT_BYTES / 2).await;
-    let mut stalled = 0;
+    let (mut stalled, mut missed) = (0, 0);
     loop {
         let before = checkpoints(&node);
         let sync = StalledSync::of(&node, "kvd-keeper", stalled + 1).unwrap();
@@ -108,8 +110,13 @@ async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
             assert!(Instant::now() < deadline, "no checkpoint is made\n{}", node.log_tail());
         }
         if checkpoints(&node) > before {
-            // The checkpoint had fewer syncs.
-            break;
+            // The checkpoint had fewer syncs. That may also be the one at the end of a burst of
+            // writes, which has no rows or has begun before this round.
+            missed += 1;
+            if stalled >= SYNCS_OF_A_CHECKPOINT_MIN || missed == OTHER_CHECKPOINTS_MAX {
+                break;
+            }
+            continue;
         }
         let result = tokio::time::timeout(WAIT_TIMEOUT, send_all_kinds(&node, &mut client)).await;
         assert!(result.is_ok(), "a request waits for sync {} of a checkpoint", stalled + 1);
