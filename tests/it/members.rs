@@ -454,11 +454,13 @@ async fn a_voter_is_not_removed_while_the_disk_of_another_hangs() {
     drop(disk);
     cluster.remove(leader, id).await.unwrap();
 
-    let page = HttpRequest::get(&cluster.node(leader).endpoint(), "/metrics").send();
-    let page = page.unwrap().text().unwrap();
-    let active = page.lines().filter(|line| line.starts_with("etcd_network_active_peers"));
-    let removed: Vec<&str> = active.filter(|line| line.contains(&format!("{id:x}"))).collect();
-    assert!(matches!(removed[..], [line] if line.ends_with(" 0")), "{removed:?}");
+    let is_inactive = async || {
+        let page = HttpRequest::get(&cluster.node(leader).endpoint(), "/metrics").send();
+        let page = page.unwrap().text().unwrap();
+        let mut peers = page.lines().filter(|line| line.starts_with("etcd_network_active_peers"));
+        peers.any(|line| line.contains(&format!("{id:x}")) && line.ends_with(" 0")).then_some(())
+    };
+    cluster.wait("the removed member is no active peer", is_inactive).await.unwrap();
 }
 
 /// Before its first checkpoint, the member finds its old address only in the log.

@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use panics::lock;
 use proto::peer::LeasesRequest;
 use store::mvcc::Member;
 use tokio::time::MissedTickBehavior;
@@ -77,6 +78,16 @@ async fn run(context: RaftContext, pool: PeerPool) {
         etcd_versions.retain(|id, _| others.iter().any(|member| member.id == *id));
         context.versions.update_cluster(etcd_versions.values().map(String::as_str));
         reachability.retain(&others);
+        reset_gauges_of_removed(&context);
+    }
+}
+
+/// No probe reaches a removed member, so its gauges would keep their last values.
+fn reset_gauges_of_removed(context: &RaftContext) {
+    let store = context.store_handle.load();
+    for (_, peer) in lock(&METRICS.raft.peers).iter().filter(|(id, _)| store.is_removed(*id)) {
+        peer.set_reachable(false);
+        peer.set_lost_data(false);
     }
 }
 

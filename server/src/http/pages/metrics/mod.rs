@@ -219,12 +219,6 @@ fn peers(text: &mut MetricsPage, sources: &MemberMetrics) {
     if peers.is_empty() {
         return;
     }
-    // No probe reaches a removed member, so its gauges would keep their last values.
-    let store = sources.replica.store();
-    for (_, peer) in peers.iter().filter(|(id, _)| store.is_removed(*id)) {
-        peer.set_reachable(false);
-        peer.set_lost_data(false);
-    }
     let peers: Vec<(String, &Peer)> =
         peers.iter().map(|(id, peer)| (format!("{id:x}"), *peer)).collect();
     type Read = fn(&Peer) -> u64;
