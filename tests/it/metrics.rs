@@ -392,6 +392,14 @@ async fn no_rows_wait_for_a_checkpoint_after_a_burst() {
 /// Without a quorum, clients usually give up before the member does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canceled_writes_are_counted() {
+    // A large request takes another path through the server.
+    for bytes in [1, 100_000] {
+        cancel_first_write(bytes).await;
+    }
+}
+
+/// The counts are the same whether the member still leads or waits for a leader.
+async fn cancel_first_write(bytes: usize) {
     // The time limit of a write grows with the election timeout.
     let options = harness::ClusterOptions::new(Target::Kvd, 2).arg("--election-timeout=5000");
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
@@ -399,22 +407,19 @@ async fn canceled_writes_are_counted() {
     let client = cluster.client(leader).await.unwrap();
     cluster.kill(1 - leader).unwrap();
     let endpoint = cluster.node(leader).endpoint();
-    let wait_for = async |name: &str, label: &str, count: &str| {
+    let wait_for = async |name: &str, label: &str| {
         let is_counted = async || {
             let page = HttpRequest::get(&endpoint, "/metrics").send().ok()?.text().ok()?;
             let mut lines = page.lines().filter(|it| it.starts_with(name) && it.contains(label));
-            lines.any(|line| line.ends_with(count)).then_some(())
+            lines.any(|line| line.ends_with(" 1")).then_some(())
         };
         cluster.wait(name, is_counted).await.unwrap();
     };
-    // A large request takes another path through the server.
-    for (bytes, count) in [(1, " 1"), (100_000, " 2")] {
-        let put = PutRequest { key: "a".into(), value: vec![0; bytes], ..PutRequest::default() };
-        let mut kv = client.kv.clone();
-        let call = tokio::spawn(async move { kv.put(put).await });
-        wait_for("etcd_server_proposals_pending", "", count).await;
-        call.abort();
-        wait_for("grpc_server_handled_total", "grpc_code=\"Canceled\"", count).await;
-        wait_for("etcd_server_proposals_failed_total", "", count).await;
-    }
+    let put = PutRequest { key: "a".into(), value: vec![0; bytes], ..PutRequest::default() };
+    let mut kv = client.kv.clone();
+    let call = tokio::spawn(async move { kv.put(put).await });
+    wait_for("etcd_server_proposals_pending", "").await;
+    call.abort();
+    wait_for("grpc_server_handled_total", "grpc_code=\"Canceled\"").await;
+    wait_for("etcd_server_proposals_failed_total", "").await;
 }

@@ -75,6 +75,16 @@ async fn a_read_keeps_its_token_at_a_member_that_has_not_enabled_auth_yet() {
     assert_eq!(read.unwrap(), 1);
 }
 
+/// Opens a watch without a user as soon as the member listens, which has to fail.
+async fn watch_error(cluster: &Cluster, member: usize) -> tonic::Code {
+    let watch = async || {
+        let mut client = cluster.client(member).await.ok()?;
+        client.maintenance.status(pb::StatusRequest {}).await.ok()?;
+        Some(client.watch.watch(tokio_stream::pending()).await.map(drop))
+    };
+    cluster.wait("the member listens", watch).await.unwrap().unwrap_err().code()
+}
+
 /// The log of a new member begins before the entry that enables authentication.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
@@ -89,13 +99,7 @@ async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
     enable(&mut client).await;
     cluster.cut_after(0, new, 10 << 20);
     cluster.spawn(new).unwrap();
-    let watch = async || {
-        let mut client = cluster.client(new).await.ok()?;
-        client.maintenance.status(pb::StatusRequest {}).await.ok()?;
-        Some(client.watch.watch(tokio_stream::pending()).await.map(drop))
-    };
-    let opened = cluster.wait("the new member listens", watch).await.unwrap();
-    assert_eq!(opened.unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(watch_error(&cluster, new).await, tonic::Code::Unavailable);
     cluster.heal();
     let mut client = cluster.client(new).await.unwrap();
     let asks_for_user = async || {
@@ -116,13 +120,7 @@ async fn a_restarted_member_opens_no_watch_before_it_has_caught_up() {
     enable(&mut client).await;
     cluster.cut_off(0);
     cluster.spawn(0).unwrap();
-    let watch = async || {
-        let mut client = cluster.client(0).await.ok()?;
-        client.maintenance.status(pb::StatusRequest {}).await.ok()?;
-        Some(client.watch.watch(tokio_stream::pending()).await.map(drop))
-    };
-    let opened = cluster.wait("the member listens", watch).await.unwrap();
-    assert_eq!(opened.unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(watch_error(&cluster, 0).await, tonic::Code::Unavailable);
 }
 
 /// A change that one member has acknowledged applies to all later reads at other members.
