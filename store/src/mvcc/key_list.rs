@@ -84,22 +84,27 @@ impl KeyList {
             _ => return Err(0),
         }
         let wanted = digit(suffix);
-        let compare_at = |position: usize| {
-            let found = digit_in(&self.bytes, self.start(position)..self.ends[position] as usize);
-            match found == wanted && may_continue(wanted) {
-                true => compare(self.suffix(position), suffix),
-                false => found.cmp(&wanted),
-            }
-        };
         let (mut low, mut count) = (0, self.len());
         while count > 1 {
             let middle = low + count / 2;
-            low = select_unpredictable(compare_at(middle).is_gt(), low, middle);
+            low =
+                select_unpredictable(self.compare_at(middle, suffix, wanted).is_gt(), low, middle);
             count -= count / 2;
         }
-        match compare_at(low) {
+        match self.compare_at(low, suffix, wanted) {
             Ordering::Equal => Ok(low),
             order => Err(low + usize::from(order.is_lt())),
+        }
+    }
+
+    /// Compares the suffix at a position with `suffix`, whose [`digit`] is `wanted`. As a call in the loop of
+    /// a search, it would load the list's fields again in each step.
+    #[inline(always)]
+    fn compare_at(&self, position: usize, suffix: &[u8], wanted: u64) -> Ordering {
+        let found = digit_in(&self.bytes, self.start(position)..self.ends[position] as usize);
+        match found == wanted && may_continue(wanted) {
+            true => compare(self.suffix(position), suffix),
+            false => found.cmp(&wanted),
         }
     }
 
