@@ -76,6 +76,7 @@ fn measure(row: Row, servers: &mut Servers<'_>, size: &RunSize) -> Result<Figure
         Row::Put100 | Row::ClusterPut100 | Row::FollowerPut100 => new(Put),
         Row::Put1000 => new(Put).clients(1000, 100),
         Row::Range | Row::ClusterRange | Row::FollowerRange => new(Range).keys(10_000),
+        Row::ClusterRange1 | Row::FollowerRange1 => new(Range).keys(1000).clients(1, 1),
         Row::List => new(List).keys(1000).clients(10, 10),
         Row::Page => new(Page).value_bytes(1024).clients(10, 10),
         Row::SmallPage => new(Page).keys(45_000).clients(10, 10),

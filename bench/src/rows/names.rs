@@ -59,6 +59,12 @@ pub(crate) enum Row {
     /// Put 256 B to several members, 100 clients at a follower
     #[value(name = "follower-put-100")]
     FollowerPut100,
+    /// Linearizable read of one key, 1 client at the leader of several members
+    #[value(name = "cluster-range-1")]
+    ClusterRange1,
+    /// Linearizable read of one key, 1 client at a follower
+    #[value(name = "follower-range-1")]
+    FollowerRange1,
     /// Linearizable read of one key, 100 clients at the leader of several members
     ClusterRange,
     /// Linearizable read of one key, 100 clients at a follower

@@ -50,7 +50,7 @@ pub(super) fn one_workload(
     size: &RunSize,
 ) -> Result<Figures> {
     let server = match row {
-        Row::FollowerPut100 | Row::FollowerRange => servers.follower()?,
+        Row::FollowerPut100 | Row::FollowerRange | Row::FollowerRange1 => servers.follower()?,
         _ => servers.leader()?,
     };
     if scenario.kind.reads() {
