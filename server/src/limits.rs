@@ -239,6 +239,13 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of proposals that a member forwards to the leader in one message.
 pub const FORWARD_BYTES_MAX: usize = 1 << 20;
 
+/// Time for which a commit index may wait for the next entries. The timer may fire 1 ms late.
+pub const COMMIT_DELAY: Duration = Duration::from_millis(1);
+/// Time after a write or a linearizable read of a follower in which its commit index is not delayed.
+pub const FOLLOWER_IDLE_AFTER: Duration = Duration::from_secs(1);
+/// Time after which a stream for ReadIndex rounds that has failed is opened again.
+pub const READ_STREAM_PAUSE: Duration = Duration::from_secs(1);
+
 /// Time limit for a follower to acknowledge entries, its fsync included, before they are sent again.
 pub const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which this time limit is checked.

@@ -5,6 +5,7 @@ pub mod connection;
 pub mod gzip;
 pub mod http2;
 pub mod http_client;
+pub mod joined_writes;
 pub mod listen;
 pub mod listeners;
 pub mod metered;

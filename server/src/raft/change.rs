@@ -23,7 +23,6 @@ use super::rules::{ReconfigContext, quorum};
 use super::types::{Membership, Node, Payload, Types};
 use super::{probe, types, wire};
 use crate::consensus::Unavailable;
-use crate::limits;
 use crate::raft::requests::AdminError;
 use crate::telemetry::metrics::METRICS;
 
@@ -158,8 +157,7 @@ pub async fn change(
             };
             let call = connection.client.change_members(request);
             // The leader may wait for its probes, and then for the new voters.
-            let timeout = limits::REQUEST_TIMEOUT_BASE + 2 * context.election_timeout;
-            match with_timeout(timeout, call).await {
+            match with_timeout(context.request_timeout, call).await {
                 Ok(answer) => {
                     outcome_unknown |= answer.refusal == UNKNOWN_OUTCOME_CODE;
                     from_code(answer.refusal)

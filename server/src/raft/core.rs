@@ -11,7 +11,7 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use openraft::{Config, Raft, RaftState, SnapshotPolicy};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::confirmation::Confirmations;
+use super::commit_delay::FollowerRequests;
 use super::corruption::{self, CorruptionCheckOptions};
 use super::elections::Elections;
 use super::forward::{self, ForwardedProposals};
@@ -24,7 +24,8 @@ use super::network::PeerNetwork;
 use super::peer_pool::{AddressBook, ConnectionTimeouts, LocalIdentity, MovedTo, PeerPool};
 use super::peer_server::PeerServices;
 use super::probe::ReachablePeers;
-use super::read_index::ReadIndexTask;
+use super::read::confirmation::Confirmations;
+use super::read::{LeaderClient, ReadIndexTask, ReadService, TermRequests};
 use super::service::{PeerChecks, PeerService};
 use super::snapshot_transfer::SnapshotProvider;
 use super::state_machine::StateMachine;
@@ -47,6 +48,9 @@ use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::logging;
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Versions;
+
+/// Messages of the gRPC runtimes that are served together.
+const BATCHES_MAX: usize = 64;
 
 pub type RaftNode = Raft<Types, StateMachine>;
 
@@ -116,11 +120,14 @@ pub struct RaftContext {
     pub reachable_peers: Arc<ReachablePeers>,
     pub incarnations: Arc<Incarnations>,
     pub confirmations: Arc<Confirmations>,
+    pub term_requests: Arc<TermRequests>,
+    pub follower_requests: Arc<FollowerRequests>,
     pub admission: Arc<AdmissionControl>,
     pub liveness: Arc<LeaderLiveness>,
     pub elections: Arc<Elections>,
     pub status: watch::Receiver<RaftStatus>,
     pub election_timeout: Duration,
+    pub request_timeout: Duration,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
     /// Held during a membership change, so that there is one at a time.
@@ -128,7 +135,7 @@ pub struct RaftContext {
 }
 
 impl RaftContext {
-    fn new(start: &Start) -> Self {
+    fn new(start: &Start, pool: &PeerPool) -> Self {
         let member_id = start.me.member_id;
         let mut elections = Elections::new(
             member_id,
@@ -138,18 +145,28 @@ impl RaftContext {
         if !start.options.campaigns.initial_tick_advance {
             elections.delay_first_campaign(start.options.election_timeout);
         }
+        let confirmations = Arc::<Confirmations>::default();
+        let term_requests = TermRequests::new(
+            pool.clone(),
+            start.log.clone(),
+            confirmations.clone(),
+            start.options.election_timeout,
+        );
         Self {
             member_id,
             store_handle: start.store_handle.clone(),
             versions: start.pages.versions.clone(),
             reachable_peers: start.reachable_peers.clone(),
             incarnations: Arc::default(),
-            confirmations: Arc::default(),
+            confirmations,
+            term_requests,
+            follower_requests: Arc::default(),
             admission: start.admission.clone(),
             liveness: Arc::new(LeaderLiveness::new(start.options.election_timeout)),
             elections: Arc::new(elections),
             status: start.status.subscribe(),
             election_timeout: start.options.election_timeout,
+            request_timeout: start.options.request_timeout,
             strict_reconfig_check: start.options.strict_reconfig_check,
             max_learners: start.options.max_learners,
             membership_lock: Arc::default(),
@@ -170,7 +187,6 @@ struct RaftDriver {
     pool: PeerPool,
     forwarded: Arc<ForwardedProposals>,
     status: watch::Sender<RaftStatus>,
-    request_timeout: Duration,
     /// Proposals that wait for a leader.
     proposals: Vec<(Proposal, ProposalWaiter)>,
     /// To the [`ReadIndexTask`].
@@ -191,23 +207,14 @@ struct DriverInputs {
 /// Starts openraft and serves requests until `stop` is set. Returns the error that stopped it.
 pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
     let config = raft_config(&start)?;
-    let context = RaftContext::new(&start);
-    let Start { me, founders, log, machine, store_handle, requests, purge, .. } = start;
-    let address_book = Arc::new(AddressBook::new(store_handle.clone(), start.connector));
+    let address_book =
+        Arc::new(AddressBook::new(start.store_handle.clone(), start.connector.clone()));
     let timeouts =
         ConnectionTimeouts::new(start.options.election_timeout, start.options.peer_timeouts);
-    let pool = PeerPool::new(me, address_book.clone(), timeouts, start.moved_to);
-    let network = PeerNetwork {
-        pool: pool.clone(),
-        elections: context.elections.clone(),
-        liveness: context.liveness.clone(),
-        incarnations: context.incarnations.clone(),
-        confirmations: context.confirmations.clone(),
-        snapshot_provider: SnapshotProvider::new(start.snapshots.clone(), store_handle),
-        log: log.clone(),
-        purge: purge.clone(),
-        retry_interval: start.options.heartbeat_interval,
-    };
+    let pool = PeerPool::new(start.me, address_book.clone(), timeouts, start.moved_to.clone());
+    let context = RaftContext::new(&start, &pool);
+    let network = peer_network(&start, &context, &pool);
+    let Start { me, founders, log, machine, requests, purge, .. } = start;
     let raft = Raft::new(me.member_id, config, network, log.clone(), machine)
         .await
         .context("starting consensus on the stored log")?;
@@ -218,7 +225,8 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let log_check = LogCheck::new(log.clone(), context.store_handle.clone());
     let peers = PeerChecks { log_check, address_book };
     let service = PeerService::new(&raft, &context, &pool, me, start.snapshots, leases, peers);
-    let services = PeerServices::new(service, start.pages);
+    let read_service = ReadService::new(service.clone(), log.clone(), stop.clone());
+    let services = PeerServices::new(service, read_service, start.pages);
     let peer_server_task =
         peer_server::open(services, start.peers, start.peer_options, stop.clone());
     corruption::start(&raft, &context, &pool, start.checks);
@@ -230,7 +238,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let read_index = ReadIndexTask {
         raft: raft.clone(),
         context: context.clone(),
-        pool: pool.clone(),
+        leader_client: LeaderClient::new(pool.clone(), log.clone(), context.election_timeout),
         completion_queues: start.completion_queues,
         retry_interval: start.options.heartbeat_interval,
     };
@@ -243,7 +251,6 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         pool,
         forwarded: start.forwarded,
         status: start.status,
-        request_timeout: start.options.request_timeout,
         proposals: Vec::new(),
         reads,
         retry_tx,
@@ -257,6 +264,24 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     };
     driver.run(inputs, stop).await?;
     peer_server_task.await.context("serving peers")
+}
+
+fn peer_network(start: &Start, context: &RaftContext, pool: &PeerPool) -> PeerNetwork {
+    PeerNetwork {
+        pool: pool.clone(),
+        elections: context.elections.clone(),
+        liveness: context.liveness.clone(),
+        incarnations: context.incarnations.clone(),
+        confirmations: context.confirmations.clone(),
+        follower_requests: context.follower_requests.clone(),
+        snapshot_provider: SnapshotProvider::new(
+            start.snapshots.clone(),
+            start.store_handle.clone(),
+        ),
+        log: start.log.clone(),
+        purge: start.purge.clone(),
+        retry_interval: start.options.heartbeat_interval,
+    }
 }
 
 async fn shutdown(raft: &RaftNode) -> anyhow::Result<()> {
@@ -330,6 +355,7 @@ impl RaftDriver {
         let liveness = self.context.liveness.clone();
         let mut server_metrics = self.raft.server_metrics();
         let mut tick = tokio::time::interval(inputs.tick_interval);
+        let mut batches = Vec::new();
         loop {
             tokio::select! {
                 // Poll rare events first, or client requests would starve them.
@@ -348,19 +374,25 @@ impl RaftDriver {
                 }
                 Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
                 _ = stop.wait_for(|stop| *stop) => break,
-                Some(batch) = requests.recv() => self.serve(batch).await?,
+                1.. = requests.recv_many(&mut batches, BATCHES_MAX) => self.serve(&mut batches).await?,
             }
         }
         shutdown(&self.raft).await
     }
 
-    async fn serve(&mut self, batch: RequestBatch) -> anyhow::Result<()> {
-        if !batch.reads.is_empty() {
-            // The task ends only when this loop does.
-            let _ = self.reads.send(batch.reads);
+    /// The proposals of all batches go to the leader together, because each call costs more than a proposal.
+    async fn serve(&mut self, batches: &mut Vec<RequestBatch>) -> anyhow::Result<()> {
+        let (mut proposals, mut admin) = (Vec::new(), Vec::new());
+        for batch in batches.drain(..) {
+            if !batch.reads.is_empty() {
+                // The task ends only when this loop does.
+                let _ = self.reads.send(batch.reads);
+            }
+            proposals.extend(batch.proposals);
+            admin.extend(batch.admin);
         }
-        self.propose(batch.proposals).await?;
-        for (admin, answer) in batch.admin {
+        self.propose(proposals).await?;
+        for (admin, answer) in admin {
             self.administer(admin, answer);
         }
         Ok(())
@@ -382,7 +414,7 @@ impl RaftDriver {
         } else if leader == 0 {
             self.proposals.extend(proposals);
         } else if !proposals.is_empty() {
-            let timeout = self.request_timeout;
+            let timeout = self.context.request_timeout;
             forward::send(&self.pool, &self.forwarded, &self.retry_tx, status, proposals, timeout);
         }
         Ok(())

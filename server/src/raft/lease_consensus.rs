@@ -6,9 +6,9 @@ use proto::internal::Command;
 use proto::peer::{LeaseAnswer, LeaseQuestion, LeasesRequest};
 use tokio::sync::{oneshot, watch};
 
-use super::confirmation;
 use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{PeerChannelKind, PeerPool, with_timeout};
+use super::read::confirmation;
 use super::types::{Proposal, ProposalCallback, ProposalResponder};
 use crate::consensus::RaftStatus;
 use crate::lease::task::LeaseConsensus;
@@ -47,7 +47,8 @@ impl LeaseConsensus for RaftLeaseConsensus {
     }
 
     async fn confirm_leadership(&self) -> bool {
-        let Some(read_index) = confirmation::read_index(&self.raft, &self.context).await else {
+        let Some(read_index) = confirmation::read_index(&self.raft, &self.context, None).await
+        else {
             return false;
         };
         self.context.store_handle.wait_read_index(read_index).await

@@ -7,7 +7,7 @@
 //!                          state_machine.rs  apply, publish, answer  <-- committed --'
 //!  waiters  <--batch--  CompletionQueues
 //!
-//!  other members  <-- network.rs, snapshot_transfer.rs, forward.rs, read_index.rs over peer_pool.rs
+//!  other members  <-- network.rs, snapshot_transfer.rs, forward.rs, read/ over peer_pool.rs
 //!  other members  --> peer_server.rs, service.rs
 //! ```
 //! - openraft decides, the log stores, and the state machine applies. The formats on disk
@@ -23,7 +23,7 @@ pub mod admission;
 pub mod answer_group;
 mod append_window;
 mod change;
-mod confirmation;
+mod commit_delay;
 mod core;
 mod corruption;
 mod elections;
@@ -44,7 +44,7 @@ mod peer_pool;
 mod peer_server;
 mod probe;
 mod progress;
-mod read_index;
+mod read;
 mod replication_stream;
 pub mod requests;
 mod rules;

@@ -21,7 +21,7 @@ use store::mutants::{Bug, injected};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, StreamExt as _};
 
-use super::confirmation::{Confirmations, RequestStamp};
+use super::commit_delay::{self, FollowerRequests};
 use super::elections::Elections;
 use super::incarnation::Incarnations;
 use super::leader::LeaderLiveness;
@@ -30,6 +30,7 @@ use super::log_check::{Acknowledged, LOST_DATA};
 use super::peer_pool::{
     CallError, PeerChannelKind, PeerConnection, PeerPool, failed, with_timeout,
 };
+use super::read::confirmation::{Confirmations, RequestStamp};
 use super::replication_stream::{ReplicationStallDetector, count_requests, revocable};
 use super::runtime::OwnDeadline;
 use super::state_machine::SnapshotFile;
@@ -46,6 +47,7 @@ pub struct PeerNetwork {
     pub liveness: Arc<LeaderLiveness>,
     pub incarnations: Arc<Incarnations>,
     pub confirmations: Arc<Confirmations>,
+    pub follower_requests: Arc<FollowerRequests>,
     pub snapshot_provider: snapshot_transfer::SnapshotProvider,
     pub log: Log,
     /// Index up to which the log is to be purged.
@@ -66,6 +68,7 @@ impl PeerNetwork {
             liveness: self.liveness.clone(),
             incarnations: self.incarnations.clone(),
             confirmations: self.confirmations.clone(),
+            follower_requests: self.follower_requests.clone(),
             snapshot_provider: self.snapshot_provider.clone(),
             log: self.log.clone(),
             purge: self.purge.clone(),
@@ -85,6 +88,7 @@ pub struct PeerLink {
     liveness: Arc<LeaderLiveness>,
     incarnations: Arc<Incarnations>,
     confirmations: Arc<Confirmations>,
+    follower_requests: Arc<FollowerRequests>,
     snapshot_provider: snapshot_transfer::SnapshotProvider,
     log: Log,
     purge: watch::Receiver<u64>,
@@ -201,6 +205,9 @@ impl RaftNetworkV2<Types> for PeerLink {
                 AnswerReader { term, to, peer, acknowledged, confirmations, unanswered };
             let mut stall_detector =
                 ReplicationStallDetector::new(sent.clone(), start_index, self.purge.clone());
+            let follower_requests = self.follower_requests.clone();
+            let is_idle = move || follower_requests.is_idle(to);
+            let input = Box::pin(commit_delay::merge(input, limits::COMMIT_DELAY, is_idle));
             // The connection may ask for requests after openraft has dropped the answers, and after
             // the entries for these requests were purged.
             let (revoker, input) = revocable(input);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use proto::peer::Identity;
 use proto::peer::peer_client::PeerClient;
+use proto::peer::reads_client::ReadsClient;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
@@ -23,6 +24,7 @@ use super::peer_channel::{AbortHandle, PeerChannel};
 use crate::config::PeerTimeouts;
 use crate::config::Url;
 use crate::limits;
+use crate::net::joined_writes::JoinedWrites;
 use crate::net::metered::{MeteredStream, TrafficMeter};
 use crate::net::tls::{Connector, Stream};
 use crate::storage::store_handle::StoreHandle;
@@ -208,7 +210,8 @@ impl PeerPool {
         let connector = tower::service_fn(move |_: http::Uri| {
             let (address_book, abort_handle) = (address_book.clone(), connector_abort.clone());
             async move {
-                address_book.connect(id).await.map(|stream| TokioIo::new(abort_handle.wrap(stream)))
+                let stream = JoinedWrites::new(address_book.connect(id).await?);
+                io::Result::Ok(TokioIo::new(abort_handle.wrap(stream)))
             }
         });
         // A peer that is cut off does not close its connection. Pings detect it.
@@ -239,6 +242,10 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
+    pub fn reads_client(&self) -> ReadsClient<PeerChannel> {
+        ReadsClient::new(self.channel.clone())
+    }
+
     /// Identity for a request to this member. Every request needs one.
     pub fn identity(&self) -> Identity {
         let LocalIdentity { cluster_id, member_id, log, incarnation } = self.me;

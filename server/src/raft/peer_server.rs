@@ -1,4 +1,4 @@
-//! Server of the peer port: the gRPC service for consensus, and the HTTP pages that members read
+//! Server of the peer port: the gRPC services for consensus, and the HTTP pages that members read
 //! before they take part in it.
 
 use std::sync::Arc;
@@ -6,10 +6,12 @@ use std::sync::Arc;
 use http::header::USER_AGENT;
 use http::{HeaderMap, Request};
 use proto::peer::peer_server::PeerServer;
+use proto::peer::reads_server::ReadsServer;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::codegen::Service;
 
+use super::read::ReadService;
 use super::service::PeerService;
 use crate::limits;
 use crate::net::connection::{
@@ -26,17 +28,18 @@ use crate::telemetry::metrics::METRICS;
 #[derive(Clone)]
 pub struct PeerServices {
     peer: PeerServer<PeerService>,
+    reads: ReadsServer<ReadService>,
     pages: PeerPages,
     store_handle: Arc<StoreHandle>,
 }
 
 impl PeerServices {
-    pub fn new(service: PeerService, pages: PeerPages) -> PeerServices {
+    pub fn new(service: PeerService, reads: ReadService, pages: PeerPages) -> PeerServices {
         let store_handle = service.store_handle();
         let peer = PeerServer::new(service)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX);
-        PeerServices { peer, pages, store_handle }
+        PeerServices { peer, reads: ReadsServer::new(reads), pages, store_handle }
     }
 }
 
@@ -48,9 +51,10 @@ impl ConnectionHandler for PeerServices {
         {
             info.meter.set_counter(|| &METRICS.raft.peer(member).traffic);
         }
-        match request.uri().path().starts_with("/kvd.peer.Peer/") {
-            true => self.peer.clone().call(request),
-            false => self.pages.answer(&request),
+        match request.uri().path().rsplit_once('/') {
+            Some(("/kvd.peer.Peer", _)) => self.peer.clone().call(request),
+            Some(("/kvd.peer.Reads", _)) => self.reads.clone().call(request),
+            _ => self.pages.answer(&request),
         }
     }
 

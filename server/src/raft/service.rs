@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::confirmation;
 use super::core::{RaftContext, RaftNode};
 use super::forward;
 use super::incarnation::COPIED_DATA_DIR;
@@ -23,6 +22,7 @@ use super::install::Installer;
 use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
 use super::peer_pool::{AddressBook, LOST_LOG, LocalIdentity, PeerPool, REMOVED};
+use super::read::confirmation::{self, Requester};
 use super::types::Types;
 use super::{append_window, change, corruption, snapshot_transfer, wire};
 use crate::lease::{self, PendingLeaseRequest};
@@ -112,7 +112,7 @@ impl PeerService {
 
     /// Checks that a request is for this member of this cluster, and that its sender was not
     /// removed, still has its log and is no copy of a member. Returns the sender's ID.
-    fn check(&self, identity: Option<peer::Identity>) -> Result<u64, Status> {
+    pub fn check(&self, identity: Option<peer::Identity>) -> Result<u64, Status> {
         let identity = identity.ok_or_else(|| malformed("it has no member ID"))?;
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(Status::unavailable("this member is about to stop"));
@@ -161,6 +161,16 @@ impl PeerService {
             return Err(Status::permission_denied(COPIED_DATA_DIR));
         }
         Ok(identity.from)
+    }
+
+    /// Returns the read index for another member. `None` if this member cannot confirm that it leads.
+    pub async fn read_index_for(&self, requester: Requester) -> Option<LogId> {
+        // Refused at once if this member has had no quorum within the last election timeout.
+        if self.context.status().leader != self.me.member_id {
+            return None;
+        }
+        self.context.follower_requests.record(requester.id);
+        confirmation::read_index(&self.raft, &self.context, Some(requester)).await
     }
 
     /// Returns the error for a leader whose message contradicts this member's log. Ends the process
@@ -343,7 +353,8 @@ impl peer_server::Peer for PeerService {
         request: Request<peer::ProposeRequest>,
     ) -> Answer<peer::ProposeResponse> {
         let message = request.into_inner();
-        self.check(message.identity)?;
+        let from = self.check(message.identity)?;
+        self.context.follower_requests.record(from);
         let (refusal_tx, mut refusals) = mpsc::unbounded_channel();
         forward::accept(&self.raft, &self.context, message, refusal_tx).await.map_err(|error| {
             match error {
@@ -362,14 +373,10 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<peer::ReadIndexRequest>,
     ) -> Answer<peer::ReadIndexResponse> {
-        self.check(request.into_inner().identity)?;
-        // Refused at once if this member has had no quorum within the last election timeout.
-        if self.context.status().leader != self.me.member_id {
-            return Err(Status::unavailable("not the leader"));
-        }
-        let read_index = confirmation::read_index(&self.raft, &self.context).await;
+        let id = self.check(request.into_inner().identity)?;
+        let read_index = self.read_index_for(Requester { id, term: None }).await;
         let LogId { term, index } =
-            read_index.ok_or_else(|| Status::unavailable("no quorum confirms this leader"))?;
+            read_index.ok_or_else(|| Status::unavailable(confirmation::NOT_CONFIRMED))?;
         Ok(Response::new(peer::ReadIndexResponse { index, term }))
     }
 

@@ -6,10 +6,11 @@ use harness::http::HttpRequest;
 use proto::internal::{LogId, Vote};
 use proto::peer::change_members_request::Change;
 use proto::peer::peer_client::PeerClient;
+use proto::peer::reads_client::ReadsClient;
 use proto::peer::snapshot_piece::Piece;
 use proto::peer::{
-    AppendRequest, ChangeMembersRequest, Identity, ProposeRequest, ReadIndexRequest, SnapshotHead,
-    SnapshotPiece, TransferLeaderRequest, VoteRequest,
+    AppendRequest, ChangeMembersRequest, FollowerRead, Identity, ProposeRequest, ReadIndexRequest,
+    SnapshotHead, SnapshotPiece, TermRequest, TransferLeaderRequest, VoteRequest,
 };
 use tonic::Code;
 use tonic::transport::Channel;
@@ -20,7 +21,9 @@ use super::*;
 const TERM: u64 = 1 << 40;
 
 /// Returns the error of a member for each type of message.
-async fn errors(peer: &mut PeerClient<Channel>, identity: Identity) -> Vec<Status> {
+async fn errors(channel: &Channel, identity: Identity) -> Vec<Status> {
+    let (mut peer, mut reads) =
+        (PeerClient::new(channel.clone()), ReadsClient::new(channel.clone()));
     let from = identity.from;
     let identity = || Some(identity);
     let vote = || Some(Vote { term: TERM, member_id: from, committed: true });
@@ -38,7 +41,13 @@ async fn errors(peer: &mut PeerClient<Channel>, identity: Identity) -> Vec<Statu
     let change = ChangeMembersRequest { identity: identity(), change: Some(Change::Remove(from)) };
     let propose = ProposeRequest { identity: identity(), term: TERM, proposals: Vec::new() };
     let stream = peer.replicate(tokio_stream::once(append())).await.unwrap();
+    let read = FollowerRead { identity: identity(), term: TERM };
+    let read_indexes = reads.read_indexes(tokio_stream::once(read)).await.unwrap();
+    let terms =
+        reads.terms(tokio_stream::once(TermRequest { identity: identity() })).await.unwrap();
     vec![
+        read_indexes.into_inner().message().await.unwrap_err(),
+        terms.into_inner().message().await.unwrap_err(),
         stream.into_inner().message().await.unwrap_err(),
         peer.append(append()).await.unwrap_err(),
         peer.vote(campaign()).await.unwrap_err(),
@@ -70,14 +79,15 @@ async fn messages_for_another_member_are_refused() {
             ..Identity::default()
         };
         let port = cluster.node(member).options().peer_port;
-        let mut peer = PeerClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
+        let endpoint = Channel::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
+        let channel = endpoint.connect().await.unwrap();
         let mismatches = [
             (Identity { cluster_id: 7, ..valid }, "cluster ID mismatch: "),
             (Identity { to: other, ..valid }, "member ID mismatch: "),
             (Identity { from: 7, to_log: 7, ..valid }, "log mismatch: "),
         ];
         for (identity, reason) in mismatches {
-            for status in errors(&mut peer, identity).await {
+            for status in errors(&channel, identity).await {
                 assert_eq!(status.code(), Code::FailedPrecondition, "{status:?}");
                 assert!(status.message().starts_with(reason), "{status:?}");
             }

@@ -91,3 +91,11 @@ pub fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]
     out.extend_from_slice(&header.encode());
     out.extend_from_slice(payload);
 }
+
+/// True if the bytes are one HEADERS frame.
+pub fn is_only_headers(bytes: &[u8]) -> bool {
+    bytes.split_first_chunk().is_some_and(|(header, payload)| {
+        let header = FrameHeader::decode(*header);
+        header.kind == kind::HEADERS && header.length == payload.len()
+    })
+}

@@ -41,7 +41,7 @@ use tonic::body::Body;
 
 pub use body::RequestData;
 pub use connection::Connection;
-pub use frame::PREFACE;
+pub use frame::{PREFACE, is_only_headers};
 pub use head::RequestHead;
 pub use respond::UnaryBody;
 

@@ -7,15 +7,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proto::peer::{ReadIndexRequest, ReadIndexResponse};
 use store::LogId;
 use store::mutants::{Bug, injected};
 use tokio::sync::mpsc;
 
-use super::confirmation;
-use super::core::{RaftContext, RaftNode};
-use super::peer_pool::{PeerChannelKind, PeerPool, with_timeout};
+use super::{LeaderClient, confirmation};
 use crate::consensus::Unavailable;
+use crate::raft::core::{RaftContext, RaftNode};
 use crate::raft::requests::{CompletionQueues, PendingReads};
 use crate::storage::store_handle::serves;
 
@@ -23,7 +21,7 @@ use crate::storage::store_handle::serves;
 pub struct ReadIndexTask {
     pub raft: RaftNode,
     pub context: RaftContext,
-    pub pool: PeerPool,
+    pub leader_client: LeaderClient,
     pub completion_queues: Arc<CompletionQueues>,
     /// Longest pause after a failed round. It ends earlier if the leader changes or a read arrives.
     pub retry_interval: Duration,
@@ -38,7 +36,7 @@ impl ReadIndexTask {
     }
 
     /// Runs one round after the other while reads wait.
-    async fn run(self, mut reads: mpsc::UnboundedReceiver<PendingReads>) {
+    async fn run(mut self, mut reads: mpsc::UnboundedReceiver<PendingReads>) {
         let mut status = self.context.status.clone();
         let mut waiting = Vec::new();
         let mut checked_at = Instant::now();
@@ -80,7 +78,7 @@ impl ReadIndexTask {
 
     /// Returns the read index of this round. `None` if there is none yet, and the reads need another
     /// round.
-    async fn request_read_index(&self, leader: u64) -> Option<LogId> {
+    async fn request_read_index(&mut self, leader: u64) -> Option<LogId> {
         let leads = leader == self.context.member_id;
         if leads && injected(Bug::LeaderReadsWithoutQuorum)
             || !leads && injected(Bug::FollowerReadsWithoutLeader)
@@ -88,15 +86,11 @@ impl ReadIndexTask {
             return Some(LogId::default());
         }
         if leads {
-            return confirmation::read_index(&self.raft, &self.context).await;
+            return confirmation::read_index(&self.raft, &self.context, None).await;
         }
         let applied = self.context.store_handle.load().applied();
-        let mut peer = self.pool.to(leader, PeerChannelKind::Request);
-        let request = ReadIndexRequest { identity: Some(peer.identity()) };
-        let call = peer.client.read_index(request);
-        match with_timeout(self.context.election_timeout, call).await {
-            Ok(ReadIndexResponse { index, term }) => {
-                let read_index = LogId { term, index };
+        match self.leader_client.read_index(leader).await {
+            Ok(read_index @ LogId { term, index }) => {
                 let agrees = may_read(applied, read_index);
                 if !agrees {
                     tracing::warn!(%applied, index, term, "applied entries are missing at the leader");
