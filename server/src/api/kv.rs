@@ -19,8 +19,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Identity, disk, status, wrong_response};
 use crate::auth::{AuthorizedAt, Client};
-use crate::limits;
-use crate::net::budget::{self, BudgetShare};
+use crate::net::budget::BudgetShare;
+use crate::net::read_memory::{READS, ReadMemory};
 use crate::net::response_buffer;
 use crate::net::write_rate::WriteRate;
 use crate::replica::Replica;
@@ -137,22 +137,36 @@ impl Kv {
     async fn read_range(&self, client: &Client, range: &RangeRequest) -> KvResult<RangeResponse> {
         self.barrier(range.serializable).await?;
         let began = Instant::now();
-        let read =
-            Box::pin(retry_until_memory_is_free(|| self.try_read_range(client, range))).await;
+        // Boxed, so that the many reads that wait for a read index have small futures.
+        let read = Box::pin(self.read_local_range(client, range)).await;
         let took = began.elapsed();
         METRICS.count_range(read.is_ok(), took);
         slow::log_slow_range(range, read.as_ref().err(), took);
         read
     }
 
-    async fn try_read_range(
+    async fn read_local_range(
         &self,
         client: &Client,
         range: &RangeRequest,
     ) -> KvResult<RangeResponse> {
+        let mut memory = READS.begin();
+        loop {
+            match self.try_read_range(client, range, &mut memory).await {
+                Ok(response) => return Ok((response, memory.finish())),
+                Err(error) => memory.wait_for_retry(error).await?,
+            }
+        }
+    }
+
+    async fn try_read_range(
+        &self,
+        client: &Client,
+        range: &RangeRequest,
+        memory: &mut ReadMemory,
+    ) -> Result<RangeResponse, Status> {
         let authorized_at =
             self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
-        let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().range(range).map_err(status::refused)?;
         loop {
             // Memory for partial results is reserved before other tasks run.
@@ -167,11 +181,11 @@ impl Kv {
             };
             match step {
                 Step::Done(response) => {
-                    response_buffer::reserve(&mut claim, response.encoded_len())?;
+                    memory.reserve(response.encoded_len())?;
                     self.replica.authorizer().recheck(authorized_at)?;
-                    return Ok((response, claim));
+                    return Ok(response);
                 }
-                Step::More => response_buffer::reserve(&mut claim, read.held_bytes())?,
+                Step::More => memory.reserve(read.held_bytes())?,
             }
             tokio::task::yield_now().await;
         }
@@ -183,27 +197,37 @@ impl Kv {
         &self,
         client: &Client,
         range: &RangeRequest,
-    ) -> KvResult<RangeChunks> {
+        memory: &mut ReadMemory,
+    ) -> Result<RangeChunks, Status> {
         let authorized_at =
             self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
         let read = self.replica.store().range_stream(range).map_err(status::refused)?;
         let chunk_bytes = self.request_bytes_max.min(response_buffer::bytes_max());
-        let mut claim = budget::RESPONSES.claim();
-        response_buffer::reserve(&mut claim, read.largest_chunk_bytes(chunk_bytes))?;
+        memory.reserve(read.largest_chunk_bytes(chunk_bytes))?;
         let (replica, identity) = (self.replica.clone(), self.identity);
         let (read, waiting) = (Some(read), None);
-        Ok((RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity }, claim))
+        Ok(RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity })
     }
 
     async fn read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         self.barrier(check::is_serializable(txn)).await?;
-        Box::pin(retry_until_memory_is_free(|| self.try_read_txn(client, txn))).await
+        let mut memory = READS.begin();
+        loop {
+            match Box::pin(self.try_read_txn(client, txn, &mut memory)).await {
+                Ok(response) => return Ok((response, memory.finish())),
+                Err(error) => memory.wait_for_retry(error).await?,
+            }
+        }
     }
 
-    async fn try_read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
+    async fn try_read_txn(
+        &self,
+        client: &Client,
+        txn: &TxnRequest,
+        memory: &mut ReadMemory,
+    ) -> Result<TxnResponse, Status> {
         let authorized_at =
             self.replica.authorizer().authorize_read(client, &Need::of_txn(txn)).await?;
-        let mut claim = budget::RESPONSES.claim();
         let mut read = self.replica.store().read_txn(txn).map_err(status::refused)?;
         loop {
             let step = match read.try_step().map_err(status::read_failed)? {
@@ -218,24 +242,16 @@ impl Kv {
                     step
                 }
             };
-            response_buffer::reserve(&mut claim, read.held_bytes())?;
+            memory.reserve(read.held_bytes())?;
             match step {
                 Step::Done(response) => {
                     self.replica.authorizer().recheck(authorized_at)?;
-                    return Ok((response, claim));
+                    return Ok(response);
                 }
                 Step::More => tokio::task::yield_now().await,
             }
         }
     }
-}
-
-/// Reads, and begins again if there was no memory for the response. Callers box this, so that the many
-/// reads that wait for a read index have small futures.
-async fn retry_until_memory_is_free<T, F: Future<Output = KvResult<T>>>(
-    read: impl Fn() -> F,
-) -> KvResult<T> {
-    budget::RESPONSES.retry_if_exhausted(limits::RESPONSE_MEMORY_WAIT_MAX, read).await
 }
 
 fn with_reservation<T>((response, claim): (T, BudgetShare)) -> Response<T> {
@@ -352,9 +368,14 @@ impl kv_server::Kv for Kv {
         }
         self.barrier(range.serializable).await?;
         self.wait_for_deletion(&range).await;
-        let begin = || self.try_begin_chunks(&client, &range);
-        let (chunks, claim) = retry_until_memory_is_free(begin).await?;
-        Ok(response_buffer::with_reservation(Box::pin(chunks), claim))
+        let mut memory = READS.begin();
+        let chunks = loop {
+            match self.try_begin_chunks(&client, &range, &mut memory).await {
+                Ok(chunks) => break chunks,
+                Err(error) => memory.wait_for_retry(error).await?,
+            }
+        };
+        Ok(response_buffer::with_reservation(Box::pin(chunks), memory.finish()))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

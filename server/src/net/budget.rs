@@ -3,9 +3,7 @@
 //! of any size is admitted while no other holds a part of the budget.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::limits;
@@ -56,6 +54,12 @@ const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BudgetExhausted;
 
+impl BudgetExhausted {
+    pub fn is_cause_of(status: &Status) -> bool {
+        status.message() == TOO_MANY_REQUESTS
+    }
+}
+
 impl From<BudgetExhausted> for Status {
     fn from(BudgetExhausted: BudgetExhausted) -> Status {
         Status::resource_exhausted(TOO_MANY_REQUESTS)
@@ -72,34 +76,8 @@ impl Budget {
         self.used.load(Relaxed) > self.max.load(Relaxed)
     }
 
-    /// Repeats an attempt that is refused for lack of room, as soon as there may be some, and a last
-    /// time after `wait_max`.
-    pub async fn retry_if_exhausted<T, F: Future<Output = Result<T, Status>>>(
-        &self,
-        wait_max: Duration,
-        attempt: impl Fn() -> F,
-    ) -> Result<T, Status> {
-        let (mut deadline, mut pause) = (None, limits::BUDGET_CHECK_INTERVAL);
-        let mut is_last = false;
-        loop {
-            match attempt().await {
-                Err(status) if status.message() == TOO_MANY_REQUESTS && !is_last => {}
-                result => return result,
-            }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait_max);
-            is_last = timeout_at(deadline, self.wait_for_room(pause)).await.is_err();
-            // A very large response fails even with room, and each attempt reads much of it.
-            pause *= 2;
-        }
-    }
-
-    /// Returns when half of the budget is free, but not before the pause: a caller that needs more than
-    /// half tries again, and the tasks that hold the budget have to run in between.
-    async fn wait_for_room(&self, pause: Duration) {
-        tokio::time::sleep(pause).await;
-        while self.used.load(Relaxed) > self.max.load(Relaxed) / 2 {
-            tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
-        }
+    pub fn max(&self) -> usize {
+        self.max.load(Relaxed)
     }
 
     /// True if more than twice the budget is in use, so that refusing calls was not enough.
@@ -178,24 +156,5 @@ mod tests {
         assert_eq!(three.resize(10), Ok(()));
         drop(three);
         assert_eq!(TEN.used.load(Relaxed), 0);
-    }
-
-    #[tokio::test]
-    async fn a_request_that_needs_little_has_a_last_attempt() {
-        static BUDGET: Budget = Budget::new(10);
-        let mut held = BUDGET.claim();
-        held.force_resize(8);
-        for (sizes, fits) in [([3, 2], true), ([3, 3], false)] {
-            let sizes = std::cell::RefCell::new(sizes.into_iter());
-            let attempt = async || Ok(BUDGET.claim().resize(sizes.borrow_mut().next().unwrap())?);
-            assert_eq!(BUDGET.retry_if_exhausted(Duration::ZERO, attempt).await.is_ok(), fits);
-        }
-    }
-
-    #[tokio::test]
-    async fn other_tasks_run_during_each_wait_for_room() {
-        let other = tokio::spawn(async {});
-        Budget::new(10).wait_for_room(limits::BUDGET_CHECK_INTERVAL).await;
-        assert!(other.is_finished());
     }
 }

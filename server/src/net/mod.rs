@@ -11,6 +11,7 @@ pub mod listeners;
 pub mod metered;
 pub mod page;
 pub mod peer_request;
+pub mod read_memory;
 pub mod request_body;
 pub mod response_buffer;
 mod rewound;
