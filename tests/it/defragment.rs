@@ -1,5 +1,8 @@
 //! `Defragment` releases the disk space of deleted keys, while the member serves clients.
 
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::fs::DirEntryExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use harness::machine_faults::{DiskFault, FaultyDisk};
@@ -79,6 +82,39 @@ async fn space_is_freed_while_the_member_serves_requests() {
         node.start_again().unwrap();
         client = Client::connect(&node.endpoint()).await.unwrap();
     }
+}
+
+/// Returns the names and inodes of the value files.
+fn value_files(node: &Node) -> BTreeSet<(OsString, u64)> {
+    let entries = std::fs::read_dir(node.member_dir().join("db/values")).unwrap();
+    entries.map(Result::unwrap).map(|entry| (entry.file_name(), entry.ino())).collect()
+}
+
+#[tokio::test]
+async fn only_value_files_with_removed_rows_are_written_again() {
+    let mut node = Node::start_one(Target::Kvd).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    for file in 0..3 {
+        for number in 0..4 {
+            put(&mut client, key(10 * file + number), 1 << 20).await;
+        }
+        client.maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    }
+    let (files, bytes) = (value_files(&node), file_bytes(&mut client).await);
+    assert_eq!(files.len(), 3);
+    // A quarter of a file is not enough for a merge in the background.
+    let revision = put(&mut client, key(10), 1).await;
+    client.kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    let revision = put(&mut client, "later".into(), 1).await;
+    let before = hash(&mut client, revision).await;
+    client.maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    assert!(file_bytes(&mut client).await < bytes - (900 << 10));
+
+    node.kill().unwrap();
+    node.start_again().unwrap();
+    assert_eq!(value_files(&node).intersection(&files).count(), 2);
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    assert_eq!(hash(&mut client, revision).await, before);
 }
 
 /// The first write of each thread fails: that of the engine's first opening, and any of sled.

@@ -166,8 +166,12 @@ impl Member {
         let permits = Arc::new(Semaphore::new(max_client_connections()));
         let mut dispatcher =
             ConnectionDispatcher { runtimes: Vec::new(), permits, stop: stop.clone() };
-        let defragmenter =
-            Defragmenter::new(self.store_handle.clone(), self.snapshots.clone(), self.wal.clone());
+        let defragmenter = Defragmenter::new(
+            self.store_handle.clone(),
+            self.snapshots.clone(),
+            self.wal.clone(),
+            parts.waker.clone(),
+        );
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();

@@ -1,13 +1,17 @@
 //! Defragmentation: rewrites the engine's files while the member continues to read and write.
+//!
+//! Each value file with removed rows is one step, and sled's files are the last. Checkpoints are written
+//! between the steps, so writes do not fill the memory for rows.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use store::Fatal;
 use store::mvcc::Store;
 use store::wal::Wal;
+use store::{Fatal, LogId};
 use tokio::sync::watch;
 
+use super::maintenance_waker::MaintenanceWaker;
 use super::snapshots::Snapshots;
 use super::space::{NoRoom, checkpoint_bytes};
 use super::store_handle::StoreHandle;
@@ -30,12 +34,18 @@ pub struct Defragmenter {
     store_handle: Arc<StoreHandle>,
     snapshots: Arc<Snapshots>,
     wal: Wal,
+    waker: MaintenanceWaker,
     is_running: watch::Sender<bool>,
 }
 
 impl Defragmenter {
-    pub fn new(store_handle: Arc<StoreHandle>, snapshots: Arc<Snapshots>, wal: Wal) -> Self {
-        Self { store_handle, snapshots, wal, is_running: watch::Sender::new(false) }
+    pub fn new(
+        store_handle: Arc<StoreHandle>,
+        snapshots: Arc<Snapshots>,
+        wal: Wal,
+        waker: MaintenanceWaker,
+    ) -> Self {
+        Self { store_handle, snapshots, wal, waker, is_running: watch::Sender::new(false) }
     }
 
     /// Returns a channel whose value is true during a defragmentation.
@@ -48,11 +58,12 @@ impl Defragmenter {
         // The installation of a snapshot replaces the engine.
         let install_guard = self.snapshots.installing().await;
         let this = self.clone();
-        let work = move || {
+        // A task of its own, which continues if the client stops waiting.
+        let work = async move {
             let _install_guard = install_guard;
-            this.rewrite_and_report(&this.store_handle.load())
+            this.rewrite_and_report(&this.store_handle.load()).await
         };
-        tokio::task::spawn_blocking(work).await?
+        tokio::spawn(work).await?
     }
 
     /// Defragments if the engine's files have at least this many unused bytes.
@@ -68,11 +79,11 @@ impl Defragmenter {
         let _ = self.run().await;
     }
 
-    fn rewrite_and_report(&self, store: &Store) -> Result<(), DefragmentError> {
+    async fn rewrite_and_report(&self, store: &Store) -> Result<(), DefragmentError> {
         let (began, before) = (Instant::now(), store.engine_stats().physical_bytes);
         METRICS.disk.defragmenting.add(1);
         self.is_running.send_replace(true);
-        let result = self.rewrite(store);
+        let result = self.rewrite().await;
         self.is_running.send_replace(false);
         METRICS.disk.defragmenting.subtract(1);
         METRICS.disk.defragmentations.record(began.elapsed());
@@ -86,16 +97,58 @@ impl Defragmenter {
         result
     }
 
-    fn rewrite(&self, store: &Store) -> Result<(), DefragmentError> {
+    async fn rewrite(&self) -> Result<(), DefragmentError> {
         // As in the maintenance thread, a failure of these two steps ends the process.
-        while store.compact(usize::MAX).unwrap_or_else(|fatal| stop::fatal(&fatal)) {}
-        self.snapshots.space().check(checkpoint_bytes(store))?;
-        if let Err(fatal) = store.checkpoint_if(|applied| self.wal.wait_flushed(applied.index)) {
-            stop::fatal(&fatal);
+        while self.step(0, |store| Ok(or_stop(continue_compactions(store)))).await? {}
+        let wal = self.wal.clone();
+        let is_durable = move |applied: LogId| wal.wait_flushed(applied.index);
+        self.step(0, |store| Ok(or_stop(store.checkpoint_if(is_durable)))).await?;
+
+        while self.step(0, Store::remove_dropped_rows).await? {}
+        let store = self.store_handle.load();
+        for file in store.fragmented_files() {
+            self.step(file.live_bytes, move |store| store.defragment_file(file)).await?;
         }
-        let sizes = store.sizes();
-        // The files are larger than their rows, and the log grows during the copy.
-        self.snapshots.space().check((sizes.live_bytes + sizes.history_bytes) * 3 / 2)?;
-        Ok(store.defragment()?)
+        self.step(store.engine_stats().key_bytes, Store::defragment_keys).await
     }
+
+    /// Does a step that needs `bytes` of disk space beside those of a checkpoint.
+    async fn step<T: Send + 'static>(
+        &self,
+        bytes: u64,
+        step: impl FnOnce(&Store) -> Result<T, Fatal> + Send + 'static,
+    ) -> Result<T, DefragmentError> {
+        let (store, space) = (self.store_handle.load(), self.snapshots.space().clone());
+        self.wait_for_maintenance().await;
+        // The round may have begun before the last step.
+        if store.checkpoint_due() {
+            self.wait_for_maintenance().await;
+        }
+        let work = move || {
+            space.check(bytes + checkpoint_bytes(&store))?;
+            Ok(step(&store)?)
+        };
+        tokio::task::spawn_blocking(work).await?
+    }
+
+    /// Lets the maintenance thread finish a round. It needs the same lock as a step, which is not fair.
+    async fn wait_for_maintenance(&self) {
+        let mut rounds = self.store_handle.rounds();
+        self.waker.wake();
+        rounds.changed().await.expect("the store handle has the sender");
+    }
+}
+
+/// Returns true if the compactions have to continue after a checkpoint.
+fn continue_compactions(store: &Store) -> Result<bool, Fatal> {
+    while store.compact_step()? {
+        if store.checkpoint_due() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn or_stop<T>(result: Result<T, Fatal>) -> T {
+    result.unwrap_or_else(|fatal| stop::fatal(&fatal))
 }

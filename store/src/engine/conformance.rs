@@ -229,7 +229,7 @@ fn contents_survive_rewriting<S: TestEngine>() {
     let gone: Vec<Bytes> = (0..20_000).filter(|n| !is_left(n)).map(key).collect();
     engine.delete_many(&gone).unwrap();
     let left: Model = (0..20_000).filter(is_left).map(|n| (key(n), value(n))).collect();
-    engine.rewrite().unwrap();
+    engine.rewrite_keys().unwrap();
     let after = engine.stats().physical_bytes;
     assert!(after <= before / 4, "{before} bytes before and {after} after");
     assert_eq!(rows(&*reader, (Bound::Unbounded, Bound::Unbounded)), left);

@@ -43,7 +43,7 @@ pub const LOG_TARGET: &str = "sled";
 pub use closed_engine::ClosedEngine;
 pub use memory::{LayeredEngine, MemoryEngine};
 pub use sled::{SledEngine, SledOptions};
-pub use value_files::ValueCheck;
+pub use value_files::{FragmentedFile, ValueCheck};
 pub(crate) use value_files::{VALUE_ROWS, value_key};
 
 /// Maximum length of a row's key and value together, and of its key alone, except for value rows.
@@ -168,9 +168,17 @@ pub trait Engine: Send + Sync + 'static {
     }
     /// Limits the bytes that one `maintain` copies in order to free disk space. There is no limit at first.
     fn limit_merges(&self, _bytes_max: u64) {}
-    /// Rewrites all rows, so that they take as little space as possible. Readers can continue
+    /// Returns the value files that have removed rows.
+    fn fragmented_files(&self) -> Vec<FragmentedFile> {
+        Vec::new()
+    }
+    /// Rewrites a value file without its removed rows, and flushes.
+    fn rewrite_file(&self, _file: FragmentedFile) -> Result<(), Fatal> {
+        self.flush()
+    }
+    /// Rewrites all but the value rows, so that they take as little space as possible. Readers can continue
     /// meanwhile. After an error the engine is unchanged, unless its other calls fail as well.
-    fn rewrite(&self) -> Result<(), Fatal> {
+    fn rewrite_keys(&self) -> Result<(), Fatal> {
         self.maintain()
     }
     fn stats(&self) -> EngineStats;

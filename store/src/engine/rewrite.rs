@@ -1,53 +1,113 @@
-//! Rewrites the rows of an engine, so that its files take only the space that the rows need.
+//! Rewrites the rows in sled, so that its files take only the space that the rows need.
 //!
 //! sled frees no disk space: a file keeps the size that it had with the most rows. Leaves that have
-//! lost most of their rows are not merged either.
+//! lost most of their rows are not merged either. So the rows are copied to a second engine, which
+//! has hard links to the value files, and which then takes the place of the first.
 
 use std::io;
-use std::ops::{Bound, ControlFlow};
-use std::path::Path;
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{AtFlags, CWD, RenameFlags, linkat, renameat_with};
 use rustix::io::Errno;
 
-use super::{Engine, Reader, StepLimit, WriteBatch};
+use super::closed_rows::ClosedEngineRows;
+use super::value_files::VALUES_DIR;
+use super::{Engine, SledEngine, SledOptions, WriteBatch};
 use crate::Fatal;
+use crate::disk::{Disk, RealDisk, remove_all};
 
 /// Bytes written to sled before the new engine is closed and opened again. sled keeps them in memory
 /// until then.
 const MAINTAIN_BYTES: usize = 32 << 20;
+/// Bytes written to sled before it is flushed. A sync of the log may wait for all of them.
+const FLUSH_BYTES: u64 = 4 << 20;
+/// Extension of the directory of the copy. A start removes it.
+const COPY_EXTENSION: &str = "building";
 
-/// Copies all rows in order, so that the leaves are full. The copy is durable on return.
-pub(super) fn copy_rows(from: &dyn Reader, to: &dyn Engine) -> Result<(), Fatal> {
-    let (mut batch, mut batch_bytes, mut sled_bytes) = (WriteBatch::default(), 0, 0);
-    let mut failure = None;
-    from.scan((Bound::Unbounded, Bound::Unbounded), &mut |key, value| {
-        batch_bytes += key.len() + value.len();
-        batch.put(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        if !StepLimit::LONG.is_reached(batch.len(), batch_bytes) {
-            return ControlFlow::Continue(());
+/// A durable copy beside the directory of an engine.
+pub(super) struct EngineCopy {
+    original: PathBuf,
+    dir: PathBuf,
+}
+
+impl EngineCopy {
+    /// Copies the engine in `original`, which has these rows. Nothing is left of a copy that fails.
+    pub(super) fn write(
+        original: &Path,
+        rows: &ClosedEngineRows,
+        options: &SledOptions,
+    ) -> Result<Self, Fatal> {
+        let copy = Self { original: original.into(), dir: original.with_extension(COPY_EXTENSION) };
+        copy.remove()?;
+        match copy.fill(rows, options) {
+            Ok(()) => Ok(copy),
+            Err(error) => copy.remove().and(Err(error)),
         }
-        batch_bytes = 0;
-        sled_bytes += batch.bytes_without_values();
-        let mut result = to.apply(std::mem::take(&mut batch));
-        if sled_bytes >= MAINTAIN_BYTES && result.is_ok() {
-            sled_bytes = 0;
-            result = to.maintain();
+    }
+
+    fn fill(&self, rows: &ClosedEngineRows, options: &SledOptions) -> Result<(), Fatal> {
+        let engine = SledEngine::open(&self.dir, options.clone())?;
+        copy_rows(rows, &engine).inspect_err(|_| engine.abandon())?;
+        self.link_values().map_err(|error| Fatal::io("link the value files to", &self.dir, error))
+    }
+
+    /// On a file system without hard links, the copy gets no directory of value files.
+    fn link_values(&self) -> io::Result<()> {
+        let (from, to) = (self.original.join(VALUES_DIR), self.dir.join(VALUES_DIR));
+        if !from.try_exists()? {
+            return Ok(());
         }
-        match result {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(fatal) => {
-                failure = Some(fatal);
-                ControlFlow::Break(())
+        RealDisk.create_dir(&to)?;
+        for name in RealDisk.list(&from)? {
+            match linkat(CWD, from.join(&name), CWD, to.join(&name), AtFlags::empty()) {
+                Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => return remove_all(&to),
+                linked => linked?,
             }
         }
-    })?;
-    if let Some(fatal) = failure {
-        return Err(fatal);
+        RealDisk.sync_dir(&to)?;
+        RealDisk.sync_dir(&self.dir)
     }
-    if !batch.is_empty() {
+
+    /// Swaps the two engines. [`Self::finish_swap`] must follow.
+    pub(super) fn swap(&self) -> Result<(), Fatal> {
+        swap_directories(&self.original, &self.dir)
+            .or_else(|error| self.remove().and(Err(Fatal::io("rename", &self.original, error))))
+    }
+
+    /// Makes the swap durable, and moves the value files if they are not linked. A start before that
+    /// move rebuilds the engine.
+    pub(super) fn finish_swap(&self) -> io::Result<()> {
+        let (from, to) = (self.dir.join(VALUES_DIR), self.original.join(VALUES_DIR));
+        if from.try_exists()? && !to.try_exists()? {
+            RealDisk.rename(&from, &to)?;
+            RealDisk.sync_dir(&self.original)?;
+        }
+        self.dir.parent().map_or(Ok(()), |parent| RealDisk.sync_dir(parent))
+    }
+
+    /// Removes the copy, or after the swap the old engine.
+    pub(super) fn remove(&self) -> Result<(), Fatal> {
+        remove_all(&self.dir).map_err(|error| Fatal::io("remove", &self.dir, error))
+    }
+}
+
+/// Copies the rows in order, so that the leaves are full. The copy is durable on return.
+fn copy_rows(from: &ClosedEngineRows, to: &SledEngine) -> Result<(), Fatal> {
+    let (mut next, mut bytes) = (Some(Bound::<Bytes>::Unbounded), 0);
+    while let Some(start) = next {
+        let step = from.scan_step(start.as_ref().map(|key| &key[..]), Bound::Unbounded)?;
+        let batch = WriteBatch::from_iter(step.rows);
+        bytes += batch.bytes_without_values();
         to.apply(batch)?;
+        if bytes >= MAINTAIN_BYTES {
+            bytes = 0;
+            to.maintain()?;
+        } else if to.stats().dirty_bytes >= FLUSH_BYTES {
+            to.flush()?;
+        }
+        next = step.next;
     }
     to.maintain()
 }
@@ -55,7 +115,7 @@ pub(super) fn copy_rows(from: &dyn Reader, to: &dyn Engine) -> Result<(), Fatal>
 /// Swaps the names of two directories. If the file system cannot do so atomically, there is no
 /// directory `one` for a moment: a start at that moment builds the engine from the newest snapshot
 /// file and the log.
-pub(super) fn swap_directories(one: &Path, other: &Path) -> io::Result<()> {
+fn swap_directories(one: &Path, other: &Path) -> io::Result<()> {
     match renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
         Err(Errno::INVAL | Errno::NOSYS) => {
             let aside = one.with_extension("replaced");
@@ -64,5 +124,35 @@ pub(super) fn swap_directories(one: &Path, other: &Path) -> io::Result<()> {
             std::fs::rename(&aside, other)
         }
         exchanged => Ok(exchanged?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Revision;
+    use crate::engine::value_key;
+
+    #[test]
+    fn the_copy_has_the_values_with_and_without_hard_links() {
+        for has_links in [true, false] {
+            let (parent, options) = (tempfile::tempdir().unwrap(), SledOptions::default());
+            let dir = parent.path().join("db");
+            let keys = [b"key".to_vec(), value_key(Revision::new(2, 0)).to_vec()].map(Bytes::from);
+            let engine = SledEngine::open(&dir, options.clone()).unwrap();
+            engine.apply(keys.iter().map(|key| (key.clone(), "row".into())).collect()).unwrap();
+            engine.maintain().unwrap();
+
+            let copy = engine.write_copy().unwrap();
+            if !has_links {
+                remove_all(&copy.dir.join(VALUES_DIR)).unwrap();
+            }
+            copy.swap().unwrap();
+            assert_eq!(SledEngine::open_read_only(&dir).is_ok(), has_links, "after a crash here");
+            copy.finish_swap().unwrap();
+            copy.remove().unwrap();
+            let reader = SledEngine::open(&dir, options).unwrap().reader();
+            assert!(keys.iter().all(|key| reader.get(key).unwrap().unwrap() == "row"));
+        }
     }
 }

@@ -28,14 +28,15 @@ use super::closed_engine::{ClosedEngine, before_values, continue_with_values, op
 use super::closed_rows::ClosedEngineRows;
 use super::flush_mark::FlushMark;
 use super::poison::{Poison, is_damage};
+use super::rewrite::EngineCopy;
 use super::value_files::{
-    FileRowChanges, KEY_BYTES, VALUES_DIR, ValueCheck, ValueFiles, is_value_row,
+    FileRowChanges, FragmentedFile, KEY_BYTES, VALUES_DIR, ValueCheck, ValueFiles, is_value_row,
 };
 use super::{
     Blocking, Engine, EngineStats, OpenError, ROW_BYTES_MAX, ROW_KEY_BYTES_MAX, Reader, ScanStep,
-    StepLimit, ValueRead, ValueStep, Visit, WriteBatch, integrity, rewrite, scan_in_steps,
+    StepLimit, ValueRead, ValueStep, Visit, WriteBatch, integrity, scan_in_steps,
 };
-use crate::disk::{allocated_bytes, remove_all};
+use crate::disk::allocated_bytes;
 use crate::{Fatal, Revision};
 
 /// Rows of a leaf. A whole leaf is rewritten when one of its rows changes, and it has no limit in
@@ -73,8 +74,6 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(10);
 const READERS_PAUSE: Duration = Duration::from_millis(1);
 /// File in the engine's directory that marks it as damaged; see [`SledEngine::open`].
 const DAMAGE_MARK: &str = "DAMAGED";
-/// Extension of the directory into which the rows are rewritten.
-const REWRITE_EXTENSION: &str = "building";
 
 type Db = ::sled::Db<LEAF_ROWS>;
 /// A handle. Not `Sync`: each is used by one thread at a time.
@@ -104,7 +103,7 @@ struct Shared {
     options: SledOptions,
     /// Source from which rows are read. Locked only to copy or to replace it.
     source: RwLock<Source>,
-    values: RwLock<Arc<ValueFiles>>,
+    values: Arc<ValueFiles>,
     /// The first error. sled is not called after it.
     poison: Poison,
     /// See [`Engine::limit_merges`].
@@ -154,7 +153,7 @@ impl SledEngine {
             dir: RwLock::new(dir.to_owned()),
             options,
             source: RwLock::new(Source::Files(Arc::new(rows))),
-            values: RwLock::new(Arc::new(values)),
+            values: Arc::new(values),
             poison: Poison::default(),
             dirty_bytes: AtomicU64::new(0),
             merge_bytes_max: AtomicU64::new(u64::MAX),
@@ -173,6 +172,12 @@ impl SledEngine {
         std::fs::rename(&from, dir).map_err(|error| Fatal::io("rename", &from, error))?;
         *self.shared.dir.write().unwrap_or_else(PoisonError::into_inner) = dir.to_owned();
         Ok(())
+    }
+
+    pub(super) fn write_copy(&self) -> Result<EngineCopy, Fatal> {
+        self.flush()?;
+        self.shared.close_sled()?;
+        EngineCopy::write(&self.shared.dir(), &self.shared.read_files()?, &self.shared.options)
     }
 
     /// Returns the rows of an engine that no process uses, after the same checks. Does not change
@@ -247,37 +252,33 @@ impl Engine for SledEngine {
     }
 
     fn has_unused_space(&self) -> bool {
-        self.shared.values().can_merge(self.shared.merge_bytes_max.load(Ordering::Relaxed))
+        self.shared.values.can_merge(self.shared.merge_bytes_max.load(Ordering::Relaxed))
     }
 
     fn limit_merges(&self, bytes_max: u64) {
         self.shared.merge_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
-    fn rewrite(&self) -> Result<(), Fatal> {
-        self.maintain()?;
-        let shared = &self.shared;
-        let dir = shared.dir();
-        // If the process ends before the rewrite does, the next start removes this directory.
-        let copy_dir = dir.with_extension(REWRITE_EXTENSION);
-        let remove_copy =
-            || remove_all(&copy_dir).map_err(|error| Fatal::io("remove", &copy_dir, error));
-        remove_copy()?;
-        let copy = Self::open(&copy_dir, shared.options.clone())?;
-        if let Err(error) = rewrite::copy_rows(&*self.reader(), &copy) {
-            copy.abandon();
-            remove_copy()?;
-            return Err(error);
-        }
-        drop(copy);
-        rewrite::swap_directories(&dir, &copy_dir)
-            .map_err(|error| Fatal::io("rename", &dir, error))?;
-        let opened = shared.read_files().and_then(|rows| Ok((open_values(&dir, &rows)?, rows)));
-        let (values, rows) = opened.map_err(|error| shared.open_failed("open", error))?;
-        *shared.values.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(values);
+    fn fragmented_files(&self) -> Vec<FragmentedFile> {
+        self.shared.values.fragmented()
+    }
+
+    fn rewrite_file(&self, file: FragmentedFile) -> Result<(), Fatal> {
+        self.shared.open_if_closed()?;
+        let had_room = self.shared.change_values("merge", |files, dir| files.rewrite(dir, file))?;
+        self.flush()?;
+        let no_room = || Fatal::io("write", self.shared.dir(), io::ErrorKind::StorageFull.into());
+        had_room.then_some(()).ok_or_else(no_room)
+    }
+
+    fn rewrite_keys(&self) -> Result<(), Fatal> {
+        let (shared, copy) = (&self.shared, self.write_copy()?);
+        copy.swap()?;
+        copy.finish_swap().map_err(|error| shared.fail("rename", error))?;
+        let rows = shared.read_files().map_err(|error| shared.open_failed("open", error))?;
         shared.replace_source(Source::Files(Arc::new(rows)));
         shared.record_flush();
-        remove_copy()
+        copy.remove()
     }
 
     fn stats(&self) -> EngineStats {
@@ -321,7 +322,7 @@ impl Reader for SledReader {
     }
 
     fn check_values(&self) -> Option<ValueCheck> {
-        Some(ValueCheck::new(self.shared.values()))
+        Some(ValueCheck::new(self.shared.values.clone()))
     }
 
     fn scan(&self, range: (Bound<&[u8]>, Bound<&[u8]>), visit: Visit<'_>) -> Result<(), Fatal> {
@@ -378,14 +379,10 @@ impl Shared {
         self.dir.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn values(&self) -> Arc<ValueFiles> {
-        self.values.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     fn read_values<T>(&self, read: impl FnOnce(&ValueFiles) -> io::Result<T>) -> Result<T, Fatal> {
         self.poison.check()?;
         let failed = |source| self.read_failed(Fatal::io("read", self.dir(), source));
-        read(&self.values()).map_err(failed)
+        read(&self.values).map_err(failed)
     }
 
     fn change_values<T>(
@@ -394,7 +391,7 @@ impl Shared {
         change: impl FnOnce(&ValueFiles, &Path) -> io::Result<T>,
     ) -> Result<T, Fatal> {
         self.poison.check()?;
-        change(&self.values(), &self.dir()).map_err(|error| self.fail(operation, error))
+        change(&self.values, &self.dir()).map_err(|error| self.fail(operation, error))
     }
 
     /// Makes all rows durable: first the value files, then sled's rows, which name them.

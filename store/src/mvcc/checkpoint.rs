@@ -37,7 +37,7 @@ use super::recent::RecentRows;
 use super::rows::{self, VersionBatch};
 use super::slot::Record;
 use super::store::Store;
-use crate::engine::{WriteBatch, value_key};
+use crate::engine::{FragmentedFile, WriteBatch, value_key};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Revision};
 use proto::mvccpb::event::EventType;
@@ -151,18 +151,43 @@ impl Store {
         change()
     }
 
-    /// Rewrites the engine's files, so that they take no more space than the rows need. Checkpoints
-    /// wait meanwhile, and applying waits as soon as there is no memory for more rows. After an
-    /// error the engine is unchanged, unless the next checkpoint fails, too.
-    pub fn defragment(&self) -> Result<(), Fatal> {
+    /// Removes dropped rows from the engine until a checkpoint is due. Returns true if some are left.
+    pub fn remove_dropped_rows(&self) -> Result<bool, Fatal> {
+        self.change_engine(|checkpointing| {
+            self.remove_dropped(checkpointing)?;
+            self.engine.flush()?;
+            Ok(!checkpointing.backlog.is_empty())
+        })
+    }
+
+    /// See [`Engine::fragmented_files`](crate::engine::Engine::fragmented_files).
+    pub fn fragmented_files(&self) -> Vec<FragmentedFile> {
+        self.engine.fragmented_files()
+    }
+
+    /// Rewrites a value file without its removed rows. Checkpoints wait meanwhile.
+    pub fn defragment_file(&self, file: FragmentedFile) -> Result<(), Fatal> {
+        self.change_engine(|_| self.engine.rewrite_file(file))
+    }
+
+    /// Rewrites the engine's other files. Checkpoints wait meanwhile. After an error the engine is
+    /// unchanged, unless the next checkpoint fails, too.
+    pub fn defragment_keys(&self) -> Result<(), Fatal> {
+        self.change_engine(|_| self.engine.rewrite_keys())
+    }
+
+    /// Makes a change that ends with a flush, unless the store is retired.
+    fn change_engine<T: Default>(
+        &self,
+        change: impl FnOnce(&mut CheckpointState) -> Result<T, Fatal>,
+    ) -> Result<T, Fatal> {
         let mut checkpointing = self.checkpointing.lock().expect("a panic ends the process");
         if checkpointing.retired {
-            return Ok(());
+            return Ok(T::default());
         }
-        while !checkpointing.backlog.is_empty() {
-            self.remove_dropped(&mut checkpointing)?;
-        }
-        self.engine.rewrite()
+        let result = change(&mut checkpointing);
+        checkpointing.is_maintenance_delayed = true;
+        result
     }
 
     /// Ends all writes to the engine, because another store is about to replace this one. Waits for

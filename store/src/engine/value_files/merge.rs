@@ -21,6 +21,14 @@ pub(super) const FILES_MAX: usize = 256;
 /// Maximum bytes of rows that a merge of small files copies, except those of a single file.
 const MERGE_BYTES_MAX: u64 = 32 << 20;
 
+/// A value file with removed rows.
+#[derive(Clone, Copy, Debug)]
+pub struct FragmentedFile {
+    number: u32,
+    /// Bytes of the rows that are not removed.
+    pub live_bytes: u64,
+}
+
 impl ValueFiles {
     /// True if [`Self::merge_some`] would free something.
     pub(in crate::engine) fn can_merge(&self, bytes_max: u64) -> bool {
@@ -33,18 +41,42 @@ impl ValueFiles {
     pub(in crate::engine) fn merge_some(&self, dir: &Path, bytes_max: u64) -> io::Result<()> {
         self.drop_empty();
         let Some(range) = files_to_merge(&self.files(), bytes_max) else { return Ok(()) };
+        self.merge(dir, range).map(drop)
+    }
+
+    /// Returns the files that have removed rows, those with the fewest bytes to copy first.
+    pub(in crate::engine) fn fragmented(&self) -> Vec<FragmentedFile> {
+        let files = self.files();
+        let fragmented = files.iter().filter(|file| file.live_bytes < file.row_bytes().into());
+        let mut fragmented: Vec<_> = fragmented
+            .map(|file| FragmentedFile { number: file.number, live_bytes: file.live_bytes })
+            .collect();
+        fragmented.sort_by_key(|file| file.live_bytes);
+        fragmented
+    }
+
+    /// Copies the remaining rows of a file to a new one, unless it was merged meanwhile. Returns false if
+    /// the disk became full.
+    pub(in crate::engine) fn rewrite(&self, dir: &Path, file: FragmentedFile) -> io::Result<bool> {
+        self.drop_empty();
+        let position = self.files().iter().position(|it| it.number == file.number);
+        position.map_or(Ok(true), |position| self.merge(dir, position..position + 1))
+    }
+
+    /// Returns false if the disk became full. The files are unchanged then.
+    fn merge(&self, dir: &Path, range: Range<usize>) -> io::Result<bool> {
         let (number, file) = self.create(dir)?;
         let mut merged = ValueFile::new(number, file, self.files()[range.start].first());
         match self.copy_rows(range.clone(), &mut merged) {
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                return self.disk.remove(&path_of(dir, number));
+                return self.disk.remove(&path_of(dir, number)).map(|()| false);
             }
             copied => copied?,
         }
         let mut files = self.files_mut();
         let replaced: Vec<ValueFile> = files.splice(range, [merged]).collect();
         self.unflushed().obsolete.extend(replaced.iter().map(|file| file.number));
-        Ok(())
+        Ok(true)
     }
 
     /// Copies rows in slices. The rows of a slice are sorted together, also if they are from several

@@ -146,7 +146,7 @@ fn random_calls_and_power_cuts_match_a_map() {
         let mut merged = 0;
         for _ in 0..120 {
             let last = fixture.rows.last_key_value().map_or(0, |(at, _)| at.main);
-            match random.random_range(0..20) {
+            match random.random_range(0..23) {
                 0..8 => {
                     let count = random.random_range(1..60);
                     fixture.append(
@@ -170,7 +170,13 @@ fn random_calls_and_power_cuts_match_a_map() {
                     removed.into_iter().for_each(|at| fixture.remove(at));
                 }
                 14..17 => fixture.flush(),
-                17..19 => {
+                17 => {
+                    for file in fixture.files.fragmented() {
+                        assert!(fixture.files.rewrite(dir(), file).unwrap());
+                    }
+                    assert!(fixture.files.fragmented().is_empty());
+                }
+                18..22 => {
                     merged += usize::from(fixture.files.can_merge(u64::MAX));
                     fixture.files.merge_some(dir(), u64::MAX).unwrap();
                 }
