@@ -113,6 +113,9 @@ pub const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 pub const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 pub const APPLY_WAITS_MAX: usize = 30;
 
+/// Steps of a write's ranges for which later entries wait. A step visits 512 keys or reads 1 MiB.
+pub const IMMEDIATE_RANGE_STEPS_MAX: usize = 8;
+
 /// Time limit for a proposal to wait for a checkpoint before it enters the log. Then the client gets
 /// "too many requests". Shorter than the time limit of a request.
 pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -304,6 +304,7 @@ impl Member {
             fatal_backlog_bytes: half_of_memory,
             written_bytes: 0,
             changes: 0,
+            deferred_response: None,
         }
     }
 

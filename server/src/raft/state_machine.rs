@@ -12,8 +12,11 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use proto::internal::Command;
 use store::mutants::{Bug, injected};
-use store::mvcc::{ApplyInput, ApplyResult, DeferredDeletion, RevisionEvents, Store};
+use store::mvcc::{
+    ApplyInput, ApplyResult, DeferredDeletion, DeferredRanges, Response, RevisionEvents, Store,
+};
 use store::{Fatal, LogId};
+use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 
 use super::forward::ForwardedProposals;
@@ -61,6 +64,24 @@ pub struct StateMachine {
     pub written_bytes: usize,
     /// Keys that were put or deleted since applying last yielded.
     pub changes: usize,
+    /// The thread that reads the deferred ranges of a response.
+    pub deferred_response: Option<JoinHandle<()>>,
+}
+
+/// The receiver of an entry's result.
+enum Recipient {
+    Responder(ApplyResponder<Types>),
+    /// A client of this member whose proposal was forwarded to the leader.
+    Forwarded(ProposalWaiter),
+}
+
+impl Recipient {
+    fn send(self, outcome: Outcome) {
+        match self {
+            Self::Responder(responder) => responder.send(outcome),
+            Self::Forwarded(waiter) => waiter.applied(outcome),
+        }
+    }
 }
 
 /// A committed entry, and the receiver of its result.
@@ -104,7 +125,7 @@ async fn next_group(
 impl StateMachine {
     /// Applies an entry, and adds its results to the batch.
     async fn apply_entry(
-        &self,
+        &mut self,
         store: &Arc<Store>,
         Committed { entry, command, responder }: Committed,
         batch: &mut ApplyBatch,
@@ -140,16 +161,46 @@ impl StateMachine {
             self.hub.publish(std::mem::take(&mut batch.events));
             self.spawn_deferred_deletion(store.clone(), deletion);
         }
-        let outcome = Outcome(applied.has_all_rows.then_some(applied.outcome));
         batch.written_bytes += proposal.map_or(0, Proposal::command_len);
-        if let Some(responder) = responder {
-            batch.answer_bytes += outcome.held_bytes();
-            batch.answers.push((responder, outcome));
-        } else if let Some(waiter) = proposal.and_then(|proposal| self.forwarded.take(proposal)) {
-            batch.answer_bytes += outcome.held_bytes();
-            batch.forwarded.push((waiter, outcome));
+        let forwarded = || self.forwarded.take(proposal?).map(Recipient::Forwarded);
+        let Some(recipient) = responder.map(Recipient::Responder).or_else(forwarded) else {
+            return Ok(());
+        };
+        match (applied.outcome, applied.deferred_ranges) {
+            (Ok(response), Some(ranges)) => {
+                self.hub.publish(std::mem::take(&mut batch.events));
+                self.spawn_deferred_ranges(store.clone(), ranges, response, recipient).await;
+            }
+            (outcome, _) => {
+                let outcome = Outcome(applied.has_all_rows.then_some(outcome));
+                batch.answer_bytes += outcome.held_bytes();
+                batch.answers.push((recipient, outcome));
+            }
         }
         Ok(())
+    }
+
+    /// Completes and sends a response on another thread, while later entries are applied. Waits for the
+    /// previous such response first, because their memory is counted only when they are complete.
+    async fn spawn_deferred_ranges(
+        &mut self,
+        store: Arc<Store>,
+        ranges: DeferredRanges,
+        response: Response,
+        recipient: Recipient,
+    ) {
+        if let Some(previous) = self.deferred_response.take() {
+            // It fails only if the runtime stops.
+            let _ = previous.await;
+        }
+        let completion_queues = self.completion_queues.clone();
+        self.deferred_response = Some(tokio::task::spawn_blocking(move || {
+            match ranges.complete(&store, response) {
+                Ok(response) => recipient.send(Outcome(response.map(Ok))),
+                Err(fatal) => crate::stop::fatal(&fatal),
+            }
+            completion_queues.flush();
+        }));
     }
 
     /// Finishes a deletion of many keys on another thread, while later entries are applied.
@@ -193,9 +244,7 @@ impl StateMachine {
 #[derive(Default)]
 struct ApplyBatch {
     events: Vec<Arc<RevisionEvents>>,
-    answers: Vec<(ApplyResponder<Types>, Outcome)>,
-    /// Results for clients of this member whose proposals were forwarded to the leader.
-    forwarded: Vec<(ProposalWaiter, Outcome)>,
+    answers: Vec<(Recipient, Outcome)>,
     /// Number of keys that were put or deleted.
     changes: usize,
     /// Size of the commands.
@@ -206,7 +255,7 @@ struct ApplyBatch {
 
 impl ApplyBatch {
     fn is_full(&self) -> bool {
-        self.answers.len() + self.forwarded.len() >= BATCH_ENTRIES_MAX
+        self.answers.len() >= BATCH_ENTRIES_MAX
             || self.events.len() >= BATCH_ENTRIES_MAX
             || self.written_bytes + self.answer_bytes >= BATCH_BYTES_MAX
             || self.changes >= CHANGES_PER_TURN
@@ -377,11 +426,8 @@ impl StateMachine {
         if !batch.events.is_empty() {
             self.hub.publish(batch.events);
         }
-        for (responder, outcome) in batch.answers {
-            responder.send(outcome);
-        }
-        for (waiter, outcome) in batch.forwarded {
-            waiter.applied(outcome);
+        for (recipient, outcome) in batch.answers {
+            recipient.send(outcome);
         }
         self.completion_queues.flush();
         if let Some(began) = batch.began {

@@ -162,6 +162,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
         fatal_backlog_bytes: NO_BOUND,
         written_bytes: 0,
         changes: 0,
+        deferred_response: None,
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
 }

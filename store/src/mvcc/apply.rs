@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::{
-    AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeRequest,
-    DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest,
-    PutResponse, RequestOp, ResponseHeader, ResponseOp, TxnResponse, request_op, response_op,
+    AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnResponse, request_op, response_op,
 };
 use proto::internal::{self, command::Op};
 
 use super::alarms;
 use super::auth::Need;
 use super::check;
+use super::deferred_ranges::DeferredRanges;
 use super::deletion::DeferredDeletion;
 use super::leases::Lease;
 use super::members;
@@ -21,6 +22,7 @@ use super::range::STEP_KEYS;
 use super::recent::RevisionEvents;
 use super::records;
 use super::store::Store;
+use super::txn::LaterOps;
 use super::write::{CommandWriter, header};
 use crate::{Fatal, LogId, Refusal};
 
@@ -39,10 +41,12 @@ pub struct ApplyResult {
     pub outcome: Result<Response, Refusal>,
     /// False if the response may lack rows; see [`Store::apply_within`].
     pub has_all_rows: bool,
-    /// `None` when no key changed, or when the entry is a deferred deletion.
+    /// `None` when no key changed, or when the entry has a deferred deletion.
     pub events: Option<Arc<RevisionEvents>>,
     /// See [`StoreOptions::immediate_deletions_max`](super::StoreOptions).
     pub deferred: Option<DeferredDeletion>,
+    /// See [`StoreOptions::immediate_range_steps_max`](super::StoreOptions).
+    pub deferred_ranges: Option<DeferredRanges>,
 }
 
 /// Response to a command, without the parts that differ between members: headers have the revision
@@ -157,11 +161,11 @@ impl Store {
                 }
             }
         };
-        let (revision, deferred) = (write.revision(), write.deferred.take());
+        let (revision, deferred_ranges) = (write.revision(), write.take_deferred_ranges());
         let has_all_rows = write.response_room.is_some();
-        let events = write.finish(id);
+        let (events, deferred) = write.finish(id);
         *position = ApplyPosition { applied: id, revision };
-        Ok(ApplyResult { outcome, has_all_rows, events, deferred })
+        Ok(ApplyResult { outcome, has_all_rows, events, deferred, deferred_ranges })
     }
 }
 
@@ -202,7 +206,9 @@ fn run(
 ) -> Result<Outcome, Fatal> {
     Ok(match &command.op {
         Some(Op::Put(request)) => put(write, request)?,
-        Some(Op::DeleteRange(request)) => delete_range(write, request)?,
+        Some(Op::DeleteRange(request)) => {
+            Ok(Response::DeleteRange(write.delete_request(request, LaterOps::None)?))
+        }
         Some(Op::Txn(request)) => write.txn(request)?.map(Response::Txn),
         Some(Op::Compaction(request)) => compact(write, request.revision),
         Some(Op::LeaseGrant(request)) => grant(write, request),
@@ -253,20 +259,6 @@ fn put(write: &mut CommandWriter<'_>, request: &PutRequest) -> Result<Outcome, F
         return Ok(Err(Refusal::LeaseNotFound));
     }
     Ok(write.put_request(request)?.map(Response::Put))
-}
-
-fn delete_range(
-    write: &mut CommandWriter<'_>,
-    request: &DeleteRangeRequest,
-) -> Result<Outcome, Fatal> {
-    let response = match write.defer_range(request) {
-        Some(keys) => {
-            let header = Some(header(write.revision()));
-            DeleteRangeResponse { header, deleted: keys as i64, prev_kvs: Vec::new() }
-        }
-        None => write.delete_request(request)?,
-    };
-    Ok(Ok(Response::DeleteRange(response)))
 }
 
 fn grant(write: &mut CommandWriter<'_>, request: &LeaseGrantRequest) -> Outcome {

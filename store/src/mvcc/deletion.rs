@@ -4,6 +4,8 @@
 //!
 //! # Invariants
 //! - There is at most one deferred deletion.
+//! - In a transaction, no later operation uses its keys. The other changes are visible at once, and
+//!   their events follow with those of the deletion.
 //! - The index is exact for all revisions before the deletion, and for all keys that the deletion
 //!   does not [overlap](Deletion::overlaps). A command or a read that needs more finishes the
 //!   deletion first. So its result does not depend on how far the deletion has come.
@@ -14,21 +16,22 @@
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::RangeRequest;
 use proto::internal::command::Op;
+use proto::mvccpb::event::EventType;
 
 use super::index::{IndexVisitor, LeafAction};
 use super::key_list::KeyParts;
 use super::leaf::Leaf;
 use super::leases::{LeaseHandle, Leases};
+use super::pending::PendingChanges;
 use super::range::STEP_KEYS;
 use super::recent::{self, ChangeEvent, RevisionEvents};
 use super::slot::Slot;
 use super::span::KeySpan;
-use super::span_end;
 use super::state::State;
 use super::store::Store;
+use super::txn::{LaterOps, any_span};
 use super::write::{CommandWriter, live_keys};
 use crate::Revision;
 
@@ -40,15 +43,18 @@ const STEP_DELETIONS: usize = if cfg!(test) { 1 } else { STEP_KEYS };
 pub(super) struct Deletion {
     pub(super) main: i64,
     remaining: Remaining,
+    /// The other changes of its transaction.
+    others: PendingChanges,
+    /// The events of its revision up to the last tombstone.
     events: Vec<ChangeEvent>,
-    /// RAM of `events`.
+    /// RAM of the tombstones and the other changes.
     bytes: usize,
     finished: Arc<OnceLock<Arc<RevisionEvents>>>,
 }
 
 /// The keys that have no tombstone yet.
 #[derive(Debug)]
-enum Remaining {
+pub(super) enum Remaining {
     Range { from: Vec<u8>, end: Option<Vec<u8>> },
     Lease(LeaseHandle),
 }
@@ -60,6 +66,8 @@ pub struct DeferredDeletion {
     pub revision: i64,
     /// Number of deleted keys.
     pub keys: usize,
+    /// The puts of its transaction.
+    pub puts: Vec<ChangeEvent>,
     finished: Arc<OnceLock<Arc<RevisionEvents>>>,
 }
 
@@ -72,6 +80,11 @@ impl DeferredDeletion {
 }
 
 impl Deletion {
+    /// The row at `at`, if it is one of the other changes.
+    pub(super) fn other_row(&self, at: Revision) -> Option<&ChangeEvent> {
+        self.others.row(at.sub).filter(|_| at.main == self.main)
+    }
+
     /// True if a key of the span may still lack its tombstone.
     pub(super) fn overlaps(&self, leases: &Leases, span: KeySpan<'_>) -> bool {
         match &self.remaining {
@@ -96,19 +109,6 @@ impl Deletion {
             _ => false,
         }
     }
-}
-
-/// True if `predicate` holds for the key and range end of a condition or an operation.
-fn any_span(txn: &TxnRequest, predicate: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-    let op_matches = |op: &RequestOp| match &op.request {
-        Some(Request::RequestRange(range)) => predicate(&range.key, &range.range_end),
-        Some(Request::RequestPut(put)) => predicate(&put.key, &[]),
-        Some(Request::RequestDeleteRange(delete)) => predicate(&delete.key, &delete.range_end),
-        Some(Request::RequestTxn(nested)) => any_span(nested, predicate),
-        None => false,
-    };
-    txn.compare.iter().any(|compare| predicate(&compare.key, &compare.range_end))
-        || txn.success.iter().chain(&txn.failure).any(op_matches)
 }
 
 impl State {
@@ -136,6 +136,22 @@ impl State {
         self.deletion.as_ref().map_or(self.revision, |deletion| deletion.main - 1)
     }
 
+    /// Makes the pending changes and the deletion of these keys the next revision.
+    pub(super) fn begin_deletion(&mut self, remaining: Remaining) -> DeferredDeletion {
+        let (main, others) = (self.revision + 1, std::mem::take(&mut self.pending));
+        let (keys, finished) = (others.deferred.len(), Arc::default());
+        let puts = others.events.iter().filter(|it| it.kind == EventType::Put).cloned().collect();
+        let deferred =
+            DeferredDeletion { revision: main, keys, puts, finished: Arc::clone(&finished) };
+        let mut events = Vec::with_capacity(keys + others.events.len());
+        events.extend_from_slice(others.before_deferred());
+        let bytes = others.events.iter().map(recent::event_bytes).sum();
+        self.deletion = Some(Deletion { main, remaining, others, events, bytes, finished });
+        self.recent.reserve(main);
+        self.revision = main;
+        deferred
+    }
+
     /// Adds some tombstones. Returns true if more are left.
     fn continue_deletion(&mut self, deletion: &mut Deletion) -> bool {
         let (keys, is_last) = match &mut deletion.remaining {
@@ -159,7 +175,9 @@ impl State {
         !is_last
     }
 
-    fn end_deletion(&mut self, deletion: Deletion) {
+    fn end_deletion(&mut self, mut deletion: Deletion) {
+        assert_eq!(deletion.events.len(), deletion.others.deferred.end, "the keys were counted");
+        deletion.events.extend_from_slice(deletion.others.after_deferred());
         if let Remaining::Lease(lease) = deletion.remaining {
             self.leases.release(lease);
         }
@@ -212,14 +230,18 @@ impl Store {
 
 impl CommandWriter<'_> {
     /// Defers the deletion of a range if it has many keys, and returns their number.
-    pub(super) fn defer_range(&mut self, request: &DeleteRangeRequest) -> Option<usize> {
-        if request.prev_kv || request.range_end.is_empty() {
+    pub(super) fn defer_range(
+        &mut self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        later: LaterOps<'_>,
+    ) -> Option<usize> {
+        if self.deferred_keys.is_some() || later.may_use(KeySpan::Range { start, end }) {
             return None;
         }
-        let (from, end) = (&request.key, span_end(&request.range_end));
         let mut live = LiveKeyCounter(0);
-        self.state().index.walk(from, end, &mut live);
-        let remaining = || Remaining::Range { from: from.clone(), end: end.map(<[u8]>::to_vec) };
+        self.state().index.walk(start, end, &mut live);
+        let remaining = || Remaining::Range { from: start.to_vec(), end: end.map(<[u8]>::to_vec) };
         self.defer(live.0, remaining).then_some(live.0)
     }
 
@@ -229,21 +251,16 @@ impl CommandWriter<'_> {
         self.defer(keys, || Remaining::Lease(lease))
     }
 
-    /// The lock must be held from here to the end of the command.
+    /// Reserves the sub-revisions of the keys. The deletion begins at the end of the command.
     fn defer(&mut self, keys: usize, remaining: impl FnOnce() -> Remaining) -> bool {
         if keys <= self.store.options.immediate_deletions_max {
             return false;
         }
         self.finish_deletion();
-        let (main, finished) = (self.revision_before + 1, Arc::default());
-        self.changes = keys as i64;
-        self.deferred =
-            Some(DeferredDeletion { revision: main, keys, finished: Arc::clone(&finished) });
-        let state = self.state();
-        let (remaining, events) = (remaining(), Vec::with_capacity(keys));
-        state.deletion = Some(Deletion { main, remaining, events, bytes: 0, finished });
-        state.recent.reserve(main);
-        state.revision = main;
+        let first = self.changes as usize;
+        self.state().pending.deferred = first..first + keys;
+        self.changes += keys as i64;
+        self.deferred_keys = Some(remaining());
         true
     }
 

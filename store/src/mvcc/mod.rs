@@ -49,7 +49,9 @@ mod apply;
 mod blocking;
 pub mod check;
 mod compare;
+mod deferred_ranges;
 mod deletion;
+mod pending;
 mod txn;
 mod write;
 
@@ -75,6 +77,7 @@ pub use alarms::Alarms;
 pub use apply::{ApplyInput, ApplyResult, Response};
 pub use auth::{Auth, Need, ROOT};
 pub use blocking::DELETED_KEYS_MAX;
+pub use deferred_ranges::DeferredRanges;
 pub use deletion::DeferredDeletion;
 pub use hash::{CompactionHash, HashKv, HashKvRead, HashRead};
 pub use history::{History, HistoryLimits};

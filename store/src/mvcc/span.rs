@@ -41,8 +41,13 @@ impl<'a> KeySpan<'a> {
 
     /// True if a key of the span is in the range from `start` to before `end`.
     pub(super) fn overlaps(&self, start: &[u8], end: Option<&[u8]>) -> bool {
-        let first = self.start().max(start);
-        self.contains(first) && end.is_none_or(|end| first < end)
+        self.intersects(KeySpan::Range { start, end })
+    }
+
+    /// True if a key is in both spans.
+    pub(super) fn intersects(&self, other: KeySpan<'_>) -> bool {
+        let first = self.start().max(other.start());
+        self.contains(first) && other.contains(first)
     }
 
     #[must_use]

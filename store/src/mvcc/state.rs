@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use proto::internal;
-use smallvec::SmallVec;
 
 use super::alarms::Alarms;
 use super::checkpoint::FrozenRecent;
@@ -15,6 +14,7 @@ use super::hash::{CompactionHash, HashKv};
 use super::index::Index;
 use super::leases::Leases;
 use super::meta::{Counters, Member, Meta, Tables};
+use super::pending::PendingChanges;
 use super::recent::{ChangeEvent, RecentRows, RevisionEvents};
 use super::slot::Record;
 use crate::{LogId, Revision};
@@ -31,7 +31,7 @@ pub(super) struct State {
     pub(super) engine_revision: i64,
     /// Changes of the command being applied, at `revision + 1`. Readers see them only once
     /// `revision` is raised.
-    pub(super) pending: SmallVec<[ChangeEvent; 1]>,
+    pub(super) pending: PendingChanges,
     pub(super) deletion: Option<Deletion>,
     pub(super) applied: LogId,
     pub(super) revision: i64,
@@ -64,7 +64,7 @@ impl State {
             recent: RecentRows::new(meta.revision + 1),
             frozen: None,
             engine_revision: meta.revision,
-            pending: SmallVec::new(),
+            pending: PendingChanges::default(),
             deletion: None,
             applied: meta.applied,
             revision: meta.revision,
@@ -116,9 +116,9 @@ impl State {
     /// The row at `at`, if it is in RAM.
     pub(super) fn row(&self, at: Revision) -> Option<&ChangeEvent> {
         if at.main > self.revision {
-            self.pending.get(usize::try_from(at.sub).ok()?)
+            self.pending.row(at.sub)
         } else if at.main > self.engine_revision {
-            self.recent.row(at)
+            self.recent.row(at).or_else(|| self.deletion.as_ref()?.other_row(at))
         } else {
             self.frozen.as_ref()?.rows.row(at)
         }

@@ -36,6 +36,9 @@ pub struct StoreOptions {
     /// Number of keys above which a deletion is deferred. The caller of [`Store::apply`] then has to
     /// finish it. By default none is.
     pub immediate_deletions_max: usize,
+    /// Number of steps after which the ranges of a command are deferred. The caller of [`Store::apply`]
+    /// then has to complete the response. By default none is.
+    pub immediate_range_steps_max: usize,
 }
 
 impl Default for StoreOptions {
@@ -47,6 +50,7 @@ impl Default for StoreOptions {
             rewrite_bytes: 8 << 20,
             compaction_batch: 1000,
             immediate_deletions_max: usize::MAX,
+            immediate_range_steps_max: usize::MAX,
         }
     }
 }

@@ -5,22 +5,22 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, ResponseHeader,
 };
 use proto::mvccpb::event::EventType;
 
-use super::apply::row_bytes;
-use super::deletion::DeferredDeletion;
+use super::deferred_ranges::CommandRanges;
+use super::deletion::{DeferredDeletion, Remaining};
 use super::index::{Index, IndexVisitor};
 use super::key_list::KeyParts;
 use super::leases::LeaseHandle;
-use super::range::{RangeWork, STEP_KEYS};
+use super::range::STEP_KEYS;
 use super::recent::{ChangeEvent, RevisionEvents};
 use super::slot::{Record, Slot};
 use super::state::State;
 use super::state_lock::StateWriteGuard;
-use super::store::{Step, Store};
+use super::store::Store;
+use super::txn::LaterOps;
 use super::{rows, span_end};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Refusal, Revision};
@@ -34,8 +34,9 @@ pub(super) struct CommandWriter<'a> {
     /// The revision before this command.
     pub(super) revision_before: i64,
     pub(super) changes: i64,
-    /// Set if this command is a deletion that is deferred.
-    pub(super) deferred: Option<DeferredDeletion>,
+    /// The keys whose deletion this command defers.
+    pub(super) deferred_keys: Option<Remaining>,
+    pub(super) ranges: CommandRanges,
     /// Bytes of rows that the response may still take. `None` if it lacks rows; no more are read then.
     pub(super) response_room: Option<usize>,
 }
@@ -50,7 +51,8 @@ impl<'a> CommandWriter<'a> {
         revision_before: i64,
         response_room: Option<usize>,
     ) -> Self {
-        Self { store, state: None, revision_before, changes: 0, deferred: None, response_room }
+        let (state, changes, deferred_keys, ranges) = Default::default();
+        Self { store, state, revision_before, changes, deferred_keys, ranges, response_room }
     }
 
     pub(super) fn state(&mut self) -> &mut State {
@@ -74,20 +76,27 @@ impl<'a> CommandWriter<'a> {
         self.revision_before + i64::from(self.changes > 0)
     }
 
-    /// Makes the changes visible, and marks the entry as applied.
-    pub(super) fn finish(mut self, id: LogId) -> Option<Arc<RevisionEvents>> {
-        let main = self.revision_before + 1;
+    /// Makes the changes visible, and marks the entry as applied. Returns the events, or the deletion
+    /// that will have them.
+    pub(super) fn finish(
+        mut self,
+        id: LogId,
+    ) -> (Option<Arc<RevisionEvents>>, Option<DeferredDeletion>) {
+        let (main, deferred_keys) = (self.revision_before + 1, self.deferred_keys.take());
         let state = self.state();
         state.applied = id;
-        if state.pending.is_empty() {
-            return None;
+        if let Some(keys) = deferred_keys {
+            return (None, Some(state.begin_deletion(keys)));
         }
-        let mut events = std::mem::take(&mut state.pending);
+        if state.pending.events.is_empty() {
+            return (None, None);
+        }
+        let mut events = std::mem::take(&mut state.pending.events);
         events.shrink_to_fit();
         let events = Arc::new(RevisionEvents { main, events });
         state.recent.push(events.clone());
         state.revision = main;
-        Some(events)
+        (Some(events), None)
     }
 
     /// Applies a put whose lease has been checked.
@@ -120,7 +129,7 @@ impl<'a> CommandWriter<'a> {
     }
 
     /// Counts rows of the response. False if they do not fit.
-    fn take_room(&mut self, bytes: usize) -> bool {
+    pub(super) fn take_room(&mut self, bytes: usize) -> bool {
         self.response_room = self.response_room.and_then(|room| room.checked_sub(bytes));
         self.response_room.is_some()
     }
@@ -128,38 +137,22 @@ impl<'a> CommandWriter<'a> {
     pub(super) fn delete_request(
         &mut self,
         request: &DeleteRangeRequest,
+        later: LaterOps<'_>,
     ) -> Result<DeleteRangeResponse, Fatal> {
         let mut prev_kvs = Vec::new();
         if request.prev_kv {
             let (key, range_end) = (request.key.clone(), request.range_end.clone());
             let range = RangeRequest { key, range_end, ..RangeRequest::default() };
-            prev_kvs = self.range(&range)?.kvs;
+            prev_kvs = self.range(&range, LaterOps::Any)?.kvs;
         }
         let deleted = match &request.range_end[..] {
             [] => i64::from(self.delete(&request.key)),
-            end => self.delete_range(&request.key, span_end(end)),
+            end => match self.defer_range(&request.key, span_end(end), later) {
+                Some(keys) => keys as i64,
+                None => self.delete_range(&request.key, span_end(end)),
+            },
         };
         Ok(DeleteRangeResponse { header: Some(header(self.revision())), deleted, prev_kvs })
-    }
-
-    /// Reads the current state, including the changes of this command so far. The revision of the
-    /// request must have been checked. The response is empty if its rows do not fit.
-    pub(super) fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Fatal> {
-        let Some(room) = self.response_room else { return Ok(RangeResponse::default()) };
-        self.release();
-        let mut work = {
-            let state = self.store.state();
-            RangeWork::begin(&state, request, self.revision(), state.compacted)
-                .expect("its revision was checked")
-        };
-        while work.held_bytes() <= room {
-            if let Step::Done(response) = work.step(self.store)? {
-                let fits = self.take_room(row_bytes(&response.kvs));
-                return Ok(if fits { response } else { RangeResponse::default() });
-            }
-        }
-        self.response_room = None;
-        Ok(RangeResponse::default())
     }
 
     fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
@@ -174,14 +167,14 @@ impl<'a> CommandWriter<'a> {
         state.count_version(key.len(), record, put.superseded);
         let previous = put.superseded.and_then(|record| previous(state, key, record, at.main));
         let create = put.generation.created == at.main;
-        state.pending.push(ChangeEvent { kind: EventType::Put, kv, previous, create });
+        state.pending.events.push(ChangeEvent { kind: EventType::Put, kv, previous, create });
     }
 
     fn delete(&mut self, key: &[u8]) -> bool {
         let at = Revision::new(self.revision_before + 1, self.changes);
         let state = self.state();
         let Some(event) = state.delete(key, at) else { return false };
-        state.pending.push(event);
+        state.pending.events.push(event);
         self.changes += 1;
         true
     }

@@ -2,6 +2,7 @@
 
 use harness::Members;
 use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
@@ -13,7 +14,8 @@ use tonic::Streaming;
 
 use super::*;
 
-const KEYS: usize = 12_800;
+/// More than a watch stream collects on its gRPC thread.
+const KEYS: usize = 33_280;
 const LEASE: i64 = 7;
 /// Puts of other keys right after the deletion.
 const LATER: usize = 20;
@@ -27,7 +29,6 @@ fn key(number: usize) -> String {
 
 /// Puts all keys with the lease. Returns the last revision.
 async fn fill(client: &mut Client) -> i64 {
-    client.lease.lease_grant(LeaseGrantRequest { id: LEASE, ttl: 3600 }).await.unwrap();
     let put = |number| {
         let put = PutRequest { key: key(number).into(), lease: LEASE, ..PutRequest::default() };
         RequestOp { request: Some(Operation::RequestPut(put)) }
@@ -62,24 +63,62 @@ async fn assert_receives(mut watch: Streaming<WatchResponse>, expected: &[Change
     }
 }
 
+enum Way {
+    Range,
+    Lease,
+    Txn { member: usize },
+}
+
+fn delete_all(prev_kv: bool) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: "many/".into(), range_end: "many0".into(), prev_kv }
+}
+
+async fn delete_between_puts(client: &mut Client) {
+    let put =
+        |key: &str| Operation::RequestPut(PutRequest { key: key.into(), ..Default::default() });
+    let requests = [put("before"), Operation::RequestDeleteRange(delete_all(true)), put("after")];
+    let success = requests.map(|request| RequestOp { request: Some(request) }).into();
+    let done = client.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+    let Some(Response::ResponseDeleteRange(deletion)) = &done.get_ref().responses[1].response
+    else {
+        panic!("the second operation is the deletion")
+    };
+    assert_eq!(deletion.deleted, KEYS as i64);
+    assert!(
+        deletion
+            .prev_kvs
+            .iter()
+            .map(|kv| kv.parse().unwrap().key.to_vec())
+            .eq((0..KEYS).map(|number| key(number).into_bytes()))
+    );
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_requests_and_watchers_see_a_large_deletion_whole() {
     let cluster = start();
     let leader = cluster.leader().await.unwrap();
     let mut client = cluster.client(leader).await.unwrap();
-    for by_lease in [true, false] {
+    client.lease.lease_grant(LeaseGrantRequest { id: LEASE, ttl: 3600 }).await.unwrap();
+    let txn = |member| Way::Txn { member };
+    for way in [Way::Range, txn(leader), txn((leader + 1) % 3), Way::Lease] {
         let deleted = fill(&mut client).await + 1;
         let synced = watch_all(&mut client, deleted).await;
-        if by_lease {
-            client.lease.lease_revoke(LeaseRevokeRequest { id: LEASE }).await.unwrap();
-        } else {
-            let (key, range_end) = ("many/".into(), "many0".into());
-            let all = DeleteRangeRequest { key, range_end, prev_kv: false };
-            let response = client.kv.delete_range(all).await.unwrap().into_inner();
-            assert_eq!(response.deleted, KEYS as i64);
-        }
         let mut expected: Vec<Change> =
             (0..KEYS).map(|number| (EventType::Delete, key(number), deleted)).collect();
+        match way {
+            Way::Lease => {
+                drop(client.lease.lease_revoke(LeaseRevokeRequest { id: LEASE }).await.unwrap())
+            }
+            Way::Range => {
+                let response = client.kv.delete_range(delete_all(false)).await.unwrap();
+                assert_eq!(response.get_ref().deleted, KEYS as i64);
+            }
+            Way::Txn { member } => {
+                delete_between_puts(&mut cluster.client(member).await.unwrap()).await;
+                expected.insert(0, (EventType::Put, "before".into(), deleted));
+                expected.push((EventType::Put, "after".into(), deleted));
+            }
+        }
         let resumed = watch_all(&mut client, deleted).await;
         for (number, revision) in (0..LATER).zip(deleted + 1..) {
             let key = format!("other/{number}");

@@ -281,6 +281,7 @@ impl Metrics {
             _ => {}
         }
         let events = applied.events.iter().flat_map(|revision| &revision.events);
+        let events = events.chain(applied.deferred.iter().flat_map(|deletion| &deletion.puts));
         let put_bytes = events.filter(|event| event.kind == EventType::Put);
         self.kv.put_bytes.add(put_bytes.map(|event| event.kv.as_bytes().len() as u64).sum());
     }

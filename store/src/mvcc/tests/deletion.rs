@@ -4,6 +4,7 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::internal::{Command, command::Op};
 
 use super::Harness;
+use super::deferred_ranges::{delete, get, put, txn};
 use crate::engine::Blocking;
 use crate::mvcc::{HistoryLimits, KeySpan, Step};
 
@@ -97,4 +98,24 @@ fn the_history_of_a_key_has_only_its_event_of_a_large_deletion() {
     let revisions = history.unwrap().unwrap().events;
     let keys: Vec<_> = revisions.iter().flat_map(|it| &it.events).map(|it| it.key()).collect();
     assert_eq!(keys, [b"b5"]);
+}
+
+#[test]
+fn a_transaction_defers_a_deletion_unless_it_uses_the_keys_again() {
+    for (last, is_deferred) in [(get("c", "z"), true), (get("b5", ""), false)] {
+        let mut harness = Harness::deferring();
+        for key in ["b1", "b5", "b9", "d1", "d2"] {
+            harness.put(key.as_bytes(), b"old");
+        }
+        let request = txn([put("a"), delete("b", "c"), put("c"), delete("d1", ""), last]);
+        harness.check(Op::Txn(request));
+        for key in ["a", "c"] {
+            assert!(!range_would_block(&harness, key, 0) && !put_would_block(&harness, key));
+            harness.check_range(&RangeRequest { key: key.into(), ..RangeRequest::default() });
+        }
+        assert_eq!(is_deleting(&harness), is_deferred);
+        harness.check_all();
+        let keys: Vec<_> = harness.published[5].events.iter().map(|it| it.key()).collect();
+        assert_eq!(keys, ["a", "b1", "b5", "b9", "c", "d1"].map(str::as_bytes));
+    }
 }

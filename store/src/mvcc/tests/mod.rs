@@ -4,6 +4,7 @@ mod alarms;
 mod basics;
 mod blocking;
 mod crash;
+mod deferred_ranges;
 mod deletion;
 mod growth;
 mod lengths;
@@ -45,9 +46,13 @@ impl Harness {
         Self::with(StoreOptions::default())
     }
 
-    /// Creates a store that defers all deletions that it can.
+    /// Creates a store that defers all deletions and ranges that it can.
     pub(super) fn deferring() -> Self {
-        Self::with(StoreOptions { immediate_deletions_max: 0, ..StoreOptions::default() })
+        Self::with(StoreOptions {
+            immediate_deletions_max: 0,
+            immediate_range_steps_max: 0,
+            ..StoreOptions::default()
+        })
     }
 
     fn with(options: StoreOptions) -> Self {
@@ -68,7 +73,8 @@ impl Harness {
         self.log.push(command);
         self.published.extend(applied.events);
         self.deferred.extend(applied.deferred);
-        applied.outcome
+        let Some(ranges) = applied.deferred_ranges else { return applied.outcome };
+        applied.outcome.map(|response| ranges.complete(&self.store, response).unwrap().unwrap())
     }
 
     /// Applies a command to the store and the model, and compares the responses.
