@@ -33,6 +33,7 @@ mod api;
 mod join;
 
 mod backup;
+mod blocking_threads;
 
 mod maintenance;
 

@@ -46,6 +46,8 @@ const STEP_PRUNED_BYTES: usize = if cfg!(test) { 4 } else { 256 << 10 };
 /// Maximum number of candidates that are filtered and sorted while the lock is held, or on a thread
 /// that must not block.
 pub(super) const STEP_CANDIDATES: usize = 4096;
+/// The same for candidates that are only moved, to a larger buffer or to the response.
+pub(super) const MOVED_CANDIDATES_MAX: usize = 4 * STEP_CANDIDATES;
 
 /// A range in progress; see [`Store::range`].
 pub struct RangeRead {
@@ -213,19 +215,21 @@ impl RangeWork {
         store: &Store,
         blocking: Blocking,
     ) -> Result<Option<Step<RangeResponse>>, Fatal> {
+        if blocking == Blocking::Forbidden && self.is_next_step_long() {
+            return Ok(None);
+        }
         let mut blocked = false;
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Done => return Ok(Some(Step::Done(self.respond()))),
-            stage @ (Stage::AfterDeletion { .. } | Stage::Walked | Stage::Sort)
-                if blocking == Blocking::Forbidden =>
-            {
-                (self.stage, blocked) = (stage, true);
-            }
             Stage::AfterDeletion { key, range_end } => {
                 store.finish_deletion(self.plan.revision);
                 self.begin_walk(&store.state(), &key, &range_end);
             }
             Stage::Walk(Walk { from, end }) => {
+                if self.needs_larger_buffer() {
+                    // Before the lock is taken, because it copies all candidates.
+                    self.candidates.reserve(STEP_KEYS);
+                }
                 self.collect_range(&store.state(), &from, end.as_deref())
             }
             Stage::Walked => self.select(),
@@ -248,10 +252,28 @@ impl RangeWork {
                 }
             }
         }
-        Ok(match self.is_done() {
+        let may_respond = blocking == Blocking::Allowed || !self.is_next_step_long();
+        Ok(match self.is_done() && may_respond {
             true => Some(Step::Done(self.respond())),
             false => (!blocked).then_some(Step::More),
         })
+    }
+
+    /// True if the time of the next step grows with the number of keys.
+    fn is_next_step_long(&self) -> bool {
+        match self.stage {
+            Stage::AfterDeletion { .. } | Stage::Walked | Stage::Sort => true,
+            Stage::Walk(_) => self.needs_larger_buffer(),
+            Stage::Done => self.candidates.len() > MOVED_CANDIDATES_MAX,
+            Stage::FetchForSort(..) | Stage::Fetch(_) => false,
+        }
+    }
+
+    /// True if there are many candidates, and those of the next step may not fit behind them.
+    fn needs_larger_buffer(&self) -> bool {
+        let count = self.candidates.len();
+        let next_count = self.plan.candidates_max.min(count + STEP_KEYS);
+        count > MOVED_CANDIDATES_MAX && next_count > self.candidates.capacity()
     }
 
     fn collect_key(&mut self, state: &State, key: &[u8]) {

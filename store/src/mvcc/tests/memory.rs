@@ -14,7 +14,7 @@ use proto::internal::{Command, command::Op};
 use super::apply_next;
 use super::blocking::{ColdEngine, compare, range_of, read_in_turns};
 use crate::LogId;
-use crate::mvcc::range::STEP_CANDIDATES;
+use crate::mvcc::range::{MOVED_CANDIDATES_MAX, STEP_CANDIDATES};
 use crate::mvcc::stream::ROW_OVERHEAD_BYTES;
 use crate::mvcc::{ApplyInput, ApplyResult, RangeRead, Response, Step, Store, StoreOptions};
 
@@ -244,4 +244,24 @@ fn a_streamed_range_knows_the_size_of_its_chunks() {
         let stream = store.range_stream(&request).unwrap();
         assert_eq!(stream.largest_chunk_bytes(CHUNK_BYTES), bytes, "{request:?}");
     }
+}
+
+#[test]
+fn a_step_that_must_not_block_moves_few_candidates() {
+    let store = Store::open(Arc::new(ColdEngine::default()), StoreOptions::default()).unwrap();
+    let keys = 3 * MOVED_CANDIDATES_MAX;
+    for number in 0..keys {
+        apply(&store, Op::Put(PutRequest { key: key(number).into(), ..Default::default() }), None);
+    }
+    let (mut read, mut long_steps) = (store.range(&all()).unwrap(), 0);
+    let response = loop {
+        while let Some(step) = read.try_step().unwrap() {
+            assert!(matches!(step, Step::More), "it has built the response");
+        }
+        long_steps += 1;
+        if let Step::Done(response) = read.step().unwrap() {
+            break response;
+        }
+    };
+    assert_eq!((response.kvs.len(), long_steps), (keys, 2), "a larger buffer, and the response");
 }
