@@ -7,10 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use harness::Client;
 use harness::http::HttpRequest;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest,
 };
+use tokio_stream::StreamExt as _;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const REVOKE_ATTEMPTS: u32 = 20;
@@ -116,6 +121,56 @@ pub(crate) fn delete(endpoint: &str, prefix: &str) -> Result<()> {
         let mut client = Client::connect(endpoint).await?;
         client.kv.delete_range(DeleteRangeRequest { key, range_end, ..Default::default() }).await?;
         Ok(())
+    })
+}
+
+/// Lists all keys with this prefix in one call, without values. Returns their number.
+pub(crate) fn list_keys(endpoint: &str, prefix: &str) -> Result<usize> {
+    let (key, range_end) = prefix_range(prefix)?;
+    let request = RangeRequest { key, range_end, keys_only: true, ..RangeRequest::default() };
+    block_on(async {
+        Ok(Client::connect(endpoint).await?.kv.range(request).await?.get_ref().kvs.len())
+    })
+}
+
+/// Puts a key and deletes all with this prefix in one transaction. Returns the number of previous values.
+pub(crate) fn delete_in_txn(endpoint: &str, prefix: &str) -> Result<usize> {
+    let (key, range_end) = prefix_range(prefix)?;
+    let put = Request::RequestPut(PutRequest { key: b"kvbench".to_vec(), ..PutRequest::default() });
+    let delete = Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: true });
+    let success = [put, delete].map(|request| RequestOp { request: Some(request) }).into();
+    block_on(async {
+        let request = TxnRequest { success, ..TxnRequest::default() };
+        let mut done = Client::connect(endpoint).await?.kv.txn(request).await?.into_inner();
+        match done.responses.pop().and_then(|op| op.response) {
+            Some(Response::ResponseDeleteRange(deletion)) => Ok(deletion.prev_kvs.len()),
+            _ => bail!("the response to the transaction has no deletion"),
+        }
+    })
+}
+
+/// Watches a prefix from a revision on. Returns the number of events in the first response that has any.
+pub(crate) fn first_events(endpoint: &str, prefix: &str, start_revision: i64) -> Result<usize> {
+    let (key, range_end) = prefix_range(prefix)?;
+    let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    block_on(async {
+        let mut responses =
+            Client::connect(endpoint).await?.watch.watch(requests).await?.into_inner();
+        while let Some(response) = responses.message().await?.filter(|it| !it.canceled) {
+            if !response.events.is_empty() {
+                return Ok(response.events.len());
+            }
+        }
+        bail!("the watcher has ended without events")
+    })
+}
+
+pub(crate) fn defragment(endpoint: &str) -> Result<()> {
+    block_on(async {
+        let mut client = Client::connect(endpoint).await?;
+        client.maintenance.defragment(DefragmentRequest {}).await.map(drop).context("defragment")
     })
 }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::{Figures, RunSize};
 use crate::admin;
@@ -138,4 +138,57 @@ pub(super) fn lease_end(servers: &Servers<'_>, size: &RunSize) -> Result<Figures
         admin::check_deleted(&servers.url(), &many_puts(size.keys).prefix)
     };
     Ok(with_background_load(servers, "revoked lease", size.settle_time, revoke)?.figures())
+}
+
+/// Measures the three kinds of responses that can have all keys.
+pub(super) fn large_responses(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
+    let (url, many) = (servers.url(), many_puts(size.keys).value_bytes(16));
+    many.fill_in_batches(&servers.leader()?, 0, 0)?;
+    let (mut figures, mut failed) = (Figures::new(), 0);
+    let mut measure = |id, operation, call: &dyn Fn() -> Result<usize>| -> Result<()> {
+        let work = || {
+            let keys = call()?;
+            ensure!(keys == size.keys as usize, "the {operation} has {keys} of {} keys", size.keys);
+            Ok(())
+        };
+        let others =
+            with_background_load(servers, operation, size.settle_time, work)?.other_clients;
+        figures.push((id, others.latencies().max));
+        failed += others.failed;
+        Ok(())
+    };
+    measure("list-max", "list", &|| admin::list_keys(&url, &many.prefix))?;
+    let before = admin::revision(&url)?;
+    measure("txn-max", "transaction", &|| admin::delete_in_txn(&url, &many.prefix))?;
+    measure("watch-max", "watch response", &|| {
+        admin::first_events(&url, &many.prefix, before + 1)
+    })?;
+    figures.push(("failed", failed as f64));
+    Ok(figures)
+}
+
+/// Defragments after a tenth of the keys was overwritten and compacted.
+pub(super) fn defragment(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
+    let (leader, url, stop) = (servers.leader()?, servers.url(), AtomicBool::new(false));
+    for keys in [size.keys, size.keys / 10] {
+        many_puts(keys).value_bytes(1024).fill_in_batches(&leader, 0, 0)?;
+    }
+    admin::compact(&url)?;
+    let mut writer = GroupStats::new();
+    let work = || {
+        let mut engine = Engine::new(&leader)?;
+        engine.add(many_puts(1000).value_bytes(16_000).clients(20, 1).rate(1000.0).group())?;
+        thread::scope(|scope| {
+            let defragmentation = scope.spawn(|| {
+                let result = admin::defragment(&url);
+                stop.store(true, Ordering::Relaxed);
+                result
+            });
+            writer.merge(&engine.run(Limit::Flag(&stop))?[0]);
+            defragmentation.join().expect("a panic ends the process")
+        })
+    };
+    let mut result = with_background_load(servers, "defragmentation", Duration::ZERO, work)?;
+    result.other_clients.failed += writer.failed;
+    Ok([result.figures(), vec![("writer-max", writer.latencies().max)]].concat())
 }

@@ -159,6 +159,28 @@ pub(crate) const METRICS: &[Metric] = &[
     Metric::less(Row::LeaseEnd, "wait-max", "longest wait of other clients", Micros)
         .budget(50_000.0),
     Metric::less(Row::LeaseEnd, "failed", "failed calls of other clients", Count).budget(0.0),
+    Metric::less(
+        Row::LargeResponses,
+        "list-max",
+        "1M keys: longest wait behind their list",
+        Micros,
+    )
+    .budget(50_000.0),
+    Metric::less(
+        Row::LargeResponses,
+        "txn-max",
+        "behind a transaction that deletes and returns them",
+        Micros,
+    )
+    .budget(50_000.0),
+    Metric::less(Row::LargeResponses, "watch-max", "behind a watcher of that deletion", Micros)
+        .budget(50_000.0),
+    Metric::less(Row::LargeResponses, "failed", "failed calls of other clients", Count).budget(0.0),
+    Metric::less(Row::Defragment, "time", "defragmentation of 1M keys x 1 KiB", Seconds),
+    Metric::less(Row::Defragment, "wait-max", "longest wait of other clients", Micros)
+        .budget(50_000.0),
+    Metric::less(Row::Defragment, "writer-max", "of a client that writes 16 MB/s", Micros),
+    Metric::less(Row::Defragment, "failed", "failed calls of other clients", Count).budget(0.0),
     Metric::less(Row::Idle, "rss", "idle RSS", Megabytes).value(15.0).budget(10.0),
     Metric::less(Row::Wear, "day-bytes", "idle Kubernetes: written in a day", Gigabytes)
         .budget(0.7),

@@ -94,6 +94,8 @@ fn measure(row: Row, servers: &mut Servers<'_>, size: &RunSize) -> Result<Figure
         Row::Bulk => return bulk::overwrite_and_delete(servers, size),
         Row::Compaction => return bulk::compaction(servers, size),
         Row::LeaseEnd => return bulk::lease_end(servers, size),
+        Row::LargeResponses => return bulk::large_responses(servers, size),
+        Row::Defragment => return bulk::defragment(servers, size),
         Row::Idle => {
             let wait = || {
                 std::thread::sleep(size.idle);

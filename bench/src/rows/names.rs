@@ -46,6 +46,10 @@ pub(crate) enum Row {
     Compaction,
     /// Small puts and reads, while a lease with 1M keys is revoked
     LeaseEnd,
+    /// Small puts and reads, while 1M keys are listed, returned by a transaction that deletes them, and sent to a watcher
+    LargeResponses,
+    /// Small puts and reads, while 1M keys with 1 KiB are defragmented and others write 16 MB a second
+    Defragment,
     /// Memory of an empty server
     Idle,
     /// Writes to the disk under an idle Kubernetes control plane; needs --kubernetes and root
@@ -121,6 +125,8 @@ impl Row {
                 | Self::Resume
                 | Self::Compaction
                 | Self::LeaseEnd
+                | Self::LargeResponses
+                | Self::Defragment
                 | Self::Wear
         )
     }
