@@ -33,7 +33,6 @@ mod api;
 mod join;
 
 mod backup;
-mod blocking_threads;
 
 mod maintenance;
 

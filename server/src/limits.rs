@@ -353,12 +353,9 @@ pub const TOKEN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Keepalive requests of one stream that may wait for their responses.
 pub const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
-/// Largest response that is encoded on its gRPC thread, whose other clients wait meanwhile.
+/// Largest response that the fast path for unary calls encodes on its gRPC thread, whose other clients
+/// wait meanwhile.
 pub const INLINE_ENCODING_BYTES_MAX: usize = 8 << 20;
-
-/// Large messages that tonic encodes on other threads at the same time. The memory of watch responses
-/// is counted only afterwards.
-pub const OFFLOADED_POLLS_MAX: usize = 1;
 
 /// Largest message that the JSON gateway converts as a whole. Larger ones are converted in parts and, unless
 /// they belong to a stream, on another thread.

@@ -21,7 +21,6 @@ use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
-use crate::net::offloaded_body::Offload;
 use crate::watch::{self, Hub, Lane, Outgoing, Subscription};
 
 /// Creates a response header of this member for a revision.
@@ -81,20 +80,17 @@ impl Watch for WatchService {
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<WatchStream>, Status> {
         let needs_leader = super::needs_leader(request.metadata().as_ref());
-        let offload = Offload::default();
-        let mut response = Response::new(WatchStream {
+        Ok(Response::new(WatchStream {
             client: Client::of(&request),
             permission_check: self.permission_check.clone(),
             pending_check: None,
             requests: Some(request.into_inner()),
             leader_lost: needs_leader.then(|| (self.leader_lost)()),
-            subscription: self.lane.subscribe().with_offload(offload.clone()),
+            subscription: self.lane.subscribe(),
             headers: self.headers.clone(),
             fragment_bytes: self.fragment_bytes,
             fragments: VecDeque::new(),
-        });
-        response.extensions_mut().insert(offload);
-        Ok(response)
+        }))
     }
 }
 

@@ -37,7 +37,6 @@ use crate::net::connection::{ConnectionHandler, ConnectionInfo, ServedProtocols}
 use crate::net::gzip;
 use crate::net::http2::{AboveStreamLimit, RequestHead, UnaryCall};
 use crate::net::metered::TrafficMeter;
-use crate::net::offloaded_body::with_offload;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
 use crate::net::response_buffer;
@@ -139,7 +138,7 @@ impl Services {
         };
         let response_future = self.dispatch(gzip::decompressed(request, self.message_bytes_max));
         Box::pin(async move {
-            let response = with_offload(response_future.await?);
+            let response = response_future.await?;
             let began = pending.into_response();
             let response = match method.reserves_memory() {
                 true => response_buffer::in_pieces_if_claimed(response),

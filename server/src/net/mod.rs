@@ -9,7 +9,6 @@ pub mod joined_writes;
 pub mod listen;
 pub mod listeners;
 pub mod metered;
-pub mod offloaded_body;
 pub mod page;
 pub mod peer_request;
 pub mod read_memory;

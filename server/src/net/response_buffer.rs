@@ -22,7 +22,6 @@ use tonic::{Code, Status};
 
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
-use crate::net::offloaded_body::Offload;
 use panics::lock;
 
 /// Value of `--max-response-bytes`.
@@ -60,9 +59,6 @@ pub fn reserve_encoded<T: Message>(message: T) -> Result<tonic::Response<T>, Sta
 
 pub fn with_reservation<T>(message: T, claim: BudgetShare) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
-    if claim.size() > limits::INLINE_ENCODING_BYTES_MAX {
-        response.extensions_mut().get_or_insert_default::<Offload>().request();
-    }
     if claim.size() > 0 {
         response.extensions_mut().insert(ReservedMemory::new(claim));
     }
@@ -252,7 +248,7 @@ impl hyper::body::Body for BufferedBody {
             let frame = match Pin::new(body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => frame,
                 Poll::Pending => {
-                    remaining.waiting = (remaining.claim.size() > 0).then(|| cx.waker().clone());
+                    remaining.waiting = (*lasting_bytes > 0).then(|| cx.waker().clone());
                     return Poll::Pending;
                 }
                 other => return other,

@@ -33,8 +33,6 @@ pub(super) enum Step {
     Advanced,
     /// The step has to be done on another thread.
     NeedsDisk(DiskStep),
-    /// The step has a large revision, so the stream has to be polled on another thread.
-    NeedsOffload,
     /// No lagging watcher of the stream can continue at present.
     Idle,
 }
@@ -49,9 +47,8 @@ pub(super) struct DiskStep {
 }
 
 impl Lane {
-    /// Does one step for the first lagging watcher of a stream that can continue. It examines no revision
-    /// with more than `events_max` events.
-    pub(super) fn catch_up(&self, stream: usize, events_max: usize) -> Step {
+    /// Does one step for the first lagging watcher of a stream that can continue.
+    pub(super) fn catch_up(&self, stream: usize) -> Step {
         let (key, read, batch_bytes) = {
             let mut state = self.state();
             let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
@@ -59,14 +56,7 @@ impl Lane {
             let (options, follows_ring, room) = (options.clone(), *follows_ring, state.room(batch));
             (
                 key,
-                StepRead {
-                    next,
-                    options,
-                    follows_ring,
-                    room,
-                    events_max,
-                    blocking: Blocking::Forbidden,
-                },
+                StepRead { next, options, follows_ring, room, blocking: Blocking::Forbidden },
                 batch.bytes,
             )
         };
@@ -76,7 +66,7 @@ impl Lane {
                 let (hub, options) = (self.hub.clone(), read.options.clone());
                 let threads =
                     if read.follows_ring { &hub.ring_threads } else { &hub.history_threads };
-                let read = StepRead { events_max: usize::MAX, blocking: Blocking::Allowed, ..read };
+                let read = StepRead { blocking: Blocking::Allowed, ..read };
                 let read = Box::pin(threads.clone().run(move || read.run(&hub)));
                 Step::NeedsDisk(DiskStep { stream, key, options, read })
             }
@@ -109,7 +99,6 @@ enum Failure {
     /// The previous values of this revision exceed [`Limits::previous_bytes`].
     TooLarge(i64),
     WouldBlock,
-    ManyEvents,
     Fatal(Fatal),
 }
 
@@ -145,7 +134,6 @@ struct StepRead {
     options: Arc<WatchOptions>,
     follows_ring: bool,
     room: HistoryLimits,
-    events_max: usize,
     blocking: Blocking,
 }
 
@@ -212,9 +200,6 @@ impl StepRead {
         for revision in revisions {
             if batch.revisions >= self.room.revisions || batch.bytes >= self.room.bytes {
                 return Ok((batch, Some(revision.main)));
-            }
-            if revision.events.len() > self.events_max {
-                return Err(Failure::ManyEvents);
             }
             self.add(hub, revision, &mut batch)?;
         }
@@ -303,10 +288,6 @@ impl LaneState {
                 return Step::Response(self.cancel_too_large(key, revision));
             }
             Err(Failure::WouldBlock) => unreachable!("such a step is repeated on another thread"),
-            Err(Failure::ManyEvents) => {
-                self.streams[self.watchers[key].stream].lagging.push_front(key);
-                return Step::NeedsOffload;
-            }
             Err(Failure::Fatal(fatal)) => {
                 self.hub.fail(fatal);
                 self.close();

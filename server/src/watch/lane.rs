@@ -2,8 +2,7 @@
 //! synced ones.
 //!
 //! The task and the streams run on the thread of that runtime, so the lane's lock is rarely
-//! contended: another thread takes it only for a large revision, or to drop the stream of a client that
-//! does not read.
+//! contended: another thread takes it only to drop the stream of a client that does not read.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -25,8 +25,7 @@
 //! - A progress response with revision R is behind all events up to R in the stream's queue.
 //! - The ring's lock, which the raft thread takes, is never held while matching, reading or
 //!   waiting.
-//! - No runtime waits for the disk. Rows that are not in memory are read on other threads. For a
-//!   large revision or response, the whole stream is polled on another thread.
+//! - No runtime waits for the disk. Rows that are not in memory are read on other threads.
 
 mod catch_up;
 mod held;

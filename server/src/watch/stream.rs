@@ -14,9 +14,7 @@ use super::catch_up::{DiskStep, Step};
 use super::hub::Limits;
 use super::lane::Lane;
 use super::watcher::Batch;
-use crate::limits;
 use crate::net::budget::BudgetShare;
-use crate::net::offloaded_body::Offload;
 use crate::telemetry::metrics::METRICS;
 
 /// Steps of catching up in a row before other tasks of the runtime can run.
@@ -33,10 +31,6 @@ pub struct Subscription {
     /// When the last response was returned, and its number of events. Until the next one is polled,
     /// it waits for the connection.
     sending: Option<(std::time::Instant, usize)>,
-    /// `None` if all polls are on the same thread.
-    offload: Option<Offload>,
-    /// A large response that waits for an offloaded poll.
-    large_response: Option<Outgoing>,
 }
 
 struct Ticks {
@@ -46,30 +40,7 @@ struct Ticks {
 
 impl Subscription {
     pub(super) fn new(lane: Arc<Lane>, stream: usize) -> Self {
-        let (ticks, disk_step, sending, offload, large_response) = Default::default();
-        Self { lane, stream, ticks, disk_step, sending, offload, large_response }
-    }
-
-    /// Makes the subscription collect and return large responses only in offloaded polls.
-    #[must_use]
-    pub fn with_offload(mut self, offload: Offload) -> Self {
-        self.offload = Some(offload);
-        self
-    }
-
-    /// True if other clients wait for this poll, and it could be offloaded.
-    fn must_be_short(&self) -> bool {
-        self.offload.as_ref().is_some_and(|offload| !offload.is_active())
-    }
-
-    fn request_offload<T>(&self) -> Poll<T> {
-        self.offload.iter().for_each(Offload::request);
-        Poll::Pending
-    }
-
-    fn is_large(&self, outgoing: &Outgoing) -> bool {
-        outgoing.response.events.len() > self.lane.hub.limits.inline_events
-            || outgoing.bytes > limits::INLINE_ENCODING_BYTES_MAX
+        Self { lane, stream, ticks: None, disk_step: None, sending: None }
     }
 
     /// True if requests should be taken from the client. False while it leaves responses unread.
@@ -108,18 +79,10 @@ impl Subscription {
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Outgoing>> {
-        if self.large_response.is_some() {
-            return Poll::Ready(self.large_response.take());
-        }
         self.lane.state().sent(self.stream);
         self.poll_ticks(context);
         for _ in 0..STEPS_MAX {
             match self.step(context) {
-                Step::Response(outgoing) if self.is_large(&outgoing) && self.must_be_short() => {
-                    self.large_response = Some(outgoing);
-                    return self.request_offload();
-                }
-                Step::NeedsOffload => return self.request_offload(),
                 Step::Response(outgoing) => return Poll::Ready(Some(outgoing)),
                 Step::Advanced => {}
                 Step::NeedsDisk(step) => self.disk_step = Some(step),
@@ -151,10 +114,6 @@ impl Subscription {
             self.disk_step = None;
             return step;
         }
-        // The queue is skipped, or a busy watcher would take each poll that a lagging one has requested.
-        if self.disk_step.is_none() && self.offload.as_ref().is_some_and(Offload::is_active) {
-            return self.lane.catch_up(self.stream, usize::MAX);
-        }
         let queued = {
             let mut state = self.lane.state();
             if self.disk_step.is_none() {
@@ -165,10 +124,7 @@ impl Subscription {
         match queued {
             Some(outgoing) => Step::Response(outgoing),
             None if self.disk_step.is_some() => Step::Idle,
-            None if self.must_be_short() => {
-                self.lane.catch_up(self.stream, self.lane.hub.limits.inline_events)
-            }
-            None => self.lane.catch_up(self.stream, usize::MAX),
+            None => self.lane.catch_up(self.stream),
         }
     }
 

@@ -14,8 +14,7 @@ use tonic::Streaming;
 
 use super::*;
 
-/// More than a watch stream collects on its gRPC thread.
-const KEYS: usize = 33_280;
+const KEYS: usize = 12_800;
 const LEASE: i64 = 7;
 /// Puts of other keys right after the deletion.
 const LATER: usize = 20;

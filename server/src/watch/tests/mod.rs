@@ -27,9 +27,8 @@ use tokio::time::timeout;
 
 use self::model::{Change, Model};
 use crate::limits;
-use crate::net::offloaded_body::Offload;
 use crate::watch::watcher::WatchOptions;
-use crate::watch::{HistorySource, Hub, Lane, Limits, Outgoing, Stats, Subscription};
+use crate::watch::{HistorySource, Hub, Lane, Limits, Stats, Subscription};
 
 /// Small enough that queues fill, the ring displaces runs, and catching up takes several batches.
 const LIMITS: Limits = Limits {
@@ -43,7 +42,6 @@ const LIMITS: Limits = Limits {
     crowded_bytes: 400,
     step_revisions: 2,
     step_bytes: 300,
-    inline_events: 2,
     progress_interval: Duration::from_secs(3600),
 };
 
@@ -324,7 +322,6 @@ impl World {
 /// A stream and its expected responses.
 struct Client {
     subscription: Subscription,
-    offload: Offload,
     woken: Arc<Woken>,
     /// Watch IDs that the server has in use.
     ids: Vec<i64>,
@@ -361,10 +358,8 @@ impl Expected {
 
 impl Client {
     fn new(lane: &Arc<Lane>) -> Self {
-        let offload = Offload::default();
         Self {
-            subscription: lane.subscribe().with_offload(offload.clone()),
-            offload,
+            subscription: lane.subscribe(),
             woken: Woken::new(),
             ids: Vec::new(),
             next_id: 0,
@@ -438,7 +433,8 @@ impl Client {
             if !self.woken.take() {
                 return;
             }
-            match self.poll() {
+            let waker = Waker::from(self.woken.clone());
+            match self.subscription.poll_response(&mut Context::from_waker(&waker)) {
                 Poll::Ready(outgoing) => {
                     let outgoing = outgoing.expect("the hub is not closed");
                     self.receive(model, outgoing.response);
@@ -447,22 +443,6 @@ impl Client {
                 Poll::Pending => {}
             }
         }
-    }
-
-    /// Polls as the body of the response does.
-    fn poll(&mut self) -> Poll<Option<Outgoing>> {
-        let is_offloaded = self.offload.is_active();
-        let waker = if is_offloaded { Waker::noop().clone() } else { self.woken.clone().into() };
-        let poll = self.subscription.poll_response(&mut Context::from_waker(&waker));
-        if self.offload.is_active() {
-            self.woken.wake_by_ref();
-        }
-        if is_offloaded {
-            self.offload.finish();
-        } else if let Poll::Ready(Some(outgoing)) = &poll {
-            assert!(outgoing.response.events.len() <= LIMITS.inline_events);
-        }
-        poll
     }
 
     fn receive(&mut self, model: &Model, mut response: WatchResponse) {

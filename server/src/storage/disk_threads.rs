@@ -1,35 +1,35 @@
-//! Runs work that must not block a runtime: reads from a disk that may take seconds, and long encodings.
+//! Runs reads on threads that may wait for the disk, because an SD card may take seconds.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 
-/// A limited number of threads that may block. Callers get them in the order of arrival.
+/// A limited number of threads that may wait for the disk. Reads get them in the order of arrival.
 #[derive(Clone)]
-pub struct BlockingThreads(Arc<Semaphore>);
+pub struct DiskThreads(Arc<Semaphore>);
 
-impl BlockingThreads {
+impl DiskThreads {
     pub fn new(threads: usize) -> Self {
         Self(Arc::new(Semaphore::new(threads)))
     }
 
-    /// Returns the result of `work`, or an error if the runtime stops. If the future is dropped, work
+    /// Returns the result of `read`, or an error if the runtime stops. If the future is dropped, a read
     /// that has no thread yet is canceled.
     pub async fn run<T: Send + 'static>(
         self,
-        work: impl FnOnce() -> T + Send + 'static,
+        read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
         // A separate task waits for the permit. A stream is not polled while its client does not read,
         // so it would keep a permit without using it.
         let mut task = JoinSet::new();
         task.spawn(async move {
             let permit = self.0.acquire_owned().await.expect("the semaphore is never closed");
-            let work = move || {
+            let read = move || {
                 let _permit = permit;
-                work()
+                read()
             };
-            tokio::task::spawn_blocking(work).await
+            tokio::task::spawn_blocking(read).await
         });
         task.join_next().await.expect("the set has one task")?
     }
@@ -47,7 +47,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_that_is_not_polled_or_is_dropped_delays_no_other() {
-        let threads = BlockingThreads::new(1);
+        let threads = DiskThreads::new(1);
         let (resume, stalled) = mpsc::channel();
         let mut first = pin!(threads.clone().run(move || stalled.recv()));
         let mut not_polled = pin!(threads.clone().run(|| 2));
