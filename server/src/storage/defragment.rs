@@ -1,7 +1,7 @@
 //! Defragmentation: rewrites the engine's files while the member continues to read and write.
 //!
 //! Each value file with removed rows is one step, and sled's files are the last. Checkpoints are written
-//! between the steps, so writes do not fill the memory for rows.
+//! between the steps, so the memory for rows has to last for one step only.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -92,7 +92,7 @@ impl Defragmenter {
             Ok(()) => {
                 tracing::info!(before, after, took_ms, "defragmented the data: sizes in bytes");
             }
-            Err(error) => tracing::warn!(%error, "defragmentation failed; the data is unchanged"),
+            Err(error) => tracing::warn!(%error, "defragmentation failed"),
         }
         result
     }

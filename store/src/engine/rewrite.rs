@@ -73,7 +73,7 @@ impl EngineCopy {
     /// Swaps the two engines. [`Self::finish_swap`] must follow.
     pub(super) fn swap(&self) -> Result<(), Fatal> {
         swap_directories(&self.original, &self.dir)
-            .or_else(|error| self.remove().and(Err(Fatal::io("rename", &self.original, error))))
+            .map_err(|error| Fatal::io("rename", &self.original, error))
     }
 
     /// Makes the swap durable, and moves the value files if they are not linked. A start before that
