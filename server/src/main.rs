@@ -12,9 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
-    // Measured: the p99 latency of a put halves, and freed memory is returned to the kernel. Old
-    // kernels do not have this setting, and kvd runs without it.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    server::limit_huge_pages();
     match config::from_process() {
         Ok(Startup::Print(text)) => print(&text),
         Ok(Startup::ConfigCommand { args, variables }) => {

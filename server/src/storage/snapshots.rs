@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use store::boot::{self, Installation, StatePaths};
+use store::disk::remove_in_steps;
 use store::mvcc::Store;
 use store::snapshot::{self, Checksum, Snapshot};
 use store::{Fatal, LogId};
@@ -289,7 +290,7 @@ impl Snapshots {
         });
         if accepted.is_err() {
             // If this fails, the next start removes the file.
-            let _ = std::fs::remove_file(path);
+            let _ = remove_in_steps(path);
         }
         accepted
     }
@@ -307,7 +308,7 @@ impl Snapshots {
             .and_then(|received| Installation::prepare(&self.paths, &received, &self.options));
         if prepared.is_err() && !self.lock().files.iter().any(|own| own.path == path) {
             // If this fails, the file is removed with the older ones.
-            let _ = std::fs::remove_file(path);
+            let _ = remove_in_steps(path);
         }
         prepared
     }

@@ -13,10 +13,12 @@ use std::sync::Arc;
 
 use rustix::io::{ReadWriteFlags, preadv2};
 
+mod removal;
 mod sector_writer;
 mod simulated;
 mod syncing_writer;
 
+pub use removal::remove_in_steps;
 use sector_writer::SectorWriter;
 pub use simulated::{Call, Event, Failure, SimulatedDisk};
 pub use syncing_writer::{SyncingWriter, UNSYNCED_BYTES_MAX};
@@ -58,6 +60,8 @@ pub trait DiskFile: Send + Sync {
     fn write_sectors(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         write_all_at(self, bytes, offset)
     }
+    /// Allocates a buffer that makes large calls of [`Self::write_sectors`] faster.
+    fn expect_large_writes(&self) {}
     /// Frees what [`Self::write_sectors`] needs. The file stays open.
     fn finish_sectors(&self) {}
     /// Reserves the blocks of the first `bytes` bytes, or fails without using up the free space.
@@ -142,7 +146,7 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        remove_in_steps(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -187,6 +191,10 @@ impl DiskFile for RealFile {
             return Ok(());
         }
         write_all_at(self, bytes, offset)
+    }
+
+    fn expect_large_writes(&self) {
+        self.sectors.expect_large_writes(&self.file);
     }
 
     fn finish_sectors(&self) {

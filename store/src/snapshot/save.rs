@@ -12,7 +12,7 @@ use super::bolt::{self, BoltImage, SHA_BYTES};
 use super::buckets::{self, meta};
 use super::read::{Checksum, Snapshot};
 use super::{Source, State};
-use crate::disk::drop_cached_pages;
+use crate::disk::{drop_cached_pages, remove_in_steps};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Revision};
 
@@ -56,7 +56,7 @@ pub fn save(
     });
     if !matches!(saved, Ok(Some(_))) {
         // Frees the disk space. An error here matters less than the first one.
-        let _ = std::fs::remove_file(&unfinished);
+        let _ = remove_in_steps(&unfinished);
     }
     saved
 }
@@ -258,7 +258,7 @@ pub fn list(dir: &Path) -> Result<Vec<(LogId, PathBuf)>, Fatal> {
 pub fn prune(dir: &Path, kept: usize, in_use: &Path) -> Result<Option<LogId>, Fatal> {
     let files = list(dir)?;
     for (_, path) in files.iter().skip(kept.max(KEPT_FILES)).filter(|(_, path)| path != in_use) {
-        std::fs::remove_file(path).map_err(|source| Fatal::io("remove", path, source))?;
+        remove_in_steps(path).map_err(|source| Fatal::io("remove", path, source))?;
     }
     Ok(files.get(KEPT_FILES - 1).map(|(applied, _)| *applied))
 }
@@ -299,7 +299,7 @@ fn remove_with_suffix(dir: &Path, suffix: &str) -> Result<(), Fatal> {
         let path = entry.map_err(|source| Fatal::io("list", dir, source))?.path();
         let name = path.file_name().and_then(|name| name.to_str());
         if name.is_some_and(|name| name.ends_with(suffix)) {
-            std::fs::remove_file(&path).map_err(|source| Fatal::io("remove", &path, source))?;
+            remove_in_steps(&path).map_err(|source| Fatal::io("remove", &path, source))?;
         }
     }
     Ok(())

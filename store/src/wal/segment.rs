@@ -129,7 +129,8 @@ pub(super) enum Fill {
     AtOnce,
     /// The same, with a sync after each [`UNSYNCED_BYTES_MAX`].
     InSteps,
-    /// Only allocated, if the file system can. A sync of new blocks then writes metadata, too.
+    /// For large writes: only allocated, if the file system can. A sync of new blocks then writes
+    /// metadata, too.
     Allocated,
 }
 
@@ -154,6 +155,9 @@ pub(super) fn prepare(
         file.sync()?;
         disk.rename(&temporary, &path)?;
         disk.sync_dir(dir)?;
+        if fill == Fill::Allocated {
+            file.expect_large_writes();
+        }
         let segment = Segment::new(path.clone(), header, file);
         Ok(Segment { recycled: recycled.is_some(), ..segment })
     })();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use rustix::fs::statvfs;
-use store::disk::{SyncingWriter, drop_cached_pages};
+use store::disk::{SyncingWriter, drop_cached_pages, remove_in_steps};
 use text::humanize_bytes;
 
 use super::{Target, mounts};
@@ -44,7 +44,7 @@ impl Directory {
 
     /// Removes what a crash has left, and checks that there is room for a backup of this size.
     pub fn prepare(&self, member_id: u64, bytes: u64) -> anyhow::Result<()> {
-        let _ = fs::remove_file(self.unfinished(member_id));
+        let _ = remove_in_steps(&self.unfinished(member_id));
         let disk = statvfs(&self.path).context("cannot read the free space")?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(self.reserve);
         ensure!(
@@ -75,7 +75,7 @@ impl Target for Directory {
             synced.context("cannot sync the directory").map(|()| bytes)
         };
         // Frees the space. An error here matters less than the first one.
-        finish().inspect_err(|_| drop(fs::remove_file(&unfinished)))
+        finish().inspect_err(|_| drop(remove_in_steps(&unfinished)))
     }
 
     fn list(&self) -> anyhow::Result<Vec<BackupFile>> {
@@ -94,6 +94,7 @@ impl Target for Directory {
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
+        // Not in steps: another machine may be reading it from a shared directory.
         match fs::remove_file(self.path.join(name)) {
             // Another member may share the directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
