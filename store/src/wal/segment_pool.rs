@@ -41,8 +41,10 @@ struct State {
     /// True if the writer thread has taken the next segment and has not yet closed the current one.
     /// At most one unused segment may follow a segment that is not closed.
     is_rolling_over: bool,
-    /// True while a thread makes or removes segments without holding the lock.
+    /// True while a thread makes a segment without holding the lock.
     busy: bool,
+    /// True while the file of a retired segment is renamed or removed.
+    is_recycling: bool,
     stop: bool,
 }
 
@@ -73,6 +75,7 @@ impl SegmentPool {
             failure: None,
             is_rolling_over: false,
             busy: false,
+            is_recycling: false,
             stop: false,
         };
         Self { disk, dir, salt, segment_bytes, state: Mutex::new(state), changed: Condvar::new() }
@@ -118,7 +121,8 @@ impl SegmentPool {
     /// Blocks until there is nothing to do, or the last attempt has failed.
     pub(super) fn wait_idle(&self) {
         let has_work = |state: &mut State| {
-            !state.stop && (state.busy || state.lacks_spare() || !state.retired.is_empty())
+            let has_retired = state.is_recycling || !state.retired.is_empty();
+            !state.stop && (state.busy || state.lacks_spare() || has_retired)
         };
         drop(
             self.changed
@@ -130,7 +134,10 @@ impl SegmentPool {
     /// Returns the next segment, of at least `bytes_min`. Waits for it if it is being made, and
     /// makes it if there is none.
     pub(super) fn take(&self, bytes_min: u64) -> io::Result<Arc<Segment>> {
-        let mut state = self.claim();
+        // On a full disk, a file that is being recycled is the only space for a segment.
+        let mut state = self.claim_unless(|state| {
+            state.is_recycling && state.spare.is_none() && state.recycled.is_empty()
+        });
         let sequence = state.sequence;
         state.is_rolling_over = true;
         let spare = state.spare.take();
@@ -170,10 +177,12 @@ impl SegmentPool {
                 self.release(state, |_| {});
                 return;
             }
-            if !state.retired.is_empty() {
-                self.recycle(state);
-            } else if state.lacks_spare() && !state.is_rolling_over {
+            // A purge may retire gigabytes. The next segment waits only for a file to reuse.
+            let may_refill = state.retired.is_empty() || !state.recycled.is_empty();
+            if state.lacks_spare() && !state.is_rolling_over && may_refill {
                 self.refill(state);
+            } else if !state.retired.is_empty() {
+                self.recycle(state);
             } else {
                 let mut state = state;
                 state.busy = false;
@@ -203,42 +212,35 @@ impl SegmentPool {
         });
     }
 
-    /// Recycles or removes the files, oldest first, so that the remaining sequences are always
-    /// consecutive. A file that a reader still holds is removed: it must not be overwritten under
-    /// the reader.
+    /// Recycles or removes the file of the oldest retired segment, so that the remaining sequences are
+    /// always consecutive. A file that a reader still holds is removed: it must not be overwritten under
+    /// the reader. The writer thread can take the next segment meanwhile.
     fn recycle(&self, mut state: MutexGuard<'_, State>) {
-        let retired = std::mem::take(&mut state.retired);
-        let mut kept = state.recycled.len();
-        drop(state);
-        let mut recycled = Vec::new();
-        let mut result = Ok(());
-        for segment in retired {
-            let (path, sequence, bytes) = (segment.path.clone(), segment.sequence(), segment.bytes);
-            let unused = Arc::into_inner(segment).is_some();
-            result = if unused && bytes == self.segment_bytes && kept < RECYCLED_MAX {
-                kept += 1;
-                let to = self.dir.join(recycled_name(sequence));
-                self.disk.rename(&path, &to).map(|()| recycled.push(to))
-            } else {
-                self.disk.remove(&path)
-            };
-            if result.is_err() {
-                break;
-            }
-        }
-        // The names must be durable before the files get a new header.
-        let result = result.and_then(|()| self.disk.sync_dir(&self.dir));
-        self.release(self.lock(), |state| match result {
-            Ok(()) => {
-                state.recycled.extend(recycled);
+        let segment = state.retired.pop_front().expect("the caller has checked that there is one");
+        let is_needed = state.recycled.len() < RECYCLED_MAX && segment.bytes == self.segment_bytes;
+        self.release(state, |state| state.is_recycling = true);
+        let (path, to) = (segment.path.clone(), self.dir.join(recycled_name(segment.sequence())));
+        let recycled = match Arc::into_inner(segment).is_some() && is_needed {
+            true => self.disk.rename(&path, &to).map(|()| Some(to)),
+            false => self.disk.remove(&path).map(|()| None),
+        };
+        // The name must be durable before the file gets a new header.
+        let recycled = recycled.and_then(|path| self.disk.sync_dir(&self.dir).map(|()| path));
+        let mut state = self.lock();
+        state.is_recycling = false;
+        match recycled {
+            Ok(path) => {
+                state.recycled.extend(path);
                 // There may be free space after the removal.
                 state.failure = None;
             }
             Err(error) => {
                 // The files stay until the next start. The log itself is not affected.
+                state.retired.clear();
                 tracing::warn!(%error, "cannot remove old log segments");
             }
-        });
+        }
+        self.changed.notify_all();
     }
 
     fn make(&self, sequence: u32, bytes: u64, recycled: Option<&PathBuf>) -> io::Result<Segment> {
@@ -249,7 +251,12 @@ impl SegmentPool {
 
     /// Waits until no other thread is busy, and sets `busy`.
     fn claim(&self) -> MutexGuard<'_, State> {
-        let busy = |state: &mut State| state.busy;
+        self.claim_unless(|_| false)
+    }
+
+    /// The same, and also waits while `must_wait` is true.
+    fn claim_unless(&self, must_wait: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        let busy = |state: &mut State| state.busy || must_wait(state);
         let state = self.changed.wait_while(self.lock(), busy);
         let mut state = state.expect("the reserve never panics locked");
         state.busy = true;

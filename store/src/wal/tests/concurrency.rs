@@ -9,10 +9,12 @@ use crate::disk::DiskFile;
 use super::*;
 
 /// A disk whose syncs wait for a lock, so that a test decides which operations form a group.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct GatedDisk {
     inner: SimulatedDisk,
     gate: Arc<Mutex<()>>,
+    /// Removals of files wait for this lock.
+    removal_gate: Arc<Mutex<()>>,
 }
 
 struct GatedFile {
@@ -44,6 +46,7 @@ impl Disk for GatedDisk {
     }
 
     fn remove(&self, path: &Path) -> std::io::Result<()> {
+        drop(self.removal_gate.lock().unwrap());
         self.inner.remove(path)
     }
 
@@ -81,7 +84,7 @@ impl DiskFile for GatedFile {
 
 #[test]
 fn a_group_of_appends_takes_one_write_and_one_sync() {
-    let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
+    let disk = GatedDisk::default();
     let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 0)).unwrap();
     assert!(log.append(entries(1, 1..2)));
     log.wal.wait_spare();
@@ -120,7 +123,7 @@ fn a_group_of_appends_takes_one_write_and_one_sync() {
 
 #[test]
 fn entries_that_are_not_synced_are_not_evicted() {
-    let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
+    let disk = GatedDisk::default();
     let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 1 << 20)).unwrap();
     assert!(log.append(entries(1, 1..11)));
     let _closed = disk.gate.lock().unwrap();
@@ -131,7 +134,7 @@ fn entries_that_are_not_synced_are_not_evicted() {
 
 #[test]
 fn a_flush_does_not_undo_a_concurrent_truncation() {
-    let disk = GatedDisk { inner: SimulatedDisk::new(), gate: Arc::default() };
+    let disk = GatedDisk::default();
     let log = open_with(Arc::new(disk.clone()), dir(), options(1 << 20, 0)).unwrap();
     assert!(log.append(entries(1, 1..11)));
     log.wal.wait_spare();
@@ -256,4 +259,26 @@ fn a_completion_callback_may_drop_the_last_handle() {
     );
     drop(log);
     receive.recv().unwrap();
+}
+
+#[test]
+fn new_segments_do_not_wait_for_the_removal_of_old_ones() {
+    let disk = GatedDisk::default();
+    let log = open_with(Arc::new(disk.clone()), dir(), options(8192, 0)).unwrap();
+    assert!(log.append(entries(1, 1..500)) && log.wal.wait_spare());
+    let (removals, segments) = (disk.removal_gate.lock().unwrap(), log.wal.stats().segments);
+    log.wal.purge(id(1, 499));
+    // A later group shows that the segments are retired.
+    assert!(log.vote(b"one") && log.vote(b"two"));
+    let (done, appended) = mpsc::channel();
+    // One more segment than the spare.
+    log.wal.append(entries(1, 500..600), Box::new(move |it| done.send(it.is_ok()).unwrap()));
+    let appended = appended.recv_timeout(std::time::Duration::from_secs(60));
+    drop(removals);
+    assert_eq!(appended, Ok(true));
+    assert!(log.wal.stats().segments >= segments + 2);
+    log.wal.wait_spare();
+    assert!((1..segments as u32).all(|old| disk.inner.file(&segment_path(old)).is_none()));
+    drop(log);
+    assert_eq!(open(&disk.inner).unwrap().entries(), entries(1, 500..600));
 }
