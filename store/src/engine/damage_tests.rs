@@ -301,3 +301,18 @@ fn an_abandoned_engine_does_not_change_its_files() {
         assert_eq!(rows.len(), if is_abandoned { 1 } else { 2 });
     }
 }
+
+#[test]
+fn damage_that_a_defragmentation_finds_leads_to_a_rebuild() {
+    let fixture = EngineFixture::new(true);
+    let dir = fixture.dir.path().join("db");
+    let engine = SledEngine::open(&dir, SledOptions::default()).unwrap();
+    for slab in std::fs::read_dir(dir.join("slabs")).unwrap() {
+        let path = slab.unwrap().path();
+        std::fs::write(&path, vec![7; path.metadata().unwrap().len() as usize]).unwrap();
+    }
+    assert!(matches!(engine.rewrite_keys(), Err(Fatal::Engine(_))));
+    drop(engine);
+    let reopened = SledEngine::open(&dir, SledOptions::default());
+    assert!(matches!(reopened, Err(OpenError::Damaged(why)) if why.starts_with("marked")));
+}

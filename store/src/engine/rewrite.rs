@@ -12,9 +12,8 @@ use bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, RenameFlags, linkat, renameat_with};
 use rustix::io::Errno;
 
-use super::closed_rows::ClosedEngineRows;
 use super::value_files::VALUES_DIR;
-use super::{Engine, SledEngine, SledOptions, WriteBatch};
+use super::{Engine, ScanStep, SledEngine, SledOptions, WriteBatch};
 use crate::Fatal;
 use crate::disk::{Disk, RealDisk, remove_all};
 
@@ -26,6 +25,9 @@ const FLUSH_BYTES: u64 = 4 << 20;
 /// Extension of the directory of the copy. A start removes it.
 const COPY_EXTENSION: &str = "building";
 
+/// Returns the next rows of the engine that is copied.
+type ReadStep<'a> = &'a dyn Fn(Bound<&[u8]>) -> Result<ScanStep, Fatal>;
+
 /// A durable copy beside the directory of an engine.
 pub(super) struct EngineCopy {
     original: PathBuf,
@@ -36,7 +38,7 @@ impl EngineCopy {
     /// Copies the engine in `original`, which has these rows. Nothing is left of a copy that fails.
     pub(super) fn write(
         original: &Path,
-        rows: &ClosedEngineRows,
+        rows: ReadStep<'_>,
         options: &SledOptions,
     ) -> Result<Self, Fatal> {
         let copy = Self { original: original.into(), dir: original.with_extension(COPY_EXTENSION) };
@@ -47,7 +49,7 @@ impl EngineCopy {
         }
     }
 
-    fn fill(&self, rows: &ClosedEngineRows, options: &SledOptions) -> Result<(), Fatal> {
+    fn fill(&self, rows: ReadStep<'_>, options: &SledOptions) -> Result<(), Fatal> {
         let engine = SledEngine::open(&self.dir, options.clone())?;
         copy_rows(rows, &engine).inspect_err(|_| engine.abandon())?;
         self.link_values().map_err(|error| Fatal::io("link the value files to", &self.dir, error))
@@ -94,10 +96,10 @@ impl EngineCopy {
 }
 
 /// Copies the rows in order, so that the leaves are full. The copy is durable on return.
-fn copy_rows(from: &ClosedEngineRows, to: &SledEngine) -> Result<(), Fatal> {
+fn copy_rows(from: ReadStep<'_>, to: &SledEngine) -> Result<(), Fatal> {
     let (mut next, mut bytes) = (Some(Bound::<Bytes>::Unbounded), 0);
     while let Some(start) = next {
-        let step = from.scan_step(start.as_ref().map(|key| &key[..]), Bound::Unbounded)?;
+        let step = from(start.as_ref().map(|key| &key[..]))?;
         let batch = WriteBatch::from_iter(step.rows);
         bytes += batch.bytes_without_values();
         to.apply(batch)?;

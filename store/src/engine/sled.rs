@@ -175,9 +175,11 @@ impl SledEngine {
     }
 
     pub(super) fn write_copy(&self) -> Result<EngineCopy, Fatal> {
+        let shared = &self.shared;
         self.flush()?;
-        self.shared.close_sled()?;
-        EngineCopy::write(&self.shared.dir(), &self.shared.read_files()?, &self.shared.options)
+        shared.close_sled()?;
+        let read = |start: Bound<&[u8]>| shared.scan_keys(start, Bound::Unbounded);
+        EngineCopy::write(&shared.dir(), &read, &shared.options)
     }
 
     /// Returns the rows of an engine that no process uses, after the same checks. Does not change
@@ -333,14 +335,7 @@ impl Reader for SledReader {
                 shared.options.progress.fetch_add(step.rows.len() as u64, Ordering::Relaxed);
                 return Ok(step);
             };
-            let step = match shared.source()? {
-                Source::Files(rows) => {
-                    rows.scan_step(start, end).map_err(|fatal| shared.read_failed(fatal))
-                }
-                Source::Sled(handles) => {
-                    shared.with_tree(&handles, "scan", |tree| scan_step(tree, start, end))
-                }
-            }?;
+            let step = shared.scan_keys(start, end)?;
             shared.options.progress.fetch_add(step.rows.len() as u64, Ordering::Relaxed);
             Ok(continue_with_values(step))
         })
@@ -377,6 +372,16 @@ fn scan_step(tree: &Tree, start: Bound<&[u8]>, end: Bound<&[u8]>) -> io::Result<
 impl Shared {
     fn dir(&self) -> PathBuf {
         self.dir.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns some of the rows of a range that are in sled.
+    fn scan_keys(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<ScanStep, Fatal> {
+        match self.source()? {
+            Source::Files(rows) => rows.scan_step(start, end).map_err(|it| self.read_failed(it)),
+            Source::Sled(handles) => {
+                self.with_tree(&handles, "scan", |tree| scan_step(tree, start, end))
+            }
+        }
     }
 
     fn read_values<T>(&self, read: impl FnOnce(&ValueFiles) -> io::Result<T>) -> Result<T, Fatal> {

@@ -5,9 +5,9 @@ use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::ops::Range;
 use std::path::Path;
 
-use super::file::ValueFile;
+use super::file::{Seal, ValueFile};
 use super::row_io::{read_with_revisions, write_rows};
-use super::{FILE_BYTES_MAX, ValueFiles, path_of};
+use super::{FILE_BYTES_MAX, VALUES_DIR, ValueFiles, path_of};
 use crate::Revision;
 use crate::engine::StepLimit;
 
@@ -37,7 +37,7 @@ impl ValueFiles {
     }
 
     /// Copies the remaining rows of some files, `bytes_max` at most, to a new one. The old ones are
-    /// removed after the next flush. Gives up, without an error, if the disk becomes full while rows are copied.
+    /// removed after the next flush. Gives up, without an error, if the disk becomes full.
     pub(in crate::engine) fn merge_some(&self, dir: &Path, bytes_max: u64) -> io::Result<()> {
         self.drop_empty();
         let Some(range) = files_to_merge(&self.files(), bytes_max) else { return Ok(()) };
@@ -65,18 +65,36 @@ impl ValueFiles {
 
     /// Returns false if the disk became full. The files are unchanged then.
     fn merge(&self, dir: &Path, range: Range<usize>) -> io::Result<bool> {
-        let (number, file) = self.create(dir)?;
+        let is_full = |error: &io::Error| matches!(error.kind(), StorageFull | QuotaExceeded);
+        let (number, file) = match self.create(dir) {
+            Err(error) if is_full(&error) => return Ok(false),
+            created => created?,
+        };
         let mut merged = ValueFile::new(number, file, self.files()[range.start].first());
-        match self.copy_rows(range.clone(), &mut merged) {
-            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+        let seal = match self.write_merged(dir, range.clone(), &mut merged) {
+            Err(error) if is_full(&error) => {
                 return self.disk.remove(&path_of(dir, number)).map(|()| false);
             }
-            copied => copied?,
-        }
-        let mut files = self.files_mut();
-        let replaced: Vec<ValueFile> = files.splice(range, [merged]).collect();
-        self.unflushed().obsolete.extend(replaced.iter().map(|file| file.number));
+            written => written?,
+        };
+        merged.set_sealed(seal);
+        let replaced: Vec<ValueFile> = self.files_mut().splice(range, [merged]).collect();
+        let mut unflushed = self.unflushed();
+        unflushed.sealed.push((number, seal));
+        unflushed.obsolete.extend(replaced.iter().map(|file| file.number));
         Ok(true)
+    }
+
+    /// Makes the new file complete and durable, so that the next flush needs no space for it.
+    fn write_merged(
+        &self,
+        dir: &Path,
+        files: Range<usize>,
+        merged: &mut ValueFile,
+    ) -> io::Result<Seal> {
+        self.copy_rows(files, merged)?;
+        let seal = merged.seal()?;
+        self.disk.sync_dir(&dir.join(VALUES_DIR)).map(|()| seal)
     }
 
     /// Copies rows in slices. The rows of a slice are sorted together, also if they are from several

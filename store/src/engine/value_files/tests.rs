@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use super::row_io::checked_body;
 use super::*;
-use crate::disk::SimulatedDisk;
+use crate::disk::{Call, Failure, SimulatedDisk};
 
 type Rows = BTreeMap<Revision, Bytes>;
 type FileRows = BTreeMap<Bytes, Bytes>;
@@ -396,5 +396,35 @@ fn files_with_few_removed_rows_are_merged_if_the_disk_is_short_of_space() {
     fixture.files.merge_some(dir(), 7000).unwrap();
     fixture.flush();
     assert_eq!(fixture.files.files()[0].row_bytes(), 6 * (1000 + CRC_BYTES as u32));
+    fixture.check();
+}
+
+#[test]
+fn a_merge_gives_up_wherever_the_disk_becomes_full() {
+    let mut fixture = Fixture::new();
+    let at = |main| Revision::new(main, 0);
+    fixture.append(at(1), (1..11).map(|main| (at(main), Bytes::from(vec![7; 1000]))).collect());
+    fixture.flush();
+    fixture.remove(at(3));
+    let file = fixture.files.fragmented()[0];
+    // The second write is that of the footer.
+    let calls = [
+        (Call::Create, 0),
+        (Call::Write, 0),
+        (Call::Write, 1),
+        (Call::Sync, 0),
+        (Call::SyncDir, 0),
+    ];
+    for (call, nth) in calls {
+        fixture.disk.fail(call, nth, Failure::Error(libc::ENOSPC));
+        assert!(!fixture.files.rewrite(dir(), file).unwrap(), "{call:?} {nth}");
+        fixture.flush();
+        assert_eq!(fixture.disk.list(&dir().join(VALUES_DIR)).unwrap().len(), 1);
+        fixture.check();
+    }
+    assert!(fixture.files.rewrite(dir(), file).unwrap());
+    fixture.flush();
+    fixture.restart(1);
+    assert!(fixture.files.fragmented().is_empty());
     fixture.check();
 }
