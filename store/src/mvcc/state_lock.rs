@@ -4,7 +4,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{LockResult, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{LockResult, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::alarms::Alarms;
 use super::state::State;
@@ -16,6 +16,10 @@ pub(super) struct StateLock {
     state: RwLock<State>,
     /// Threads that wait for the lock.
     waiting: AtomicUsize,
+    /// Held by a writer while it waits, with `has_next_writer` set. New readers wait for it. Otherwise a
+    /// thread that reads in steps has the lock again before the writer is awake.
+    next_writer: Mutex<()>,
+    has_next_writer: AtomicBool,
     used_bytes: AtomicU64,
     backlog_bytes: AtomicUsize,
     no_space: AtomicBool,
@@ -33,20 +37,48 @@ impl StateLock {
     pub(super) fn new(state: State) -> Self {
         let (waiting, used_bytes, backlog_bytes, no_space, corrupt, has_deletion) =
             Default::default();
-        let state = RwLock::new(state);
-        let lock =
-            Self { state, waiting, used_bytes, backlog_bytes, no_space, corrupt, has_deletion };
+        let (state, next_writer, has_next_writer) =
+            (RwLock::new(state), Mutex::new(()), false.into());
+        let lock = Self {
+            state,
+            waiting,
+            next_writer,
+            has_next_writer,
+            used_bytes,
+            backlog_bytes,
+            no_space,
+            corrupt,
+            has_deletion,
+        };
         drop(lock.write());
         lock
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.try_read().unwrap_or_else(|_| self.wait_for(|| self.state.read()))
+        if !self.has_next_writer.load(Relaxed)
+            && let Ok(state) = self.state.try_read()
+        {
+            return state;
+        }
+        self.wait_for(|| {
+            drop(self.next_writer.lock());
+            self.state.read()
+        })
     }
 
     pub(super) fn write(&self) -> StateWriteGuard<'_> {
-        let state = self.state.try_write().unwrap_or_else(|_| self.wait_for(|| self.state.write()));
+        let state = self.state.try_write().unwrap_or_else(|_| self.wait_to_write());
         StateWriteGuard { state, lock: self }
+    }
+
+    fn wait_to_write(&self) -> RwLockWriteGuard<'_, State> {
+        self.wait_for(|| {
+            let _next_writer = self.next_writer.lock();
+            self.has_next_writer.store(true, Relaxed);
+            let state = self.state.write();
+            self.has_next_writer.store(false, Relaxed);
+            state
+        })
     }
 
     fn wait_for<G>(&self, lock: impl FnOnce() -> LockResult<G>) -> G {
@@ -105,5 +137,27 @@ impl Deref for StateWriteGuard<'_> {
 impl DerefMut for StateWriteGuard<'_> {
     fn deref_mut(&mut self) -> &mut State {
         &mut self.state
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::Meta;
+
+    #[test]
+    fn a_waiting_writer_comes_before_the_next_step_of_a_reader() {
+        let lock = StateLock::new(State::new(Meta::default()));
+        for revision in 10..110 {
+            std::thread::scope(|scope| {
+                let step = lock.read();
+                scope.spawn(|| lock.write().revision = revision);
+                while !lock.has_next_writer.load(Relaxed) {
+                    std::thread::yield_now();
+                }
+                drop(step);
+                assert_eq!(lock.read().revision, revision);
+            });
+        }
     }
 }
