@@ -56,6 +56,7 @@ mod telemetry;
 pub mod config;
 
 mod allocator;
+mod blocking_threads;
 mod consensus;
 pub mod limits;
 pub mod observer;

@@ -8,10 +8,11 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::status;
+use crate::blocking_threads::BlockingThreads;
 use crate::limits;
-use crate::storage::disk_threads::DiskThreads;
 
-static READS: LazyLock<DiskThreads> = LazyLock::new(|| DiskThreads::new(limits::DISK_READS_MAX));
+static READS: LazyLock<BlockingThreads> =
+    LazyLock::new(|| BlockingThreads::new(limits::DISK_READS_MAX));
 static SCANS: Semaphore = Semaphore::const_new(limits::HASHES_MAX);
 
 /// Runs one step of a read on a thread that may wait for the disk. Returns the read and the result.

@@ -1,7 +1,6 @@
 //! The member's store and its files, as the other parts of the server use them.
 
 pub mod defragment;
-pub mod disk_threads;
 pub mod maintenance_waker;
 pub mod snapshots;
 pub mod space;

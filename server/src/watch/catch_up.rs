@@ -1,8 +1,8 @@
 //! Catching up: steps through the ring and the store's history for one lagging watcher.
 //!
 //! The lane's lock is not held while reading, and the lane's task skips lagging watchers. A step that
-//! would wait for the disk is done on another thread. The stream continues meanwhile, and its client
-//! may cancel the watcher.
+//! would wait for the disk, or that has a large revision, is done on another thread. The stream continues
+//! meanwhile, and its client may cancel the watcher.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,25 +49,25 @@ pub(super) struct DiskStep {
 impl Lane {
     /// Does one step for the first lagging watcher of a stream that can continue.
     pub(super) fn catch_up(&self, stream: usize) -> Step {
-        let (key, read, batch_bytes) = {
+        let (key, read) = {
             let mut state = self.state();
             let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
             let Watcher { options, batch, follows_ring, .. } = &state.watchers[key];
             let (options, follows_ring, room) = (options.clone(), *follows_ring, state.room(batch));
-            (
-                key,
-                StepRead { next, options, follows_ring, room, blocking: Blocking::Forbidden },
-                batch.bytes,
-            )
+            (key, StepRead { next, options, follows_ring, room, blocking: Blocking::Forbidden })
         };
         match read.run(&self.hub) {
             Err(Failure::WouldBlock) => {
-                self.state().set_reading_bytes(stream, batch_bytes + read.room.bytes);
+                let mut state = self.state();
+                // The other thread joins the batches, because that moves all events of the step.
+                let batch = std::mem::take(&mut state.watchers[key].batch);
+                state.set_reading_bytes(stream, batch.bytes + read.room.bytes);
+                drop(state);
                 let (hub, options) = (self.hub.clone(), read.options.clone());
                 let threads =
                     if read.follows_ring { &hub.ring_threads } else { &hub.history_threads };
                 let read = StepRead { blocking: Blocking::Allowed, ..read };
-                let read = Box::pin(threads.clone().run(move || read.run(&hub)));
+                let read = Box::pin(threads.clone().run(move || read.run_after(batch, &hub)));
                 Step::NeedsDisk(DiskStep { stream, key, options, read })
             }
             read => self.state().caught_up_to(key, read),
@@ -138,6 +138,13 @@ struct StepRead {
 }
 
 impl StepRead {
+    /// Like `run`, with the events of earlier steps before those of this one.
+    fn run_after(&self, mut batch: Batch, hub: &Hub) -> Result<StepResult, Failure> {
+        let result = self.run(hub)?;
+        batch.append(result.batch);
+        Ok(StepResult { batch, ..result })
+    }
+
     fn run(&self, hub: &Hub) -> Result<StepResult, Failure> {
         let source = &*hub.source;
         let runs_since = |revision| {
@@ -207,6 +214,9 @@ impl StepRead {
     }
 
     fn add(&self, hub: &Hub, revision: &RevisionEvents, batch: &mut Batch) -> Result<(), Failure> {
+        if self.blocking == Blocking::Forbidden && revision.is_large() {
+            return Err(Failure::WouldBlock);
+        }
         let WatchOptions { span, prev_kv, .. } = &*self.options;
         let (mut previous_bytes, mut large_read) = (0, None);
         for change in &revision.events {

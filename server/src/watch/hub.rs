@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use super::held::HeldRuns;
 use super::lane::Lane;
+use crate::blocking_threads::BlockingThreads;
 use crate::limits;
-use crate::storage::disk_threads::DiskThreads;
 use crate::storage::store_handle::StoreHandle;
 
 /// Limits for the memory and the work of watches. The defaults suit a small machine.
@@ -103,8 +103,8 @@ pub struct Hub {
     pub(super) source: Arc<dyn HistorySource>,
     pub(super) limits: Limits,
     /// Threads that read from the disk: for watchers that follow the ring, and for other lagging ones.
-    pub(super) ring_threads: DiskThreads,
-    pub(super) history_threads: DiskThreads,
+    pub(super) ring_threads: BlockingThreads,
+    pub(super) history_threads: BlockingThreads,
     /// Held by the one of these threads that reads more previous values than a lane may hold.
     pub(super) large_read: Mutex<()>,
     /// Locked before `ring`.
@@ -139,7 +139,7 @@ impl Hub {
         let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
         let (large_read, held, signals, closed) = Default::default();
         let [ring_threads, history_threads] =
-            [limits::WATCH_DISK_READS_MAX; 2].map(DiskThreads::new);
+            [limits::WATCH_DISK_READS_MAX; 2].map(BlockingThreads::new);
         Arc::new(Self {
             source,
             limits,

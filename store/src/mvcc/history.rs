@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use proto::EncodedKeyValue;
 use proto::mvccpb::event::EventType;
 
 use super::recent::{ChangeEvent, RevisionEvents};
@@ -40,7 +39,8 @@ impl HistoryLimits {
 
 #[derive(Debug)]
 pub struct History {
-    /// Revisions with at least one wanted event, ascending. They may hold unwanted events, too.
+    /// Revisions with a wanted event, ascending. They may hold unwanted events, too, and a
+    /// [large](RevisionEvents::is_large) one may hold only those.
     pub events: Vec<Arc<RevisionEvents>>,
     /// The first revision that was not examined.
     pub next: i64,
@@ -101,7 +101,7 @@ impl Store {
                     break;
                 }
                 remaining.revisions -= 1;
-                remaining.bytes = remaining.bytes.saturating_sub(bytes_of(&events));
+                remaining.bytes = room_after(&events, remaining.bytes);
                 history.events.push(events);
             }
             history.current = self.state().history_end();
@@ -161,17 +161,10 @@ impl Store {
             if after.sub == 0 {
                 break;
             }
-            match found.iter().rposition(|row| row.at.main < after.main) {
-                Some(last) => {
-                    found.truncate(last + 1);
-                    next = Revision::new(after.main, 0);
-                    break;
-                }
-                None if found.is_empty() && after.main > from => {
-                    next = Revision::new(after.main, 0);
-                    break;
-                }
-                None => {}
+            let of_whole_revisions = found.partition_point(|row| row.at.main < after.main);
+            if of_whole_revisions > 0 || found.is_empty() && after.main > from {
+                found.truncate(of_whole_revisions);
+                break;
             }
         }
         Ok((found, next.main))
@@ -216,7 +209,9 @@ fn from_ram(state: &State, from: i64, count: usize, span: KeySpan<'_>) -> Histor
     }
     let mut revisions = state.events_from(from).take_while(|it| it.main < end);
     let examined = revisions.by_ref().take(STEP_REVISIONS);
-    let wanted = examined.filter(|it| it.events.iter().any(|event| span.contains(event.key())));
+    // The caller searches a large revision, without the lock.
+    let wanted =
+        examined.filter(|it| it.is_large() || it.events.iter().any(|it| span.contains(it.key())));
     (wanted.cloned().collect(), revisions.next().map_or(end, |next| next.main))
 }
 
@@ -231,7 +226,8 @@ fn events_in_ram(state: &State, records: &[Record]) -> Arc<RevisionEvents> {
     Arc::new(RevisionEvents { main: all.main, events: records.iter().map(event).collect() })
 }
 
-fn bytes_of(events: &RevisionEvents) -> usize {
-    let length = |kv: &EncodedKeyValue| kv.as_bytes().len();
-    events.events.iter().map(|event| length(&event.kv)).sum()
+/// Returns what the events leave of `room` bytes. Examines no more of them than fit.
+fn room_after(revision: &RevisionEvents, room: usize) -> usize {
+    let mut lengths = revision.events.iter().map(|event| event.kv.as_bytes().len());
+    lengths.try_fold(room, usize::checked_sub).unwrap_or(0)
 }

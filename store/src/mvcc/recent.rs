@@ -18,6 +18,8 @@ use crate::prefetch::{prefetch, prefetch_start};
 const EVENT_BYTES: usize = 208;
 /// The same for a revision.
 const REVISION_BYTES: usize = 64;
+/// Number of events above which a revision is large. Only deletions have so many.
+const LARGE_REVISION_EVENTS: usize = 8192;
 /// Distance in revisions at which a pass over all rows loads their events, and at half of it the rows.
 const PREFETCH_REVISIONS: usize = 16;
 
@@ -27,6 +29,13 @@ pub struct RevisionEvents {
     pub main: i64,
     /// In order of sub-revision. Most revisions have one.
     pub events: SmallVec<[ChangeEvent; 1]>,
+}
+
+impl RevisionEvents {
+    /// True if a pass over the events takes too long for a thread that serves clients.
+    pub fn is_large(&self) -> bool {
+        self.events.len() > LARGE_REVISION_EVENTS
+    }
 }
 
 #[derive(Clone, Debug)]

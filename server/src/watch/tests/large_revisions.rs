@@ -48,3 +48,23 @@ fn a_request_for_the_progress_waits_for_a_reserved_revision() {
         assert_eq!(world.clients[0].progress_revision, Some(3));
     });
 }
+
+#[test]
+fn a_large_revision_is_read_on_another_thread() {
+    World::test(|world| {
+        world.put("a");
+        let puts: Vec<Change> = (0..10_000).map(|n| (format!("b{n}"), Some("x".into()))).collect();
+        assert!(world.model.apply(&puts).unwrap().is_large());
+        world.publish();
+        let mut client = Client::new(&world.lane);
+        let (key, range_end) = ("a".into(), "\0".into());
+        let all = WatchCreateRequest { key, range_end, start_revision: 3, ..Default::default() };
+        client.create(&world.model, all);
+        client.read(&world.model, usize::MAX);
+        assert_eq!(world.hub.stats().events, 0);
+        world.clients.push(client);
+        world.settle();
+        assert_eq!(world.hub.stats().events, puts.len());
+        world.finish();
+    });
+}

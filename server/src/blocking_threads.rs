@@ -1,35 +1,36 @@
-//! Runs reads on threads that may wait for the disk, because an SD card may take seconds.
+//! Runs long work on a limited number of threads: reads, for which an SD card may take seconds, and
+//! conversions to JSON.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 
-/// A limited number of threads that may wait for the disk. Reads get them in the order of arrival.
+/// Jobs get the threads in the order of arrival.
 #[derive(Clone)]
-pub struct DiskThreads(Arc<Semaphore>);
+pub struct BlockingThreads(Arc<Semaphore>);
 
-impl DiskThreads {
+impl BlockingThreads {
     pub fn new(threads: usize) -> Self {
         Self(Arc::new(Semaphore::new(threads)))
     }
 
-    /// Returns the result of `read`, or an error if the runtime stops. If the future is dropped, a read
+    /// Returns the result of `job`, or an error if the runtime stops. If the future is dropped, a job
     /// that has no thread yet is canceled.
     pub async fn run<T: Send + 'static>(
         self,
-        read: impl FnOnce() -> T + Send + 'static,
+        job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
         // A separate task waits for the permit. A stream is not polled while its client does not read,
         // so it would keep a permit without using it.
         let mut task = JoinSet::new();
         task.spawn(async move {
             let permit = self.0.acquire_owned().await.expect("the semaphore is never closed");
-            let read = move || {
+            let job = move || {
                 let _permit = permit;
-                read()
+                job()
             };
-            tokio::task::spawn_blocking(read).await
+            tokio::task::spawn_blocking(job).await
         });
         task.join_next().await.expect("the set has one task")?
     }
@@ -47,7 +48,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_that_is_not_polled_or_is_dropped_delays_no_other() {
-        let threads = DiskThreads::new(1);
+        let threads = BlockingThreads::new(1);
         let (resume, stalled) = mpsc::channel();
         let mut first = pin!(threads.clone().run(move || stalled.recv()));
         let mut not_polled = pin!(threads.clone().run(|| 2));
