@@ -353,13 +353,11 @@ pub const TOKEN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Keepalive requests of one stream that may wait for their responses.
 pub const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
-/// Largest response that the fast path for unary calls encodes on its gRPC thread, whose other clients
-/// wait meanwhile.
-pub const INLINE_ENCODING_BYTES_MAX: usize = 8 << 20;
-
-/// Largest message that the JSON gateway converts as a whole. Larger ones are converted in parts and, unless
-/// they belong to a stream, on another thread.
+/// Largest message that the JSON gateway converts as a whole. Larger ones are converted in parts, on another
+/// thread.
 pub const JSON_WHOLE_BYTES_MAX: usize = 64 << 10;
+/// Larger messages that are converted at the same time. More wait.
+pub const JSON_CONVERSIONS_MAX: usize = 2;
 
 /// Messages of a stream that the JSON gateway reads before the call takes them.
 pub const GATEWAY_MESSAGES_AHEAD: usize = 4;

@@ -187,6 +187,37 @@ fn the_grpc_timeout_header_limits_a_call() {
 }
 
 #[test]
+fn a_large_deletion_is_one_response_and_one_line_of_a_watch() {
+    const KEYS: usize = 12_800;
+    let node = Node::start_one(Target::from_env().unwrap()).unwrap();
+    let endpoint = node.endpoint();
+    let post = |path, body: &str| HttpRequest::post(&endpoint, path, body).send().unwrap();
+    let json = |text: String| serde_json::from_str::<Value>(&text).unwrap();
+    // Eight digits are valid base64, and keep their order.
+    let (key, value) = (|number: usize| format!("{number:08}"), "AAAA".repeat(40));
+    let put =
+        |number| format!(r#"{{"request_put":{{"key":"{}","value":"{value}"}}}}"#, key(number));
+    for first in (0..KEYS).step_by(128) {
+        let puts: Vec<String> = (first..first + 128).map(put).collect();
+        assert_eq!(
+            post("/v3/kv/txn", &format!(r#"{{"success":[{}]}}"#, puts.join(","))).status,
+            200
+        );
+    }
+    let all = r#"{"key":"AA==","range_end":"AA==","prev_kv":true}"#;
+    let mut watch = post("/v3/watch", &format!(r#"{{"create_request":{all}}}"#));
+    assert_eq!(json(watch.line().unwrap())["result"]["created"], true);
+
+    let deleted = json(post("/v3/kv/deleterange", all).text().unwrap());
+    let rows = deleted["prev_kvs"].as_array().unwrap();
+    assert!(rows.iter().map(|row| row["key"].as_str().unwrap()).eq((0..KEYS).map(key)));
+    assert!(rows.iter().all(|row| row["value"] == value));
+    let line = json(watch.line().unwrap());
+    let events = line["result"]["events"].as_array().unwrap();
+    assert!(events.iter().map(|event| &event["prev_kv"]).eq(rows));
+}
+
+#[test]
 fn the_gateway_can_be_disabled() {
     let mut options = NodeOptions::new(Target::from_env().unwrap());
     options.args = vec!["--enable-grpc-gateway=false".to_owned()];

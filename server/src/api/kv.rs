@@ -20,6 +20,8 @@ use tonic::{Request, Response, Status};
 use super::{Identity, disk, status, wrong_response};
 use crate::auth::{AuthorizedAt, Client};
 use crate::net::budget::BudgetShare;
+use crate::net::message_body::MessageBody;
+use crate::net::message_parts::MessageParts;
 use crate::net::read_memory::{READS, ReadMemory};
 use crate::net::response_buffer;
 use crate::net::write_rate::WriteRate;
@@ -254,8 +256,15 @@ impl Kv {
     }
 }
 
-fn with_reservation<T>((response, claim): (T, BudgetShare)) -> Response<T> {
-    response_buffer::with_reservation(response, claim)
+/// Only a large response has a reservation. It is encoded in parts.
+fn respond<T>((response, claim): (T, BudgetShare)) -> Response<T>
+where
+    T: Message + Into<MessageParts> + Default + Unpin + 'static,
+{
+    match claim.size() {
+        0 => Response::new(response),
+        _ => response_buffer::with_body(MessageBody::unary(response), claim),
+    }
 }
 
 /// Runs all steps of a read. Other tasks can run between them.
@@ -345,7 +354,7 @@ impl kv_server::Kv for Kv {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         let client = Client::of(&request);
-        self.serve_range(&client, request.get_ref()).await.map(with_reservation)
+        self.serve_range(&client, request.get_ref()).await.map(respond)
     }
 
     type RangeStreamStream = RangeStream;
@@ -379,18 +388,18 @@ impl kv_server::Kv for Kv {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.serve_put(&self.writer(&request), request.into_inner()).await.map(with_reservation)
+        self.serve_put(&self.writer(&request), request.into_inner()).await.map(respond)
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.serve_delete(&self.writer(&request), request.into_inner()).await.map(with_reservation)
+        self.serve_delete(&self.writer(&request), request.into_inner()).await.map(respond)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.serve_txn(&self.writer(&request), request.into_inner()).await.map(with_reservation)
+        self.serve_txn(&self.writer(&request), request.into_inner()).await.map(respond)
     }
 
     async fn compact(

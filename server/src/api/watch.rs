@@ -1,14 +1,15 @@
 //! The Watch service: connects a client's request stream to a subscription.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::vec;
 
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::watch_server::Watch;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::mvccpb::Event;
 use store::Refusal;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
@@ -21,6 +22,8 @@ use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
+use crate::net::message_body::MessageBody;
+use crate::net::response_buffer;
 use crate::watch::{self, Hub, Lane, Outgoing, Subscription};
 
 /// Creates a response header of this member for a revision.
@@ -73,14 +76,14 @@ impl WatchService {
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = WatchStream;
+    type WatchStream = NoMessages;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<WatchStream>, Status> {
+    ) -> Result<Response<NoMessages>, Status> {
         let needs_leader = super::needs_leader(request.metadata().as_ref());
-        Ok(Response::new(WatchStream {
+        let responses = WatchStream {
             client: Client::of(&request),
             permission_check: self.permission_check.clone(),
             pending_check: None,
@@ -89,13 +92,26 @@ impl Watch for WatchService {
             subscription: self.lane.subscribe(),
             headers: self.headers.clone(),
             fragment_bytes: self.fragment_bytes,
-            fragments: VecDeque::new(),
-        }))
+            fragments: None,
+        };
+        Ok(response_buffer::with_body(MessageBody::new(responses), budget::RESPONSES.claim()))
+    }
+}
+
+/// The stream that tonic gets. The responses are in a body that encodes them in parts.
+#[derive(Default)]
+pub struct NoMessages;
+
+impl Stream for NoMessages {
+    type Item = Result<WatchResponse, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Poll::Ready(None)
     }
 }
 
 /// Responses to one client. Polled only as fast as the client reads.
-pub struct WatchStream {
+struct WatchStream {
     /// `None` once the client has closed its side of the stream. Its watchers continue.
     requests: Option<Streaming<WatchRequest>>,
     /// Set if the client requires a leader.
@@ -110,14 +126,14 @@ pub struct WatchStream {
     headers: Headers,
     fragment_bytes: usize,
     /// Remaining fragments of a response.
-    fragments: VecDeque<WatchResponse>,
+    fragments: Option<Fragments>,
 }
 
 impl Stream for WatchStream {
     type Item = Result<WatchResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(fragment) = self.fragments.pop_front() {
+        if let Some(fragment) = self.next_fragment() {
             return Poll::Ready(Some(Ok(fragment)));
         }
         if let Some(leader_lost) = &mut self.leader_lost
@@ -197,32 +213,40 @@ impl WatchStream {
         if !fragment || response.encoded_len() < self.fragment_bytes {
             return response;
         }
-        self.fragments = split(response, self.fragment_bytes);
-        self.fragments.pop_front().expect("a response is split into at least one")
+        let events = std::mem::take(&mut response.events).into_iter();
+        self.fragments = Some(Fragments { template: response, events });
+        self.next_fragment().expect("a response is split into at least one")
+    }
+
+    fn next_fragment(&mut self) -> Option<WatchResponse> {
+        let fragment = self.fragments.as_mut()?.take(self.fragment_bytes);
+        self.fragments.take_if(|_| !fragment.fragment);
+        Some(fragment)
     }
 }
 
-/// Splits a response between events, so that each part is smaller than `bytes_max` or has one
-/// event. All parts but the last have `fragment` set.
-fn split(mut response: WatchResponse, bytes_max: usize) -> VecDeque<WatchResponse> {
-    let mut parts = VecDeque::new();
-    let events = std::mem::take(&mut response.events);
-    let mut part = WatchResponse { fragment: true, ..response };
-    let empty = part.encoded_len();
-    let mut bytes = empty;
-    for event in events {
-        let length = event.encoded_len();
-        // The field's tag, and the length in front of the event.
-        let added = 1 + prost::length_delimiter_len(length) + length;
-        if bytes + added >= bytes_max && !part.events.is_empty() {
-            let next = WatchResponse { events: Vec::new(), ..part.clone() };
-            parts.push_back(std::mem::replace(&mut part, next));
-            bytes = empty;
-        }
-        bytes += added;
-        part.events.push(event);
+/// The rest of a response that is split between its events.
+struct Fragments {
+    /// The response without events.
+    template: WatchResponse,
+    events: vec::IntoIter<Event>,
+}
+
+impl Fragments {
+    /// Returns the next part. It is smaller than `bytes_max` or has one event. All parts but the last
+    /// have `fragment` set.
+    fn take(&mut self, bytes_max: usize) -> WatchResponse {
+        let mut part = WatchResponse { fragment: true, ..self.template.clone() };
+        let mut bytes = part.encoded_len();
+        let fitting = self.events.as_slice().iter().take_while(|event| {
+            let length = event.encoded_len();
+            // The field's tag, and the length in front of the event.
+            bytes += 1 + prost::length_delimiter_len(length) + length;
+            bytes < bytes_max
+        });
+        let count = fitting.count().max(1);
+        part.events = self.events.by_ref().take(count).collect();
+        part.fragment = self.events.len() > 0;
+        part
     }
-    part.fragment = false;
-    parts.push_back(part);
-    parts
 }

@@ -37,7 +37,7 @@ pub const CLIENTS: MemoryOption = MemoryOption {
     max: 512 << 20,
     effect: "fewer large requests and responses at a time",
 };
-/// A response is in memory twice while it is encoded. The clients of etcd take no more than `max`.
+/// A response in JSON is in memory three times. The clients of etcd take no more than `max`.
 pub const RESPONSE: MemoryOption = MemoryOption {
     name: "max-response-bytes",
     divisor: 4,

@@ -190,9 +190,7 @@ impl ClientRuntime {
             kv: KvServer::from_arc(kv)
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(usize::MAX),
-            watch: WatchServer::new(watch)
-                .max_decoding_message_size(message_bytes_max)
-                .max_encoding_message_size(usize::MAX),
+            watch: WatchServer::new(watch).max_decoding_message_size(message_bytes_max),
             lease: LeaseServer::new(lease).max_decoding_message_size(message_bytes_max),
             cluster: ClusterServer::new(Cluster::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),

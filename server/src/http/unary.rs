@@ -1,24 +1,23 @@
 //! Fast path for Range, Put, Txn and DeleteRange. It supports no streams, compression or spans.
 
-use bytes::{BufMut as _, Bytes};
-use http::{HeaderValue, header::CONTENT_TYPE};
+use http::header::CONTENT_TYPE;
 use prost::Message;
+use proto::MethodKind;
+use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 use super::services::{Services, is_grpc};
 use crate::api::{self, KvResult, Writer};
 use crate::auth::Client;
 use crate::limits;
-use crate::net::budget::BudgetShare;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
-use crate::net::http2::{RequestHead, UnaryBody, UnaryCall, UnaryResponse};
-use crate::net::response_buffer::{self, ReservedMemory};
+use crate::net::http2::{RequestHead, UnaryCall, UnaryResponse};
+use crate::net::message_body::MessageBody;
+use crate::net::message_parts::{MESSAGE_HEADER_BYTES, MessageParts, encode_whole};
+use crate::net::response_buffer;
 use crate::telemetry::metrics::{METRICS, Method};
 use crate::telemetry::pending_call::PendingCall;
 use crate::telemetry::spans;
-
-/// Length of the header of a gRPC message: one byte for the compression flag, four for the length.
-const MESSAGE_HEADER_BYTES: usize = 5;
 
 impl Services {
     /// Begins a unary call. Returns None if it is none of these, or has to be refused.
@@ -46,24 +45,22 @@ impl Services {
         let call: UnaryCall = match name {
             "Range" => {
                 let (range, call) = (Message::decode(message).ok()?, pending());
-                Box::pin(async move { response(call, kv.serve_range(&client, &range).await).await })
+                Box::pin(async move { response(call, kv.serve_range(&client, &range).await) })
             }
             "Put" => {
                 let (put, writer, call) =
                     (Message::decode(message).ok()?, writer(client), pending());
-                Box::pin(async move { response(call, kv.serve_put(&writer, put).await).await })
+                Box::pin(async move { response(call, kv.serve_put(&writer, put).await) })
             }
             "Txn" => {
                 let (txn, writer, call) =
                     (Message::decode(message).ok()?, writer(client), pending());
-                Box::pin(async move { response(call, kv.serve_txn(&writer, txn).await).await })
+                Box::pin(async move { response(call, kv.serve_txn(&writer, txn).await) })
             }
             "DeleteRange" => {
                 let (delete, writer, call) =
                     (Message::decode(message).ok()?, writer(client), pending());
-                Box::pin(
-                    async move { response(call, kv.serve_delete(&writer, delete).await).await },
-                )
+                Box::pin(async move { response(call, kv.serve_delete(&writer, delete).await) })
             }
             _ => return None,
         };
@@ -82,38 +79,26 @@ impl Services {
     }
 }
 
-async fn response<A: Message + 'static>(call: PendingCall, result: KvResult<A>) -> UnaryResponse {
+fn response<A>(call: PendingCall, result: KvResult<A>) -> UnaryResponse
+where
+    A: Message + Into<MessageParts> + Unpin + 'static,
+{
     call.end(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
     let (message, reserved) = match result {
         Ok(response) => response,
         Err(status) => return UnaryResponse::Other(status.into_http()),
     };
-    if reserved.size() <= limits::INLINE_ENCODING_BYTES_MAX {
-        return encode(&message, reserved);
+    // A response with a reservation is large, so it is not measured.
+    if reserved.size() == 0
+        && let length @ ..=limits::RESPONSE_CHUNK_BYTES = message.encoded_len()
+    {
+        let mut encoded = Vec::new();
+        encode_whole(&message, length, &mut encoded);
+        return UnaryResponse::Message(encoded);
     }
-    let encoded = tokio::task::spawn_blocking(move || encode(&message, reserved)).await;
-    encoded.unwrap_or_else(|error| {
-        UnaryResponse::Other(Status::internal(error.to_string()).into_http())
-    })
-}
-
-fn encode(message: &impl Message, reserved: BudgetShare) -> UnaryResponse {
-    let length = message.encoded_len();
-    let mut encoded = Vec::with_capacity(MESSAGE_HEADER_BYTES + length);
-    encoded.put_u8(0);
-    encoded.put_u32(length as u32);
-    message.encode_raw(&mut encoded);
-    match reserved.size() {
-        0 if encoded.len() <= limits::RESPONSE_CHUNK_BYTES => UnaryResponse::Message(encoded),
-        _ => UnaryResponse::Other(large_response(encoded.into(), reserved)),
-    }
-}
-
-/// Returns a response of which the client gets one piece after another.
-fn large_response(message: Bytes, reserved: BudgetShare) -> http::Response<tonic::body::Body> {
-    let body = tonic::body::Body::new(UnaryBody::new(message));
+    let body = MessageBody::unary(message);
+    let body = response_buffer::body_in_pieces(body, reserved, MethodKind::Unary);
     let mut response = http::Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response.extensions_mut().insert(ReservedMemory::new(reserved));
-    response_buffer::in_pieces(response, proto::MethodKind::Unary)
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    UnaryResponse::Other(response)
 }

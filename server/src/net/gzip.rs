@@ -16,11 +16,10 @@ use tonic::Status;
 
 use crate::limits;
 use crate::net::budget::{self, BudgetShare};
+use crate::net::message_parts::MESSAGE_HEADER_BYTES;
 use crate::net::request_body::RequestBody;
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// Length of the header of a gRPC message: one byte for the compression flag, four for the length.
-const HEADER_BYTES: usize = 5;
 
 /// Returns the request with decompressed messages, of at most `max` bytes each.
 pub fn decompressed(mut request: Request<RequestBody>, max: usize) -> Request<RequestBody> {
@@ -79,7 +78,7 @@ impl CompressedBody {
 
     /// Returns the next message if it is complete, with the header of an uncompressed one.
     fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((header, _)) = self.bytes.split_first_chunk::<HEADER_BYTES>() else {
+        let Some((header, _)) = self.bytes.split_first_chunk::<MESSAGE_HEADER_BYTES>() else {
             return Ok(None);
         };
         let [is_compressed, length @ ..] = *header;
@@ -89,14 +88,14 @@ impl CompressedBody {
             let text = format!("grpc: received message larger than max ({length} vs. {max})");
             return Err(Status::resource_exhausted(text));
         }
-        if self.bytes.len() < HEADER_BYTES + length {
+        if self.bytes.len() < MESSAGE_HEADER_BYTES + length {
             return Ok(None);
         }
-        let mut message = self.bytes.split_to(HEADER_BYTES + length);
+        let mut message = self.bytes.split_to(MESSAGE_HEADER_BYTES + length);
         if is_compressed == 0 {
             return Ok(Some(message.freeze()));
         }
-        message.advance(HEADER_BYTES);
+        message.advance(MESSAGE_HEADER_BYTES);
         let decompressed = self.decompress_message(&message)?;
         if decompressed.len() > limits::READ_BUFFER_BYTES_UNCOUNTED.max(self.buffer.size()) {
             self.buffer.resize(decompressed.len())?;
@@ -105,8 +104,8 @@ impl CompressedBody {
     }
 
     fn decompress_message(&self, compressed: &[u8]) -> Result<Bytes, Status> {
-        let mut decompressed = Vec::with_capacity(HEADER_BYTES + 2 * compressed.len());
-        decompressed.put_bytes(0, HEADER_BYTES);
+        let mut decompressed = Vec::with_capacity(MESSAGE_HEADER_BYTES + 2 * compressed.len());
+        decompressed.put_bytes(0, MESSAGE_HEADER_BYTES);
         // One byte more than `max` is enough to detect a message that is too large.
         let mut decoder = GzDecoder::new(compressed).take(self.max as u64 + 1);
         let failed = |error: io::Error| {
@@ -115,7 +114,7 @@ impl CompressedBody {
         let length = decoder.read_to_end(&mut decompressed).map_err(failed)?;
         match u32::try_from(length) {
             Ok(length) if length as usize <= self.max => {
-                decompressed[1..HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
+                decompressed[1..MESSAGE_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
                 Ok(decompressed.into())
             }
             _ => Err(Status::resource_exhausted(format!(

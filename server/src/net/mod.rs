@@ -8,6 +8,8 @@ pub mod http_client;
 pub mod joined_writes;
 pub mod listen;
 pub mod listeners;
+pub mod message_body;
+pub mod message_parts;
 pub mod metered;
 pub mod page;
 pub mod peer_request;

@@ -42,12 +42,37 @@ pub fn bytes_max() -> usize {
 /// reserves memory as soon as it holds something large, and the reservation lasts until all of the
 /// response is sent.
 #[derive(Clone)]
-pub struct ReservedMemory(Arc<Mutex<Option<BudgetShare>>>);
+struct ReservedMemory(Arc<Mutex<Option<BudgetShare>>>);
 
-impl ReservedMemory {
-    pub fn new(claim: BudgetShare) -> ReservedMemory {
-        ReservedMemory(Arc::new(Mutex::new(Some(claim))))
+/// A body that holds memory for frames that it has not returned yet.
+pub trait HoldingBody: hyper::body::Body<Data = Bytes, Error = Status> + Send + Unpin {
+    fn held_bytes(&self) -> usize;
+
+    /// True while another thread makes the next frame. The client cannot read meanwhile.
+    fn is_busy(&self) -> bool {
+        false
     }
+}
+
+impl HoldingBody for Body {
+    fn held_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// An extension of a response: the body that is sent instead of the one that tonic encodes.
+#[derive(Clone)]
+struct OwnBody(Arc<Mutex<Option<Box<dyn HoldingBody>>>>);
+
+/// Returns a response with this body. Its message is not sent. tonic would encode each message as a
+/// whole.
+pub fn with_body<T: Default>(
+    body: impl HoldingBody + 'static,
+    claim: BudgetShare,
+) -> tonic::Response<T> {
+    let mut response = with_reservation(T::default(), claim);
+    response.extensions_mut().insert(OwnBody(Arc::new(Mutex::new(Some(Box::new(body))))));
+    response
 }
 
 /// Returns a response with a reservation for all of it.
@@ -60,7 +85,7 @@ pub fn reserve_encoded<T: Message>(message: T) -> Result<tonic::Response<T>, Sta
 pub fn with_reservation<T>(message: T, claim: BudgetShare) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
     if claim.size() > 0 {
-        response.extensions_mut().insert(ReservedMemory::new(claim));
+        response.extensions_mut().insert(ReservedMemory(Arc::new(Mutex::new(Some(claim)))));
     }
     response
 }
@@ -95,19 +120,30 @@ pub fn force_grow(claim: &mut BudgetShare, size: usize) {
     }
 }
 
-/// Returns the response with a body that is sent in pieces and counted.
+/// Returns a body that is sent in pieces and counted. `claim` is what was reserved for it.
+pub fn body_in_pieces(
+    body: impl HoldingBody + 'static,
+    claim: BudgetShare,
+    kind: MethodKind,
+) -> Body {
+    Body::new(BufferedBody::new(Box::new(body), claim, kind))
+}
+
+/// The same for the response of a service.
 pub fn in_pieces(mut response: Response<Body>, kind: MethodKind) -> Response<Body> {
     let claim = claim_of(&mut response).unwrap_or_else(|| budget::RESPONSES.claim());
-    response.map(|body| Body::new(BufferedBody::new(body, claim, kind)))
+    let own = response.extensions_mut().remove::<OwnBody>().and_then(|own| lock(&own.0).take());
+    response.map(|body| {
+        Body::new(BufferedBody::new(own.unwrap_or_else(|| Box::new(body)), claim, kind))
+    })
 }
 
 /// As [`in_pieces`], but only if the service has reserved memory. Other responses are small.
-pub fn in_pieces_if_claimed(mut response: Response<Body>) -> Response<Body> {
-    match claim_of(&mut response) {
-        None => response,
-        Some(claim) => {
-            response.map(|body| Body::new(BufferedBody::new(body, claim, MethodKind::Unary)))
-        }
+pub fn in_pieces_if_claimed(response: Response<Body>) -> Response<Body> {
+    let extensions = response.extensions();
+    match extensions.get::<ReservedMemory>().is_some() || extensions.get::<OwnBody>().is_some() {
+        true => in_pieces(response, MethodKind::Unary),
+        false => response,
     }
 }
 
@@ -151,7 +187,7 @@ fn counted(data: Bytes) -> Frame<Bytes> {
 
 struct RemainingBody {
     /// `None` once the rest was dropped.
-    body: Option<Body>,
+    body: Option<Box<dyn HoldingBody>>,
     /// Rest of the last frame.
     data: Bytes,
     claim: BudgetShare,
@@ -172,17 +208,21 @@ const SWEEP_MIN: usize = 64;
 
 /// Drops the responses of clients that have not read for `timeout`. Returns the number of freed bytes.
 fn drop_stalled(timeout: Duration) -> usize {
-    let now = now_ms();
     let all: Vec<Arc<BufferedResponse>> =
         lock(&RESPONSES).iter().filter_map(Weak::upgrade).collect();
-    let stalled = |buffered: &Arc<BufferedResponse>| {
-        now.saturating_sub(buffered.last_read.load(Relaxed)) >= timeout.as_millis() as u64
-    };
-    let drop_body = |buffered: Arc<BufferedResponse>| {
+    all.iter().map(|buffered| buffered.drop_if_stalled(timeout)).sum()
+}
+
+impl BufferedResponse {
+    /// Returns the number of freed bytes.
+    fn drop_if_stalled(&self, timeout: Duration) -> usize {
+        if now_ms().saturating_sub(self.last_read.load(Relaxed)) < timeout.as_millis() as u64 {
+            return 0;
+        }
         // A locked body is being read.
-        let Ok(mut remaining) = buffered.remaining.try_lock() else { return 0 };
+        let Ok(mut remaining) = self.remaining.try_lock() else { return 0 };
         let bytes = remaining.claim.size();
-        if bytes == 0 {
+        if bytes == 0 || remaining.body.as_ref().is_some_and(|body| body.is_busy()) {
             return 0;
         }
         let lost = (remaining.body.take(), std::mem::take(&mut remaining.data));
@@ -193,12 +233,11 @@ fn drop_stalled(timeout: Duration) -> usize {
         drop(lost);
         waiting.into_iter().for_each(Waker::wake);
         bytes
-    };
-    all.into_iter().filter(stalled).map(drop_body).sum()
+    }
 }
 
 impl BufferedBody {
-    fn new(body: Body, claim: BudgetShare, kind: MethodKind) -> BufferedBody {
+    fn new(body: Box<dyn HoldingBody>, claim: BudgetShare, kind: MethodKind) -> BufferedBody {
         let lasting_bytes = if kind == MethodKind::ServerStream { claim.size() } else { 0 };
         let remaining = Mutex::new(RemainingBody {
             body: Some(body),
@@ -216,6 +255,37 @@ impl BufferedBody {
         }
         all.push(Arc::downgrade(&buffered));
         BufferedBody { buffered, kind, lasting_bytes }
+    }
+
+    /// Memory of the rest. One piece is not counted, because the number of calls limits these.
+    fn needed_bytes(&self, remaining: &RemainingBody) -> usize {
+        let held = remaining.data.len() + remaining.body.as_ref().map_or(0, |it| it.held_bytes());
+        self.lasting_bytes.max(if held > limits::RESPONSE_CHUNK_BYTES { held } else { 0 })
+    }
+
+    /// Ends a stream whose next message has no room, unless its service has reserved memory for the rows.
+    fn reserve_after_frame(&self, remaining: &mut RemainingBody) -> Result<(), Status> {
+        let bytes = self.needed_bytes(remaining);
+        let is_reserved = self.kind == MethodKind::Unary || self.lasting_bytes > 0;
+        if bytes > remaining.claim.size() && !is_reserved {
+            // Only the encoding has to fit. The list of a large deletion's events is several times as large.
+            let rest = remaining.body.as_ref().map_or(0, |body| body.size_hint().lower() as usize);
+            let refused = |it| Status::new(dropped_code(self.kind), Status::from(it).message());
+            grow(&mut remaining.claim, remaining.data.len() + rest).map_err(refused)?;
+        }
+        if bytes != remaining.claim.size() {
+            force_grow(&mut remaining.claim, bytes);
+        }
+        Ok(())
+    }
+
+    /// Counts what a body holds until its next frame. It may not be polled again for long.
+    fn reserve_while_waiting(&self, remaining: &mut RemainingBody, cx: &Context<'_>) {
+        let bytes = self.needed_bytes(remaining);
+        if bytes > remaining.claim.size() {
+            force_grow(&mut remaining.claim, bytes);
+        }
+        remaining.waiting = (remaining.claim.size() > 0).then(|| cx.waker().clone());
     }
 }
 
@@ -236,49 +306,41 @@ impl hyper::body::Body for BufferedBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let BufferedBody { buffered, kind, lasting_bytes } = &*self;
-        buffered.last_read.store(now_ms(), Relaxed);
-        let remaining = &mut *lock(&buffered.remaining);
+        self.buffered.last_read.store(now_ms(), Relaxed);
+        let remaining = &mut *lock(&self.buffered.remaining);
         if remaining.data.is_empty() {
             let Some(body) = &mut remaining.body else {
                 let slow =
-                    Status::new(dropped_code(*kind), "etcdserver: the response was not read");
+                    Status::new(dropped_code(self.kind), "etcdserver: the response was not read");
                 return Poll::Ready(Some(Err(slow)));
             };
-            let frame = match Pin::new(body).poll_frame(cx) {
+            let frame = match Pin::new(&mut **body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => frame,
                 Poll::Pending => {
-                    remaining.waiting = (*lasting_bytes > 0).then(|| cx.waker().clone());
+                    self.reserve_while_waiting(remaining, cx);
                     return Poll::Pending;
                 }
                 other => return other,
             };
             remaining.data = match frame.into_data() {
-                Ok(data) if data.len() <= limits::RESPONSE_CHUNK_BYTES => {
-                    let _ = remaining.claim.resize(*lasting_bytes);
-                    return Poll::Ready(Some(Ok(counted(data))));
-                }
                 Ok(data) => data,
                 Err(frame) => return Poll::Ready(Some(Ok(frame))),
             };
-            let size = remaining.data.len().max(remaining.claim.size());
-            if *kind == MethodKind::Unary || *lasting_bytes > 0 {
-                // The service has reserved memory for the rows. Their encoding must not make the call fail.
-                force_grow(&mut remaining.claim, size);
-            } else if let Err(exhausted) = grow(&mut remaining.claim, size) {
-                remaining.data = Bytes::new();
-                remaining.body = None;
-                let why = Status::from(exhausted);
-                return Poll::Ready(Some(Err(Status::new(dropped_code(*kind), why.message()))));
+            if let Err(status) = self.reserve_after_frame(remaining) {
+                (remaining.data, remaining.body) = (Bytes::new(), None);
+                return Poll::Ready(Some(Err(status)));
+            }
+            if remaining.data.len() <= limits::RESPONSE_CHUNK_BYTES {
+                return Poll::Ready(Some(Ok(counted(std::mem::take(&mut remaining.data)))));
             }
         }
         let count = remaining.data.len().min(limits::RESPONSE_CHUNK_BYTES);
-        // Copied, because a slice would keep the whole response in memory until the client has read it.
+        // Copied, because a slice would keep the whole frame in memory until the client has read it.
         let piece = Bytes::copy_from_slice(&remaining.data[..count]);
         remaining.data.advance(count);
         if remaining.data.is_empty() {
             remaining.data = Bytes::new();
-            let _ = remaining.claim.resize(*lasting_bytes);
+            let _ = remaining.claim.resize(self.needed_bytes(remaining));
         }
         Poll::Ready(Some(Ok(counted(piece))))
     }
@@ -288,7 +350,7 @@ impl hyper::body::Body for BufferedBody {
     fn is_end_stream(&self) -> bool {
         let remaining = lock(&self.buffered.remaining);
         remaining.data.is_empty()
-            && remaining.body.as_ref().is_some_and(hyper::body::Body::is_end_stream)
+            && remaining.body.as_ref().is_some_and(|body| body.is_end_stream())
     }
 }
 
@@ -298,7 +360,10 @@ mod tests {
 
     use hyper::body::Body as _;
 
+    use proto::etcdserverpb::RangeResponse;
+
     use super::*;
+    use crate::net::message_body::MessageBody;
     use crate::net::request_body::RequestBody;
 
     fn poll(unsent: &mut BufferedBody) -> Option<Result<Bytes, Status>> {
@@ -320,7 +385,7 @@ mod tests {
 
     fn unsent(bytes: usize) -> BufferedBody {
         let body = Body::new(RequestBody::Whole(Some(vec![7; bytes].into())));
-        BufferedBody::new(body, budget::RESPONSES.claim(), MethodKind::Unary)
+        BufferedBody::new(Box::new(body), budget::RESPONSES.claim(), MethodKind::Unary)
     }
 
     #[test]
@@ -336,32 +401,54 @@ mod tests {
         let mut stalled = unsent(size);
         assert!(poll(&mut stalled).is_some_and(|piece| piece.is_ok()));
         assert_eq!(lock(&stalled.buffered.remaining).claim.size(), size);
-        assert_eq!(drop_stalled(Duration::from_secs(3600)), 0);
-        assert_eq!(drop_stalled(Duration::ZERO), size);
+        assert_eq!(stalled.buffered.drop_if_stalled(Duration::from_secs(3600)), 0);
+        assert_eq!(stalled.buffered.drop_if_stalled(Duration::ZERO), size);
         assert!(poll(&mut stalled).is_some_and(|piece| piece.is_err()));
         drop(read);
 
         let mut claim = budget::RESPONSES.claim();
         claim.force_resize(size);
         let first_message = Body::new(RequestBody::Whole(Some(vec![7; 10].into())));
-        let mut stream = BufferedBody::new(first_message, claim, MethodKind::ServerStream);
+        let mut stream =
+            BufferedBody::new(Box::new(first_message), claim, MethodKind::ServerStream);
         assert!(poll(&mut stream).is_some_and(|piece| piece.is_ok()));
-        assert_eq!(drop_stalled(Duration::ZERO), size, "the other messages are in memory");
+        assert_eq!(
+            stream.buffered.drop_if_stalled(Duration::ZERO),
+            size,
+            "the other messages are in memory"
+        );
 
         let mut claim = budget::RESPONSES.claim();
         claim.force_resize(size);
         let (_service, pieces) = tokio::sync::mpsc::channel(1);
         let body = Body::new(RequestBody::pieces(pieces));
-        let mut waiting = BufferedBody::new(body, claim, MethodKind::ServerStream);
+        let mut waiting = BufferedBody::new(Box::new(body), claim, MethodKind::ServerStream);
         let wakes = Arc::new(WakeCounter::default());
         let waker = Waker::from(wakes.clone());
         assert!(Pin::new(&mut waiting).poll_frame(&mut Context::from_waker(&waker)).is_pending());
-        assert_eq!((drop_stalled(Duration::ZERO), wakes.0.load(Relaxed)), (size, 1));
+        assert_eq!(
+            (waiting.buffered.drop_if_stalled(Duration::ZERO), wakes.0.load(Relaxed)),
+            (size, 1)
+        );
+
+        let row = proto::EncodedKeyValue::from_bytes(vec![7; 1000].into());
+        let range = RangeResponse { kvs: vec![row; 1000], ..Default::default() };
+        let (body, claim) = (Box::new(MessageBody::unary(range)), budget::RESPONSES.claim());
+        let mut in_parts = BufferedBody::new(body, claim, MethodKind::BidiStream);
+        assert!(poll(&mut in_parts).is_some_and(|piece| piece.is_ok()));
+        assert!(
+            in_parts.buffered.drop_if_stalled(Duration::ZERO) > 1_000_000,
+            "rows that are not encoded count"
+        );
+        assert!(poll(&mut in_parts).is_some_and(|piece| piece.is_err()));
 
         let response = Bytes::from(vec![7; size]);
         let body = Body::new(RequestBody::Whole(Some(response.clone())));
-        let piece =
-            poll(&mut BufferedBody::new(body, budget::RESPONSES.claim(), MethodKind::Unary));
+        let piece = poll(&mut BufferedBody::new(
+            Box::new(body),
+            budget::RESPONSES.claim(),
+            MethodKind::Unary,
+        ));
         assert!(piece.is_some() && response.is_unique(), "a piece keeps the response in memory");
     }
 }

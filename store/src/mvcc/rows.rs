@@ -158,9 +158,10 @@ pub(super) fn own_fields(kv: &EncodedKeyValue) -> KeyValueFields {
     fields(kv.as_bytes()).expect("rows are encoded here or checked when they are read")
 }
 
-/// The same version without its value and lease; shares the bytes.
-pub(super) fn head(kv: &EncodedKeyValue) -> EncodedKeyValue {
-    EncodedKeyValue::from_bytes(kv.as_bytes().slice(..own_fields(kv).head_end))
+/// The same version without its value and lease.
+pub(super) fn head(kv: EncodedKeyValue) -> EncodedKeyValue {
+    let rest = own_fields(&kv).head_end..kv.as_bytes().len();
+    without(kv, rest)
 }
 
 /// The lowest key after that of the version.
@@ -168,18 +169,19 @@ pub(super) fn key_after(kv: &EncodedKeyValue) -> Vec<u8> {
     [&kv.as_bytes()[own_fields(kv).key], &[0]].concat()
 }
 
-/// The same version without its value; shares the bytes where it can.
-pub(super) fn without_value(kv: &EncodedKeyValue) -> EncodedKeyValue {
-    let field = own_fields(kv).value_field;
+/// The same version without its value.
+pub(super) fn without_value(kv: EncodedKeyValue) -> EncodedKeyValue {
+    let field = own_fields(&kv).value_field;
+    without(kv, field)
+}
+
+/// The other bytes are copied, because a slice would keep the value in memory.
+fn without(kv: EncodedKeyValue, removed: Range<usize>) -> EncodedKeyValue {
+    if removed.is_empty() {
+        return kv;
+    }
     let bytes = kv.as_bytes();
-    let without = if field.is_empty() {
-        bytes.clone()
-    } else if field.end == bytes.len() {
-        bytes.slice(..field.start)
-    } else {
-        [&bytes[..field.start], &bytes[field.end..]].concat().into()
-    };
-    EncodedKeyValue::from_bytes(without)
+    EncodedKeyValue::from_bytes([&bytes[..removed.start], &bytes[removed.end..]].concat().into())
 }
 
 /// Returns the row that belongs to a delete event: the key alone.
@@ -357,8 +359,8 @@ mod tests {
     fn rows_are_read_back_from_the_engine() {
         let engine = MemoryEngine::new();
         let at = Revision::new(77, 3);
-        for (value, lease) in [(0, 0), (1, -5), (4096, 9), (4097, 0), (70_000, i64::MAX)] {
-            let value = vec![7; value];
+        for (value_bytes, lease) in [(0, 0), (1, -5), (4096, 9), (4097, 0), (70_000, i64::MAX)] {
+            let value = vec![7; value_bytes];
             let generation = Generation { created: 5, version: 300 };
             let kv = encode(b"key", generation, 77, &value, lease);
             let parsed = KeyValue {
@@ -371,11 +373,13 @@ mod tests {
             };
             assert_eq!(kv, EncodedKeyValue::new(&parsed));
             assert_eq!(
-                without_value(&kv),
+                without_value(kv.clone()),
                 EncodedKeyValue::new(&KeyValue { value: Bytes::new(), ..parsed.clone() })
             );
             let bare = KeyValue { value: Bytes::new(), lease: 0, ..parsed };
-            assert_eq!(head(&kv), EncodedKeyValue::new(&bare));
+            assert_eq!(head(kv.clone()), EncodedKeyValue::new(&bare));
+            let is_shared = head(kv.clone()).as_bytes().as_ptr() == kv.as_bytes().as_ptr();
+            assert_eq!(is_shared, value_bytes == 0, "a head does not keep the value in memory");
             let mut batch = VersionBatch::default();
             batch.put(at, false, &kv);
             engine.apply(batch.take()).unwrap();

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
+use tower::util::MapResponse;
 
 use super::*;
 use crate::watch::tests::model::Model;
@@ -50,7 +51,8 @@ impl Member {
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let server = WatchServer::new(service).max_encoding_message_size(usize::MAX);
+        let in_pieces = |it| response_buffer::in_pieces(it, proto::MethodKind::BidiStream);
+        let server = MapResponse::new(WatchServer::new(service), in_pieces);
         tokio::spawn(async move {
             // The client has one connection.
             let (connection, _) = listener.accept().await.unwrap();

@@ -9,6 +9,8 @@ use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageD
 use tonic::Status;
 
 use super::{json, read_piece};
+use crate::limits;
+use crate::net::message_parts::MESSAGE_HEADER_BYTES;
 use crate::net::request_body::{Incoming, ReceivedBody};
 
 /// Message types of a call.
@@ -41,22 +43,22 @@ pub fn call(path: &str) -> Option<Arc<GatewayCall>> {
 
 /// Returns a message with the header that gRPC has before every message.
 pub fn framed(message: &Bytes) -> Bytes {
-    let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + message.len());
+    let mut frame = BytesMut::with_capacity(MESSAGE_HEADER_BYTES + message.len());
     frame.put_u8(0);
     frame.put_u32(message.len() as u32);
     frame.extend_from_slice(message);
     frame.freeze()
 }
 
-const FRAME_HEADER_BYTES: usize = 5;
-
 /// Takes the first message out of a response's bytes, if it is complete.
 pub fn take_frame(bytes: &mut BytesMut) -> Option<Bytes> {
-    let length = u32::from_be_bytes(bytes.get(1..FRAME_HEADER_BYTES)?.try_into().ok()?) as usize;
-    if bytes.len() < FRAME_HEADER_BYTES + length {
+    let length = u32::from_be_bytes(bytes.get(1..MESSAGE_HEADER_BYTES)?.try_into().ok()?) as usize;
+    if let missing @ 1.. = (MESSAGE_HEADER_BYTES + length).saturating_sub(bytes.len()) {
+        // A buffer that grows would be copied several times. The last piece may have more messages.
+        bytes.reserve(missing + limits::RESPONSE_CHUNK_BYTES);
         return None;
     }
-    bytes.advance(FRAME_HEADER_BYTES);
+    bytes.advance(MESSAGE_HEADER_BYTES);
     Some(bytes.split_to(length).freeze())
 }
 

@@ -18,6 +18,7 @@
 //!
 //! WebSockets, which etcd's gateway also accepts for streams, are not supported.
 
+mod conversion;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod json;

@@ -9,20 +9,20 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::body::{Body as _, Frame};
 use proto::MethodKind;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::messages::{GatewayCall, take_frame, to_json};
+use super::conversion::{Conversion, convert, line};
+use super::messages::{GatewayCall, take_frame};
 use crate::http::deadline::deadline_exceeded;
 use crate::limits;
 use crate::net::budget;
-use crate::net::response_buffer::{self, ReservedMemory};
+use crate::net::response_buffer::{self, HoldingBody};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-/// A message that is converted is in memory as protobuf, decoded, and as JSON.
-const CONVERSION_COPIES: usize = 3;
+/// Bytes of a message that are collected before other tasks run.
+const TURN_BYTES: usize = 1 << 20;
 
 /// Converts the response of a service. The first message of a stream decides about the HTTP status.
 pub async fn translate(
@@ -43,8 +43,10 @@ pub async fn translate(
     let is_server_streaming = lines.call.is_server_streaming;
     match first {
         Some(Ok(json)) if is_server_streaming => {
-            let body = Body::new(JsonStream { first: Some(line("result", &json)), rest: lines });
-            response_buffer::in_pieces(json_response(StatusCode::OK, body), MethodKind::BidiStream)
+            let (body, claim) =
+                (JsonStream { first: Some(json), rest: lines }, budget::RESPONSES.claim());
+            let body = response_buffer::body_in_pieces(body, claim, MethodKind::BidiStream);
+            json_response(StatusCode::OK, body)
         }
         Some(Ok(json)) => budgeted_response(json),
         Some(Err(status)) if is_server_streaming => stream_error(&status),
@@ -60,9 +62,8 @@ fn budgeted_response(json: Vec<u8>) -> Response<Body> {
     if json.len() > limits::RESPONSE_CHUNK_BYTES {
         response_buffer::force_grow(&mut claim, json.len());
     }
-    let mut response = json_response(StatusCode::OK, Body::new(complete_body(json)));
-    response.extensions_mut().insert(ReservedMemory::new(claim));
-    response_buffer::in_pieces(response, MethodKind::Unary)
+    let body = Body::new(complete_body(json));
+    json_response(StatusCode::OK, response_buffer::body_in_pieces(body, claim, MethodKind::Unary))
 }
 
 /// Returns the response of a failed call.
@@ -73,7 +74,7 @@ pub fn error(status: &Status) -> Response<Body> {
 /// Returns the response of a stream that failed before its first message.
 fn stream_error(status: &Status) -> Response<Body> {
     let line = line("error", &error_json(status));
-    json_response(http_status(status.code()), Body::new(complete_body(line.to_vec())))
+    json_response(http_status(status.code()), Body::new(complete_body(line)))
 }
 
 fn json_response(status: StatusCode, body: Body) -> Response<Body> {
@@ -86,11 +87,6 @@ fn json_response(status: StatusCode, body: Body) -> Response<Body> {
 fn error_json(status: &Status) -> Vec<u8> {
     let message = serde_json::json!(status.message());
     format!(r#"{{"code":{},"message":{message}}}"#, status.code() as i32).into_bytes()
-}
-
-/// Returns a line with `{"result":..}` or `{"error":..}`.
-fn line(kind: &str, json: &[u8]) -> Bytes {
-    [b"{\"", kind.as_bytes(), b"\":", json, b"}\n"].concat().into()
 }
 
 fn complete_body(bytes: Vec<u8>) -> crate::net::request_body::RequestBody {
@@ -122,8 +118,7 @@ struct ResponseMessages {
     body: Body,
     call: Arc<GatewayCall>,
     bytes: BytesMut,
-    /// A large response that is converted to JSON on another thread.
-    conversion: Option<JoinHandle<Result<Vec<u8>, Status>>>,
+    conversion: Option<Conversion>,
     ended: bool,
     /// Deadline of the client.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -139,11 +134,11 @@ impl ResponseMessages {
             self.ended = true;
             return Poll::Ready(Some(Err(deadline_exceeded())));
         }
+        let turn_end = self.bytes.len() + TURN_BYTES;
         loop {
             if let Some(conversion) = &mut self.conversion {
-                let json = ready!(Pin::new(conversion).poll(cx));
+                let json = ready!(conversion.poll(cx));
                 self.conversion = None;
-                let json = json.unwrap_or_else(|error| Err(Status::internal(error.to_string())));
                 return Poll::Ready(Some(json));
             }
             if let Some(message) = take_frame(&mut self.bytes) {
@@ -151,24 +146,18 @@ impl ResponseMessages {
                     // Copied, because a slice would keep all received bytes in memory.
                     self.bytes = BytesMut::from(&self.bytes[..]);
                 }
-                // Messages of streams have a limited size, and JSON that is written in advance
-                // would not be counted.
-                if !self.call.is_server_streaming && message.len() > limits::JSON_WHOLE_BYTES_MAX {
-                    let call = self.call.clone();
-                    // The call was executed, and its own reservation has ended with its last byte.
-                    let mut claim = budget::RESPONSES.claim();
-                    response_buffer::force_grow(&mut claim, message.len() * CONVERSION_COPIES);
-                    let write = move || {
-                        let _claim = claim;
-                        to_json(&call.response, &message)
-                    };
-                    self.conversion = Some(tokio::task::spawn_blocking(write));
-                    continue;
+                if message.len() <= limits::JSON_WHOLE_BYTES_MAX {
+                    return Poll::Ready(Some(convert(&self.call, message)));
                 }
-                return Poll::Ready(Some(to_json(&self.call.response, &message)));
+                self.conversion = Some(Conversion::begin(self.call.clone(), message));
+                continue;
             }
             if self.ended {
                 return Poll::Ready(None);
+            }
+            if self.bytes.len() >= turn_end {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
             let failed = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => None,
@@ -192,7 +181,7 @@ impl ResponseMessages {
 
 /// A stream in JSON, a line for each message.
 struct JsonStream {
-    first: Option<Bytes>,
+    first: Option<Vec<u8>>,
     rest: ResponseMessages,
 }
 
@@ -207,11 +196,20 @@ impl hyper::body::Body for JsonStream {
         let this = self.get_mut();
         let next = match this.first.take() {
             Some(first) => Some(first),
-            None => ready!(this.rest.poll_message(cx)).map(|message| match message {
-                Ok(json) => line("result", &json),
-                Err(status) => line("error", &error_json(&status)),
-            }),
+            None => ready!(this.rest.poll_message(cx))
+                .map(|json| json.unwrap_or_else(|status| line("error", &error_json(&status)))),
         };
-        Poll::Ready(next.map(|line| Ok(Frame::data(line))))
+        Poll::Ready(next.map(|line| Ok(Frame::data(line.into()))))
+    }
+}
+
+impl HoldingBody for JsonStream {
+    fn held_bytes(&self) -> usize {
+        let ResponseMessages { bytes, conversion, .. } = &self.rest;
+        bytes.len() + conversion.as_ref().map_or(0, Conversion::message_bytes)
+    }
+
+    fn is_busy(&self) -> bool {
+        self.rest.conversion.as_ref().is_some_and(|conversion| !conversion.is_finished())
     }
 }

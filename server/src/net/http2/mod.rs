@@ -43,7 +43,6 @@ pub use body::RequestData;
 pub use connection::Connection;
 pub use frame::{PREFACE, is_only_headers};
 pub use head::RequestHead;
-pub use respond::UnaryBody;
 
 /// A unary gRPC call whose request has arrived completely.
 pub type UnaryCall = Pin<Box<dyn Future<Output = UnaryResponse> + Send>>;

@@ -72,7 +72,7 @@ where
             self.finish(slot);
             return;
         }
-        let body = Body::new(UnaryBody(None));
+        let body = Body::new(OkTrailers);
         stream.state = StreamState::Response(ResponseBody { body, data: message.into() });
         self.send_in_order(slot);
     }
@@ -239,31 +239,19 @@ fn add_http_headers(response: &mut Response<Body>) {
     }
 }
 
-/// Body of a response to a successful unary call: the message, and the status.
-pub struct UnaryBody(Option<Bytes>);
+/// The end of a successful unary call: its status.
+struct OkTrailers;
 
-impl UnaryBody {
-    pub fn new(message: Bytes) -> Self {
-        Self(Some(message))
-    }
-}
-
-impl hyper::body::Body for UnaryBody {
+impl hyper::body::Body for OkTrailers {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         _cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = self.0.take().map_or_else(
-            || {
-                let name = HeaderName::from_static("grpc-status");
-                Frame::trailers(HeaderMap::from_iter([(name, HeaderValue::from_static("0"))]))
-            },
-            Frame::data,
-        );
-        Poll::Ready(Some(Ok(frame)))
+        let status = (HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"));
+        Poll::Ready(Some(Ok(Frame::trailers(HeaderMap::from_iter([status])))))
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 
-use bytes::Bytes;
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::range_request::SortTarget;
 
@@ -63,10 +62,7 @@ impl Candidate {
                 self.generation = Some(rows::own_fields(&row).generation);
                 return 0;
             }
-            // Copied, because a slice would keep the value in memory.
-            RowPart::Head => {
-                EncodedKeyValue::from_bytes(Bytes::copy_from_slice(rows::head(&row).as_bytes()))
-            }
+            RowPart::Head => rows::head(row),
             RowPart::Whole => row,
         };
         let bytes = row.as_bytes().len();

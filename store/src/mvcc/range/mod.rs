@@ -444,8 +444,8 @@ impl RangeWork {
         let more = self.candidates.len() > limit;
         let kvs = std::mem::take(&mut self.candidates).into_iter().take(limit);
         let kvs = kvs.map(|candidate| match candidate.row {
-            CandidateRow::Loaded(row) if keys_only && with_lease => rows::without_value(&row),
-            CandidateRow::Loaded(row) if keys_only => rows::head(&row),
+            CandidateRow::Loaded(row) if keys_only && with_lease => rows::without_value(row),
+            CandidateRow::Loaded(row) if keys_only => rows::head(row),
             CandidateRow::Loaded(row) => row,
             CandidateRow::InEngine(_) => unreachable!("all rows of the response were read"),
         });
