@@ -16,6 +16,8 @@ use crate::servers::Servers;
 const BACKGROUND_LEAD_TIME: Duration = Duration::from_millis(200);
 /// Number of versions of each key before a compaction.
 const VERSIONS: u32 = 10;
+/// Number of times that all keys are written for kvd to write four snapshot files, of which it keeps two.
+const SNAPSHOT_ROUNDS: u32 = 12;
 
 fn small_puts() -> Scenario {
     Scenario::new(Kind::Put).keys(1000).clients(20, 2).rate(200.0)
@@ -127,6 +129,17 @@ pub(super) fn compaction(servers: &Servers<'_>, size: &RunSize) -> Result<Figure
     }
     let compact = || admin::compact(&servers.url());
     Ok(with_background_load(servers, "compaction", size.settle_time, compact)?.figures())
+}
+
+/// Writes so much that snapshot files are written and removed, and the log is purged.
+pub(super) fn snapshots(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
+    let many = many_puts(size.keys / 4).value_bytes(1024);
+    let round = |_| {
+        many.fill_in_batches(&servers.leader()?, 0, 0)?;
+        admin::compact(&servers.url())
+    };
+    let rounds = || (0..SNAPSHOT_ROUNDS).try_for_each(round);
+    Ok(with_background_load(servers, "run", size.settle_time, rounds)?.figures())
 }
 
 /// Revokes a lease, which is also what a leader does when a lease expires.

@@ -181,6 +181,10 @@ pub(crate) const METRICS: &[Metric] = &[
         .budget(50_000.0),
     Metric::less(Row::Defragment, "writer-max", "of a client that writes 16 MB/s", Micros),
     Metric::less(Row::Defragment, "failed", "failed calls of other clients", Count).budget(0.0),
+    Metric::less(Row::Snapshots, "time", "3 GB of overwrites, with snapshot files", Seconds),
+    Metric::less(Row::Snapshots, "wait-max", "longest wait of other clients", Micros)
+        .budget(50_000.0),
+    Metric::less(Row::Snapshots, "failed", "failed calls of other clients", Count).budget(0.0),
     Metric::less(Row::Idle, "rss", "idle RSS", Megabytes).value(15.0).budget(10.0),
     Metric::less(Row::Wear, "day-bytes", "idle Kubernetes: written in a day", Gigabytes)
         .budget(0.7),

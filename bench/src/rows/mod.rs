@@ -96,6 +96,7 @@ fn measure(row: Row, servers: &mut Servers<'_>, size: &RunSize) -> Result<Figure
         Row::LeaseEnd => return bulk::lease_end(servers, size),
         Row::LargeResponses => return bulk::large_responses(servers, size),
         Row::Defragment => return bulk::defragment(servers, size),
+        Row::Snapshots => return bulk::snapshots(servers, size),
         Row::Idle => {
             let wait = || {
                 std::thread::sleep(size.idle);

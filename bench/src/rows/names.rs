@@ -50,6 +50,8 @@ pub(crate) enum Row {
     LargeResponses,
     /// Small puts and reads, while 1M keys with 1 KiB are defragmented and others write 16 MB a second
     Defragment,
+    /// Small puts and reads, while 250,000 keys with 1 KiB are overwritten and compacted until snapshot files are removed
+    Snapshots,
     /// Memory of an empty server
     Idle,
     /// Writes to the disk under an idle Kubernetes control plane; needs --kubernetes and root
@@ -127,6 +129,7 @@ impl Row {
                 | Self::LeaseEnd
                 | Self::LargeResponses
                 | Self::Defragment
+                | Self::Snapshots
                 | Self::Wear
         )
     }
