@@ -1,16 +1,34 @@
-//! Returns free memory to the kernel. The allocator does that only during later allocations, and an
-//! idle member makes none. What one thread has allocated and another has freed is returned only by
-//! the first, so each thread that allocates much has to call this.
+//! Settings of the allocator, and the return of free memory to the kernel.
+//!
+//! What one thread has allocated and another has freed becomes free only when the first collects it. An
+//! idle member makes no allocations, so each runtime has a task for that. Returning free memory takes up
+//! to 50 ms after a large response, so the maintenance thread does it before the allocator would, on any
+//! thread.
+
+use std::time::Instant;
+
+use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
 
 use crate::limits;
 
+/// mimalloc's option `purge_delay`, for which its crate has no constant.
+const PURGE_DELAY: mi_option_t = 15;
 /// Linux 6.18 and newer accept this flag. The crate libc lacks it.
 const PR_THP_DISABLE_EXCEPT_ADVISED: libc::c_ulong = 1 << 1;
 
-/// Disables transparent huge pages. With a kernel that has the flag, the log's buffer can still request one.
-/// Measured: the p99 latency of a put halves, and freed memory is returned to the kernel.
+/// To be called before other threads exist.
+#[expect(unsafe_code, reason = "a function of the allocator that has no safe name")]
+pub fn configure_allocator() {
+    let delay_ms = limits::ALLOCATOR_RELEASE_DELAY.as_millis() as libc::c_long;
+    // SAFETY: the option exists, and takes any number.
+    unsafe { mi_option_set_default(PURGE_DELAY, delay_ms) };
+    disable_huge_pages();
+}
+
+/// Measured: the p99 latency of a put halves, and freed memory is returned to the kernel. With a kernel
+/// that has the flag, the log's buffer can still request a huge page.
 #[expect(unsafe_code, reason = "rustix cannot pass the flag")]
-pub fn limit_huge_pages() {
+fn disable_huge_pages() {
     let (on, none): (libc::c_ulong, libc::c_ulong) = (1, 0);
     // SAFETY: this operation takes only integers.
     let disable = |flags: libc::c_ulong| unsafe {
@@ -22,17 +40,25 @@ pub fn limit_huge_pages() {
     }
 }
 
-/// Returns the memory that was freed at least a second ago.
+/// Collects what other threads have freed. With `releases`, also returns all free memory to the kernel.
 #[expect(unsafe_code, reason = "a function of the allocator that has no safe name")]
-pub fn release_free_memory() {
+fn collect(releases: bool) {
     // SAFETY: it may be called by any thread at any time, whichever allocator the program has.
-    unsafe { libmimalloc_sys::mi_collect(false) };
+    unsafe { mi_collect(releases) };
+}
+
+/// Returns all free memory to the kernel, unless the last time was too recent.
+pub fn release_free_memory(last_release: &mut Instant) {
+    if last_release.elapsed() >= limits::MEMORY_RELEASE_INTERVAL {
+        collect(true);
+        *last_release = Instant::now();
+    }
 }
 
 /// A task for each runtime.
-pub async fn keep_releasing_free_memory() {
+pub async fn keep_collecting_free_memory() {
     loop {
-        tokio::time::sleep(limits::MEMORY_RELEASE_INTERVAL).await;
-        release_free_memory();
+        tokio::time::sleep(limits::MEMORY_COLLECTION_INTERVAL).await;
+        collect(false);
     }
 }

@@ -65,7 +65,7 @@ mod stop;
 mod remedy;
 mod versions;
 
-pub use allocator::limit_huge_pages;
+pub use allocator::configure_allocator;
 pub use process::command::{Report as ConfigReport, run as config_command};
 pub use process::run;
 pub use process::setup::run as setup_command;

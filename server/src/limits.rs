@@ -52,8 +52,12 @@ pub const ROW_OVERHEAD_BYTES: usize = 256;
 pub const DELAYED_BYTES_PER_SECOND: usize = 1 << 20;
 pub const BULK_DELAY_MAX: Duration = Duration::from_secs(3);
 
-/// Interval at which each runtime returns free memory to the kernel.
-pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which each runtime collects the memory that other threads have freed.
+pub const MEMORY_COLLECTION_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which the maintenance thread returns free memory to the kernel, and the time after which
+/// any thread does so, because that one waits for the disk.
+pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+pub const ALLOCATOR_RELEASE_DELAY: Duration = Duration::from_secs(5);
 
 /// Time for which a connection polls its calls, after which other connections have their turn.
 pub const CONNECTION_TURN: Duration = Duration::from_micros(500);

@@ -12,7 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
-    server::limit_huge_pages();
+    server::configure_allocator();
     match config::from_process() {
         Ok(Startup::Print(text)) => print(&text),
         Ok(Startup::ConfigCommand { args, variables }) => {

@@ -92,7 +92,7 @@ impl ClientRuntime {
     }
 
     pub async fn run(mut self, completions: CompletionReceiver) {
-        tokio::spawn(crate::allocator::keep_releasing_free_memory());
+        tokio::spawn(crate::allocator::keep_collecting_free_memory());
         let (waker, compacted) = (self.waker.clone(), self.compacted.clone());
         let replica = Replica::new(self.shared.clone(), completions, waker, compacted);
         let tasks = self.tasks.take();

@@ -57,7 +57,7 @@ impl MaintenanceThread {
             ..Default::default()
         };
         let (mut pause, mut last_checkpoint) = (limits::MAINTENANCE_INTERVAL, Instant::now());
-        let mut next_batch = Instant::now();
+        let (mut next_batch, mut last_release) = (Instant::now(), Instant::now());
         // A smaller burst gets no checkpoint of its own, so their number doubles at most.
         let burst_bytes_min = self.shared.options.recent_bytes_max as u64;
         let mut burst =
@@ -88,7 +88,7 @@ impl MaintenanceThread {
             self.shared.store_handle.on_maintenance_done();
             self.snapshot(&mut snapshots);
             self.purge(purgeable);
-            release_free_memory();
+            release_free_memory(&mut last_release);
         }
         self.checkpoint()?;
         self.store().finish_checkpoints()

@@ -390,7 +390,7 @@ fn spawn_raft(
     stop: watch::Receiver<bool>,
 ) -> std::io::Result<(Handle, JoinHandle<anyhow::Result<()>>)> {
     let runtime = runtime()?;
-    runtime.spawn(crate::allocator::keep_releasing_free_memory());
+    runtime.spawn(crate::allocator::keep_collecting_free_memory());
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name("kvd-raft".into()).spawn(move || {
         let result = runtime.block_on(raft::start(start, stop));
