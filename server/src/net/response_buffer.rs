@@ -359,7 +359,6 @@ mod tests {
     use std::task::Wake;
 
     use hyper::body::Body as _;
-
     use proto::etcdserverpb::RangeResponse;
 
     use super::*;

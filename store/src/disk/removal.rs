@@ -58,6 +58,7 @@ fn is_only_descriptor(file: &File) -> bool {
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
+    use std::process::Command;
 
     use rustix::fs::{Mode, OFlags, fstat, open};
 
@@ -68,7 +69,9 @@ mod tests {
     fn large_file() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("large");
-        File::create(&path).unwrap().set_len(BYTES).unwrap();
+        // In another process: a child that another test starts would inherit this one's open file.
+        let made = Command::new("truncate").arg(format!("--size={BYTES}")).arg(&path).status();
+        assert!(made.unwrap().success());
         (dir, path)
     }
 
