@@ -16,9 +16,9 @@ use store::mvcc::{
     ApplyInput, ApplyResult, DeferredDeletion, DeferredRanges, Response, RevisionEvents, Store,
 };
 use store::{Fatal, LogId};
-use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 
+use super::deferred_responses::DeferredResponses;
 use super::forward::ForwardedProposals;
 use super::install::{PreparedInstallation, PreparedState};
 use super::types::{self, Entry, Outcome, Proposal, Types};
@@ -64,8 +64,7 @@ pub struct StateMachine {
     pub written_bytes: usize,
     /// Keys that were put or deleted since applying last yielded.
     pub changes: usize,
-    /// The thread that reads the deferred ranges of a response.
-    pub deferred_response: Option<JoinHandle<()>>,
+    pub deferred_responses: DeferredResponses,
 }
 
 /// The receiver of an entry's result.
@@ -168,8 +167,8 @@ impl StateMachine {
         };
         match (applied.outcome, applied.deferred_ranges) {
             (Ok(response), Some(ranges)) => {
-                self.hub.publish(std::mem::take(&mut batch.events));
-                self.spawn_deferred_ranges(store.clone(), ranges, response, recipient).await;
+                self.finish_batch(std::mem::take(batch)).await?;
+                self.defer_response(store.clone(), ranges, response, recipient).await;
             }
             (outcome, _) => {
                 let outcome = Outcome(applied.has_all_rows.then_some(outcome));
@@ -180,27 +179,24 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Completes and sends a response on another thread, while later entries are applied. Waits for the
-    /// previous such response first, because their memory is counted only when they are complete.
-    async fn spawn_deferred_ranges(
-        &mut self,
+    /// Completes and sends a response on another thread. Its events must have been published.
+    async fn defer_response(
+        &self,
         store: Arc<Store>,
         ranges: DeferredRanges,
         response: Response,
         recipient: Recipient,
     ) {
-        if let Some(previous) = self.deferred_response.take() {
-            // It fails only if the runtime stops.
-            let _ = previous.await;
-        }
+        let bytes = response.held_bytes() + ranges.held_bytes();
         let completion_queues = self.completion_queues.clone();
-        self.deferred_response = Some(tokio::task::spawn_blocking(move || {
+        let complete = move || {
             match ranges.complete(&store, response) {
                 Ok(response) => recipient.send(Outcome(response.map(Ok))),
                 Err(fatal) => crate::stop::fatal(&fatal),
             }
             completion_queues.flush();
-        }));
+        };
+        self.deferred_responses.push(bytes, complete).await;
     }
 
     /// Finishes a deletion of many keys on another thread, while later entries are applied.

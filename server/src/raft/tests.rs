@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio_stream::StreamExt as _;
 
 use super::types::{self, Entry, Proposal, Types};
-use super::{ForwardedProposals, Log, StateMachine};
+use super::{DeferredResponses, ForwardedProposals, Log, StateMachine};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::lease::Lessor;
 use crate::limits;
@@ -162,7 +162,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
         fatal_backlog_bytes: NO_BOUND,
         written_bytes: 0,
         changes: 0,
-        deferred_response: None,
+        deferred_responses: DeferredResponses::new(NO_BOUND),
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
 }

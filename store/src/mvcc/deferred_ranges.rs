@@ -36,6 +36,11 @@ impl fmt::Debug for DeferredRanges {
 }
 
 impl DeferredRanges {
+    /// Memory of the keys and rows that are read already.
+    pub fn held_bytes(&self) -> usize {
+        self.ranges.iter().map(|(_, work)| work.loaded_bytes()).sum()
+    }
+
     /// Reads the ranges from the store that has applied the command, and returns the complete
     /// response. `None` if its rows do not fit. May wait for the disk.
     pub fn complete(mut self, store: &Store, mut response: Response) -> ReadResult<Response> {

@@ -130,3 +130,33 @@ async fn later_requests_and_watchers_see_a_large_deletion_whole() {
         cluster.wait_converged().await.unwrap();
     }
 }
+
+/// The response to each transaction is completed after later ones were applied.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_writes_with_long_ranges_see_the_keys_of_their_revision() {
+    const WRITERS: usize = 12;
+    let cluster = start();
+    let mut client = cluster.client(cluster.leader().await.unwrap()).await.unwrap();
+    client.lease.lease_grant(LeaseGrantRequest { id: LEASE, ttl: 3600 }).await.unwrap();
+    let filled = fill(&mut client).await;
+    let mut writers = tokio::task::JoinSet::new();
+    for number in 0..WRITERS {
+        let one = DeleteRangeRequest { key: key(KEYS - 1 - number).into(), ..Default::default() };
+        let DeleteRangeRequest { key, range_end, .. } = delete_all(false);
+        let all = RangeRequest { key, range_end, ..Default::default() };
+        let requests = [Operation::RequestDeleteRange(one), Operation::RequestRange(all)];
+        let success = requests.map(|request| RequestOp { request: Some(request) }).into();
+        let mut client = cluster.client(number % 2).await.unwrap();
+        writers.spawn(async move {
+            client.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap()
+        });
+    }
+    for done in writers.join_all().await {
+        let done = done.into_inner();
+        let Some(Response::ResponseRange(range)) = &done.responses[1].response else {
+            panic!("the second operation is the range")
+        };
+        let left = KEYS as i64 - (done.header.unwrap().revision - filled);
+        assert_eq!((range.kvs.len() as i64, range.count), (left, left));
+    }
+}
