@@ -199,6 +199,11 @@ pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 pub const RESPONSE_CHUNK_BYTES: usize = 16 << 10;
 
+/// Further bytes for the responses to writes, and the size up to which one may use them. A write has been
+/// applied, so it cannot wait for memory and begin again as a read does.
+pub const WRITE_RESPONSES_BYTES_MAX: usize = 16 << 20;
+pub const SMALL_WRITE_RESPONSE_BYTES_MAX: usize = 2 << 20;
+
 /// Time for which a read waits if responses leave no memory for its own, and how often it checks that.
 /// After it, the client gets "too many requests".
 pub const RESPONSE_MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -368,7 +373,8 @@ pub const JSON_CONVERSIONS_MAX: usize = 2;
 /// Messages of a stream that the JSON gateway reads before the call takes them.
 pub const GATEWAY_MESSAGES_AHEAD: usize = 4;
 
-/// The totals above. With another `--client-memory-bytes`, each of them changes in proportion.
+/// The totals above, without [`WRITE_RESPONSES_BYTES_MAX`]. With another `--client-memory-bytes`, all of
+/// them change in proportion.
 pub const CLIENT_BUDGETS_BYTES: usize = INCOMPLETE_REQUEST_BYTES_MAX
     + SENDING_BYTES_MAX
     + READ_BUFFERS_BYTES_MAX
@@ -379,8 +385,10 @@ pub const CLIENT_BUDGETS_BYTES: usize = INCOMPLETE_REQUEST_BYTES_MAX
 
 /// Memory that clients can make a member hold beyond its data: the totals, and what each stream and
 /// each connection takes uncounted. `tests/it/misbehaving_clients` measures a member under attack.
-pub const CLIENT_BYTES_MAX: usize =
-    CLIENT_BUDGETS_BYTES + 2 * STREAMS_MAX * STREAM_BYTES + CONNECTIONS_MAX * CONNECTION_BYTES;
+pub const CLIENT_BYTES_MAX: usize = CLIENT_BUDGETS_BYTES
+    + WRITE_RESPONSES_BYTES_MAX
+    + 2 * STREAMS_MAX * STREAM_BYTES
+    + CONNECTIONS_MAX * CONNECTION_BYTES;
 const STREAM_BYTES: usize = 8 << 10;
 const CONNECTION_BYTES: usize = (20 << 10) + H2_CONNECTION_WINDOW_MIN as usize;
 const _: () = assert!(CLIENT_BYTES_MAX <= 2048 << 20);

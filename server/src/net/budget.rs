@@ -12,6 +12,8 @@ use crate::limits;
 pub static INCOMPLETE_REQUESTS: Budget = Budget::new(limits::INCOMPLETE_REQUEST_BYTES_MAX);
 /// Bytes of responses that wait to be sent.
 pub static RESPONSES: Budget = Budget::new(limits::RESPONSE_BYTES_MAX);
+/// Bytes of small responses to writes. They also use [`RESPONSES`] if this has no room.
+pub static WRITE_RESPONSES: Budget = Budget::new(limits::WRITE_RESPONSES_BYTES_MAX);
 /// Bytes of responses that connections hold and have not written yet.
 pub static IN_FLIGHT_RESPONSES: Budget = Budget::new(limits::SENDING_BYTES_MAX);
 /// Open streams of clients.
@@ -28,9 +30,15 @@ pub static SNAPSHOTS: Budget = Budget::new(limits::SNAPSHOT_READERS_MAX);
 
 /// Divides the memory for clients between the budgets, in proportion to their defaults.
 pub fn set_client_memory(bytes: usize) {
-    for budget in
-        [&INCOMPLETE_REQUESTS, &RESPONSES, &IN_FLIGHT_RESPONSES, &READ_BUFFERS, &WINDOWS, &WATCHERS]
-    {
+    for budget in [
+        &INCOMPLETE_REQUESTS,
+        &RESPONSES,
+        &WRITE_RESPONSES,
+        &IN_FLIGHT_RESPONSES,
+        &READ_BUFFERS,
+        &WINDOWS,
+        &WATCHERS,
+    ] {
         budget.max.store(limits::part_of_client_memory(budget.default, bytes), Relaxed);
     }
 }

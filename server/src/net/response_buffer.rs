@@ -103,6 +103,17 @@ pub fn reserve(claim: &mut BudgetShare, bytes: usize) -> Result<(), Status> {
     }
 }
 
+/// Reserves memory for the response to an applied write. Reads cannot take all that small ones need.
+pub fn reserve_for_write(bytes: usize) -> Result<BudgetShare, BudgetExhausted> {
+    let mut share = budget::WRITE_RESPONSES.claim();
+    let is_small = bytes <= limits::SMALL_WRITE_RESPONSE_BYTES_MAX;
+    if bytes <= limits::RESPONSE_CHUNK_BYTES || is_small && share.resize(bytes).is_ok() {
+        return Ok(share);
+    }
+    let mut share = budget::RESPONSES.claim();
+    grow(&mut share, bytes).map(|()| share)
+}
+
 /// Resizes a reservation. If the budget is exhausted, responses of clients that do not read are dropped.
 pub fn grow(claim: &mut BudgetShare, size: usize) -> Result<(), BudgetExhausted> {
     match claim.resize(size) {

@@ -15,7 +15,6 @@ use super::answer_group::AnswerSender;
 use super::change::{Change, ChangeError};
 use super::types::{Outcome, Proposal};
 use crate::consensus::Unavailable;
-use crate::limits;
 use crate::net::budget;
 use crate::net::response_buffer;
 
@@ -93,12 +92,10 @@ impl ProposalWaiter {
 /// Reserves memory for a result. If there is none, the result is dropped, although the command was
 /// applied.
 fn reserve_response(outcome: Outcome) -> Answer {
-    let mut reservation = budget::RESPONSES.claim();
     let bytes = outcome.held_bytes();
     let outcome = outcome.0.ok_or(Unavailable::AnswerTooLarge)?;
-    if bytes > limits::RESPONSE_CHUNK_BYTES {
-        response_buffer::grow(&mut reservation, bytes).map_err(|_| Unavailable::AnswerDropped)?;
-    }
+    let reservation =
+        response_buffer::reserve_for_write(bytes).map_err(|_| Unavailable::AnswerDropped)?;
     Ok(Completion { outcome, reservation })
 }
 

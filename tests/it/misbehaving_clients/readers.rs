@@ -63,6 +63,21 @@ fn send_unread(
     (0..count / STREAMS).map(connection).collect()
 }
 
+/// Requests all values on each stream, and returns when their responses have begun.
+fn begin_unread_ranges(member: &AttackedMember, streams: &[u32]) -> Http2Connection {
+    let range = everything().encode_to_vec();
+    let message = [&[0][..], &u32::try_from(range.len()).unwrap().to_be_bytes(), &range].concat();
+    let fields = [&field(0, 1, "a")[..], GRPC].concat();
+    let mut http2 = Http2Connection::connect(&member.node);
+    http2.send(&frame(SETTINGS, 0, 0, &window(1)));
+    for &stream in streams {
+        http2.send(&call(stream, "/etcdserverpb.KV/Range", &fields));
+        http2.send(&frame(DATA, END_STREAM, stream, &message));
+        while http2.receive().stream != stream {}
+    }
+    http2
+}
+
 /// Checks that another client gets all the data in the end, at the cost of the clients that do not
 /// read.
 async fn reads_everything(client: &mut Client) {
@@ -116,22 +131,24 @@ async fn a_dropped_response_ends_with_resource_exhausted() {
     const STREAMS: [u32; 4] = [1, 3, 5, 7];
     let member = AttackedMember::start(&[]);
     let mut client = fill(&member).await;
-    let range = everything().encode_to_vec();
-    let message = [&[0][..], &u32::try_from(range.len()).unwrap().to_be_bytes(), &range].concat();
-    let fields = [&field(0, 1, "a")[..], GRPC].concat();
-    let mut http2 = Http2Connection::connect(&member.node);
-    http2.send(&frame(SETTINGS, 0, 0, &window(1)));
-    for stream in STREAMS {
-        http2.send(&call(stream, "/etcdserverpb.KV/Range", &fields));
-        http2.send(&frame(DATA, END_STREAM, stream, &message));
-        while http2.receive().stream != stream {}
-    }
+    let mut http2 = begin_unread_ranges(&member, &STREAMS);
     reads_everything(&mut client).await;
     for stream in [0].into_iter().chain(STREAMS) {
         http2.send(&frame(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
     }
     let reset = std::iter::repeat_with(|| http2.receive()).find(|it| it.kind == RST_STREAM);
     assert_eq!(reset.unwrap().payload, ENHANCE_YOUR_CALM);
+}
+
+/// One response exceeds the memory for all. Kubernetes needs the current value if its update fails.
+#[tokio::test]
+async fn a_write_returns_a_value_while_a_range_has_all_memory() {
+    let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
+    let mut client = fill(&member).await;
+    let _unread = begin_unread_ranges(&member, &[1]);
+    let put = PutRequest { key: "value 0".into(), prev_kv: true, ..Default::default() };
+    let previous = client.kv.put(put).await.unwrap().into_inner().prev_kv.unwrap();
+    assert_eq!(previous.parse().unwrap().value.len(), VALUE_BYTES);
 }
 
 /// Many streams with the largest possible windows. The responses only wait because the clients do
