@@ -372,7 +372,7 @@ impl kv_server::Kv for Kv {
             let (mut response, claim) = self.read_range(&client, &range).await?;
             self.identity.complete(&self.replica, &mut response.header);
             let pieces = split_range(response, self.request_bytes_max);
-            let stream: RangeStream = Box::pin(tokio_stream::iter(pieces.into_iter().map(Ok)));
+            let stream: RangeStream = Box::pin(tokio_stream::iter(pieces.map(Ok)));
             return Ok(response_buffer::with_reservation(stream, claim));
         }
         self.barrier(range.serializable).await?;
@@ -421,19 +421,22 @@ impl kv_server::Kv for Kv {
 
 /// Splits a response of Range for RangeStream, if a range must be read completely before its first
 /// key is known. A piece ends after about `bytes`. Only the last one has a header, a count and `more`.
-fn split_range(mut response: RangeResponse, bytes: usize) -> Vec<RangeStreamResponse> {
-    let mut pieces = Vec::new();
-    let (mut piece, mut size) = (RangeResponse::default(), 0);
-    for kv in std::mem::take(&mut response.kvs) {
-        if size >= bytes {
-            pieces.push(std::mem::take(&mut piece));
-            size = 0;
+fn split_range(
+    mut response: RangeResponse,
+    bytes: usize,
+) -> impl Iterator<Item = RangeStreamResponse> {
+    let (mut kvs, mut last) = (std::mem::take(&mut response.kvs).into_iter(), Some(response));
+    std::iter::from_fn(move || {
+        let (mut piece, mut size) = (Vec::new(), 0);
+        while size < bytes.max(1)
+            && let Some(kv) = kvs.next()
+        {
+            size += kv.as_bytes().len();
+            piece.push(kv);
         }
-        size += kv.as_bytes().len();
-        piece.kvs.push(kv);
-    }
-    pieces.push(RangeResponse { kvs: piece.kvs, ..response });
-    pieces.into_iter().map(|piece| RangeStreamResponse { range_response: Some(piece) }).collect()
+        let rest = if kvs.len() == 0 { last.take()? } else { RangeResponse::default() };
+        Some(RangeStreamResponse { range_response: Some(RangeResponse { kvs: piece, ..rest }) })
+    })
 }
 
 #[cfg(test)]
@@ -448,15 +451,13 @@ mod tests {
         let kvs: Vec<_> = (1..=10).map(|n| EncodedKeyValue::new(&kv(n))).collect();
         let response =
             RangeResponse { kvs: kvs.clone(), count: 30, more: true, ..Default::default() };
-        let pieces: Vec<RangeResponse> = split_range(response, 36)
-            .into_iter()
-            .filter_map(|piece| piece.range_response)
-            .collect();
+        let pieces: Vec<RangeResponse> =
+            split_range(response, 36).filter_map(|piece| piece.range_response).collect();
         let sizes: Vec<usize> = pieces.iter().map(|piece| piece.kvs.len()).collect();
         assert_eq!(sizes, [3, 3, 3, 1]);
         let ends: Vec<_> = pieces.iter().map(|piece| (piece.count, piece.more)).collect();
         assert_eq!(ends, [(0, false), (0, false), (0, false), (30, true)]);
         assert_eq!(pieces.into_iter().flat_map(|piece| piece.kvs).collect::<Vec<_>>(), kvs);
-        assert_eq!(split_range(RangeResponse::default(), 36).len(), 1);
+        assert_eq!(split_range(RangeResponse::default(), 36).count(), 1);
     }
 }
