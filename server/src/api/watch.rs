@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::vec;
 
 use prost::Message;
+use prost::encoding::message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::watch_server::Watch;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -23,6 +24,7 @@ use crate::consensus::Unavailable;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use crate::net::message_body::MessageBody;
+use crate::net::message_parts::WATCH_EVENTS;
 use crate::net::response_buffer;
 use crate::watch::{self, Hub, Lane, Outgoing, Subscription};
 
@@ -239,9 +241,7 @@ impl Fragments {
         let mut part = WatchResponse { fragment: true, ..self.template.clone() };
         let mut bytes = part.encoded_len();
         let fitting = self.events.as_slice().iter().take_while(|event| {
-            let length = event.encoded_len();
-            // The field's tag, and the length in front of the event.
-            bytes += 1 + prost::length_delimiter_len(length) + length;
+            bytes += message::encoded_len(WATCH_EVENTS, *event);
             bytes < bytes_max
         });
         let count = fitting.count().max(1);

@@ -25,7 +25,7 @@ pub const MESSAGE_HEADER_BYTES: usize = 5;
 const RANGE_KVS: u32 = 2;
 const DELETE_RANGE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
-const WATCH_EVENTS: u32 = 11;
+pub const WATCH_EVENTS: u32 = 11;
 /// The same for the variants of a `ResponseOp`.
 const OP_RANGE: u32 = 1;
 const OP_PUT: u32 = 2;
@@ -39,7 +39,8 @@ pub fn encode_whole(message: &impl Message, length: usize, buffer: &mut Vec<u8>)
     message.encode_raw(buffer);
 }
 
-fn put_header(length: usize, buffer: &mut Vec<u8>) {
+/// Appends the gRPC header of a message with this length.
+pub fn put_header(length: usize, buffer: &mut Vec<u8>) {
     buffer.put_u8(0);
     buffer.put_u32(length as u32);
 }

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use hyper_util::rt::TokioIo;
 use proto::peer::Identity;
 use proto::peer::peer_client::PeerClient;
@@ -272,11 +273,16 @@ pub async fn with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, CallError> {
-    match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(failed(&status)),
-        Err(_) => Err(CallError::Timeout(timeout)),
-    }
+    let call = call.map_ok(tonic::Response::into_inner).map_err(|status| failed(&status));
+    within(timeout, call).await
+}
+
+/// The same for a call whose result is converted already.
+pub async fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, CallError> {
+    tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::Timeout(timeout)))
 }
 
 /// Converts the error of a call. Stops the process if the other member refuses this one because it

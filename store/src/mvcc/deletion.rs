@@ -18,7 +18,6 @@ use std::sync::{Arc, OnceLock};
 
 use proto::etcdserverpb::RangeRequest;
 use proto::internal::command::Op;
-use proto::mvccpb::event::EventType;
 
 use super::index::{IndexVisitor, LeafAction};
 use super::key_list::KeyParts;
@@ -66,8 +65,8 @@ pub struct DeferredDeletion {
     pub revision: i64,
     /// Number of deleted keys.
     pub keys: usize,
-    /// The puts of its transaction.
-    pub puts: Vec<ChangeEvent>,
+    /// Size of the rows that its transaction has put.
+    pub put_bytes: usize,
     finished: Arc<OnceLock<Arc<RevisionEvents>>>,
 }
 
@@ -140,9 +139,9 @@ impl State {
     pub(super) fn begin_deletion(&mut self, remaining: Remaining) -> DeferredDeletion {
         let (main, others) = (self.revision + 1, std::mem::take(&mut self.pending));
         let (keys, finished) = (others.deferred.len(), Arc::default());
-        let puts = others.events.iter().filter(|it| it.kind == EventType::Put).cloned().collect();
+        let put_bytes = others.events.iter().map(ChangeEvent::put_bytes).sum();
         let deferred =
-            DeferredDeletion { revision: main, keys, puts, finished: Arc::clone(&finished) };
+            DeferredDeletion { revision: main, keys, put_bytes, finished: Arc::clone(&finished) };
         let mut events = Vec::with_capacity(keys + others.events.len());
         events.extend_from_slice(others.before_deferred());
         let bytes = others.events.iter().map(recent::event_bytes).sum();

@@ -53,6 +53,11 @@ impl ChangeEvent {
     pub fn key(&self) -> &[u8] {
         key_in(self.kv.as_bytes())
     }
+
+    /// Size of the row that a put has written. 0 for a deletion.
+    pub fn put_bytes(&self) -> usize {
+        if self.kind == EventType::Put { self.kv.as_bytes().len() } else { 0 }
+    }
 }
 
 #[derive(Debug)]

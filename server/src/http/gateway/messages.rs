@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use hyper::body::Body;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::{json, read_piece};
 use crate::limits;
-use crate::net::message_parts::MESSAGE_HEADER_BYTES;
+use crate::net::message_parts::{MESSAGE_HEADER_BYTES, put_header};
 use crate::net::request_body::{Incoming, ReceivedBody};
 
 /// Message types of a call.
@@ -43,11 +43,10 @@ pub fn call(path: &str) -> Option<Arc<GatewayCall>> {
 
 /// Returns a message with the header that gRPC has before every message.
 pub fn framed(message: &Bytes) -> Bytes {
-    let mut frame = BytesMut::with_capacity(MESSAGE_HEADER_BYTES + message.len());
-    frame.put_u8(0);
-    frame.put_u32(message.len() as u32);
+    let mut frame = Vec::with_capacity(MESSAGE_HEADER_BYTES + message.len());
+    put_header(message.len(), &mut frame);
     frame.extend_from_slice(message);
-    frame.freeze()
+    frame.into()
 }
 
 /// Takes the first message out of a response's bytes, if it is complete.

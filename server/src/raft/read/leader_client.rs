@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 
 use proto::peer::{FollowerRead, FollowerReadResponse, ReadIndexRequest, ReadIndexResponse};
 use store::LogId;
-use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::call_stream::CallStream;
 use super::confirmation::NOT_CONFIRMED;
 use crate::limits;
 use crate::raft::log::Log;
-use crate::raft::peer_pool::{CallError, PeerChannelKind, PeerConnection, PeerPool, failed};
+use crate::raft::peer_pool::{
+    CallError, PeerChannelKind, PeerConnection, PeerPool, failed, within,
+};
 
 pub struct LeaderClient {
     pool: PeerPool,
@@ -41,8 +42,7 @@ impl LeaderClient {
             stream: None,
             stream_failed_at: None,
         });
-        let answer = timeout(self.timeout, leader.read_index(self.log.term())).await;
-        answer.map_err(|_| CallError::Timeout(self.timeout))?
+        within(self.timeout, leader.read_index(self.log.term())).await
     }
 }
 

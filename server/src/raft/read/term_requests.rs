@@ -8,13 +8,12 @@ use std::time::Duration;
 use panics::lock;
 use proto::peer::TermRequest;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 use super::call_stream::CallStream;
 use super::confirmation::Confirmations;
 use crate::limits;
 use crate::raft::log::Log;
-use crate::raft::peer_pool::{CallError, PeerChannelKind, PeerPool};
+use crate::raft::peer_pool::{CallError, PeerChannelKind, PeerPool, within};
 
 /// A stream to each peer that was asked, with a task that records the answers.
 pub struct TermRequests {
@@ -70,8 +69,7 @@ impl TermRequests {
             let stamp = self.confirmations.stamp(self.log.term());
             let request = TermRequest { identity: Some(connection.identity()) };
             let call = CallStream::call(&mut stream, request, |requests| client.terms(requests));
-            let answer = timeout(self.timeout, call).await;
-            let answer = answer.map_err(|_| CallError::Timeout(self.timeout))??;
+            let answer = within(self.timeout, call).await?;
             let has_confirmed = self.confirmations.record_term(peer, stamp, answer.term);
             state.is_working.store(has_confirmed, Ordering::Relaxed);
             tokio::select! {

@@ -26,8 +26,7 @@ use instruments::Buckets;
 use proto::etcdserverpb::TxnResponse;
 use proto::internal::Command;
 use proto::internal::command::Op;
-use proto::mvccpb::event::EventType;
-use store::mvcc::{ApplyResult, Response};
+use store::mvcc::{ApplyResult, ChangeEvent, Response};
 
 /// All metrics that are counted when an event happens.
 pub static METRICS: Metrics = Metrics::new();
@@ -281,9 +280,9 @@ impl Metrics {
             _ => {}
         }
         let events = applied.events.iter().flat_map(|revision| &revision.events);
-        let events = events.chain(applied.deferred.iter().flat_map(|deletion| &deletion.puts));
-        let put_bytes = events.filter(|event| event.kind == EventType::Put);
-        self.kv.put_bytes.add(put_bytes.map(|event| event.kv.as_bytes().len() as u64).sum());
+        let deferred = applied.deferred.iter().map(|deletion| deletion.put_bytes);
+        let put_bytes: usize = events.map(ChangeEvent::put_bytes).chain(deferred).sum();
+        self.kv.put_bytes.add(put_bytes as u64);
     }
 
     /// Counts a range and its duration.
