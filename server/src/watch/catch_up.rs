@@ -246,8 +246,8 @@ impl StepRead {
 }
 
 impl LaneState {
-    /// Sets the bytes of a stream's step on another thread, which count towards those that the lane holds.
-    fn set_reading_bytes(&mut self, stream: usize, bytes: usize) {
+    /// Sets the bytes of a stream's unfinished batch, which count towards those that the lane holds.
+    pub(super) fn set_reading_bytes(&mut self, stream: usize, bytes: usize) {
         let before = std::mem::replace(&mut self.streams[stream].reading_bytes, bytes);
         self.held_bytes = self.held_bytes + bytes - before;
     }
@@ -306,6 +306,7 @@ impl LaneState {
         };
         let caught_up = result.next > result.published;
         let mut batch = std::mem::take(&mut self.watchers[key].batch);
+        self.set_reading_bytes(self.watchers[key].stream, 0);
         batch.append(result.batch);
         let complete = self.is_complete(&batch);
         let watcher = &mut self.watchers[key];
@@ -325,7 +326,8 @@ impl LaneState {
         } else {
             // The same watcher continues, so that a stream holds one unfinished batch at most.
             lagging.push_front(key);
-            watcher.batch = batch;
+            self.set_reading_bytes(stream, batch.bytes);
+            self.watchers[key].batch = batch;
             return Step::Advanced;
         }
         if batch.events.is_empty() {

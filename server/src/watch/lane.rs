@@ -38,7 +38,7 @@ pub(super) struct LaneState {
     pub(super) watchers: Slab<Watcher>,
     pub(super) streams: Slab<Stream>,
     /// Bytes in the queues of all streams, of responses that were taken from them and are not yet sent,
-    /// and of the steps on other threads.
+    /// and of the unfinished batches of lagging watchers.
     pub(super) held_bytes: usize,
     /// Synced watchers whose batch is not empty. Only while a run is matched.
     watchers_with_batch: Vec<usize>,
@@ -243,6 +243,9 @@ impl LaneState {
                 self.streams[watcher.stream].lagging.retain(|other| *other != key);
                 self.signal.lagging.fetch_sub(1, Ordering::Relaxed);
             }
+        }
+        if watcher.batch.bytes > 0 {
+            self.set_reading_bytes(watcher.stream, 0);
         }
         self.streams[watcher.stream].watchers.remove(&watcher.id);
         self.update_listening();

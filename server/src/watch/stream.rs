@@ -195,7 +195,7 @@ pub(super) struct Stream {
     pub(super) lagging: VecDeque<usize>,
     /// True if a request for the progress waits for lagging watchers or for room in the queue.
     pub(super) progress_requested: bool,
-    /// Bytes that the watcher's batch may have after the step on another thread.
+    /// Bytes of a lagging watcher's unfinished batch, with what a step on another thread may add.
     pub(super) reading_bytes: usize,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,

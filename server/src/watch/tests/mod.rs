@@ -4,6 +4,7 @@
 //! Tasks are polled only when they were woken, so a lost wake-up shows as a missing event.
 
 mod large_revisions;
+mod many_watchers;
 pub(crate) mod model;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -171,9 +172,9 @@ struct World {
 }
 
 impl World {
-    fn new() -> Self {
+    fn new(limits: Limits) -> Self {
         let model = Arc::new(Model::default());
-        let hub = Hub::new(model.clone(), LIMITS, Box::new(|fatal| panic!("{fatal}")));
+        let hub = Hub::new(model.clone(), limits, Box::new(|fatal| panic!("{fatal}")));
         let lane = hub.lane();
         let task = Box::pin(lane.clone().run());
         let clients = Vec::new();
@@ -183,7 +184,11 @@ impl World {
     }
 
     fn test(test: impl FnOnce(&mut Self)) {
-        let mut world = Self::new();
+        Self::test_with(LIMITS, test);
+    }
+
+    fn test_with(limits: Limits, test: impl FnOnce(&mut Self)) {
+        let mut world = Self::new(limits);
         let runtime = world.runtime.handle().clone();
         let _context = runtime.enter();
         test(&mut world);
@@ -528,7 +533,7 @@ impl Expected {
 
 #[test]
 fn closing_a_stream_removes_its_lagging_watchers() {
-    let mut world = World::new();
+    let mut world = World::new(LIMITS);
     let all = WatchCreateRequest { key: "a".into(), range_end: "\0".into(), ..Default::default() };
     world.run(Op::Open);
     world.run(Op::Open);

@@ -1,0 +1,30 @@
+//! Many watchers that need memory, work or room in a queue at the same time.
+
+use super::*;
+
+#[test]
+fn unfinished_batches_stay_within_the_memory_of_the_lane() {
+    let (ring_bytes, batch_bytes, lane_bytes) = (1 << 20, 1 << 20, 20_000);
+    let limits = Limits { ring_bytes, batch_bytes, lane_bytes, batch_revisions: 1000, ..LIMITS };
+    World::test_with(limits, |world| {
+        (0..300).for_each(|_| world.put("a"));
+        for _ in 0..20 {
+            let mut client = Client::new(&world.lane);
+            let past =
+                WatchCreateRequest { key: "a".into(), start_revision: 2, ..Default::default() };
+            client.create(&world.model, past);
+            world.clients.push(client);
+        }
+        let mut most_bytes = 0;
+        while world.hub.stats().lagging > 0 {
+            world.clients.iter_mut().for_each(|client| client.read(&world.model, 1));
+            let state = world.lane.state();
+            let bytes: usize = state.watchers.iter().map(|(_, watcher)| watcher.batch.bytes).sum();
+            most_bytes = most_bytes.max(bytes);
+            drop(state);
+            world.finish_reads();
+        }
+        assert!((1..=2 * lane_bytes).contains(&most_bytes), "{most_bytes}");
+        world.finish();
+    });
+}
