@@ -146,30 +146,34 @@ impl StepRead {
     }
 
     fn run(&self, hub: &Hub) -> Result<StepResult, Failure> {
-        let source = &*hub.source;
-        let runs_since = |revision| {
-            let ring = hub.ring();
-            (ring.since(revision, STEP_RUNS), ring.last())
-        };
-        if self.follows_ring
-            && let (Some(runs), published) = runs_since(self.next)
-        {
-            return self.read_runs(hub, &runs, self.next, published);
+        match self.read_changes(hub) {
+            Err(Failure::Compacted) if self.follows_ring => {
+                let (runs, published) = runs_since(hub, self.next);
+                self.read_runs(hub, &runs.ok_or(Failure::Compacted)?, self.next, published)
+            }
+            read => read,
         }
-        if self.next < source.compacted() {
-            return Err(Failure::Compacted);
-        }
-        // Revisions that changed other keys are skipped. The store has all that was published before
-        // it is asked.
+    }
+
+    /// Skips the revisions that changed other keys, and reads from the ring or the store.
+    fn read_changes(&self, hub: &Hub) -> Result<StepResult, Failure> {
+        // The store has all that was published before it is asked.
         let published = hub.ring().last();
-        let changed = source.next_change(self.next, self.options.span.keys())?;
+        let indexed = hub.source.next_change(self.next, self.options.span.keys())?;
+        let changed = indexed.unwrap_or(self.next);
         if changed > published {
             let next = self.next.max(published + 1);
             return Ok(StepResult { batch: Batch::default(), next, published });
         }
-        match runs_since(changed) {
-            (Some(runs), published) => self.read_runs(hub, &runs, changed, published),
-            (None, published) => self.read_history(hub, changed, published),
+        let (runs, published) = runs_since(hub, changed);
+        // Otherwise each watcher of a few keys would examine the events of all others.
+        let prefers_index = |runs: &[(usize, Run)]| {
+            let mut events = revisions_from(runs, changed).flat_map(|revision| &revision.events);
+            indexed.is_some() && events.nth(hub.limits.ring_scan_events).is_some()
+        };
+        match runs.filter(|runs| !prefers_index(runs)) {
+            Some(runs) => self.read_runs(hub, &runs, changed, published),
+            None => self.read_history(hub, changed, published),
         }
     }
 
@@ -180,9 +184,8 @@ impl StepRead {
         from: i64,
         published: i64,
     ) -> Result<StepResult, Failure> {
-        let revisions = runs.iter().flat_map(|(_, run)| run.iter());
-        let end = revisions.clone().next_back().map_or(from, |last| last.main + 1);
-        let (batch, rest) = self.collect(hub, revisions.filter(|it| it.main >= from))?;
+        let end = revisions_from(runs, from).next_back().map_or(from, |last| last.main + 1);
+        let (batch, rest) = self.collect(hub, revisions_from(runs, from))?;
         Ok(StepResult { batch, next: rest.unwrap_or(end), published })
     }
 
@@ -243,6 +246,20 @@ impl StepRead {
         }
         Ok(())
     }
+}
+
+/// Returns the next runs of the ring as [`Ring::since`](super::hub::Ring::since), and the newest published
+/// revision.
+fn runs_since(hub: &Hub, revision: i64) -> (Option<Vec<(usize, Run)>>, i64) {
+    let ring = hub.ring();
+    (ring.since(revision, STEP_RUNS), ring.last())
+}
+
+fn revisions_from(
+    runs: &[(usize, Run)],
+    from: i64,
+) -> impl DoubleEndedIterator<Item = &Arc<RevisionEvents>> {
+    runs.iter().flat_map(move |(_, run)| &run[run.partition_point(|it| it.main < from)..])
 }
 
 impl LaneState {

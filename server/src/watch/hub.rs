@@ -22,6 +22,9 @@ use crate::storage::store_handle::StoreHandle;
 pub struct Limits {
     /// Bytes of recent revisions kept in memory, so that watchers need not read the store for them.
     pub ring_bytes: usize,
+    /// Events in the ring that a step examines for a watcher with few changed keys. If there are more, the
+    /// store finds its events by the index.
+    pub ring_scan_events: usize,
     /// Responses waiting on one stream, as in etcd. A full queue makes watchers lag.
     pub queue_responses: usize,
     /// Bytes waiting on one stream. One response may exceed it.
@@ -52,6 +55,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             ring_bytes: 8 << 20,
+            ring_scan_events: 256,
             queue_responses: 128,
             queue_bytes: 256 << 10,
             batch_revisions: 1000,
@@ -272,9 +276,9 @@ pub trait HistorySource: Send + Sync + 'static {
     fn revision(&self) -> i64;
     /// The revision compacted to; -1 if never.
     fn compacted(&self) -> i64;
-    /// Returns the first revision from `from` on that may have changed a key of the span. Refused if
-    /// `from` is below the compacted revision.
-    fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<i64, ReadError>;
+    /// Returns the first revision from `from` on that may have changed a key of the span, or `None` if
+    /// too many of its keys have changed. Refused if `from` is below the compacted revision.
+    fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<Option<i64>, ReadError>;
     /// Returns the changes of the span from revision `from` on, one step of them. A step goes further
     /// than `from` if there was anything to read. Refused if `from` is below the compacted revision.
     /// `None` if that would wait for the disk and `blocking` forbids it.
@@ -298,7 +302,7 @@ impl HistorySource for StoreHandle {
         self.load().compacted()
     }
 
-    fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<i64, ReadError> {
+    fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<Option<i64>, ReadError> {
         self.load().next_change(from, span)
     }
 

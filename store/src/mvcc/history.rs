@@ -54,17 +54,17 @@ type HistoryStep = (Vec<Arc<RevisionEvents>>, i64);
 
 impl Store {
     /// Returns the first revision from `from` on that may have changed a key of the span. It is
-    /// above the current revision if there is none.
+    /// above the current revision if there is none. `None` if the span has too many keys to examine.
     ///
     /// # Errors
     /// [`Refusal::Compacted`] when `from` is below the compaction watermark.
-    pub fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<i64, ReadError> {
+    pub fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<Option<i64>, ReadError> {
         let state = self.state();
         if from < state.compacted {
             return Err(Refusal::Compacted.into());
         }
         let deletion = state.deletion.as_ref().map_or(i64::MAX, |it| it.main.max(from));
-        Ok(span.next_change(&state.index, from).unwrap_or(from).min(deletion))
+        Ok(span.next_change(&state.index, from).map(|next| next.min(deletion)))
     }
 
     /// Returns the revisions from `from` on that changed a key of the span, within the limits.

@@ -28,3 +28,19 @@ fn unfinished_batches_stay_within_the_memory_of_the_lane() {
         world.finish();
     });
 }
+
+/// The ring has all events of the revision, and a pass over them would need another thread.
+#[test]
+fn a_watcher_of_one_key_does_not_examine_a_large_revision() {
+    World::test_with(Limits { ring_bytes: 8 << 20, ..LIMITS }, |world| {
+        let puts: Vec<Change> = (0..9000).map(|n| (format!("a{n}"), Some("x".into()))).collect();
+        assert!(world.model.apply(&puts).unwrap().is_large());
+        world.publish();
+        assert!(world.hub.ring().since(2, 1).is_some(), "the revision fits into the ring");
+        let mut client = Client::new(&world.lane);
+        let past = WatchCreateRequest { key: "a7".into(), start_revision: 2, ..Default::default() };
+        client.create(&world.model, past);
+        client.read(&world.model, usize::MAX);
+        assert_eq!(world.hub.stats().events, 1);
+    });
+}

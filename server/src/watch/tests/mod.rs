@@ -34,6 +34,7 @@ use crate::watch::{HistorySource, Hub, Lane, Limits, Stats, Subscription};
 /// Small enough that queues fill, the ring displaces runs, and catching up takes several batches.
 const LIMITS: Limits = Limits {
     ring_bytes: 2500,
+    ring_scan_events: 4,
     queue_responses: 3,
     queue_bytes: 2000,
     batch_revisions: 4,

@@ -125,16 +125,19 @@ impl HistorySource for Model {
         self.state().compacted.unwrap_or(-1)
     }
 
-    fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<i64, ReadError> {
+    fn next_change(&self, from: i64, span: KeySpan<'_>) -> Result<Option<i64>, ReadError> {
         let state = self.state();
         if from < state.compacted.unwrap_or(-1) {
             return Err(Refusal::Compacted.into());
+        }
+        if state.latest.keys().filter(|key| span.contains(key.as_bytes())).nth(2).is_some() {
+            return Ok(None);
         }
         let changes = |events: &Arc<RevisionEvents>| {
             events.main >= from && events.events.iter().any(|event| span.contains(event.key()))
         };
         let next = state.revisions.iter().find(|events| changes(events));
-        Ok(next.map_or(i64::MAX, |events| events.main))
+        Ok(Some(next.map_or(i64::MAX, |events| events.main)))
     }
 
     fn history(

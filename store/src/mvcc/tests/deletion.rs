@@ -86,7 +86,7 @@ fn the_history_ends_before_an_unfinished_deletion() {
         assert_eq!((history.next, history.current), (13, 12), "{span:?}");
         assert!(history.events.iter().all(|events| events.main < 13), "{span:?}");
     }
-    assert_eq!(harness.store.next_change(13, KeySpan::Key(b"b9")).unwrap(), 13);
+    assert_eq!(harness.store.next_change(13, KeySpan::Key(b"b9")).unwrap(), Some(13));
 }
 
 #[test]

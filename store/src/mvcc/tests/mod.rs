@@ -213,7 +213,7 @@ impl Harness {
                 self.store.history(next, limits, span, Blocking::Allowed).unwrap().unwrap();
             assert!(history.next > next && history.events.len() <= 3);
             if let Some(first) = history.events.first() {
-                assert!(self.store.next_change(next, span).unwrap() <= first.main);
+                assert!(self.store.next_change(next, span).unwrap().unwrap_or(next) <= first.main);
             }
             seen.extend(history.events.iter().flat_map(|events| describe(events, span)));
             next = history.next;
