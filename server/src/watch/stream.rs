@@ -119,6 +119,7 @@ impl Subscription {
             if self.disk_step.is_none() {
                 state.answer_waiting_progress(self.stream);
             }
+            state.continue_tick(self.stream);
             state.streams[self.stream].take()
         };
         match queued {
@@ -195,6 +196,8 @@ pub(super) struct Stream {
     pub(super) lagging: VecDeque<usize>,
     /// True if a request for the progress waits for lagging watchers or for room in the queue.
     pub(super) progress_requested: bool,
+    /// Watch ID from which an unfinished tick of progress notifications continues.
+    pub(super) tick_from: Option<i64>,
     /// Bytes of a lagging watcher's unfinished batch, with what a step on another thread may add.
     pub(super) reading_bytes: usize,
     queue: VecDeque<Outgoing>,
@@ -216,6 +219,10 @@ impl Stream {
     pub(super) fn is_full(&self, limits: &Limits, held_bytes: usize) -> bool {
         self.queue.len() >= limits.queue_responses
             || self.queue_bytes >= limits.within_lane(limits.queue_bytes, held_bytes)
+    }
+
+    pub(super) fn is_half_full(&self, limits: &Limits) -> bool {
+        2 * self.queue.len() >= limits.queue_responses
     }
 
     /// Queues a response. Returns the bytes that it adds to what the lane holds.

@@ -157,14 +157,30 @@ impl LaneState {
         self.streams[stream].is_full(&self.hub.limits, self.held_bytes)
     }
 
-    /// Sends the revision to the watchers of a stream that asked for progress and had no events
-    /// since the last tick.
+    /// Begins to send the revision to the watchers of a stream that asked for progress and had no events
+    /// since the last tick. An unfinished tick continues instead.
     pub(super) fn tick(&mut self, stream: usize) {
         self.drain();
-        for key in self.streams[stream].watchers.values().copied().collect::<Vec<_>>() {
-            let busy = std::mem::replace(&mut self.watchers[key].had_events, false);
-            if self.watchers[key].options.progress && !busy && self.is_current(key) {
-                self.push_progress(stream, self.watchers[key].id);
+        self.streams[stream].tick_from.get_or_insert(i64::MIN);
+        self.continue_tick(stream);
+    }
+
+    /// Queues the notifications of a tick for which there is room. Half of the queue is left to events.
+    pub(super) fn continue_tick(&mut self, stream: usize) {
+        while let Some(from) = self.streams[stream].tick_from
+            && !self.is_full(stream)
+            && !self.streams[stream].is_half_full(&self.hub.limits)
+        {
+            let next = self.streams[stream].watchers.range(from..).next().map(|(_, key)| *key);
+            let Some(key) = next else {
+                self.streams[stream].tick_from = None;
+                return;
+            };
+            let watcher = &mut self.watchers[key];
+            let (id, is_idle) = (watcher.id, !std::mem::take(&mut watcher.had_events));
+            self.streams[stream].tick_from = id.checked_add(1);
+            if watcher.options.progress && is_idle && self.is_current(key) {
+                self.push_progress(stream, id);
             }
         }
     }

@@ -44,3 +44,20 @@ fn a_watcher_of_one_key_does_not_examine_a_large_revision() {
         assert_eq!(world.hub.stats().events, 1);
     });
 }
+
+#[test]
+fn all_idle_watchers_of_a_stream_get_a_progress_notification() {
+    World::test(|world| {
+        let mut client = Client::new(&world.lane);
+        let idle =
+            WatchCreateRequest { key: "a".into(), progress_notify: true, ..Default::default() };
+        for _ in 0..10 * LIMITS.queue_responses {
+            client.create(&world.model, idle.clone());
+        }
+        client.read(&world.model, usize::MAX);
+        world.put("b");
+        world.lane.state().tick(client.subscription.stream());
+        client.read(&world.model, usize::MAX);
+        assert!(client.watchers.values().all(|watcher| watcher.next == 3), "{:?}", client.watchers);
+    });
+}
