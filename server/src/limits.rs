@@ -318,9 +318,9 @@ pub const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Interval at which a member checks how much of the quota is used.
 pub const QUOTA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest time for which a write at the quota waits for a compaction to remove old versions. It is
-/// below the 5 s after which etcdctl and kvctl give up.
-pub const QUOTA_COMPACTION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Longest time for which a write at the quota waits for a compaction to remove old versions, and for the
+/// results of other proposals. It is below the 5 s after which etcdctl and kvctl give up.
+pub const QUOTA_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Interval at which the leader checks for expired leases, the most that one check returns, and the
 /// most that are revoked concurrently, as in etcd: writes of clients are proposed between them.

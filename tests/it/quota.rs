@@ -247,6 +247,23 @@ async fn concurrent_writers_stay_below_the_quota() {
     assert!(written > 0 && written * VALUE_BYTES <= QUOTA + VALUE_BYTES, "{written} writers");
 }
 
+/// Each transaction may put a value, but its condition selects the empty branch.
+#[tokio::test]
+async fn proposals_that_add_nothing_raise_no_alarm() {
+    let mut server = Server::start(&["--strict-etcd-quota"]).await;
+    let put = PutRequest { key: "k".into(), value: vec![b'v'; QUOTA / 3], ..Default::default() };
+    let failure = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+    let mut writers = JoinSet::new();
+    for _ in 0..40 {
+        let (mut client, failure) = (server.client.clone(), failure.clone());
+        writers.spawn(async move { client.kv.txn(TxnRequest { failure, ..<_>::default() }).await });
+    }
+    for status in writers.join_all().await.into_iter().filter_map(Result::err) {
+        assert_eq!(status.message(), TOO_MANY);
+    }
+    assert_eq!(server.alarms().await, []);
+}
+
 /// The API server of Kubernetes stores the revision of a compaction before it compacts.
 #[tokio::test]
 async fn kubernetes_can_compact_at_the_quota_and_on_a_full_disk() {

@@ -242,7 +242,7 @@ impl Replica {
         let is_delayed = admission.is_delaying(&store);
         drop(store);
         if matches!(decision, QuotaDecision::Full(_)) {
-            decision = Box::pin(self.check_quota_after_compaction(op)).await?;
+            decision = Box::pin(self.check_quota_again(op)).await?;
         }
         let durations = METRICS.requests.of(op);
         let proposal = Proposal::new(&command);
@@ -276,24 +276,31 @@ impl Replica {
     }
 
     /// Checks a command that did not fit again, and raises the alarm if it still does not. Old
-    /// versions count until the compaction has removed them. On a full disk it cannot. On a slow disk
-    /// the client has to try again.
-    async fn check_quota_after_compaction(
-        &self,
-        op: &command::Op,
-    ) -> Result<QuotaDecision, Unavailable> {
+    /// versions count until the compaction has removed them. On a full disk it cannot. Proposals count
+    /// until they have a result, which may add nothing. If either takes long, the client has to try again.
+    async fn check_quota_again(&self, op: &command::Op) -> Result<QuotaDecision, Unavailable> {
         let ReplicaContext { admission, quota, member_id, .. } = &*self.shared;
         if !self.store().active_alarms().no_space {
             // A member that lags may lack a compaction, and its alarm would stop all members.
             self.read_barrier().await?;
         }
-        let removal = self.wait_compacted(self.store().compacted());
-        let _ = tokio::time::timeout(limits::QUOTA_COMPACTION_WAIT_MAX, removal).await;
+        let deadline = tokio::time::Instant::now() + limits::QUOTA_WAIT_MAX;
+        let _ =
+            tokio::time::timeout_at(deadline, self.wait_compacted(self.store().compacted())).await;
+        let refused_bytes = loop {
+            let decision = quota.check(&self.store(), admission.waiting_bytes(), op);
+            let QuotaDecision::Full(bytes) = decision else { return Ok(decision) };
+            if !quota.has_room(&self.store(), bytes) {
+                break bytes;
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(Unavailable::TooManyRequests);
+            }
+            tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
+        };
         let store = self.store();
         // Another compaction may have been applied meanwhile.
         let is_removing = *self.compacted.borrow() < store.compacted() && !admission.disk.is_full();
-        let decision = quota.check(&store, admission.waiting_bytes(), op);
-        let QuotaDecision::Full(refused_bytes) = decision else { return Ok(decision) };
         if is_removing && !store.active_alarms().no_space {
             return Err(Unavailable::TooManyRequests);
         }

@@ -87,24 +87,24 @@ impl Quota {
         if cost == 0 {
             return QuotaDecision::Admitted;
         }
-        let used = store.used_bytes();
-        let full = self.bytes.filter(|quota| used + waiting_bytes + cost >= *quota);
+        let fits = self.has_room(store, waiting_bytes + cost);
         // With the alarm CORRUPT, a command that fits is admitted here, and refused with that error
         // when it is applied.
         let alarms = store.active_alarms();
-        if full.is_none() && (!alarms.no_space || alarms.corrupt) {
+        if fits && (!alarms.no_space || alarms.corrupt) {
             return QuotaDecision::Admitted;
         }
         // Deletions add tombstones, so the data may be beyond the quota by any amount.
-        let is_in_reserve =
-            || full.is_none() || panics::lock(&self.reserve).take(store.compacted(), cost);
+        let is_in_reserve = || fits || panics::lock(&self.reserve).take(store.compacted(), cost);
         if !self.strict && is_kubernetes_compaction(op) && is_in_reserve() {
             return QuotaDecision::Admitted;
         }
-        match full {
-            Some(_) => QuotaDecision::Full(cost),
-            None => QuotaDecision::Refused,
-        }
+        if fits { QuotaDecision::Refused } else { QuotaDecision::Full(cost) }
+    }
+
+    /// True if the data stays below the quota with this many bytes more.
+    pub fn has_room(&self, store: &Store, bytes: u64) -> bool {
+        self.bytes.is_none_or(|quota| store.used_bytes() + bytes < quota)
     }
 
     /// Raises the alarm of this member for a refused write, and returns once the alarm is applied.
