@@ -185,6 +185,8 @@ pub const FILES_RESERVED: u64 = 512;
 /// counted, because the number of calls limits them. Above the total, clients get "too many requests".
 pub const INCOMPLETE_REQUEST_BYTES_MAX: usize = 64 << 20;
 pub const INCOMPLETE_REQUEST_BYTES_UNCOUNTED: usize = 4 << 10;
+/// Messages up to this size are refused only at a quarter above that total.
+pub const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
 
 /// Total bytes of the buffers that streams read their messages into, and the bytes of each buffer that
 /// are not counted, because every stream has them. A buffer stays as large as its largest message.
@@ -387,6 +389,7 @@ pub const CLIENT_BUDGETS_BYTES: usize = INCOMPLETE_REQUEST_BYTES_MAX
 /// each connection takes uncounted. `tests/it/misbehaving_clients` measures a member under attack.
 pub const CLIENT_BYTES_MAX: usize = CLIENT_BUDGETS_BYTES
     + WRITE_RESPONSES_BYTES_MAX
+    + INCOMPLETE_REQUEST_BYTES_MAX / 4
     + 2 * STREAMS_MAX * STREAM_BYTES
     + CONNECTIONS_MAX * CONNECTION_BYTES;
 const STREAM_BYTES: usize = 8 << 10;

@@ -107,9 +107,18 @@ impl BudgetShare {
     /// Sets the size of this part. If the budget has no room for it, the size does not change. A
     /// failed attempt never occupies budget, not even for a moment, so it cannot make others fail.
     pub fn resize(&mut self, size: usize) -> Result<(), BudgetExhausted> {
-        let Budget { used, max, .. } = self.budget;
-        let max = max.load(Relaxed);
-        let resized = used.fetch_update(Relaxed, Relaxed, |all| {
+        self.resize_within(size, self.budget.max())
+    }
+
+    /// Like `resize`, but a quarter beyond the budget. It is for small parts, which large ones then cannot
+    /// keep out.
+    pub fn resize_small(&mut self, size: usize) -> Result<(), BudgetExhausted> {
+        let max = self.budget.max();
+        self.resize_within(size, max.saturating_add(max / 4))
+    }
+
+    fn resize_within(&mut self, size: usize, max: usize) -> Result<(), BudgetExhausted> {
+        let resized = self.budget.used.fetch_update(Relaxed, Relaxed, |all| {
             let others = all - self.size;
             let fits = size <= self.size || others == 0 || others.saturating_add(size) <= max;
             fits.then(|| others.saturating_add(size))
@@ -164,5 +173,16 @@ mod tests {
         assert_eq!(three.resize(10), Ok(()));
         drop(three);
         assert_eq!(TEN.used.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn large_shares_leave_room_for_small_ones() {
+        static HUNDRED: Budget = Budget::new(100);
+        let (mut large, mut small) = (HUNDRED.claim(), HUNDRED.claim());
+        assert_eq!((large.resize(100), small.resize(1)), (Ok(()), Err(BudgetExhausted)));
+        assert_eq!(
+            (small.resize_small(25), small.resize_small(26)),
+            (Ok(()), Err(BudgetExhausted))
+        );
     }
 }

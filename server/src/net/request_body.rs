@@ -18,7 +18,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
 use crate::limits;
-use crate::net::budget::{self, BudgetShare};
+use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use crate::net::gzip::CompressedBody;
 use crate::net::http2;
 use crate::telemetry::metrics::{MessageScanner, Method};
@@ -134,6 +134,8 @@ pub struct ReceivedBody<B = Incoming> {
     messages: Option<(MessageScanner, BudgetShare)>,
     /// Received bytes of the incomplete message.
     unfinished: usize,
+    /// Length in the header of a unary gRPC message. 0 for other bodies.
+    announced: usize,
     claim: BudgetShare,
     /// Time limit, and the deadline for the rest of the current message. The deadline is set only
     /// while a reader waits for it.
@@ -158,6 +160,7 @@ where
             body,
             messages,
             unfinished: 0,
+            announced: 0,
             claim,
             timeout,
             deadline,
@@ -204,6 +207,9 @@ where
 
     fn count_data(&mut self, data: &Bytes) -> Result<(), Status> {
         self.is_between_messages = false;
+        if self.unfinished == 0 && self.messages.is_none() {
+            self.announced = announced_bytes(data);
+        }
         self.unfinished = match &mut self.messages {
             None => self.unfinished + data.len(),
             Some((messages, buffer)) => {
@@ -222,7 +228,7 @@ where
         };
         let counted = self.unfinished.saturating_sub(limits::INCOMPLETE_REQUEST_BYTES_UNCOUNTED);
         if counted != self.claim.size() {
-            self.claim.resize(counted)?;
+            reserve_request(&mut self.claim, counted, self.unfinished.max(self.announced))?;
         }
         Ok(())
     }
@@ -242,6 +248,26 @@ where
                 Poll::Ready(Some(Err(Status::deadline_exceeded(late))))
             }
         }
+    }
+}
+
+/// Reserves `bytes` of [`budget::INCOMPLETE_REQUESTS`] for a message of at least `message_bytes`.
+pub fn reserve_request(
+    claim: &mut BudgetShare,
+    bytes: usize,
+    message_bytes: usize,
+) -> Result<(), BudgetExhausted> {
+    match message_bytes {
+        0..=limits::SMALL_REQUEST_BYTES_MAX => claim.resize_small(bytes),
+        _ => claim.resize(bytes),
+    }
+}
+
+/// Returns the length in a gRPC header at the start of a body. JSON does not begin with such a flag.
+fn announced_bytes(start: &[u8]) -> usize {
+    match *start {
+        [0 | 1, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
+        _ => 0,
     }
 }
 
@@ -275,6 +301,19 @@ mod tests {
                 2..=BYTES => Some(Ok(Frame::data(Bytes::from_static(b"x")))),
                 _ => None,
             })
+        }
+    }
+
+    #[test]
+    fn only_small_messages_exceed_the_budget() {
+        static BUDGET: budget::Budget = budget::Budget::new(1 << 20);
+        let mut others = BUDGET.claim();
+        others.force_resize(1 << 20);
+        for (length, is_admitted) in [(20_000_u32, true), (1_000_000, false)] {
+            let body = RequestBody::Whole(None);
+            let mut body = ReceivedBody { claim: BUDGET.claim(), ..ReceivedBody::new(body) };
+            let start = [&[0][..], &length.to_be_bytes(), &[7; 16_000]].concat();
+            assert_eq!(body.count_data(&start.into()).is_ok(), is_admitted, "{length}");
         }
     }
 

@@ -43,7 +43,7 @@ use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use crate::net::http2::AboveStreamLimit;
 use crate::net::page::Answer;
-use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
+use crate::net::request_body::{Incoming, ReceivedBody, RequestBody, reserve_request};
 use crate::net::write_rate::WriteRate;
 
 /// Marks calls from the gateway, so that the certificate of the connection does not authenticate
@@ -168,7 +168,7 @@ fn count_message(message: Result<Option<Bytes>, Status>) -> Result<Option<Bytes>
     let Some(message) = message? else { return Ok(None) };
     let message = framed(&message);
     let mut claim = budget::INCOMPLETE_REQUESTS.claim();
-    claim.resize(message.len())?;
+    reserve_request(&mut claim, message.len(), message.len())?;
     Ok(Some(Bytes::from_owner(CountedMessage { message, _claim: claim })))
 }
 
