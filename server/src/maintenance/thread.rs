@@ -119,7 +119,7 @@ impl MaintenanceThread {
         let is_compacted = store.compaction_finished() == store.compacted();
         store.checkpoint_due()
             || store.checkpointed().index < purgeable
-            || self.is_short_of_space() && is_compacted && store.has_dropped_values()
+            || self.is_short_of_space() && is_compacted && store.has_dropped_rows()
     }
 
     /// Returns the log bytes that earlier runs have written since the newest snapshot file.
@@ -173,8 +173,8 @@ impl MaintenanceThread {
         }
     }
 
-    /// Removes compacted rows: one step if there are pauses between steps, or else until none are
-    /// left or a checkpoint is overdue. Returns the time until there is more to do.
+    /// Removes compacted rows: one step if there are pauses between steps, or else until a compaction
+    /// is complete or a checkpoint is overdue. Returns the time until there is more to do.
     fn compact(&self, next_batch: &mut Instant) -> Result<Duration, Fatal> {
         if let Some(remaining) = next_batch.checked_duration_since(Instant::now()) {
             return Ok(remaining);

@@ -71,8 +71,9 @@ impl RemovalBacklog {
         self.records.len()
     }
 
-    pub(super) fn value_bytes(&self) -> usize {
-        self.records.iter().map(|record| record.value_bytes()).sum()
+    /// Size of the rows without their keys, whose lengths are not known here.
+    pub(super) fn row_bytes(&self) -> usize {
+        self.records.iter().map(|record| record.bytes(0) as usize).sum()
     }
 
     /// Counts a row that is in the engine.

@@ -44,9 +44,9 @@ use proto::mvccpb::event::EventType;
 
 /// Rows removed in one call.
 const REMOVE_ROWS: usize = 1024;
-/// Removed values of this many times the bytes that may be in RAM make a checkpoint due, which frees
+/// Dropped rows of this many times the bytes that may be in RAM make a checkpoint due, which frees
 /// their disk space.
-const DROPPED_VALUES_FACTOR: usize = 4;
+const DROPPED_ROWS_FACTOR: usize = 4;
 /// Portions of the backlog that are removed even if the next checkpoint is due, so that the backlog
 /// cannot grow without limit.
 const PORTIONS_MIN: usize = 2;
@@ -116,13 +116,13 @@ impl Store {
     /// space, and no rows are frozen.
     pub fn checkpoint_due(&self) -> bool {
         let state = self.state();
-        let bytes = state.recent_bytes() + state.dropped_value_bytes / DROPPED_VALUES_FACTOR;
+        let bytes = state.recent_bytes() + state.dropped_row_bytes / DROPPED_ROWS_FACTOR;
         state.frozen.is_none() && bytes >= self.options.recent_bytes_max
     }
 
-    /// True if compactions have dropped values whose disk space the next checkpoint frees.
-    pub fn has_dropped_values(&self) -> bool {
-        self.state().dropped_value_bytes > 0
+    /// True if compactions have dropped rows whose disk space the next checkpoint frees.
+    pub fn has_dropped_rows(&self) -> bool {
+        self.state().dropped_row_bytes > 0
     }
 
     /// The last log entry whose effects are in the engine. Waits for a checkpoint in progress.

@@ -88,15 +88,18 @@ impl Store {
         self.state().compaction_finished
     }
 
-    /// Continues the pending compactions, by one step at least. Returns false when they are
-    /// complete or must wait, as in [`Store::compact_step`]. Returns true when `recent_bytes_max`
-    /// bytes of rows wait for a checkpoint, which should come before the next call.
+    /// Continues the oldest pending compaction, by one step at least. Returns false if there is none, or if
+    /// it must wait, as in [`Store::compact_step`]. Returns true when it is complete, or when
+    /// `recent_bytes_max` bytes of rows wait for a checkpoint, which should come before the next call.
     pub fn compact(&self, recent_bytes_max: usize) -> Result<bool, Fatal> {
-        let mut more = self.compact_step()?;
-        while more && self.sizes().recent_bytes < recent_bytes_max as u64 {
-            more = self.compact_step()?;
+        let finished = self.compaction_finished();
+        while self.compact_step()? {
+            let is_complete = self.compaction_finished() != finished;
+            if is_complete || self.sizes().recent_bytes >= recent_bytes_max as u64 {
+                return Ok(true);
+            }
         }
-        Ok(more)
+        Ok(false)
     }
 
     /// Does a bounded step of the pending compaction. Returns true if the next step can follow at
@@ -142,10 +145,12 @@ impl Store {
 
     /// Takes the hashes of the pending compactions, unless a removal must wait as in
     /// [`Store::compact_step`]. A snapshot file does not have the rows that are needed to take them later.
+    /// Compactions that are applied meanwhile are left out, because they may come faster than their hashes.
     pub fn take_compaction_hashes(&self) -> Result<(), Fatal> {
+        let compacted = self.compacted();
         let has_unhashed = || {
             let state = self.state();
-            state.pending_compactions.unhashed(&state.hashes).next().is_some()
+            state.pending_compactions.unhashed(&state.hashes).any(|it| it.revision <= compacted)
         };
         while has_unhashed() && self.compact_step()? {}
         Ok(())

@@ -51,7 +51,7 @@ impl Store {
         let backlog = rebuild_index(&mut state, &*reader).map_err(unreadable)?;
         prune(&mut state);
         // A crash has interrupted their removal. The next checkpoint continues it.
-        state.dropped_value_bytes += backlog.value_bytes();
+        state.dropped_row_bytes += backlog.row_bytes();
         let found = state.counters();
         if counters.is_some_and(|counters| counters != found) {
             let message = format!("the rows add up to {found:?}, the meta row says {counters:?}");

@@ -53,8 +53,8 @@ pub(super) struct State {
     pub(super) history_bytes: u64,
     /// Dropped rows that the engine has or is about to get.
     pub(super) dropped: Chunks<Record>,
-    /// Bytes of the values of these rows.
-    pub(super) dropped_value_bytes: usize,
+    /// Bytes of these rows in the value files, which have their keys too.
+    pub(super) dropped_row_bytes: usize,
 }
 
 impl State {
@@ -84,7 +84,7 @@ impl State {
             live_bytes: 0,
             history_bytes: 0,
             dropped: Chunks::default(),
-            dropped_value_bytes: 0,
+            dropped_row_bytes: 0,
         }
     }
 
@@ -169,12 +169,12 @@ impl State {
             return self.recent.drop_row(record.main);
         }
         self.dropped.push(record);
-        self.dropped_value_bytes += record.value_bytes();
+        self.dropped_row_bytes += record.bytes(key_bytes) as usize;
         None
     }
 
     pub(super) fn take_dropped(&mut self) -> Chunks<Record> {
-        self.dropped_value_bytes = 0;
+        self.dropped_row_bytes = 0;
         std::mem::take(&mut self.dropped)
     }
 

@@ -56,6 +56,32 @@ fn a_key_overwritten_between_checkpoints_is_written_once() {
     assert_eq!(rows, 3);
 }
 
+/// The maintenance thread has other work, and compactions may come faster than it completes them.
+#[test]
+fn one_compaction_is_completed_at_a_time() {
+    let mut harness = Harness::new();
+    for _ in 0..3 {
+        let revision = harness.put(b"a", b"1");
+        harness.compact(revision).unwrap();
+    }
+    for revision in 2..=4 {
+        assert!(harness.store.compact(usize::MAX).unwrap());
+        assert_eq!(harness.store.compaction_finished(), revision);
+    }
+    assert!(!harness.store.compact(usize::MAX).unwrap());
+}
+
+#[test]
+fn dropped_rows_without_values_need_a_checkpoint_too() {
+    let mut harness = Harness::new();
+    harness.put(b"a", b"");
+    let revision = harness.put(b"a", b"");
+    harness.store.checkpoint().unwrap();
+    harness.compact(revision).unwrap();
+    harness.complete_compactions();
+    assert!(harness.store.has_dropped_rows());
+}
+
 /// Members compare this hash, whether or not they have taken it already.
 #[test]
 fn a_compaction_has_the_same_hash_before_it_is_stored() {
