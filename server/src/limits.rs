@@ -112,6 +112,9 @@ pub const ENGINE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the maintenance thread checks sizes and free space. The check writes nothing.
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Time for which a defragmentation waits while readers keep a compaction from removing rows.
+pub const DEFRAGMENT_WAIT_MAX: Duration = Duration::from_secs(60);
+
 /// After each mebibyte that was applied: time limit of one wait for a checkpoint to free memory,
 /// and the most waits while more rows than [`RECENT_PERCENT_MAX`] are in memory.
 pub const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);

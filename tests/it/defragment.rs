@@ -117,6 +117,25 @@ async fn only_value_files_with_removed_rows_are_written_again() {
     assert_eq!(hash(&mut client, revision).await, before);
 }
 
+/// A snapshot of this size is read from the store, and delays a compaction for some seconds.
+#[tokio::test]
+async fn a_compaction_that_a_snapshot_delays_is_completed_first() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let mut client = Client::connect(&node.endpoint()).await.unwrap();
+    for number in 0..65 {
+        let put = PutRequest { key: key(number).into(), value: vec![7; 1 << 20], ..<_>::default() };
+        client.kv.put(put).await.unwrap();
+    }
+    let mut reader = Client::connect(&node.endpoint()).await.unwrap();
+    let mut snapshot = reader.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    snapshot.message().await.unwrap();
+    let all = DeleteRangeRequest { key: "key".into(), range_end: "l".into(), prev_kv: false };
+    let revision = client.kv.delete_range(all).await.unwrap().get_ref().header.unwrap().revision;
+    client.kv.compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    client.maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    assert!(file_bytes(&mut client).await < 8 << 20);
+}
+
 /// The first write of each thread fails: that of the engine's first opening, and any of sled.
 #[tokio::test]
 async fn a_full_disk_at_the_first_opening_of_the_engine_is_reported() {

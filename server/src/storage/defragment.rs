@@ -4,7 +4,7 @@
 //! between the steps, so the memory for rows has to last for one step only.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use store::mvcc::Store;
 use store::wal::Wal;
@@ -15,6 +15,7 @@ use super::maintenance_waker::MaintenanceWaker;
 use super::snapshots::Snapshots;
 use super::space::{NoRoom, checkpoint_bytes};
 use super::store_handle::StoreHandle;
+use crate::limits;
 use crate::stop;
 use crate::telemetry::metrics::METRICS;
 
@@ -48,7 +49,7 @@ impl Defragmenter {
         Self { store_handle, snapshots, wal, waker, is_running: watch::Sender::new(false) }
     }
 
-    /// Returns a channel whose value is true during a defragmentation.
+    /// Returns a channel whose value is true while a defragmentation rewrites files.
     pub fn is_running(&self) -> watch::Receiver<bool> {
         self.is_running.subscribe()
     }
@@ -82,7 +83,6 @@ impl Defragmenter {
     async fn rewrite_and_report(&self, store: &Store) -> Result<(), DefragmentError> {
         let (began, before) = (Instant::now(), store.engine_stats().physical_bytes);
         METRICS.disk.defragmenting.add(1);
-        self.is_running.send_replace(true);
         let result = self.rewrite().await;
         self.is_running.send_replace(false);
         METRICS.disk.defragmenting.subtract(1);
@@ -98,8 +98,8 @@ impl Defragmenter {
     }
 
     async fn rewrite(&self) -> Result<(), DefragmentError> {
-        // As in the maintenance thread, a failure of these two steps ends the process.
-        while self.step(0, |store| Ok(or_stop(continue_compactions(store)))).await? {}
+        self.finish_compactions().await?;
+        self.is_running.send_replace(true);
         let wal = self.wal.clone();
         let is_durable = move |applied: LogId| wal.wait_flushed(applied.index);
         self.step(0, |store| Ok(or_stop(store.checkpoint_if(is_durable)))).await?;
@@ -110,6 +110,29 @@ impl Defragmenter {
             self.step(file.live_bytes, move |store| store.defragment_file(file)).await?;
         }
         self.step(store.engine_stats().key_bytes, Store::defragment_keys).await
+    }
+
+    /// Completes the compactions that are applied. A reader may delay them, and the installation of a
+    /// snapshot waits meanwhile, so there is a time limit for that.
+    async fn finish_compactions(&self) -> Result<(), DefragmentError> {
+        let store = self.store_handle.load();
+        let (revision, mut waited) = (store.compacted(), Duration::ZERO);
+        while store.compaction_finished() < revision {
+            let work = move |store: &Store| Ok(or_stop(continue_compactions(store, revision)));
+            if self.step(0, work).await? {
+                continue;
+            }
+            if waited >= limits::DEFRAGMENT_WAIT_MAX {
+                tracing::warn!(revision, "a compaction is not complete; defragment again after it");
+                break;
+            }
+            if waited.is_zero() {
+                tracing::info!(revision, "the defragmentation waits for a compaction");
+            }
+            tokio::time::sleep(limits::MAINTENANCE_INTERVAL).await;
+            waited += limits::MAINTENANCE_INTERVAL;
+        }
+        Ok(())
     }
 
     /// Does a step that needs `bytes` of disk space beside those of a checkpoint.
@@ -139,16 +162,18 @@ impl Defragmenter {
     }
 }
 
-/// Returns true if the compactions have to continue after a checkpoint.
-fn continue_compactions(store: &Store) -> Result<bool, Fatal> {
-    while store.compact_step()? {
-        if store.checkpoint_due() {
-            return Ok(true);
+/// Continues the compactions up to a revision, or until a checkpoint is due. Returns false if they must wait.
+fn continue_compactions(store: &Store, revision: i64) -> Result<bool, Fatal> {
+    loop {
+        let may_continue = store.compact_step()?;
+        let is_complete = store.compaction_finished() >= revision;
+        if is_complete || !may_continue || store.checkpoint_due() {
+            return Ok(is_complete || may_continue);
         }
     }
-    Ok(false)
 }
 
+/// As in the maintenance thread, a failure of a compaction or a checkpoint ends the process.
 fn or_stop<T>(result: Result<T, Fatal>) -> T {
     result.unwrap_or_else(|fatal| stop::fatal(&fatal))
 }
