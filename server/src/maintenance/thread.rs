@@ -273,7 +273,9 @@ impl MaintenanceThread {
     /// Returns the last entry that neither a member that lags nor the second newest snapshot file
     /// needs.
     fn last_unneeded_entry(&self) -> u64 {
-        let Some(older) = self.snapshots.purgeable() else { return 0 };
+        // After a start, the files may be ahead of the applied entries.
+        let is_applied = |older: &store::LogId| older.index <= self.store().applied().index;
+        let Some(older) = self.snapshots.purgeable().filter(is_applied) else { return 0 };
         let Retention { log_bytes, log_entries, log_files, .. } = self.retention;
         let closed_bytes = log_files.saturating_sub(1).saturating_mul(self.wal.segment_bytes());
         let by_bytes = self.wal.entry_before(older.index, log_bytes);

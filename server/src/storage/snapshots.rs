@@ -107,6 +107,8 @@ impl Snapshots {
                 Err(error) => tracing::warn!(%error, "a snapshot file cannot be read"),
             }
         }
+        // As after a new file: the state survives the loss of one of the newest two.
+        state.purgeable = state.files.get(1).map(|second| second.applied);
         let (write_lock, open_lock, installing) = Default::default();
         Ok(Self {
             paths,
@@ -185,11 +187,15 @@ impl Snapshots {
         self.lock().purgeable
     }
 
-    /// Returns the file that [`Self::prepare`] wrote last, or writes one.
+    /// Returns the file that [`Self::prepare`] wrote last, or writes one. Without disk space for that, it
+    /// returns the newest one, because openraft would stop after an error.
     pub fn build(&self, store: &Arc<Store>) -> Result<SnapshotInfo, Fatal> {
         let prepared = self.lock().prepared.take();
         if let Some(prepared) = prepared {
             return Ok(prepared);
+        }
+        if let Some(file) = self.write_if_room(store)?.or_else(|| self.newest(store.applied())) {
+            return Ok(file);
         }
         let written = self.write_while(store, &|| true)?;
         Ok(written.expect("this write is never canceled"))

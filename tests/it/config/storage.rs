@@ -101,6 +101,22 @@ async fn the_log_keeps_the_given_number_of_files() {
     assert_eq!(kept[..2], written[1..3]);
 }
 
+#[tokio::test]
+async fn a_start_purges_the_log_that_the_snapshot_files_replace() {
+    let (mut cluster, mut client) = start(&["--snapshot-count=2", "--max-wals=0"]).await;
+    for _ in 0..3 {
+        write_until_snapshot(&cluster, &mut client, 1, 10).await;
+    }
+    assert_eq!(cluster.purged(0), 0);
+    cluster.kill(0).unwrap();
+    let args = &mut cluster.node_mut(0).options_mut().args;
+    args.retain(|arg| !arg.starts_with("--snapshot-count") && !arg.starts_with("--max-wals"));
+    args.push("--log-retention-bytes=0".into());
+    cluster.start_again(0).unwrap();
+    let purged = async || (cluster.purged(0) > 0).then_some(());
+    cluster.wait("the log is purged", purged).await.unwrap();
+}
+
 /// Only a lower bound of the time is checked, which a slow machine cannot break.
 #[tokio::test]
 async fn a_compaction_pauses_after_each_batch() {

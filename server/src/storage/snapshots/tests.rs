@@ -75,6 +75,19 @@ fn no_snapshot_is_written_without_disk_space() {
     assert_eq!(member.files(), 0);
 }
 
+/// A second attempt may find no room before openraft has asked for the file of the first.
+#[test]
+fn openraft_gets_the_newest_file_without_disk_space() {
+    let mut member = Member::new(0);
+    member.put();
+    assert!(member.snapshots.prepare(&member.store).unwrap());
+    member.put();
+    member.snapshots.space = member.space(u64::MAX);
+    assert!(!member.snapshots.prepare(&member.store).unwrap());
+    assert_eq!(member.snapshots.build(&member.store).unwrap().applied.index, 1);
+    assert_eq!(member.files(), 1);
+}
+
 #[test]
 fn extra_files_are_removed_without_disk_space() {
     let mut member = Member::new(0);
