@@ -213,7 +213,7 @@ impl Snapshots {
     /// Writes a file, or returns `None` if there is not enough disk space before or during the write.
     fn write_if_room(&self, store: &Arc<Store>) -> Result<Option<SnapshotInfo>, Fatal> {
         let sizes = store.sizes();
-        // Twice the size of the file must be free, so that it does not fill the disk.
+        // Twice the size of the data must be free, so that the file does not fill the disk.
         let has_room = || self.space.has_room(2 * (sizes.live_bytes + sizes.history_bytes));
         if !has_room() {
             self.remove_extra_files(store.applied())?;

@@ -183,3 +183,17 @@ fn damaged_files_cause_no_panic() {
         let _ = read(&path);
     }
 }
+
+#[test]
+fn an_image_is_little_larger_than_its_rows_of_any_size() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("image.db");
+    for value_bytes in [1400, 2100, 4100, 9000] {
+        let row = |n: u32| (n.to_be_bytes().to_vec(), vec![n as u8; value_bytes]);
+        let buckets = Buckets::from([(b"key".to_vec(), (0..1000).map(row).collect())]);
+        write(&path, &buckets);
+        assert!(read(&path).unwrap() == buckets);
+        let bytes = std::fs::metadata(&path).unwrap().len() as usize;
+        assert!(bytes < 1120 * value_bytes, "{bytes} bytes for values of {value_bytes}");
+    }
+}

@@ -1,4 +1,4 @@
-//! Writes an image from front to back, with rows in key order and memory for one page per tree
+//! Writes an image from front to back, with rows in key order and memory for one node per tree
 //! level.
 
 use std::fs::File;
@@ -14,6 +14,8 @@ const PAGE_BYTES: usize = 4096;
 /// Minimum number of elements of a branch page, as in bbolt. If they do not fit, the page gets
 /// overflow pages.
 const BRANCH_ELEMENTS_MIN: usize = 2;
+/// A leaf gets overflow pages until this part of it, at most, is unused. That holds at 64 KiB at the latest.
+const LEAF_UNUSED_DIVISOR: usize = 16;
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Writes all pages of an image but the first two. Buckets must come in the order of their names.
@@ -135,7 +137,7 @@ impl Tree {
         last.clear();
         last.extend_from_slice(key);
 
-        if !self.levels[0].has_room(key.len() + value.len()) {
+        if self.levels[0].is_complete_leaf(key.len() + value.len()) {
             self.close_page(out, 0)?;
         }
         self.levels[0].push(key, value, Slot::Leaf { flags, value_bytes: value.len() as u32 });
@@ -206,11 +208,21 @@ enum Slot {
 }
 
 impl Page {
-    /// True if a row of this size fits into the page. An empty page takes a row of any size.
-    fn has_room(&self, row_bytes: usize) -> bool {
-        let elements = (self.elements.len() + 1) * ELEMENT_BYTES;
-        let bytes = PAGE_HEADER_BYTES + elements + self.data.len() + row_bytes;
-        self.elements.is_empty() || bytes <= PAGE_BYTES
+    fn bytes(&self) -> usize {
+        PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
+    }
+
+    /// True if an element with this much data fits without an overflow page.
+    fn has_room(&self, data_bytes: usize) -> bool {
+        self.bytes() + ELEMENT_BYTES + data_bytes <= PAGE_BYTES
+    }
+
+    /// True if the next row needs another page, and little of this leaf's pages would stay unused. With
+    /// one page for each leaf, rows of 2 KiB would take twice their size.
+    fn is_complete_leaf(&self, next_row_bytes: usize) -> bool {
+        let size = self.bytes().next_multiple_of(PAGE_BYTES);
+        let unused = size - self.bytes();
+        ELEMENT_BYTES + next_row_bytes > unused && unused <= size / LEAF_UNUSED_DIVISOR
     }
 
     fn push(&mut self, key: &[u8], value: &[u8], slot: Slot) {
@@ -225,7 +237,7 @@ impl Page {
     }
 
     fn write(&self, out: &mut Output<'_>, branch: bool) -> io::Result<u64> {
-        let count = u16::try_from(self.elements.len()).expect("4 KiB hold fewer elements");
+        let count = u16::try_from(self.elements.len()).expect("64 KiB hold fewer elements");
         let mut body = Vec::with_capacity(self.elements.len() * ELEMENT_BYTES);
         for (n, element) in self.elements.iter().enumerate() {
             let before_data = (self.elements.len() - n) * ELEMENT_BYTES;
