@@ -1,11 +1,10 @@
-//! `etcdserverpb.KV`: ranges, puts, deletes, transactions, compaction.
+//! Ranges, puts, deletes, transactions and compactions, for gRPC and for the other services.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use prost::Message;
-use proto::etcdserverpb::kv_server;
 use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -15,13 +14,11 @@ use proto::internal::{Command, command::Op};
 use store::ReadError;
 use store::mvcc::{self, Need, RangeRead, Response as StoreResponse, Step, TxnRead, check};
 use tokio_stream::Stream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use super::{Identity, disk, status, wrong_response};
 use crate::auth::{AuthorizedAt, Client};
 use crate::net::budget::BudgetShare;
-use crate::net::message_body::MessageBody;
-use crate::net::message_parts::MessageParts;
 use crate::net::read_memory::{READS, ReadMemory};
 use crate::net::response_buffer;
 use crate::net::write_rate::WriteRate;
@@ -36,6 +33,13 @@ pub type KvResult<T> = Result<(T, BudgetShare), Status>;
 pub struct Writer {
     pub client: Client,
     pub writes: WriteRate,
+}
+
+impl Writer {
+    pub fn of<T>(request: &Request<T>) -> Self {
+        let writes = request.extensions().get().cloned().unwrap_or_default();
+        Self { client: Client::of(request), writes }
+    }
 }
 
 pub struct Kv {
@@ -111,9 +115,44 @@ impl Kv {
         Ok((response, claim))
     }
 
-    fn writer<T>(&self, request: &Request<T>) -> Writer {
-        let writes = request.extensions().get().cloned().unwrap_or_default();
-        Writer { client: Client::of(request), writes }
+    pub async fn serve_range_stream(
+        &self,
+        client: &Client,
+        range: &RangeRequest,
+    ) -> KvResult<RangeStream> {
+        check::range(range).map_err(status::refused)?;
+        check::range_stream(range).map_err(Status::unimplemented)?;
+        if range.sort_target != SortTarget::Key as i32 && !range.count_only {
+            // Without a sort order the range is ascending, as in Range.
+            let (mut response, claim) = self.read_range(client, range).await?;
+            self.identity.complete(&self.replica, &mut response.header);
+            let pieces = split_range(response, self.request_bytes_max);
+            return Ok((Box::pin(tokio_stream::iter(pieces.map(Ok))), claim));
+        }
+        self.barrier(range.serializable).await?;
+        self.wait_for_deletion(range).await;
+        let mut memory = READS.begin();
+        loop {
+            match self.try_begin_chunks(client, range, &mut memory).await {
+                Ok(chunks) => return Ok((Box::pin(chunks), memory.finish())),
+                Err(error) => memory.wait_for_retry(error).await?,
+            }
+        }
+    }
+
+    pub async fn serve_compaction(
+        &self,
+        writer: &Writer,
+        compaction: CompactionRequest,
+    ) -> Result<CompactionResponse, Status> {
+        let result = self.propose(writer, Op::Compaction(compaction)).await;
+        // Also if it was refused because another compaction came first, as in etcd.
+        if compaction.physical && compaction.revision <= self.replica.store().compacted() {
+            self.replica.wait_compacted(compaction.revision).await.map_err(status::unavailable)?;
+        }
+        let (StoreResponse::Compaction(mut response), _) = result? else { wrong_response() };
+        self.identity.complete(&self.replica, &mut response.header);
+        Ok(response)
     }
 
     async fn propose(&self, writer: &Writer, op: Op) -> KvResult<StoreResponse> {
@@ -256,17 +295,6 @@ impl Kv {
     }
 }
 
-/// Only a large response has a reservation. It is encoded in parts.
-fn respond<T>((response, claim): (T, BudgetShare)) -> Response<T>
-where
-    T: Message + Into<MessageParts> + Default + Unpin + 'static,
-{
-    match claim.size() {
-        0 => Response::new(response),
-        _ => response_buffer::with_body(MessageBody::unary(response), claim),
-    }
-}
-
 /// Runs all steps of a read. Other tasks can run between them.
 pub async fn run<T>(mut step: impl FnMut() -> Result<Step<T>, ReadError>) -> Result<T, Status> {
     loop {
@@ -277,7 +305,7 @@ pub async fn run<T>(mut step: impl FnMut() -> Result<Step<T>, ReadError>) -> Res
     }
 }
 
-type RangeStream = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
+pub type RangeStream = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
 
 /// A step of a streamed range that waits for the disk.
 type WaitingStep = Pin<
@@ -344,78 +372,6 @@ impl Stream for RangeChunks {
             Ok(Step::Done(chunk)) => Poll::Ready(chunk.map(|chunk| self.complete(chunk))),
             Err(status) => Poll::Ready(Some(Err(status))),
         }
-    }
-}
-
-#[tonic::async_trait]
-impl kv_server::Kv for Kv {
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let client = Client::of(&request);
-        self.serve_range(&client, request.get_ref()).await.map(respond)
-    }
-
-    type RangeStreamStream = RangeStream;
-
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeStream>, Status> {
-        let client = Client::of(&request);
-        let range = request.into_inner();
-        check::range(&range).map_err(status::refused)?;
-        check::range_stream(&range).map_err(Status::unimplemented)?;
-        if range.sort_target != SortTarget::Key as i32 && !range.count_only {
-            // Without a sort order the range is ascending, as in Range.
-            let (mut response, claim) = self.read_range(&client, &range).await?;
-            self.identity.complete(&self.replica, &mut response.header);
-            let pieces = split_range(response, self.request_bytes_max);
-            let stream: RangeStream = Box::pin(tokio_stream::iter(pieces.map(Ok)));
-            return Ok(response_buffer::with_reservation(stream, claim));
-        }
-        self.barrier(range.serializable).await?;
-        self.wait_for_deletion(&range).await;
-        let mut memory = READS.begin();
-        let chunks = loop {
-            match self.try_begin_chunks(&client, &range, &mut memory).await {
-                Ok(chunks) => break chunks,
-                Err(error) => memory.wait_for_retry(error).await?,
-            }
-        };
-        Ok(response_buffer::with_reservation(Box::pin(chunks), memory.finish()))
-    }
-
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.serve_put(&self.writer(&request), request.into_inner()).await.map(respond)
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.serve_delete(&self.writer(&request), request.into_inner()).await.map(respond)
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.serve_txn(&self.writer(&request), request.into_inner()).await.map(respond)
-    }
-
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
-        let writer = self.writer(&request);
-        let compaction = request.into_inner();
-        let result = self.propose(&writer, Op::Compaction(compaction)).await;
-        // Also if it was refused because another compaction came first, as in etcd.
-        if compaction.physical && compaction.revision <= self.replica.store().compacted() {
-            self.replica.wait_compacted(compaction.revision).await.map_err(status::unavailable)?;
-        }
-        let (StoreResponse::Compaction(mut response), _) = result? else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
-        Ok(Response::new(response))
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::watch::{Headers, LeaderLost, PermissionCheck, WatchService};
 use crate::api::{
-    Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, Lease, LocalClient, Lock,
+    Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, KvService, Lease, LocalClient, Lock,
     Maintenance, Usage,
 };
 use crate::backup::{self, BackupTask};
@@ -186,8 +186,8 @@ impl ClientRuntime {
         let local_client = LocalClient::new(kv.clone(), lease.clone(), watch.clone(), header);
         let tokens = JoinTokens::new(replica.clone(), identity, config.join.pki_dir.clone());
         Services {
-            kv_service: kv.clone(),
-            kv: KvServer::from_arc(kv)
+            unary_kv: kv.clone(),
+            kv: KvServer::new(KvService(kv))
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(usize::MAX),
             watch: WatchServer::new(watch).max_decoding_message_size(message_bytes_max),

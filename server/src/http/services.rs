@@ -48,9 +48,9 @@ use crate::telemetry::spans::CallSpan;
 /// The services of one runtime. Cloning shares them.
 #[derive(Clone)]
 pub struct Services {
-    pub kv: KvServer<Kv>,
+    pub kv: KvServer<api::KvService>,
     /// The service of `kv`, for the calls in `unary.rs`.
-    pub kv_service: Arc<Kv>,
+    pub unary_kv: Arc<Kv>,
     pub watch: WatchServer<WatchService>,
     pub lease: LeaseServer<Lease>,
     pub cluster: ClusterServer<Cluster>,

@@ -39,7 +39,7 @@ impl Services {
                 && self.check(&head.headers, path).is_ok();
         let method = Method::of(path).filter(|_| is_served)?;
         let pending = || PendingCall::new(method, self.extensive_metrics);
-        let kv = self.kv_service.clone();
+        let kv = self.unary_kv.clone();
         let client = Client::with_name(&head.headers, self.common_name(info).as_ref());
         let writer = |client| Writer { client, writes: info.writes.clone() };
         let call: UnaryCall = match name {

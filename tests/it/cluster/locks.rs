@@ -1,7 +1,9 @@
 //! Locks and elections of clients at different members, while the leader of the cluster fails.
 
 use harness::Members;
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest, request_op,
+};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 
@@ -99,6 +101,51 @@ async fn observers_receive_elections_at_other_members() {
         }
     });
     assert_eq!(&last.await.expect("no leader was reported in time").value[..], b"2");
+}
+
+/// The responses to the reads of the service are large enough to be encoded in parts for a client.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_large_value_is_the_only_one() {
+    let cluster = start();
+    for id in [1, 2] {
+        grant(&cluster, 0, id).await;
+    }
+    let mut client = cluster.client(0).await.unwrap();
+    let campaign = |lease, value| CampaignRequest { name: b"name".into(), lease, value };
+    client.election.campaign(campaign(1, vec![7; 20_000])).await.unwrap();
+    let mut other = client.clone();
+    let second = tokio::spawn(async move { other.election.campaign(campaign(2, vec![8])).await });
+    queued(&cluster, 0, "name/2").await;
+    let leader = client.election.leader(LeaderRequest { name: b"name".into() }).await.unwrap();
+    assert_eq!(leader.into_inner().kv.unwrap().parse().unwrap().value.len(), 20_000);
+    assert!(!second.is_finished(), "two clients are elected");
+    client.lease.lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
+    second.await.unwrap().unwrap();
+}
+
+/// A read of so many waiters reserves memory, although it returns one key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_with_many_waiters_has_one_holder() {
+    let cluster = start();
+    let mut client = cluster.client(0).await.unwrap();
+    let waiter = |number| {
+        let put = PutRequest { key: format!("name/waiter{number}").into(), ..Default::default() };
+        RequestOp { request: Some(request_op::Request::RequestPut(put)) }
+    };
+    for first in (0..3000).step_by(100) {
+        let success = (first..first + 100).map(waiter).collect();
+        client.kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
+    }
+    grant(&cluster, 0, 1).await;
+    let mut other = client.clone();
+    let request = LockRequest { name: b"name".into(), lease: 1 };
+    let lock = tokio::spawn(async move { other.lock.lock(request).await });
+    queued(&cluster, 0, "name/1").await;
+    let (key, range_end) = ("name/w".into(), "name/x".into());
+    let waiters = DeleteRangeRequest { key, range_end, prev_kv: false };
+    let deleted = client.kv.delete_range(waiters).await.unwrap().into_inner();
+    let locked = lock.await.unwrap().unwrap().into_inner();
+    assert!(locked.header.unwrap().revision >= deleted.header.unwrap().revision);
 }
 
 /// The client does not cancel its call, as if it had lost its connection.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use proto::etcdserverpb::kv_server::Kv as _;
 use proto::etcdserverpb::lease_server::Lease as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
@@ -13,7 +12,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
 use super::super::watch::{Headers, WatchService};
-use super::super::{Kv, Lease, status};
+use super::super::{Kv, KvResult, Lease, Writer, status};
 use crate::consensus::Unavailable;
 use crate::net::budget::BudgetExhausted;
 use crate::watch::{Subscription, TOO_MANY_REQUESTS};
@@ -48,20 +47,21 @@ impl LocalClient {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
+    fn writer(&self) -> Writer {
+        Writer::of(&self.request(()))
+    }
+
     pub(super) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        let result = self.kv.txn(self.request(txn)).await;
-        result.map(tonic::Response::into_inner).map_err(without_code)
+        response_of(self.kv.serve_txn(&self.writer(), txn).await)
     }
 
     pub(super) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        let result = self.kv.range(self.request(range)).await;
-        result.map(tonic::Response::into_inner).map_err(without_code)
+        response_of(self.kv.serve_range(&self.writer().client, &range).await)
     }
 
     pub(super) async fn delete(&self, key: Vec<u8>) -> Result<DeleteRangeResponse, Status> {
         let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let result = self.kv.delete_range(self.request(request)).await;
-        result.map(tonic::Response::into_inner).map_err(without_code)
+        response_of(self.kv.serve_delete(&self.writer(), request).await)
     }
 
     /// Returns the client's lease, or grants a new one if it has none.
@@ -114,6 +114,11 @@ impl LocalWatch {
             }
         }
     }
+}
+
+/// These responses have one key at most for each range, so their reservation is not kept.
+fn response_of<T>(result: KvResult<T>) -> Result<T, Status> {
+    result.map(|(response, _)| response).map_err(without_code)
 }
 
 /// Removes the code of an error. etcd implements these services with its client library, which

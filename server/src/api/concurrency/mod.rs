@@ -68,7 +68,7 @@ impl lock_server::Lock for Lock {
             false => queue::read_at(&joined, 0).map_or(0, |own| own.create_revision),
         };
         let holder = queue::read_at(&joined, 1);
-        if holder.is_none_or(|holder| holder.create_revision == created) {
+        if holder.is_some_and(|holder| holder.create_revision == created) {
             return Ok(Response::new(LockResponse { header: joined.header, key }));
         }
 

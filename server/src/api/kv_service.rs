@@ -1,0 +1,75 @@
+//! `etcdserverpb.KV` for tonic. A large response has an empty message here, and its content in a body that
+//! is encoded in parts. So code in this process calls [`Kv`], and never this service.
+
+use std::sync::Arc;
+
+use prost::Message;
+use proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, kv_server,
+};
+use tonic::{Request, Response, Status};
+
+use super::kv::{Kv, RangeStream, Writer};
+use crate::auth::Client;
+use crate::net::budget::BudgetShare;
+use crate::net::message_body::MessageBody;
+use crate::net::message_parts::MessageParts;
+use crate::net::response_buffer;
+
+pub struct KvService(pub Arc<Kv>);
+
+#[tonic::async_trait]
+impl kv_server::Kv for KvService {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        self.0.serve_range(&Client::of(&request), request.get_ref()).await.map(respond)
+    }
+
+    type RangeStreamStream = RangeStream;
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeStream>, Status> {
+        let client = Client::of(&request);
+        let (chunks, claim) = self.0.serve_range_stream(&client, request.get_ref()).await?;
+        Ok(response_buffer::with_reservation(chunks, claim))
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        self.0.serve_put(&Writer::of(&request), request.into_inner()).await.map(respond)
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        self.0.serve_delete(&Writer::of(&request), request.into_inner()).await.map(respond)
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        self.0.serve_txn(&Writer::of(&request), request.into_inner()).await.map(respond)
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
+        let writer = Writer::of(&request);
+        self.0.serve_compaction(&writer, request.into_inner()).await.map(Response::new)
+    }
+}
+
+/// Only a large response has a reservation.
+fn respond<T>((response, claim): (T, BudgetShare)) -> Response<T>
+where
+    T: Message + Into<MessageParts> + Default + Unpin + 'static,
+{
+    match claim.size() {
+        0 => Response::new(response),
+        _ => response_buffer::with_body(MessageBody::unary(response), claim),
+    }
+}
