@@ -22,11 +22,21 @@ use crate::Fatal;
 /// The ranges that the response to an applied command lacks.
 #[must_use = "the response is incomplete"]
 pub struct DeferredRanges {
-    /// Each with the position of its operation among the ranges and deletions of the response.
-    ranges: Vec<(usize, RangeWork)>,
+    ranges: Vec<DeferredRange>,
     /// Bytes of rows that the response may still take.
     room: usize,
     _pin: Pin,
+}
+
+/// A range that is read again from its start. It holds no rows, because a transaction may have thousands.
+struct DeferredRange {
+    /// Position of its operation among the ranges and deletions of the response.
+    position: usize,
+    /// Has a revision at which the keys are as the operation saw them.
+    request: RangeRequest,
+    /// The store's revision and compaction watermark as the operation saw them.
+    current: i64,
+    compacted: i64,
 }
 
 impl fmt::Debug for DeferredRanges {
@@ -36,9 +46,10 @@ impl fmt::Debug for DeferredRanges {
 }
 
 impl DeferredRanges {
-    /// Memory of the keys and rows that are read already.
+    /// Memory of the requests.
     pub fn held_bytes(&self) -> usize {
-        self.ranges.iter().map(|(_, work)| work.loaded_bytes()).sum()
+        let key_bytes = |it: &DeferredRange| it.request.key.len() + it.request.range_end.len();
+        size_of_val(&self.ranges[..]) + self.ranges.iter().map(key_bytes).sum::<usize>()
     }
 
     /// Reads the ranges from the store that has applied the command, and returns the complete
@@ -50,7 +61,9 @@ impl DeferredRanges {
             Response::Txn(txn) => add_places(txn, &mut places),
             _ => unreachable!("no other command reads a range"),
         }
-        for (position, work) in self.ranges {
+        for DeferredRange { position, request, current, compacted } in self.ranges {
+            let work = RangeWork::begin(&store.state(), &request, current, compacted)
+                .expect("its revision was checked");
             let Some(range) = read_within(store, work, self.room)? else { return Ok(None) };
             self.room -= row_bytes(&range.kvs);
             match &mut places[position] {
@@ -98,7 +111,7 @@ pub(super) struct CommandRanges {
     pub(super) position: usize,
     /// Steps done so far for ranges that could be deferred.
     steps: usize,
-    deferred: Vec<(usize, RangeWork)>,
+    deferred: Vec<DeferredRange>,
 }
 
 impl CommandWriter<'_> {
@@ -111,21 +124,24 @@ impl CommandWriter<'_> {
     ) -> Result<RangeResponse, Fatal> {
         let Some(room) = self.response_room else { return Ok(RangeResponse::default()) };
         let lasting = self.lasting_revision(request, later);
-        let lasting = lasting.map(|revision| RangeRequest { revision, ..request.clone() });
+        let (current, compacted) = (self.revision(), self.state().compacted);
         self.release();
-        let mut work = {
-            let (state, request) = (self.store.state(), lasting.as_ref().unwrap_or(request));
-            RangeWork::begin(&state, request, self.revision(), state.compacted)
-                .expect("its revision was checked")
-        };
-        while work.held_bytes() <= room {
-            if lasting.is_some() {
+        let mut work = None;
+        while work.as_ref().map_or(0, RangeWork::held_bytes) <= room {
+            if let Some(revision) = lasting {
                 if self.ranges.steps >= self.store.options.immediate_range_steps_max {
-                    self.ranges.deferred.push((self.ranges.position, work));
+                    let request = RangeRequest { revision, ..request.clone() };
+                    let position = self.ranges.position;
+                    let deferred = DeferredRange { position, request, current, compacted };
+                    self.ranges.deferred.push(deferred);
                     return Ok(RangeResponse::default());
                 }
                 self.ranges.steps += 1;
             }
+            let work = work.get_or_insert_with(|| {
+                RangeWork::begin(&self.store.state(), request, current, compacted)
+                    .expect("its revision was checked")
+            });
             if let Step::Done(response) = work.step(self.store)? {
                 let fits = self.take_room(row_bytes(&response.kvs));
                 return Ok(if fits { response } else { RangeResponse::default() });

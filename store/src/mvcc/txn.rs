@@ -2,6 +2,8 @@
 //! the state before the transaction. Then everything that could be refused is checked. Then the
 //! operations run in order.
 
+use std::cell::Cell;
+
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
@@ -17,6 +19,9 @@ use super::store::{Step, Store};
 use super::write::{CommandWriter, header};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, Refusal};
+
+/// Later operations that are examined for one range. Nested transactions may have tens of thousands.
+const LATER_OPS_MAX: usize = 256;
 
 /// The branch that is taken, and those of the transactions nested in it, in order.
 struct TakenBranch<'r> {
@@ -36,13 +41,20 @@ pub(super) enum LaterOps<'r> {
 }
 
 impl LaterOps<'_> {
-    /// True if one of them may read or change a key of the span.
+    /// True if one of them may read or change a key of the span, or if there are too many to examine.
     pub(super) fn may_use(&self, span: KeySpan<'_>) -> bool {
-        let overlaps = |key: &[u8], end: &[u8]| span.intersects(KeySpan::of(key, end));
+        let examined = Cell::new(0);
+        self.any_span(&|key, end| {
+            examined.set(examined.get() + 1);
+            examined.get() > LATER_OPS_MAX || span.intersects(KeySpan::of(key, end))
+        })
+    }
+
+    fn any_span(&self, predicate: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
         match self {
             Self::None => false,
             Self::Any => true,
-            Self::InBranch(ops, outer) => any_op_span(ops, &overlaps) || outer.may_use(span),
+            Self::InBranch(ops, outer) => any_op_span(ops, predicate) || outer.any_span(predicate),
         }
     }
 }

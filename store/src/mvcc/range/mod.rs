@@ -202,12 +202,7 @@ impl RangeWork {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.loaded_bytes() + self.expected_bytes.saturating_sub(self.bytes)
-    }
-
-    /// Like `held_bytes`, without the rows that are still to be read.
-    pub(super) fn loaded_bytes(&self) -> usize {
-        self.bytes + self.candidates.capacity() * size_of::<Candidate>()
+        self.bytes.max(self.expected_bytes) + self.candidates.capacity() * size_of::<Candidate>()
     }
 
     pub(super) fn step(&mut self, store: &Store) -> Result<Step<RangeResponse>, Fatal> {

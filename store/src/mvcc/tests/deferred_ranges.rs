@@ -88,3 +88,15 @@ fn deferred_ranges_share_the_limit_of_the_response() {
         assert_eq!(response.map(|it| it.unwrap().is_some()), fits);
     }
 }
+
+#[test]
+fn many_deferred_ranges_hold_no_rows() {
+    let ranges = Request::RequestTxn(txn([(); 100].map(|()| get("b", "b01"))));
+    let request = txn([put("a"), ranges.clone(), ranges.clone(), ranges.clone(), ranges]);
+    let expected = filled(Harness::new()).apply(Op::Txn(request.clone())).unwrap();
+    let store = filled(Harness::deferring()).store;
+    let applied = apply_next(&store, &Op::Txn(request).into());
+    let (ranges, response) = (applied.deferred_ranges.unwrap(), applied.outcome.unwrap());
+    assert!(response.held_bytes() + ranges.held_bytes() < 400 * 200);
+    assert!(ranges.complete(&store, response).unwrap().unwrap() == expected);
+}
