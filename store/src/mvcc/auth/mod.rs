@@ -25,7 +25,7 @@ pub use permissions::Need;
 
 pub(super) use rows::{StoredAuth, put_rows, restore, surplus_rows};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -49,8 +49,8 @@ pub struct Auth {
     revision: u64,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<Role>>,
-    /// The keys that each user may access, computed when they are first needed.
-    key_permissions: Mutex<BTreeMap<String, Arc<KeyPermissions>>>,
+    /// The keys that each list of roles permits, computed when they are first needed.
+    key_permissions: Mutex<BTreeMap<Vec<String>, Arc<KeyPermissions>>>,
 }
 
 impl Default for Auth {
@@ -133,6 +133,7 @@ impl Auth {
         if !self.enabled {
             return Ok(());
         }
+        let mut checked_leases = BTreeSet::new();
         for need in needs {
             match need {
                 Need::Root => self.check_root(caller)?,
@@ -141,6 +142,7 @@ impl Auth {
                 Need::ReadKeysOf(lease) => {
                     self.check_leased(caller, next_key, *lease, |it| &it.read)?;
                 }
+                Need::WriteKeysOf(lease) if !checked_leases.insert(*lease) => {}
                 Need::WriteKeysOf(lease) => {
                     self.check_leased(caller, next_key, *lease, |it| &it.write)?;
                 }
@@ -192,15 +194,15 @@ impl Auth {
     }
 
     fn key_permissions_of(&self, name: &str) -> Arc<KeyPermissions> {
+        let roles = self.user(name).map_or(&[][..], |user| &user.roles);
         let mut cache = self.key_permissions.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(key_permissions) = cache.get(name) {
+        if let Some(key_permissions) = cache.get(roles) {
             return key_permissions.clone();
         }
-        let roles = self.user(name).into_iter().flat_map(|user| &user.roles);
         let granted =
-            roles.filter_map(|role| self.role(role)).flat_map(|role| &role.key_permission);
+            roles.iter().filter_map(|role| self.role(role)).flat_map(|role| &role.key_permission);
         let key_permissions = Arc::new(KeyPermissions::of(granted));
-        cache.insert(name.to_owned(), key_permissions.clone());
+        cache.insert(roles.to_vec(), key_permissions.clone());
         key_permissions
     }
 }

@@ -190,3 +190,27 @@ fn a_command_with_an_old_auth_revision_is_refused() {
     let anonymous = Command::from(Op::Put(pb::PutRequest::default()));
     assert_eq!(apply_next(&store, &anonymous).outcome, Err(Refusal::UserEmpty));
 }
+
+#[test]
+fn users_with_the_same_roles_share_their_permissions() {
+    let store = store_with_many_users(&Arc::new(MemoryEngine::new()));
+    change(&store, grant("user-002", "reader")).unwrap();
+    let auth = store.auth();
+    let [one, same, other] =
+        ["user-001", "user-002", "user-003"].map(|it| auth.key_permissions_of(it));
+    assert!(Arc::ptr_eq(&one, &same));
+    assert!(same.read.contains_range(b"b", b"") && !other.read.contains_range(b"b", b""));
+}
+
+#[test]
+fn the_keys_of_a_lease_are_checked_once_for_a_request() {
+    let auth = store_with_many_users(&Arc::new(MemoryEngine::new())).auth();
+    let caller = Caller { user: "user-001".into(), auth_revision: auth.revision() };
+    let read_leases = std::cell::RefCell::new(Vec::new());
+    let next_key = |lease, _: &[u8]| {
+        read_leases.borrow_mut().push(lease);
+        (lease == 3).then(|| b"a".to_vec())
+    };
+    let checked = auth.check(&caller, &[1, 2, 1, 3].map(Need::WriteKeysOf), &next_key);
+    assert_eq!((checked, read_leases.take()), (Err(Refusal::PermissionDenied), vec![1, 2, 3]));
+}
