@@ -333,6 +333,9 @@ pub const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub const EXPIRED_LEASES_MAX: usize = 500;
 pub const LEASE_REVOKES_MAX: usize = 16;
 
+/// Renewals that the lease task takes or answers before the other tasks of the raft thread run.
+pub const LEASE_REQUESTS_PER_TURN: usize = 1024;
+
 /// Time after which an expired lease that still exists is revoked again.
 pub const LEASE_REVOKE_RETRY: Duration = Duration::from_secs(3);
 

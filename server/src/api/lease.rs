@@ -187,7 +187,7 @@ impl lease_server::Lease for Lease {
 struct PendingKeepAlive {
     response: LeaseKeepAliveResponse,
     /// The query, or the error if the client may not renew the lease, which ends the stream.
-    query: Result<LeaseQuery, Status>,
+    query: Result<LeaseQuery, Box<Status>>,
 }
 
 impl Lease {
@@ -232,7 +232,8 @@ impl Lease {
         let query = self
             .check_renew_permission(client, id)
             .await
-            .map(|()| self.replica.query_lease(LeaseRequest::Renew(id)));
+            .map(|()| self.replica.query_lease(LeaseRequest::Renew(id)))
+            .map_err(Box::new);
         PendingKeepAlive { response, query }
     }
 
@@ -282,7 +283,7 @@ impl Lease {
             Some(PendingKeepAlive { query: Ok(query), .. }) => {
                 self.replica.lease_response(query).await.map_err(status::unavailable)
             }
-            Some(PendingKeepAlive { query: Err(status), .. }) => Err(status.clone()),
+            Some(PendingKeepAlive { query: Err(status), .. }) => Err(Status::clone(status)),
             None => std::future::pending().await,
         }
     }

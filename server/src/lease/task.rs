@@ -109,15 +109,25 @@ impl<C: LeaseConsensus> LeaseTask<C> {
                 Some(()) = batch_done_rx.recv() => self.is_batch_running = false,
                 Some(_) = self.revoking.join_next() => {}
                 _ = interval.tick() => self.collect_expired(),
-                Some(call) = request_rx.recv() => {
-                    self.receive(call);
-                    while let Ok(call) = request_rx.try_recv() {
-                        self.receive(call);
-                    }
-                }
+                Some(call) = request_rx.recv() => self.receive_all(call, &mut request_rx).await,
             }
             self.revoke();
             self.start_batch();
+        }
+    }
+
+    /// Takes all requests that have arrived. Other tasks run meanwhile, but no lease is found expired.
+    async fn receive_all(
+        &mut self,
+        first: PendingLeaseRequest,
+        request_rx: &mut mpsc::UnboundedReceiver<PendingLeaseRequest>,
+    ) {
+        let others = std::iter::from_fn(|| request_rx.try_recv().ok());
+        for (number, call) in (1..).zip([first].into_iter().chain(others)) {
+            self.receive(call);
+            if number % limits::LEASE_REQUESTS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
@@ -267,12 +277,16 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         let confirmed = tokio::time::timeout(timeout, self.consensus.confirm_leadership()).await;
         // If the process was paused, this member may have lost the leadership after it was
         // confirmed.
-        if confirmed != Ok(true) || begun.elapsed() >= timeout {
-            return (unanswered(requests), Vec::new());
-        }
+        let is_confirmed = || confirmed == Ok(true) && begun.elapsed() < timeout;
         let (mut pending, mut with_checkpoint) = (Vec::new(), Vec::new());
-        for call in requests {
+        let mut may_answer = is_confirmed();
+        for (number, call) in (1..).zip(requests) {
+            if number % limits::LEASE_REQUESTS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+                may_answer = is_confirmed();
+            }
             let lease_ttl = match call.request {
+                _ if !may_answer => None,
                 LeaseRequest::TimeToLive(id) => self.lessor.time_to_live(id),
                 LeaseRequest::Renew(id) => match self.lessor.renew(id) {
                     Some((_, ttl, Renewal::Renewed)) => {
@@ -325,7 +339,11 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         let questions = requests.iter().map(|call| question(call.request)).collect();
         let answers = self.consensus.ask_leader(leader, questions).await;
         let mut pending = Vec::new();
-        for (call, answer) in requests.drain(..).zip(answers.into_iter().map(Some).chain(none())) {
+        let answers = answers.into_iter().map(Some).chain(none());
+        for (number, (call, answer)) in (1..).zip(requests.drain(..).zip(answers)) {
+            if number % limits::LEASE_REQUESTS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
             match answer.filter(|answer| answer.answered) {
                 // The caller may have stopped waiting.
                 Some(answer) => drop(call.answer.send(Ok(to_lease_ttl(answer)))),

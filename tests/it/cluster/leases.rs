@@ -9,6 +9,7 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use super::*;
 
@@ -254,5 +255,27 @@ async fn no_lease_expires_early_during_leader_changes() {
     for (id, renewed) in renewals {
         let expired = expiries[&id];
         assert!(expired - renewed >= TTL, "lease {id} expired after {:?}", expired - renewed);
+    }
+}
+
+/// More renewals wait than the lease task answers in one turn.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn thousands_of_renewals_at_once_are_answered() {
+    const RENEWALS: usize = 128;
+    let cluster = start();
+    grant(&cluster, 1, Duration::from_secs(600)).await;
+    let leader = cluster.leader().await.unwrap();
+    for member in [leader, (leader + 1) % 3] {
+        let (client, mut streams) = (cluster.client(member).await.unwrap(), JoinSet::new());
+        for mut lease in std::iter::repeat_n(client.lease, 40) {
+            streams.spawn(async move {
+                let requests = tokio_stream::iter([LeaseKeepAliveRequest { id: 1 }; RENEWALS]);
+                let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+                for _ in 0..RENEWALS {
+                    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
+                }
+            });
+        }
+        streams.join_all().await;
     }
 }
