@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -159,6 +160,16 @@ impl ConnectionTimeouts {
             stall: configured.write.unwrap_or(STALL_ELECTION_TIMEOUTS * election_timeout),
         }
     }
+
+    /// A ping waits behind the entries or the snapshot that were sent before it.
+    fn ping_of(&self, kind: PeerChannelKind) -> Duration {
+        match kind {
+            PeerChannelKind::Log | PeerChannelKind::Snapshot => {
+                self.ping.max(limits::PEER_PING_TIMEOUT)
+            }
+            PeerChannelKind::Heartbeat | PeerChannelKind::Request => self.ping,
+        }
+    }
 }
 
 /// The connections of this member to its peers. Clones share them.
@@ -189,8 +200,10 @@ impl PeerPool {
 
     /// Returns the connection to a member. Must be called on the runtime that will use it.
     pub fn to(&self, id: u64, kind: PeerChannelKind) -> PeerConnection {
-        let channel =
-            lock(&self.open).entry((id, kind)).or_insert_with(|| self.new_channel(id)).clone();
+        let channel = lock(&self.open)
+            .entry((id, kind))
+            .or_insert_with(|| self.new_channel(id, kind))
+            .clone();
         let client = PeerClient::new(channel.clone())
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX);
@@ -205,13 +218,24 @@ impl PeerPool {
         }
     }
 
-    fn new_channel(&self, id: u64) -> PeerChannel {
+    fn new_channel(&self, id: u64, kind: PeerChannelKind) -> PeerChannel {
         let (address_book, abort_handle) = (self.address_book.clone(), AbortHandle::default());
-        let connector_abort = abort_handle.clone();
+        let (connector_abort, open) = (abort_handle.clone(), Arc::downgrade(&self.open));
+        let was_connected = Arc::new(AtomicBool::new(false));
         let connector = tower::service_fn(move |_: http::Uri| {
+            // The connection for heartbeats detects a lost peer earlier than the one for entries.
+            if was_connected.swap(false, Relaxed)
+                && kind == PeerChannelKind::Heartbeat
+                && let Some(open) = open.upgrade()
+                && let Some(entries) = lock(&open).get(&(id, PeerChannelKind::Log))
+            {
+                entries.abort();
+            }
             let (address_book, abort_handle) = (address_book.clone(), connector_abort.clone());
+            let was_connected = was_connected.clone();
             async move {
                 let stream = JoinedWrites::new(address_book.connect(id).await?);
+                was_connected.store(true, Relaxed);
                 io::Result::Ok(TokioIo::new(abort_handle.wrap(stream)))
             }
         });
@@ -221,7 +245,7 @@ impl PeerPool {
             .expect("letters and digits are fit for a header")
             .connect_timeout(self.timeouts.silence)
             .http2_keep_alive_interval(self.timeouts.silence)
-            .keep_alive_timeout(self.timeouts.ping)
+            .keep_alive_timeout(self.timeouts.ping_of(kind))
             .keep_alive_while_idle(true)
             .initial_stream_window_size(limits::H2_STREAM_WINDOW)
             .initial_connection_window_size(limits::H2_CONNECTION_WINDOW)

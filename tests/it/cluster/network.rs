@@ -271,3 +271,14 @@ async fn a_connection_with_an_exhausted_window_is_replaced() {
     cluster.heal();
     cluster.wait_converged().await.unwrap();
 }
+
+/// The proxy passes on 64 KiB after each delay, so a ping waits for seconds behind an entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_on_a_slow_link_gets_a_large_entry() {
+    let cluster = start();
+    let leader = cluster.leader().await.unwrap();
+    let delay = NetworkFault::Delay(Duration::from_millis(200));
+    cluster.add_fault_between(leader, (leader + 1) % 3, delay);
+    put(&cluster, leader, "a", &"v".repeat(1 << 20)).await;
+    cluster.wait_converged().await.unwrap();
+}

@@ -141,7 +141,8 @@ pub static LIMITS: &[OptionSpec] = &[
         Duration,
         "5s",
         "Time for the response to a ping between members, at least 5s. With the default, it is the \
-         election timeout for connections of this member, and 20s for those of others.",
+         election timeout for connections of this member, and 20s for those of others. Connections for \
+         log entries and snapshots have 20s at least.",
     ),
     option(
         "raft-write-timeout",
