@@ -48,6 +48,12 @@ pub const RECENT_PERCENT_MAX: usize = 500;
 pub const BULK_BYTES_PER_SECOND: usize = 256 << 10;
 pub const ROW_OVERHEAD_BYTES: usize = 256;
 
+/// If more bytes of proposals have no result, those of such connections pass a queue. It lets as many bytes
+/// through at a time. Less would leave the disk and the network idle between two syncs.
+pub const BULK_WINDOW_BYTES: usize = 4 << 20;
+/// Time in that queue after which the client gets "too many requests".
+pub const BULK_QUEUE_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// Rate of all these connections together while they are delayed, and the longest delay.
 pub const DELAYED_BYTES_PER_SECOND: usize = 1 << 20;
 pub const BULK_DELAY_MAX: Duration = Duration::from_secs(3);

@@ -1,6 +1,7 @@
 //! Admission control: rejects proposals before they enter the log, if they are too large, or if
 //! memory or disk space is short. Proposals wait while too many rows have no checkpoint: first those
-//! of the connections that write much, and all others only if that is not enough.
+//! of the connections that write much, and all others only if that is not enough. Those of such
+//! connections also wait while a few MiB of them have no result.
 //!
 //! The member that receives a client's proposal checks it, and counts its bytes until the proposal
 //! has a result, even if the client gives up earlier. The leader checks and counts forwarded proposals
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use proto::etcdserverpb::{TxnRequest, request_op::Request};
 use proto::internal::command::Op;
 use store::mvcc::Store;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::consensus::Unavailable;
 use crate::limits::{self, RECENT_PERCENT_BULK, RECENT_PERCENT_MAX};
@@ -39,6 +41,8 @@ pub struct AdmissionControl {
     waiting_bytes: AtomicUsize,
     /// Bytes of the proposals of other members that have no result yet.
     forwarded_bytes: AtomicUsize,
+    /// One permit for each byte that bulk writers may still pass to consensus.
+    bulk_window: Arc<Semaphore>,
     /// Updated by the maintenance thread.
     pub disk: DiskGauge,
 }
@@ -47,6 +51,20 @@ pub struct AdmissionControl {
 pub struct ProposalReservation {
     admission: Arc<AdmissionControl>,
     bytes: usize,
+    /// True if its connection writes much. False while so little waits that this does not matter.
+    is_bulk: bool,
+    window_share: Option<OwnedSemaphorePermit>,
+}
+
+impl ProposalReservation {
+    pub fn is_bulk(&self) -> bool {
+        self.is_bulk
+    }
+
+    /// Lets the next bulk proposals pass, although this one has no result.
+    pub fn leave_bulk_window(&mut self) {
+        self.window_share = None;
+    }
 }
 
 impl Drop for ProposalReservation {
@@ -83,6 +101,7 @@ impl AdmissionControl {
             recent_bytes_max,
             waiting_bytes,
             forwarded_bytes,
+            bulk_window: Arc::new(Semaphore::new(limits::BULK_WINDOW_BYTES)),
             disk,
         }
     }
@@ -92,12 +111,14 @@ impl AdmissionControl {
         self.waiting_bytes.load(Ordering::Relaxed) as u64
     }
 
-    /// Admits or refuses a proposal of one of this member's clients.
+    /// Admits or refuses a proposal of one of this member's clients. `is_delaying` is the result of
+    /// [`Self::is_delaying`].
     pub fn claim(
         self: &Arc<Self>,
         proposal: &Proposal,
         op: &Op,
         writes: &WriteRate,
+        is_delaying: bool,
     ) -> Result<ProposalReservation, Unavailable> {
         let bytes = proposal.command_len();
         if bytes > self.request_bytes_max {
@@ -110,12 +131,14 @@ impl AdmissionControl {
         let priority = if matches!(op, Op::LeaseRevoke(_)) { 2 } else { 1 };
         let (total, max) =
             (self.waiting_bytes() as usize + bytes, priority * self.proposal_bytes_max);
-        if total > max && (total > max + max / 4 || is_bulk(proposal, writes)) {
+        let is_busy = is_delaying || total > limits::BULK_WINDOW_BYTES.min(max);
+        let is_bulk = is_busy && writes.add(bytes + limits::ROW_OVERHEAD_BYTES, Instant::now());
+        if total > max && (total > max + max / 4 || is_bulk) {
             return Err(Unavailable::TooManyRequests);
         }
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         METRICS.raft.proposals_pending.add(1);
-        Ok(ProposalReservation { admission: self.clone(), bytes })
+        Ok(ProposalReservation { admission: self.clone(), bytes, is_bulk, window_share: None })
     }
 
     /// Counts a message with proposals of another member. `None` if too many have no result yet.
@@ -133,14 +156,23 @@ impl AdmissionControl {
     }
 
     /// Delays a proposal of a connection that writes much, so that those of others need not wait.
-    pub async fn delay(&self, proposal: &Proposal, writes: &WriteRate) -> Result<(), Unavailable> {
-        if is_bulk(proposal, writes) {
+    pub async fn delay(&self, proposal: &mut ProposalReservation) -> Result<(), Unavailable> {
+        if proposal.is_bulk {
             // Clients make their next proposals after these, so the delay sets their rate.
             let seconds = self.waiting_bytes() as f64 / limits::DELAYED_BYTES_PER_SECOND as f64;
             let delay = Duration::from_secs_f64(seconds).min(limits::BULK_DELAY_MAX);
             self.wait_until_below(RECENT_PERCENT_BULK, delay).await;
+            proposal.window_share = Some(self.enter_bulk_window(proposal.bytes).await?);
         }
         self.wait_for_checkpoint().await
+    }
+
+    /// The log takes proposals in their order, so those of other clients wait for all that is in the window.
+    async fn enter_bulk_window(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Unavailable> {
+        let bytes = bytes.min(limits::BULK_WINDOW_BYTES) as u32;
+        let share = self.bulk_window.clone().acquire_many_owned(bytes);
+        let share = tokio::time::timeout(limits::BULK_QUEUE_WAIT_MAX, share).await;
+        Ok(share.map_err(|_| Unavailable::TooManyRequests)?.expect("it is never closed"))
     }
 
     /// Waits until checkpoints have caught up with the writes.
@@ -176,11 +208,6 @@ impl AdmissionControl {
     fn is_above(&self, store: &Store, percent: usize) -> bool {
         store.backlog_bytes() > self.recent_bytes_max * percent / 100
     }
-}
-
-/// Counts a proposal. Returns true if its connection writes much.
-fn is_bulk(proposal: &Proposal, writes: &WriteRate) -> bool {
-    writes.add(proposal.command_len() + limits::ROW_OVERHEAD_BYTES, Instant::now())
 }
 
 /// True if a command can add a value or a lease, other than the few bytes that a compaction needs.
@@ -248,31 +275,57 @@ mod tests {
         let (light_writer, bulk_writer) = (WriteRate::default(), WriteRate::default());
         let op = put(100).op.unwrap();
         let reservations: Vec<_> =
-            std::iter::from_fn(|| admission.claim(&small, &op, &bulk_writer).ok()).collect();
-        assert!(reservations.len() * small.command_len() >= 8 * MIB);
+            std::iter::from_fn(|| admission.claim(&small, &op, &bulk_writer, false).ok()).collect();
+        assert_eq!(reservations.len(), 8 * MIB / small.command_len());
         assert!(
-            admission.claim(&small, &op, &light_writer).is_ok(),
+            admission.claim(&small, &op, &light_writer, false).is_ok(),
             "only the bulk writer is refused"
         );
         let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: 1 });
         assert!(
-            admission.claim(&small, &revoke, &bulk_writer).is_ok(),
+            admission.claim(&small, &revoke, &bulk_writer, false).is_ok(),
             "a revocation has priority"
         );
         assert!(!admission.is_delaying(&store));
+        drop(reservations);
+        let claim = |proposal, writer| admission.claim(proposal, &op, writer, true).unwrap();
+        let (mut large, mut small) = (claim(&large, &bulk_writer), claim(&small, &light_writer));
 
         fill(RECENT_PERCENT_BULK);
         assert!(admission.is_delaying(&store));
-        let mut bulk = pin!(admission.delay(&large, &bulk_writer));
+        let mut bulk = pin!(admission.delay(&mut large));
         assert_eq!(bulk.as_mut().now_or_never(), None);
-        assert_eq!(admission.delay(&small, &light_writer).now_or_never(), Some(Ok(())));
+        assert_eq!(admission.delay(&mut small).now_or_never(), Some(Ok(())));
 
         fill(RECENT_PERCENT_MAX);
-        let mut other = pin!(admission.delay(&small, &light_writer));
+        let mut other = pin!(admission.delay(&mut small));
         assert_eq!(other.as_mut().now_or_never(), None);
 
         store.checkpoint().unwrap();
         store_handle.on_maintenance_done();
         assert_eq!((bulk.now_or_never(), other.now_or_never()), (Some(Ok(())), Some(Ok(()))));
+    }
+
+    #[tokio::test]
+    async fn bulk_writers_wait_for_the_results_of_their_earlier_proposals() {
+        let store = Store::open(Arc::new(MemoryEngine::new()), StoreOptions::default()).unwrap();
+        let store_handle = Arc::new(StoreHandle::new(store));
+        let admission = Arc::new(AdmissionControl::new(store_handle, 2 * MIB, 64 * MIB, MIB));
+        let (op, bulk_writer) = (put(0).op.unwrap(), WriteRate::default());
+        let claim =
+            |bytes, writer| admission.claim(&Proposal::new(&put(bytes)), &op, writer, false);
+        let mut passed = Vec::new();
+        let mut waiting = loop {
+            let mut proposal = claim(MIB, &bulk_writer).unwrap();
+            match admission.delay(&mut proposal).now_or_never() {
+                Some(_) => passed.push(proposal),
+                None => break proposal,
+            }
+        };
+        assert!(passed.len() * MIB <= 2 * limits::BULK_WINDOW_BYTES);
+        let light_writer = WriteRate::default();
+        assert!(!claim(100, &light_writer).unwrap().is_bulk());
+        passed.pop();
+        assert_eq!(admission.delay(&mut waiting).now_or_never(), Some(Ok(())));
     }
 }

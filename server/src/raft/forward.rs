@@ -93,6 +93,16 @@ impl ForwardedProposals {
         self.lock().values_mut().for_each(|sent| sent.term = None);
     }
 
+    /// Called for proposals that may be lost, so that later ones do not wait for their timeout.
+    fn leave_bulk_window(&self, numbers: &[u64]) {
+        let mut waiting = self.lock();
+        for number in numbers {
+            if let Some(sent) = waiting.get_mut(number) {
+                sent.waiter.reservation.leave_bulk_window();
+            }
+        }
+    }
+
     /// Drops proposals whose callers have stopped waiting.
     pub fn sweep(&self) {
         self.lock().retain(|_, sent| sent.waiter.is_waiting());
@@ -146,6 +156,7 @@ pub fn send(
                 // They may be in the log. The entries that are applied next will show it.
                 Err(error) => {
                     tracing::debug!(%error, "cannot send proposals to the leader");
+                    forwarded.leave_bulk_window(&numbers);
                     return;
                 }
             };

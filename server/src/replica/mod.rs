@@ -246,15 +246,19 @@ impl Replica {
         }
         let durations = METRICS.requests.of(op);
         let proposal = Proposal::new(&command);
-        let reservation = admission.claim(&proposal, op, writes)?;
+        let mut reservation = admission.claim(&proposal, op, writes, is_delayed)?;
         drop(command);
         // As in etcd, a command that is too large gets that error first, even while there is an
         // alarm.
         if decision == QuotaDecision::Refused {
             return Err(Unavailable::NoSpace);
         }
-        if is_delayed {
-            Box::pin(admission.delay(&proposal, writes)).await?;
+        if is_delayed || reservation.is_bulk() {
+            let delayed = Box::pin(admission.delay(&mut reservation)).await;
+            delayed.map_err(|why| match self.status().leader {
+                0 => Unavailable::NeverProposed,
+                _ => why,
+            })?;
         }
 
         let (begun, before) = (Instant::now(), self.status());

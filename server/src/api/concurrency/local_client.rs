@@ -15,6 +15,7 @@ use super::super::watch::{Headers, WatchService};
 use super::super::{Kv, KvResult, Lease, Writer, status};
 use crate::consensus::Unavailable;
 use crate::net::budget::BudgetExhausted;
+use crate::net::write_rate::WriteRate;
 use crate::watch::{Subscription, TOO_MANY_REQUESTS};
 
 /// TTL in seconds of a lease that is granted because the client has none, as in etcd. It is never renewed.
@@ -41,6 +42,13 @@ impl LocalClient {
     pub(super) fn for_request<T>(&self, request: Request<T>) -> (Self, T) {
         let (metadata, extensions, message) = request.into_parts();
         (Self { metadata, extensions, ..self.clone() }, message)
+    }
+
+    /// Returns a client whose writes do not wait in the queue of bulk writers.
+    pub(super) fn without_write_rate(&self) -> Self {
+        let mut client = self.clone();
+        client.extensions.remove::<WriteRate>();
+        client
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
