@@ -214,7 +214,8 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let pool = PeerPool::new(start.me, address_book.clone(), timeouts, start.moved_to.clone());
     let context = RaftContext::new(&start, &pool);
     let network = peer_network(&start, &context, &pool);
-    let Start { me, founders, log, machine, requests, purge, .. } = start;
+    let Start { me, founders, mut log, mut machine, requests, purge, .. } = start;
+    machine.replay(&mut log).await.context("applying the stored log")?;
     let raft = Raft::new(me.member_id, config, network, log.clone(), machine)
         .await
         .context("starting consensus on the stored log")?;

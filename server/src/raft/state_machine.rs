@@ -3,13 +3,14 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use futures_core::Stream;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader as _, RaftSnapshotBuilder, Snapshot};
 use proto::internal::Command;
 use store::mutants::{Bug, injected};
 use store::mvcc::{
@@ -21,6 +22,7 @@ use tokio_stream::StreamExt;
 use super::deferred_responses::DeferredResponses;
 use super::forward::ForwardedProposals;
 use super::install::{PreparedInstallation, PreparedState};
+use super::log::Log;
 use super::types::{self, Entry, Outcome, Proposal, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
@@ -122,6 +124,18 @@ async fn next_group(
 }
 
 impl StateMachine {
+    /// Applies the committed entries of the log at a start. openraft would do that with 64 entries in
+    /// memory at a time, whatever their size.
+    pub async fn replay(&mut self, log: &mut Log) -> io::Result<()> {
+        // openraft's index of an entry is the log's index of the one before.
+        let unapplied = self.store_handle.load().applied().index..log.committed_index();
+        if unapplied.is_empty() {
+            return Ok(());
+        }
+        let entries = log.entries_stream(unapplied).await;
+        self.apply(pin!(entries.map(|entry| Ok((entry?, None))))).await
+    }
+
     /// Applies an entry, and adds its results to the batch.
     async fn apply_entry(
         &mut self,

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::net::TcpStream;
 
 use harness::Client;
-use proto::etcdserverpb::PutRequest;
+use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 use tokio::task::JoinSet;
 
 use super::{AttackedMember, send, shut_down};
@@ -172,4 +172,22 @@ async fn watches_with_unread_responses() {
     member.check_serves_others().await;
     shut_down(connections);
     member.check_recovery("watches that are not read").await;
+}
+
+/// The transactions change nothing, so no checkpoint has them, and the start applies all again.
+#[tokio::test]
+async fn a_start_does_not_hold_many_large_entries_at_once() {
+    let mut member = AttackedMember::start(&["--snapshot-log-bytes=1GiB"]);
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
+    let empty_bytes = member.peak_bytes();
+    let put = PutRequest { key: "k".into(), value: vec![7; VALUE_BYTES], ..Default::default() };
+    let failure = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+    for _ in 0..70 {
+        client.kv.txn(TxnRequest { failure: failure.clone(), ..Default::default() }).await.unwrap();
+    }
+    member.node.kill().unwrap();
+    member.node.start_again().unwrap();
+    member.check_serves_others().await;
+    let added_bytes = member.peak_bytes().saturating_sub(empty_bytes);
+    assert!(added_bytes < 45 * VALUE_BYTES as u64, "{added_bytes}");
 }
