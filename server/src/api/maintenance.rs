@@ -193,10 +193,9 @@ impl maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let mut claim = budget::SNAPSHOTS.claim();
         claim.resize(1)?;
-        let store = self.replica.store();
-        let snapshots = self.snapshots.clone();
+        let (snapshots, store_handle) = (self.snapshots.clone(), self.replica.store_handle());
         // The thread keeps the claim, because it continues if the client cancels the call.
-        let open = move || SnapshotData::open(snapshots, store).map(|data| (data, claim));
+        let open = move || SnapshotData::open(snapshots, store_handle).map(|data| (data, claim));
         let opened = tokio::task::spawn_blocking(open).await;
         let (data, claim) = opened.map_err(|error| Status::internal(error.to_string()))??;
         let version = self.replica.versions().cluster();

@@ -2,7 +2,8 @@
 //!
 //! A small state is written to a snapshot file first, which clients share. A large one is sent as it
 //! is read from the store, because writing it would take an SD card much longer. Compactions remove no
-//! rows meanwhile. So if one waits for a slow client, the rest goes through a temporary file.
+//! rows meanwhile. So if one waits for a slow client, or if the store was replaced, the rest goes
+//! through a temporary file.
 
 use std::io::{self, Read, Seek as _, Write as _};
 use std::ops::ControlFlow::{Break, Continue};
@@ -21,6 +22,7 @@ use tonic::Status;
 use super::status;
 use crate::limits;
 use crate::storage::snapshots::{SnapshotReader, Snapshots, is_out_of_space};
+use crate::storage::store_handle::StoreHandle;
 
 /// Bytes of the image in one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -42,11 +44,16 @@ pub(super) enum SnapshotData {
 
 impl SnapshotData {
     /// May write a snapshot file.
-    pub(super) fn open(snapshots: Arc<Snapshots>, store: Arc<Store>) -> Result<Self, Status> {
+    pub(super) fn open(
+        snapshots: Arc<Snapshots>,
+        store_handle: Arc<StoreHandle>,
+    ) -> Result<Self, Status> {
+        let store = store_handle.load();
         if store.used_bytes() > limits::SNAPSHOT_FILE_FOR_CLIENT_BYTES_MAX
             && let Ok(_permit) = STORE_READERS.try_acquire()
         {
-            let reader = StoreReader { store, snapshots, deadline: None, rest: None, _permit };
+            let reader =
+                StoreReader { store, store_handle, snapshots, deadline: None, rest: None, _permit };
             return Ok(Self::Store(reader));
         }
         let file = snapshots.open_current(&store).unwrap_or_else(|it| crate::stop::fatal(&it));
@@ -122,8 +129,10 @@ impl SnapshotSender {
 /// A snapshot that is read from the store.
 pub(super) struct StoreReader {
     store: Arc<Store>,
+    store_handle: Arc<StoreHandle>,
     snapshots: Arc<Snapshots>,
-    /// Set once a compaction waits. After it, the blobs go into `rest`.
+    /// Set once a compaction waits, or an installed snapshot has replaced the store. After this time, the
+    /// blobs go into `rest`.
     deadline: Option<Instant>,
     rest: Option<SyncingWriter>,
     _permit: SemaphorePermit<'static>,
@@ -163,7 +172,8 @@ impl StoreReader {
             if let Some(rest) = &mut self.rest {
                 break rest;
             }
-            if self.deadline.is_none() && self.store.compacted() > compacted {
+            let is_replaced = || !Arc::ptr_eq(&self.store, &self.store_handle.load());
+            if self.deadline.is_none() && (self.store.compacted() > compacted || is_replaced()) {
                 self.deadline = Some(Instant::now() + limits::SNAPSHOT_READER_GRACE);
             }
             if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {

@@ -344,13 +344,14 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Opens a file of the store's current state: the newest one if it is intact and nothing has
-    /// changed since, or else a new one. Returns `None` if there is not enough disk space for it.
+    /// Opens a file with all entries that were applied before the call: the newest one if it is intact and
+    /// has them, or else a new one. Returns `None` if there is not enough disk space for it.
     pub fn open_current(&self, store: &Arc<Store>) -> Result<Option<SnapshotReader>, Fatal> {
+        let wanted = store.applied();
         let _open_guard = self.open_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let applied = store.applied();
-        let mut current = self.newest(applied).filter(|newest| {
-            newest.applied == applied && Snapshot::open(&newest.path, Checksum::Verify).is_ok()
+        let mut current = self.newest(store.applied()).filter(|newest| {
+            newest.applied.index >= wanted.index
+                && Snapshot::open(&newest.path, Checksum::Verify).is_ok()
         });
         loop {
             if let Some(SnapshotInfo { path, .. }) = current {
