@@ -1,16 +1,18 @@
 //! Text that users write and read: the encodings of files, the variables of a service, durations,
-//! sizes, days, and the texts of errors.
+//! sizes, days, the texts of errors, and the escapes for terminals, logs and shells.
 //!
 //! `kvctl` and `kvutl` accept more spellings of durations than `kvd`, and the programs word their
 //! errors differently.
 
 mod encoding;
+mod escape;
 mod quantity;
 mod service_file;
 
 use std::error::Error;
 
 pub use encoding::{InvalidUtf16, decode, into_string, read, reader};
+pub use escape::{printable, printable_lines, shell_word};
 pub use quantity::{
     day, duration_error, humanize_bytes, humanize_duration, humanize_measured_duration,
     parse_bytes, parse_duration, parse_size, parse_sum, time_unit,
