@@ -5,6 +5,7 @@ mod auth;
 mod authority;
 mod backups;
 mod bootstrap;
+mod browser;
 mod cluster;
 mod compactor;
 mod config;

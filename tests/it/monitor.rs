@@ -12,7 +12,7 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
 use serde_json::Value;
 
-use crate::join::WorkDir;
+use crate::browser::{browse, has_browser};
 
 /// A request that a webhook has accepted.
 #[derive(Clone, Debug)]
@@ -150,34 +150,11 @@ async fn the_page_needs_a_user_and_shows_names_as_text() {
     }
 }
 
-fn has_browser() -> bool {
-    let missing = |_| anyhow::anyhow!("apt install chromium-driver python3-selenium libnss3-tools");
-    let programs = ["/usr/bin/chromedriver", "/usr/bin/certutil"];
-    programs
-        .iter()
-        .all(|it| harness::nightly_program(std::fs::canonicalize(it).map_err(missing)).is_some())
-}
-
-/// Runs a script of `tests/browser`, and returns its output.
-fn browse(script: &str, args: &[&str]) -> String {
-    let script = format!("{}/browser/{script}", env!("CARGO_MANIFEST_DIR"));
-    let output =
-        Command::new("/usr/bin/python3").args(["-B", &script]).args(args).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
 #[test]
-fn a_browser_opens_the_page_with_a_client_certificate_or_a_password() {
+fn a_browser_opens_the_page_with_a_password() {
     if !has_browser() {
         return;
     }
-    let work_dir = WorkDir::new();
-    let member = work_dir.start("a", "init");
-    member.kvctl("put key value");
-    let (url, pki) = (format!("https://{}/status", member.address), member.data_dir.join("pki"));
-    assert!(browse("page_title.py", &[&url, pki.to_str().unwrap()]).starts_with("kvd: "));
-
     let cluster = start(1, &[]);
     for line in ["user add root:pw", "auth enable"] {
         kvctl(&cluster, line);

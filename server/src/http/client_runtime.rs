@@ -28,8 +28,9 @@ use crate::api::{
 };
 use crate::backup::{self, BackupTask};
 use crate::config::{Config, Url};
+use crate::http::pages::Pages;
 use crate::http::pages::metrics::{self, MemberMetrics};
-use crate::http::pages::{Pages, RequestFilter};
+use crate::http::request_filter::RequestFilter;
 use crate::http::services::Services;
 use crate::join;
 use crate::limits;

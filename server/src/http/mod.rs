@@ -4,5 +4,6 @@ pub mod client_runtime;
 mod deadline;
 pub mod gateway;
 pub mod pages;
+pub mod request_filter;
 pub mod services;
 mod unary;

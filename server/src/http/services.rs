@@ -30,7 +30,7 @@ use crate::api::{
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
 use crate::http::deadline::{self, deadline_of};
-use crate::http::pages::Pages;
+use crate::http::pages::{self, Pages};
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted};
 use crate::net::connection::{ConnectionHandler, ConnectionInfo, ServedProtocols};
@@ -74,6 +74,9 @@ pub struct Services {
 
 impl ConnectionHandler for Services {
     fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
+        if let Some(refused) = self.pages.access.check_origin(&request, info) {
+            return pages::ready(refused);
+        }
         let serves_grpc =
             matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc);
         if !serves_grpc || !is_grpc(request.headers()) {

@@ -33,6 +33,7 @@ impl Services {
         let is_served =
             matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc)
                 && is_grpc(&head.headers)
+                && !self.pages.access.is_forged(&head.headers, info)
                 && head.bytes <= limits::HEADER_BYTES_UNCOUNTED
                 && !spans::are_recorded()
                 && self.replica.has_replayed()

@@ -1,5 +1,6 @@
 //! Connections: sockets, TLS, and HTTP/2 bodies with their memory limits.
 
+pub mod browser;
 pub mod budget;
 pub mod connection;
 pub mod gzip;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use http::header::USER_AGENT;
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Request, StatusCode};
 use proto::peer::peer_server::PeerServer;
 use proto::peer::reads_server::ReadsServer;
 use tokio::sync::{mpsc, watch};
@@ -14,11 +14,12 @@ use tonic::codegen::Service;
 use super::read::ReadService;
 use super::service::PeerService;
 use crate::limits;
+use crate::net::browser;
 use crate::net::connection::{
     self, AcceptedConnection, ConnectionHandler, ConnectionInfo, ConnectionOptions,
 };
 use crate::net::metered::TrafficMeter;
-use crate::net::page::Answer;
+use crate::net::page::{Answer, page};
 use crate::net::request_body::Incoming;
 use crate::raft::peer_pages::PeerPages;
 use crate::storage::store_handle::StoreHandle;
@@ -45,6 +46,11 @@ impl PeerServices {
 
 impl ConnectionHandler for PeerServices {
     fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
+        if browser::is_from_page(request.headers()) {
+            let text = "this port is for members, and serves no web page\n".to_owned();
+            let refused = page(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", text);
+            return Box::pin(std::future::ready(Ok(refused)));
+        }
         if !info.meter.is_known()
             && let Some(member) = member_of(request.headers())
             && self.store_handle.load().is_member(member)

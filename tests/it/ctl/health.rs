@@ -35,10 +35,11 @@ fn report(endpoints: &str, command: &str) -> (i32, Value) {
     (code, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}")))
 }
 
-/// Returns the text of each finding.
+/// Returns the text of each finding, except for the advice that every member without users gets.
 fn findings(report: &Value) -> Vec<&str> {
     let findings = report["findings"].as_array().unwrap();
-    findings.iter().map(|finding| finding["what"].as_str().unwrap()).collect()
+    let texts = findings.iter().map(|finding| finding["what"].as_str().unwrap());
+    texts.filter(|what| !what.starts_with("any web page can reach")).collect()
 }
 
 /// Returns kvd, and etcd if it was built.
@@ -59,9 +60,11 @@ async fn a_healthy_member_has_no_findings() {
         assert_eq!(member["fsync_missing"], "too few writes since the start");
         assert_eq!(member["quota_percent"], 0, "{new}");
         assert!(member["file_bytes"].as_i64() >= member["live_bytes"].as_i64(), "{new}");
-        assert_eq!(
-            run_line(&endpoint, "ctl doctor"),
-            (0, "no problems found; members checked: 1\n".into())
+        let (code, doctor) = report(&endpoint, "doctor");
+        assert_eq!((code, findings(&doctor)), (0, vec![]));
+        assert!(
+            doctor.to_string().contains(&format!("any web page can reach {endpoint}")),
+            "{doctor}"
         );
         let (code, screen) = run_line(&endpoint, "ctl status");
         let lines: Vec<&str> = screen.lines().collect();

@@ -124,26 +124,33 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     vec![Finding::new(Severity::Warning, what, why, fix)]
 }
 
-/// Finds endpoints that other machines can reach, and that require neither a certificate nor a
-/// user.
+/// Finds endpoints that require neither a certificate nor a user.
 pub(super) fn unprotected_endpoints(survey: &Survey) -> Vec<Finding> {
     if survey.auth_enabled != Some(false) || survey.client_certificate.is_some() {
         return Vec::new();
     }
-    let open = survey.answering().filter(|(_, answer)| !is_local(&answer.endpoint));
-    let open: Vec<String> = open.map(|(_, answer)| answer.endpoint.clone()).collect();
-    if open.is_empty() {
-        return Vec::new();
-    }
-    let what = format!("every client can read and change all keys at {}", join_names(&open));
-    let why = "neither a client certificate nor a login is required, and Kubernetes stores its \
-               secrets there";
+    // A browser cannot connect to a Unix socket.
+    let endpoints = survey.answers().map(|answer| answer.endpoint.clone());
+    let (local, open): (Vec<String>, Vec<String>) =
+        endpoints.filter(|it| !it.starts_with("unix")).partition(|it| is_local(it));
     // An API server cannot log in with a password.
     let fix = "first give all clients certificates (API servers: --etcd-certfile and \
                --etcd-keyfile), then start the members with --client-cert-auth and \
                --trusted-ca-file; without Kubernetes, users are enough: kvctl user add root && \
                kvctl auth enable";
-    vec![Finding::new(Severity::Warning, what, why, fix)]
+    if !open.is_empty() {
+        let what = format!("every client can read and change all keys at {}", join_names(&open));
+        let why = "neither a client certificate nor a login is required, and Kubernetes stores its \
+                   secrets there; any web page can reach it through a browser in the network";
+        return vec![Finding::new(Severity::Warning, what, why, fix)];
+    }
+    if local.is_empty() {
+        return Vec::new();
+    }
+    let what = format!("any web page can reach {}", join_names(&local));
+    let why = "neither a client certificate nor a login is required, so a page that is open in a \
+               browser on that machine can read and change all keys";
+    vec![Finding::new(Severity::Advice, what, why, format!("use no browser there, or {fix}"))]
 }
 
 /// True if only this machine can reach the endpoint.
@@ -151,5 +158,5 @@ fn is_local(endpoint: &str) -> bool {
     let authority = without_scheme(endpoint);
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    endpoint.starts_with("unix") || host == "localhost" || address.is_ok_and(|ip| ip.is_loopback())
+    host == "localhost" || address.is_ok_and(|ip| ip.is_loopback())
 }

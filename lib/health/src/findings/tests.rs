@@ -384,16 +384,18 @@ fn unprotected_endpoints_are_reported() {
     let what = "every client can read and change all keys at http://10.0.0.1:2379, \
                 http://10.0.0.2:2379 and http://10.0.0.3:2379";
     expect_finding(open, Severity::Warning, what, "--client-cert-auth");
+    let local = ["http://127.0.0.1:2379", "https://[::1]:2379", "localhost:2379"];
+    let open_locally = |survey: &mut Survey| {
+        open(survey);
+        each(survey, |index, answer| answer.endpoint = local[index].into());
+    };
+    let what = format!("any web page can reach {}, {} and {}", local[0], local[1], local[2]);
+    expect_finding(open_locally, Severity::Advice, &what, "kvctl auth enable");
     for change in [
         |survey: &mut Survey| survey.auth_enabled = Some(true),
         |survey: &mut Survey| survey.auth_enabled = None,
         |survey: &mut Survey| survey.client_certificate = Some(certificate(300)),
-        |survey: &mut Survey| {
-            each(survey, |_, answer| answer.endpoint = "http://127.0.0.1:2379".into());
-        },
-        |survey: &mut Survey| {
-            each(survey, |_, answer| answer.endpoint = "https://[::1]:2379".into())
-        },
+        |survey: &mut Survey| each(survey, |_, answer| answer.endpoint = "unix://kvd.sock".into()),
     ] {
         let mut survey = cluster();
         open(&mut survey);

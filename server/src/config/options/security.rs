@@ -124,6 +124,11 @@ pub static OPTIONS: &[OptionSpec] = &[
         "Lifetime of simple tokens in seconds.",
     ),
     option("bcrypt-cost", Integer(4, 31), "10", "bcrypt cost factor of password hashes."),
-    option("cors", List, "*", "Allowed CORS origins."),
+    option(
+        "cors",
+        List,
+        "*",
+        "Origins of web pages that may read responses. Only a named one may use a browser's certificate or password.",
+    ),
     option("host-whitelist", List, "*", "Allowed host names in requests without TLS."),
 ];

@@ -23,15 +23,14 @@ use std::sync::Arc;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{
-    ACCEPT_ENCODING, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-    ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST,
-    ORIGIN, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use tonic::body::Body;
 
 use crate::http::gateway;
+use crate::http::request_filter::RequestFilter;
 use crate::http::services::Services;
 use crate::monitor::Monitor;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
@@ -69,7 +68,7 @@ impl Pages {
             return ready(refused);
         }
         let (cors_headers, is_head) =
-            (self.access.cors(&request), request.method() == Method::HEAD);
+            (self.access.cors(request.headers()), request.method() == Method::HEAD);
         let response = match request.method() == Method::OPTIONS {
             true => ready(page(StatusCode::OK, TEXT, String::new())),
             false => {
@@ -163,7 +162,7 @@ fn is_metrics_or_health(path: &str) -> bool {
     path == "/metrics" || health::is_health_path(path)
 }
 
-fn ready(response: Response<Body>) -> Answer {
+pub(super) fn ready(response: Response<Body>) -> Answer {
     Box::pin(std::future::ready(Ok(response)))
 }
 
@@ -178,77 +177,10 @@ fn method_not_allowed() -> Response<Body> {
 }
 
 /// Returns an error in the format of Go's HTTP server.
-fn error(status: StatusCode, text: String) -> Response<Body> {
+pub(super) fn error(status: StatusCode, text: String) -> Response<Body> {
     let mut response = page(status, TEXT, text);
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
-}
-
-/// Checks the requested host and sets CORS headers, as a protection against web pages that make a
-/// browser send requests to this member. These are the allowed hosts and origins. A list with `*`
-/// allows all.
-pub struct RequestFilter {
-    pub hosts: Vec<String>,
-    pub origins: Vec<String>,
-}
-
-impl RequestFilter {
-    /// Returns an error response if the requested host is not allowed. Over TLS, the certificate
-    /// has already proved the host. A listener for metrics serves all hosts, as in etcd.
-    pub fn check_host<B>(
-        &self,
-        request: &Request<B>,
-        info: &ConnectionInfo,
-    ) -> Option<Response<Body>> {
-        let is_exempt = info.is_tls || info.listener_config.protocols == ServedProtocols::Metrics;
-        if is_exempt || self.hosts.is_empty() || has_wildcard(&self.hosts) {
-            return None;
-        }
-        let host = host_of(request);
-        if self.hosts.iter().any(|allowed| allowed == host) {
-            return None;
-        }
-        tracing::warn!(
-            "rejected a request for the host \"{host}\", which is not in --host-whitelist"
-        );
-        let text =
-            format!("the host \"{host}\" is not in --host-whitelist; use TLS, or add it there\n");
-        Some(error(StatusCode::MISDIRECTED_REQUEST, text))
-    }
-
-    /// Returns the headers that allow a script to read the response.
-    pub fn cors<B>(&self, request: &Request<B>) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        let origin = match has_wildcard(&self.origins) {
-            true => Some(HeaderValue::from_static("*")),
-            false => request.headers().get(ORIGIN).cloned().filter(|origin| {
-                self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes())
-            }),
-        };
-        if let Some(origin) = origin {
-            let fixed = HeaderValue::from_static;
-            let methods = fixed("POST, GET, OPTIONS, PUT, DELETE");
-            headers.insert(ACCESS_CONTROL_ALLOW_METHODS, methods);
-            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            let names = fixed("accept, content-type, authorization");
-            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names);
-        }
-        headers
-    }
-}
-
-fn has_wildcard(list: &[String]) -> bool {
-    list.iter().any(|word| word == "*")
-}
-
-/// Returns the requested host without the port.
-fn host_of<B>(request: &Request<B>) -> &str {
-    let header = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-    let host = header.or(request.uri().host()).unwrap_or_default();
-    match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((address, _)) => address,
-        None => host.rsplit_once(':').map_or(host, |(name, _)| name),
-    }
 }
 
 /// True if the client accepts gzip, according to `Accept-Encoding`. `gzip;q=0` means that it does not.
