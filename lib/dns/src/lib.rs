@@ -1,8 +1,9 @@
-//! Looks up SRV records, which list the members of a cluster or their clients' endpoints.
+//! Looks up SRV records, which list the members of a cluster or their clients' endpoints, and the names
+//! of an address.
 
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use simple_dns::rdata::RData;
@@ -11,6 +12,7 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 const NO_SUCH_HOST: &str = "no such host";
 /// File that lists the DNS servers.
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
+const HOSTS_FILE: &str = "/etc/hosts";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 2;
 /// Maximum size of a response over UDP. Longer ones are requested over TCP.
@@ -48,6 +50,41 @@ pub fn lookup(name: &str) -> Result<Vec<Target>, String> {
     search(&servers(&file), &search_domains(&file), name)
 }
 
+/// Returns the names of an address, without a dot at the end: all in the hosts file, or else those of
+/// its PTR records. The resolver of the system would return one name only.
+#[must_use]
+pub fn names_of(address: IpAddr) -> Vec<String> {
+    let read =
+        |path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
+    let listed = names_in_hosts_file(&read(HOSTS_FILE), address);
+    if listed.is_empty() { pointers(&servers(&read(RESOLVER_FILE)), address) } else { listed }
+}
+
+fn names_in_hosts_file(file: &str, address: IpAddr) -> Vec<String> {
+    let lines = file.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        (words.next()?.parse() == Ok(address)).then_some(words)
+    });
+    lines.flatten().map(|name| name.trim_end_matches('.').to_owned()).collect()
+}
+
+/// A lookup that fails finds no name.
+fn pointers(servers: &[SocketAddr], address: IpAddr) -> Vec<String> {
+    let name = match address {
+        IpAddr::V4(v4) => format!("{}.in-addr.arpa", Ipv4Addr::from(v4.to_bits().swap_bytes())),
+        IpAddr::V6(v6) => {
+            let digits = format!("{:032x}", v6.to_bits());
+            digits.chars().rev().flat_map(|digit| [digit, '.']).collect::<String>() + "ip6.arpa"
+        }
+    };
+    let records = records(servers, &name, TYPE::PTR).unwrap_or_default();
+    let host = |record: &RData<'_>| match record {
+        RData::PTR(pointer) => Some(host_of(&pointer.0)),
+        _ => None,
+    };
+    records.iter().filter_map(host).collect()
+}
+
 /// Tries the name itself, and then the name below each search domain. The error is that of the name itself.
 fn search(servers: &[SocketAddr], domains: &[&str], name: &str) -> Result<Vec<Target>, String> {
     lookup_on(servers, name).or_else(|error| {
@@ -83,10 +120,28 @@ fn servers(file: &str) -> Vec<SocketAddr> {
 }
 
 fn lookup_on(servers: &[SocketAddr], name: &str) -> Result<Vec<Target>, String> {
+    let ranked = |record: &RData<'_>| match record {
+        RData::SRV(srv) => {
+            Some((srv.priority, u16::MAX - srv.weight, host_of(&srv.target), srv.port))
+        }
+        _ => None,
+    };
+    let mut targets: Vec<_> =
+        records(servers, name, TYPE::SRV)?.iter().filter_map(ranked).collect();
+    targets.sort();
+    Ok(targets.into_iter().map(|(.., host, port)| Target { host, port }).collect())
+}
+
+fn host_of(name: &Name<'_>) -> String {
+    name.to_string().trim_end_matches('.').to_owned()
+}
+
+/// Returns at least one record of this type, from the first server that answers.
+fn records(servers: &[SocketAddr], name: &str, kind: TYPE) -> Result<Vec<RData<'static>>, String> {
     let mut last_error = "no name server configured".to_owned();
     for server in servers.iter().cycle().take(servers.len() * ATTEMPTS) {
-        last_error = match query_server(*server, name) {
-            Ok(targets) if !targets.is_empty() => return Ok(targets),
+        last_error = match query_server(*server, name, kind) {
+            Ok(records) if !records.is_empty() => return Ok(records),
             Ok(_) => return Err(format!("lookup {name} on {server}: {NO_SUCH_HOST}")),
             Err(reason) => format!("lookup {name} on {server}: {reason}"),
         };
@@ -94,18 +149,14 @@ fn lookup_on(servers: &[SocketAddr], name: &str) -> Result<Vec<Target>, String> 
     Err(last_error)
 }
 
-/// Returns no targets if the name does not exist, or has no SRV records.
-fn query_server(server: SocketAddr, name: &str) -> Result<Vec<Target>, String> {
+/// Returns no records if the name does not exist, or has none of this type.
+fn query_server(server: SocketAddr, name: &str, kind: TYPE) -> Result<Vec<RData<'static>>, String> {
     let id = rand::random();
     let mut query = Packet::new_query(id);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let invalid_name = |_| "invalid domain name".to_owned();
-    let question = Question::new(
-        Name::new(name).map_err(invalid_name)?,
-        TYPE::SRV.into(),
-        CLASS::IN.into(),
-        false,
-    );
+    let question =
+        Question::new(Name::new(name).map_err(invalid_name)?, kind.into(), CLASS::IN.into(), false);
     query.questions.push(question);
     let query = query.build_bytes_vec().map_err(invalid_name)?;
     let io_error = |error: io::Error| match error.kind() {
@@ -126,19 +177,8 @@ fn query_server(server: SocketAddr, name: &str) -> Result<Vec<Target>, String> {
         RCODE::NameError => return Ok(Vec::new()),
         _ => return Err("server misbehaving".to_owned()),
     }
-    let mut records: Vec<_> = answer
-        .answers
-        .iter()
-        .filter_map(|record| match &record.rdata {
-            RData::SRV(srv) => {
-                let host = srv.target.to_string().trim_end_matches('.').to_owned();
-                Some((srv.priority, u16::MAX - srv.weight, host, srv.port))
-            }
-            _ => None,
-        })
-        .collect();
-    records.sort();
-    Ok(records.into_iter().map(|(.., host, port)| Target { host, port }).collect())
+    let records = answer.answers.into_iter().map(|record| record.rdata.into_owned());
+    Ok(records.filter(|record| record.type_code() == kind).collect())
 }
 
 fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -172,7 +212,7 @@ mod tests {
     use std::net::TcpListener;
 
     use simple_dns::ResourceRecord;
-    use simple_dns::rdata::SRV;
+    use simple_dns::rdata::{PTR, SRV};
 
     use super::*;
 
@@ -185,7 +225,12 @@ mod tests {
             "_etcd-server-blue._tcp.example.com" => &[(20, "b.example.com"), (10, "a.example.com")],
             _ => &[],
         };
-        if targets.is_empty() {
+        if ["2.1.0.10.in-addr.arpa", &format!("b.a.{}d.f.ip6.arpa", "0.".repeat(28))]
+            .contains(&name.to_string().as_str())
+        {
+            let pointer = RData::PTR(PTR(Name::new_unchecked("north.lan")));
+            reply.answers.push(ResourceRecord::new(name.clone(), CLASS::IN, 60, pointer));
+        } else if targets.is_empty() {
             *reply.rcode_mut() = RCODE::NameError;
         }
         if is_truncated {
@@ -239,6 +284,16 @@ mod tests {
             let message = format!("lookup _etcd-server._tcp.example.com on {server}: no such host");
             assert_eq!(none, Err(message));
         }
+    }
+
+    #[test]
+    fn an_address_has_the_names_of_the_hosts_file_or_of_its_pointers() {
+        let (servers, address) = ([server(false)], |text: &str| text.parse().unwrap());
+        assert_eq!(pointers(&servers, address("10.0.1.2")), ["north.lan"]);
+        assert_eq!(pointers(&servers, address("fd00::ab")), ["north.lan"]);
+        assert!(pointers(&servers, address("10.0.2.1")).is_empty());
+        let file = "10.0.1.2 a a.lan. # b\n# 10.0.1.2 c\n10.0.1.20 d\n10.0.1.2\te\r\n";
+        assert_eq!(names_in_hosts_file(file, address("10.0.1.2")), ["a", "a.lan", "e"]);
     }
 
     #[test]
