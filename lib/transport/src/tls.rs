@@ -11,7 +11,7 @@ use rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage};
 use serde::{Deserialize, Serialize};
 use text::day;
 use tokio_rustls::TlsConnector;
-use x509::{FileError, ServerVerifier};
+use x509::{AllowedNames, FileError, ServerVerifier};
 use x509_parser::parse_x509_certificate;
 
 use crate::{UnusableEndpoint, root_cause};
@@ -47,8 +47,7 @@ pub(crate) fn connector(
     host: &str,
     protocol: &str,
 ) -> Result<(TlsConnector, ServerName<'static>), UnusableEndpoint> {
-    let provider = Arc::new(x509::provider());
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(Arc::new(x509::provider()))
         .with_safe_default_protocol_versions()
         .map_err(unusable)?;
     let authorities = match (&tls.cacert, tls.skip_verify) {
@@ -56,18 +55,14 @@ pub(crate) fn connector(
         (Some(path), false) => Some(x509::authorities(path)?),
         (None, false) => Some(x509::authorities_of_system()),
     };
-    if authorities.as_ref().is_some_and(|known| known.roots.is_empty()) {
+    if authorities.as_ref().is_some_and(|known| known.certificates.is_empty()) {
         return Err(UnusableEndpoint {
             reason: "this machine has no trusted CA certificates".to_owned(),
             remedy: "pass the certificate of the CA that signed the server's certificate as \
                      --cacert",
         });
     }
-    let verifier =
-        ServerVerifier::new(authorities, provider).map_err(|error| UnusableEndpoint {
-            reason: format!("the TLS files cannot be used ({error})"),
-            remedy: CHECK_FILES,
-        })?;
+    let verifier = ServerVerifier { authorities, allowed: AllowedNames::default() };
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match (&tls.cert, &tls.key) {
         (Some(cert), Some(key)) => builder.with_client_cert_resolver(x509::key_pair(cert, key)?),
@@ -226,9 +221,16 @@ fn of_certificate(why: &CertificateError) -> String {
         CertificateError::NotValidForNameContext { presented, .. } => {
             format!("{OTHER_HOST} ({})", presented.join(", "))
         }
-        // The library has no variant for this error.
-        CertificateError::Other(why) if why.to_string().contains("UnsupportedCertVersion") => {
+        CertificateError::InvalidPurpose => {
+            format!("{UNUSABLE} (its extended key usage lacks serverAuth)")
+        }
+        CertificateError::Other(why) if why.to_string() == ServerVerifier::OF_VERSION_1 => {
             OF_VERSION_1.to_owned()
+        }
+        // The remedy is the same for all: the server needs another certificate.
+        CertificateError::Other(why) => {
+            let why = why.to_string();
+            format!("{UNUSABLE} ({})", why.rsplit_once("; ").map_or(&*why, |(reason, _)| reason))
         }
         other => format!("{UNUSABLE} ({other})"),
     }

@@ -1,85 +1,46 @@
-//! Verification of certificates that webpki rejects for their form, while Go's TLS, and therefore
-//! etcd, accepts them. These are certificates of X.509 version 1, as plain `openssl x509 -req`
-//! creates them, and CA certificates that a server or a client presents as its own, as
-//! `openssl req -x509` creates them.
-//!
-//! Only such a certificate and the chain above it are verified here. Authorities with name
-//! constraints are rejected, because names are not checked against the constraints here.
+//! Finds a chain from a presented certificate to a trusted one, and judges it. Clients, members and
+//! servers are all judged here, and the trusted certificate like any other of the chain.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error, RootCertStore};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::der_parser::asn1_rs::BitString;
-use x509_parser::extensions::ExtendedKeyUsage;
-use x509_parser::prelude::ASN1Time;
-use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo, X509Version};
-use x509_parser::{parse_x509_certificate, parse_x509_crl};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, DistinguishedName, OtherError};
+use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
 
-/// Maximum number of certificates between the presented one and a trusted authority, as in webpki.
-const DEPTH_MAX: usize = 6;
-/// Maximum number of signatures to verify for one chain. A chain can be constructed to make the
-/// search for a trusted authority slow.
-const SIGNATURES_MAX: u32 = 100;
+use crate::certificate::Certificate;
+use crate::policies;
+use crate::signature::{self, SignatureError};
 
-/// Trusted certificates, both in full and in the form that the library uses.
-#[derive(Clone, Debug)]
+/// Maximum number of issuers that one search tries, as in Go. Certificates that name each other as
+/// their issuers have a number of chains that grows exponentially.
+const ISSUERS_TRIED_MAX: u32 = 100;
+
+/// Trusted certificates.
+#[derive(Clone, Debug, Default)]
 pub struct Authorities {
-    pub roots: Arc<RootCertStore>,
-    pub certificates: Arc<Vec<CertificateDer<'static>>>,
+    pub certificates: Vec<CertificateDer<'static>>,
+    /// The subject of each, so that a handshake parses only those that it needs.
+    pub(crate) subjects: Vec<DistinguishedName>,
 }
 
 impl Authorities {
-    /// Trusts one more certificate.
-    ///
-    /// # Errors
-    /// If it cannot be parsed.
-    pub(crate) fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
-        let roots = Arc::make_mut(&mut self.roots);
-        roots.add(certificate.clone())?;
-        if parse(&certificate).is_none_or(|parsed| !is_authority(&parsed)) {
-            // The library would accept whatever this key signs. The name stays, because a server
-            // announces it to its clients.
-            let root = roots.roots.last_mut().expect("it was just added");
-            root.subject_public_key_info = Vec::new().into();
-        }
-        Arc::make_mut(&mut self.certificates).push(certificate);
-        Ok(())
-    }
-
-    /// True if [`ChainCheck`] decides about a certificate that the library has rejected: its form
-    /// is unknown to the library, it is trusted itself, or its issuer is no authority.
+    /// Trusts one more certificate. Returns false if it cannot be parsed.
     #[must_use]
-    pub fn is_undecided(&self, certificate: &CertificateDer<'_>, error: &Error) -> bool {
-        // The library cannot decode a key that `add` has removed.
-        let has_no_key = matches!(error, Error::InvalidCertificate(CertificateError::BadEncoding))
-            && ParsedCertificate::try_from(certificate).is_ok()
-            && self.roots.roots.iter().any(|root| root.subject_public_key_info.is_empty());
-        is_refused_for_form(error)
-            || has_no_key
-            || self.certificates.iter().any(|trusted| trusted == certificate)
+    pub fn add(&mut self, certificate: CertificateDer<'static>) -> bool {
+        let Ok((_, parsed)) = parse_x509_certificate(&certificate) else { return false };
+        self.subjects.push(parsed.subject().as_raw().to_vec().into());
+        self.certificates.push(certificate);
+        true
     }
-}
 
-impl Default for Authorities {
-    fn default() -> Self {
-        Self { roots: Arc::new(RootCertStore::empty()), certificates: Arc::default() }
+    /// Returns the certificates with this subject, which is in DER.
+    pub(crate) fn named(&self, subject: &[u8]) -> impl Iterator<Item = &CertificateDer<'static>> {
+        let all = self.subjects.iter().zip(&self.certificates);
+        all.filter(move |(own, _)| own.as_ref() == subject).map(|(_, certificate)| certificate)
     }
-}
-
-/// True if a certificate may sign others. One of X.509 version 1 cannot say so, and may, as in Go.
-fn is_authority(certificate: &X509Certificate<'_>) -> bool {
-    let is_ca = match certificate.basic_constraints() {
-        Ok(Some(constraints)) => constraints.value.ca,
-        Ok(None) => certificate.version() != X509Version::V3,
-        Err(_) => false,
-    };
-    is_ca && certificate.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()))
 }
 
 /// Role in which a certificate is presented.
@@ -89,228 +50,194 @@ pub enum Usage {
     Server,
 }
 
-/// True if the library rejected a certificate only for its form, before it looked for the
-/// authority: it is of X.509 version 1, or a CA certificate.
-fn is_refused_for_form(error: &Error) -> bool {
-    // rustls has no variants for these errors of webpki.
-    matches!(error, Error::InvalidCertificate(CertificateError::Other(cause))
-        if ["UnsupportedCertVersion", "CaUsedAsEndEntity"].contains(&cause.to_string().as_str()))
+/// Returns the error for a reason that rustls has no variant for. Its text is the reason.
+pub(crate) fn refusal(reason: String) -> CertificateError {
+    let reason: Box<dyn std::error::Error + Send + Sync> = reason.into();
+    CertificateError::Other(OtherError(Arc::from(reason)))
 }
 
 /// Settings for the verification of one certificate.
 pub struct ChainCheck<'a> {
     pub authorities: &'a Authorities,
-    pub algorithms: WebPkiSupportedAlgorithms,
-    pub revocations: &'a [CertificateRevocationListDer<'static>],
     pub usage: Usage,
     pub now: UnixTime,
+    /// Critical extensions of the presented certificate that the caller enforces, such as `1.2.3`.
+    pub handled_extensions: &'a [String],
 }
 
 impl ChainCheck<'_> {
     /// # Errors
-    /// If the certificate is not valid. The error gives the reason.
+    /// If no chain is valid. The error is that of the first chain with correct signatures.
     pub fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
     ) -> Result<(), CertificateError> {
-        let trusted = parse_all(&self.authorities.certificates);
-        let intermediates = parse_all(intermediates);
-        let certificate = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
-        self.check_usable(&certificate)?;
-        // A trusted certificate needs no other authority.
+        let mut leaf = read(end_entity)?;
+        leaf.unknown_critical.retain(|id| !self.handled_extensions.contains(id));
+        let intermediates: Vec<_> = intermediates.iter().map(read).collect::<Result<_, _>>()?;
+        self.check_dates(&leaf)?;
         if self.authorities.certificates.iter().any(|trusted| trusted == end_entity) {
-            return self.check_revocation(&certificate, certificate.public_key());
+            return self.check_chain(&[&leaf]);
         }
-        let search = ChainSearch { check: self, trusted, intermediates, signatures: Cell::new(0) };
-        search.find_chain(&certificate, 0)
+        let mut search =
+            Search { check: self, intermediates: &intermediates, tried: 0, failure: None };
+        match search.extend(&mut vec![&leaf]) {
+            true => Ok(()),
+            false => Err(search.failure.unwrap_or(CertificateError::UnknownIssuer)),
+        }
     }
 
-    /// Checks the validity period and the extended key usage, and refuses unknown critical
-    /// extensions.
-    fn check_usable(&self, certificate: &X509Certificate<'_>) -> Result<(), CertificateError> {
-        let validity = certificate.validity();
-        let now = ASN1Time::from_timestamp(self.now.as_secs().cast_signed())
-            .map_err(|_| CertificateError::BadEncoding)?;
-        let time = self.now;
-        let unix_time = |time: ASN1Time| {
-            UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().max(0).cast_unsigned()))
-        };
-        if now < validity.not_before {
-            let not_before = unix_time(validity.not_before);
-            return Err(CertificateError::NotValidYetContext { time, not_before });
+    /// Judges a chain that begins with the presented certificate and ends with a trusted one.
+    fn check_chain(&self, chain: &[&Certificate<'_>]) -> Result<(), CertificateError> {
+        // From the trusted key down, so that a stranger's chain costs one signature.
+        for (index, pair) in chain.windows(2).enumerate().rev() {
+            check_signature(pair[0], pair[1])?;
+            let is_trusted = index + 2 == chain.len();
+            self.check_authority(pair[1], &chain[..=index], is_trusted).map_err(refusal)?;
         }
-        if now > validity.not_after {
-            let not_after = unix_time(validity.not_after);
-            return Err(CertificateError::ExpiredContext { time, not_after });
+        let leaf = chain[0];
+        if let Some(id) = leaf.unknown_critical.first() {
+            let reason = format!("the certificate {leaf} has the unknown critical extension {id}");
+            return Err(refusal(format!("{reason}; issue one without it")));
         }
-        let usage = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
-        let is_allowed = |usage: &ExtendedKeyUsage<'_>| match self.usage {
-            Usage::Client => usage.any || usage.client_auth,
-            Usage::Server => usage.any || usage.server_auth,
-        };
-        if usage.is_some_and(|usage| !is_allowed(usage.value)) {
+        if !self.is_for_usage(leaf) {
             return Err(CertificateError::InvalidPurpose);
         }
-        let is_unknown = |oid: &x509_parser::der_parser::Oid<'_>| {
-            use x509_parser::oid_registry as known;
-            ![
-                known::OID_X509_EXT_BASIC_CONSTRAINTS,
-                known::OID_X509_EXT_KEY_USAGE,
-                known::OID_X509_EXT_EXTENDED_KEY_USAGE,
-                known::OID_X509_EXT_SUBJECT_ALT_NAME,
-            ]
-            .contains(oid)
-        };
-        let extensions = certificate.extensions();
-        match extensions.iter().any(|extension| extension.critical && is_unknown(&extension.oid)) {
-            true => Err(CertificateError::UnhandledCriticalExtension),
-            false => Ok(()),
-        }
-    }
-
-    /// Returns an error if the authority has revoked the certificate. `authority` is the key of the
-    /// authority. A revocation list that this key did not sign is an error, as in webpki.
-    fn check_revocation(
-        &self,
-        certificate: &X509Certificate<'_>,
-        authority: &SubjectPublicKeyInfo<'_>,
-    ) -> Result<(), CertificateError> {
-        for list in self.revocations {
-            let (_, list) = parse_x509_crl(list).map_err(|_| CertificateError::BadEncoding)?;
-            if list.issuer().as_raw() != certificate.issuer().as_raw() {
-                continue;
-            }
-            let signed = SignedData {
-                data: list.tbs_cert_list.as_ref(),
-                algorithm: &list.signature_algorithm,
-                signature: &list.signature_value,
-            };
-            if !signed.is_signed_with(authority, &self.algorithms) {
-                return Err(CertificateError::BadSignature);
-            }
-            let serial = certificate.raw_serial();
-            if list.iter_revoked_certificates().any(|revoked| revoked.raw_serial() == serial) {
-                return Err(CertificateError::Revoked);
-            }
+        if !policies::are_valid(chain) {
+            let reason = format!("the certificate {leaf} lacks a policy that its CA requires");
+            return Err(refusal(format!("{reason}; issue one with a policy of that CA")));
         }
         Ok(())
     }
-}
 
-/// Search for a chain from a certificate to a trusted one.
-struct ChainSearch<'a> {
-    check: &'a ChainCheck<'a>,
-    trusted: Vec<X509Certificate<'a>>,
-    intermediates: Vec<X509Certificate<'a>>,
-    signatures: Cell<u32>,
-}
-
-impl ChainSearch<'_> {
-    /// Checks that a chain leads from this certificate to a trusted one. `depth` is the number of
-    /// intermediate certificates in the chain so far.
-    fn find_chain(
+    /// Checks that an authority may stand above these certificates, of which it has signed the last.
+    fn check_authority(
         &self,
-        certificate: &X509Certificate<'_>,
-        depth: usize,
-    ) -> Result<(), CertificateError> {
-        let mut failure = CertificateError::UnknownIssuer;
-        for authority in self.trusted.iter().filter(|it| may_sign(it, certificate, depth)) {
-            match self.check_issuer(certificate, authority) {
-                Ok(()) => return Ok(()),
-                Err(error) => failure = error,
-            }
-        }
-        if depth == DEPTH_MAX {
-            return Err(failure);
-        }
-        for authority in self.intermediates.iter().filter(|it| may_sign(it, certificate, depth)) {
-            // Only a trusted certificate may be an authority without basic constraints.
-            let is_ca = matches!(authority.basic_constraints(), Ok(Some(it)) if it.value.ca);
-            if !is_ca {
-                continue;
-            }
-            let result = self
-                .check_issuer(certificate, authority)
-                .and_then(|()| self.check.check_usable(authority))
-                .and_then(|()| self.find_chain(authority, depth + 1));
-            match result {
-                Ok(()) => return Ok(()),
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
-    }
-
-    fn check_issuer(
-        &self,
-        certificate: &X509Certificate<'_>,
-        authority: &X509Certificate<'_>,
-    ) -> Result<(), CertificateError> {
-        self.signatures.set(self.signatures.get() + 1);
-        if self.signatures.get() > SIGNATURES_MAX {
-            return Err(CertificateError::UnknownIssuer);
-        }
-        let signed = SignedData {
-            data: certificate.tbs_certificate.as_ref(),
-            algorithm: &certificate.signature_algorithm,
-            signature: &certificate.signature_value,
+        ca: &Certificate<'_>,
+        below: &[&Certificate<'_>],
+        is_trusted: bool,
+    ) -> Result<(), String> {
+        // A certificate of X.509 version 1 cannot say that it is a CA.
+        let is_old_root = is_trusted && ca.x509.version() != X509Version::V3;
+        let constraints = ca.name_constraints.as_ref();
+        let flaw = if !ca.is_ca.unwrap_or(is_old_root) {
+            "lacks CA:TRUE in its basic constraints".to_owned()
+        } else if !ca.signs_certificates {
+            "lacks keyCertSign in its key usage".to_owned()
+        } else if let Some(id) = ca.unknown_critical.first() {
+            format!("has the unknown critical extension {id}")
+        } else if let Err(error) = self.check_dates(ca) {
+            let (validity, day) =
+                (ca.x509.validity(), |time: ASN1Time| text::day(time.timestamp()));
+            return Err(match error {
+                CertificateError::ExpiredContext { .. } => format!(
+                    "the CA certificate {ca} expired on {}; renew it, or correct the clock",
+                    day(validity.not_after)
+                ),
+                _ => format!(
+                    "the CA certificate {ca} is valid only from {} on; check the clocks",
+                    day(validity.not_before)
+                ),
+            });
+        } else if let Some(length) = ca.path_length.filter(|it| below.len() - 1 > *it as usize) {
+            format!("allows {length} CAs below it (pathlen), and the chain has more")
+        } else if !self.is_for_usage(ca) {
+            let usage = if self.usage == Usage::Client { "clientAuth" } else { "serverAuth" };
+            format!("lacks {usage} in its extended key usage")
+        } else if let Some(name) = below.iter().find_map(|it| constraints?.forbidden(&it.names)) {
+            format!("has name constraints that do not allow {name}")
+        } else {
+            return Ok(());
         };
-        match signed.is_signed_with(authority.public_key(), &self.check.algorithms) {
-            true => self.check.check_revocation(certificate, authority.public_key()),
-            false => Err(CertificateError::BadSignature),
+        Err(format!("the CA certificate {ca} {flaw}; use a certificate of another CA"))
+    }
+
+    fn check_dates(&self, certificate: &Certificate<'_>) -> Result<(), CertificateError> {
+        let unix_time = |time: ASN1Time| {
+            UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().max(0).cast_unsigned()))
+        };
+        let (time, validity) = (self.now, certificate.x509.validity());
+        let (not_before, not_after) =
+            (unix_time(validity.not_before), unix_time(validity.not_after));
+        if time < not_before {
+            Err(CertificateError::NotValidYetContext { time, not_before })
+        } else if time > not_after {
+            Err(CertificateError::ExpiredContext { time, not_after })
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_for_usage(&self, certificate: &Certificate<'_>) -> bool {
+        match self.usage {
+            Usage::Client => certificate.is_for_clients,
+            Usage::Server => certificate.is_for_servers,
         }
     }
 }
 
-/// True if the authority has the name of the certificate's issuer, and its extensions allow it to
-/// sign the certificate. `depth` is the number of intermediate certificates below the authority.
-fn may_sign(
-    authority: &X509Certificate<'_>,
-    certificate: &X509Certificate<'_>,
-    depth: usize,
-) -> bool {
-    let constraints = authority.basic_constraints().ok().flatten();
-    let path_len_max = constraints.and_then(|it| it.value.path_len_constraint);
-    authority.subject().as_raw() == certificate.issuer().as_raw()
-        && is_authority(authority)
-        && path_len_max.is_none_or(|path_len_max| depth <= path_len_max as usize)
-        && matches!(authority.name_constraints(), Ok(None))
+fn read<'a>(der: &'a CertificateDer<'_>) -> Result<Certificate<'a>, CertificateError> {
+    Certificate::read(der).map_err(|reason| refusal(format!("{reason}; issue a new one")))
 }
 
-/// Data with its signature.
-struct SignedData<'a> {
-    data: &'a [u8],
-    algorithm: &'a AlgorithmIdentifier<'a>,
-    signature: &'a BitString<'a>,
+fn check_signature(
+    certificate: &Certificate<'_>,
+    ca: &Certificate<'_>,
+) -> Result<(), CertificateError> {
+    signature::check_issued(certificate, ca).map_err(|error| match error {
+        SignatureError::Wrong => CertificateError::UnknownIssuer,
+        SignatureError::Unsupported => refusal(format!(
+            "the certificate {certificate} is signed with a weak or unknown algorithm; sign it with \
+             SHA-256, and a key of P-256 or of RSA with 2048 bits or more"
+        )),
+    })
 }
 
-impl SignedData<'_> {
-    fn is_signed_with(
-        &self,
-        key: &SubjectPublicKeyInfo<'_>,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> bool {
-        let candidates = algorithms.all.iter().filter(|algorithm| {
-            // The identifier of an algorithm begins with a tag, a length of one byte, and the
-            // object identifier.
-            let id = algorithm.signature_alg_id();
-            id.get(2..).is_some_and(|id| id.starts_with(self.algorithm.algorithm.as_bytes()))
-        });
-        let key = &key.subject_public_key.data;
-        // Several algorithms share an object identifier and differ in the curve of the key, or in
-        // parameters.
-        candidates.into_iter().any(|algorithm| {
-            algorithm.verify_signature(key, self.data, &self.signature.data).is_ok()
-        })
+/// Depth-first search for chains, by the names of the issuers alone.
+struct Search<'a> {
+    check: &'a ChainCheck<'a>,
+    intermediates: &'a [Certificate<'a>],
+    tried: u32,
+    failure: Option<CertificateError>,
+}
+
+impl<'a> Search<'a> {
+    /// True if a valid chain begins with these certificates.
+    fn extend(&mut self, chain: &mut Vec<&'a Certificate<'a>>) -> bool {
+        let last = chain[chain.len() - 1];
+        let issuer = last.x509.issuer().as_raw();
+        for trusted in self.check.authorities.named(issuer) {
+            let verdict = read(trusted).and_then(|trusted| match self.may_try(&trusted, chain) {
+                true => self.check.check_chain(&[&chain[..], &[&trusted]].concat()),
+                false => Err(CertificateError::UnknownIssuer),
+            });
+            match verdict {
+                Ok(()) => return true,
+                Err(CertificateError::UnknownIssuer) => {}
+                Err(error) => _ = self.failure.get_or_insert(error),
+            }
+        }
+        for next in self.intermediates.iter().filter(|it| it.x509.subject().as_raw() == issuer) {
+            if self.may_try(next, chain) {
+                chain.push(next);
+                if self.extend(chain) {
+                    return true;
+                }
+                chain.pop();
+            }
+        }
+        false
     }
-}
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    parse_x509_certificate(certificate).ok().map(|(_, certificate)| certificate)
-}
-
-/// Parses the certificates, and skips those that cannot be read.
-fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
-    certificates.iter().filter_map(parse).collect()
+    /// False at the limit, and if the chain has a certificate with the same names and key already.
+    fn may_try(&mut self, issuer: &Certificate<'_>, chain: &[&Certificate<'_>]) -> bool {
+        let is_same = |other: &&Certificate<'_>| {
+            other.x509.subject().as_raw() == issuer.x509.subject().as_raw()
+                && other.x509.public_key().raw == issuer.x509.public_key().raw
+                && other.names == issuer.names
+        };
+        self.tried += 1;
+        self.tried <= ISSUERS_TRIED_MAX && !chain.iter().any(is_same)
+    }
 }

@@ -8,17 +8,18 @@ use rustls::pki_types::alg_id::{
 };
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
 
-/// The pair of handshakes on P-521, and of etcd's generated certificates.
-pub(crate) static P521_SHA512: &dyn SignatureVerificationAlgorithm =
-    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p521 };
+type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
-/// Pairs of curve and hash that only certificates have.
-pub(crate) static OTHER_PAIRS: [&dyn SignatureVerificationAlgorithm; 4] = [
-    &Ecdsa { curve: ECDSA_P256, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p256 },
-    &Ecdsa { curve: ECDSA_P384, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p384 },
-    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA256, hash: &SHA256, verify: verify_p521 },
-    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA384, hash: &SHA384, verify: verify_p521 },
-];
+pub(crate) static P256_SHA512: Algorithm =
+    &Ecdsa { curve: ECDSA_P256, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p256 };
+pub(crate) static P384_SHA512: Algorithm =
+    &Ecdsa { curve: ECDSA_P384, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p384 };
+pub(crate) static P521_SHA256: Algorithm =
+    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA256, hash: &SHA256, verify: verify_p521 };
+pub(crate) static P521_SHA384: Algorithm =
+    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA384, hash: &SHA384, verify: verify_p521 };
+pub(crate) static P521_SHA512: Algorithm =
+    &Ecdsa { curve: ECDSA_P521, signature: ECDSA_SHA512, hash: &SHA512, verify: verify_p521 };
 
 type Verified = Result<(), p521::ecdsa::Error>;
 

@@ -116,10 +116,10 @@ pub fn key_pair(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, FileEr
 pub fn authorities(path: &Path) -> Result<Authorities, FileError> {
     let mut authorities = Authorities::default();
     for certificate in certificates(path)? {
-        authorities.add(certificate).map_err(|error| {
-            let reason = format!("{}: invalid CA certificate: {error}", path.display());
-            FileError::new(reason, "name a PEM file with CA certificates only")
-        })?;
+        if !authorities.add(certificate) {
+            let reason = format!("{} contains an invalid CA certificate", path.display());
+            return Err(FileError::new(reason, "name a PEM file with CA certificates only"));
+        }
     }
     Ok(authorities)
 }
@@ -129,7 +129,7 @@ pub fn authorities(path: &Path) -> Result<Authorities, FileError> {
 pub fn authorities_of_system() -> Authorities {
     let mut authorities = Authorities::default();
     for certificate in rustls_native_certs::load_native_certs().certs {
-        // Authorities that the library cannot use are skipped, because a system usually has some.
+        // One that cannot be parsed must not keep the others from being used.
         let _ = authorities.add(certificate);
     }
     authorities

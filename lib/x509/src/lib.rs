@@ -1,21 +1,36 @@
-//! Certificates, keys and authorities: how they are read from PEM files, and how a chain is verified.
+//! Certificates, keys and authorities: how they are read from PEM files, and how they are judged.
 //!
-//! rustls verifies most chains. Some forms that Go's TLS accepts, and therefore etcd, are unknown to
-//! it or rejected by it: keys on P-521, some pairs of curve and hash, certificates of X.509 version 1,
-//! and CA certificates that a server or a client presents as its own. They are supported here, and so
-//! is the key exchange that Go prefers.
+//! The verdict on a certificate is that of Go's TLS, and therefore of etcd. The verifier of rustls has
+//! other rules: it checks nothing about a trusted authority, and refuses forms that `openssl` makes by
+//! default. So rustls does the handshake and ring the cryptography, and the rules are here.
+//!
+//! ```text
+//! verifier ──▶ chain ──▶ certificate, signature, name_constraints, policies
+//!     ├──────▶ names
+//!     └──────▶ revocations
+//! ```
+//!
+//! `tests/it/tls/matrix` compares the verdicts with those of a real etcd.
 
 mod certificate;
 mod chain;
+mod der;
 mod ecdsa;
 mod files;
 mod key_exchange;
-mod p521;
+mod keys;
+mod name_constraints;
+mod names;
+mod policies;
 mod provider;
+mod revocations;
+mod signature;
 mod verifier;
 
-pub use certificate::{CertificateNames, UnreadableNames, is_version_1, key_kind, names};
+pub use certificate::{is_version_1, key_kind};
 pub use chain::{Authorities, ChainCheck, Usage};
 pub use files::{FileError, authorities, authorities_of_system, certificates, key_pair, read_pem};
+pub use names::{CertificateNames, UnreadableNames, names};
 pub use provider::{has_aes_instructions, provider};
-pub use verifier::{ServerVerifier, verify_tls12_signature, verify_tls13_signature};
+pub use revocations::Revocations;
+pub use verifier::{AllowedNames, ClientVerifier, ServerVerifier};

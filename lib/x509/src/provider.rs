@@ -1,16 +1,45 @@
 //! The cryptography of all TLS connections.
 
-use rustls::SupportedCipherSuite;
-use rustls::crypto::{CryptoProvider, ring};
+use std::sync::LazyLock;
 
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
+use rustls::{SignatureScheme, SupportedCipherSuite};
+
+use crate::ecdsa::{P256_SHA512, P384_SHA512, P521_SHA256, P521_SHA384, P521_SHA512};
 use crate::key_exchange::X25519MlKem768;
-use crate::p521;
+use crate::keys::Keys;
+
+/// The signature algorithms of ring, and ECDSA with each pair of curve and hash.
+///
+/// In TLS 1.2, a scheme names the hash and not the curve. TLS 1.3 uses the first algorithm of a scheme.
+#[expect(deprecated, reason = "only its signature algorithms are used")]
+pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+    let of_ring = ring::default_provider().signature_verification_algorithms;
+    let with_sha512 = [P521_SHA512, P256_SHA512, P384_SHA512];
+    let all = [of_ring.all, &with_sha512, &[P521_SHA256, P521_SHA384]].concat();
+    // Leaked, because rustls needs references that are valid as long as the process runs.
+    let mut mapping = of_ring.mapping.to_vec();
+    for (scheme, algorithms) in &mut mapping {
+        let added = match scheme {
+            SignatureScheme::ECDSA_NISTP256_SHA256 => P521_SHA256,
+            SignatureScheme::ECDSA_NISTP384_SHA384 => P521_SHA384,
+            _ => continue,
+        };
+        *algorithms = [*algorithms, &[added]].concat().leak();
+    }
+    mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, with_sha512.to_vec().leak()));
+    WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
+});
 
 /// Returns the provider ring, with the curve P-521 and a post-quantum key exchange.
 #[must_use]
 #[expect(deprecated, reason = "it lacks a post-quantum key exchange, which is added here")]
 pub fn provider() -> CryptoProvider {
-    let mut provider = p521::add_to(ring::default_provider());
+    let mut provider = CryptoProvider {
+        signature_verification_algorithms: *ALGORITHMS,
+        key_provider: &Keys,
+        ..ring::default_provider()
+    };
     provider.kx_groups.insert(0, &X25519MlKem768);
     if !has_aes_instructions() {
         prefer_chacha20(&mut provider.cipher_suites);

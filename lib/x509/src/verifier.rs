@@ -1,48 +1,80 @@
-//! Verification of a server's certificate by the client, and of the signature with which the other
-//! side of a handshake proves that it has the key of its certificate. Certificates of X.509 version
-//! 1, which the library cannot read, are supported.
+//! The verifiers that rustls calls during a handshake.
 
+use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use crate::chain::refusal;
+use crate::provider::ALGORITHMS;
+use crate::{
+    Authorities, CertificateNames, ChainCheck, Revocations, Usage, is_version_1, names, signature,
 };
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
-use rustls::server::{ParsedCertificate, VerifierBuilderError};
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
-use x509_parser::parse_x509_certificate;
 
-use crate::{Authorities, ChainCheck, Usage, is_version_1};
-
-/// Verifies that a server's certificate leads to one of the authorities and is for its host. The
-/// library checks the chain, or [`ChainCheck`] does if the library rejects a form that Go accepts.
-/// The server must always prove that it has the key of its certificate.
-#[derive(Debug)]
-pub struct ServerVerifier {
-    /// `None`: any certificate is accepted.
-    trusted: Option<(Arc<WebPkiServerVerifier>, Authorities)>,
-    algorithms: WebPkiSupportedAlgorithms,
+/// Common names and host names of which a certificate must have one. An empty list allows any.
+#[derive(Clone, Debug, Default)]
+pub struct AllowedNames {
+    pub common_names: Vec<String>,
+    pub hosts: Vec<String>,
 }
 
-impl ServerVerifier {
-    /// Creates a verifier. Without authorities, any certificate is accepted.
-    ///
-    /// # Errors
-    /// If there is no authority among these.
-    pub fn new(
-        authorities: Option<Authorities>,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, VerifierBuilderError> {
-        let algorithms = provider.signature_verification_algorithms;
-        let with_webpki = |authorities: Authorities| {
-            let roots = authorities.roots.clone();
-            let webpki = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
-            Ok::<_, VerifierBuilderError>((webpki, authorities))
-        };
-        Ok(Self { trusted: authorities.map(with_webpki).transpose()?, algorithms })
+impl AllowedNames {
+    /// Returns the names of a certificate if they are allowed.
+    fn check(
+        &self,
+        certificate: &CertificateDer<'_>,
+    ) -> Result<CertificateNames, CertificateError> {
+        let names = names(certificate).map_err(|error| refusal(error.into()))?;
+        let name = &names.common_name;
+        if !self.common_names.is_empty() && !self.common_names.contains(name) {
+            Err(refusal(format!(
+                "its certificate's common name \"{name}\" is not among the allowed ones"
+            )))
+        } else if !self.hosts.is_empty() && !self.hosts.iter().any(|it| names.is_valid_for(it)) {
+            Err(refusal("its certificate has none of the allowed host names".to_owned()))
+        } else {
+            Ok(names)
+        }
     }
+}
+
+/// The methods that both traits of rustls have. The other side must always prove that it has the key
+/// of its certificate.
+macro_rules! handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            signature::check_tls12(message, certificate, signed)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            signature::check_tls13(message, certificate, signed)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            ALGORITHMS.supported_schemes()
+        }
+    };
+}
+
+/// Verifies that a server's certificate leads to one of the authorities and is for its host.
+#[derive(Debug)]
+pub struct ServerVerifier {
+    /// None: any chain and any host are accepted.
+    pub authorities: Option<Authorities>,
+    pub allowed: AllowedNames,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -51,95 +83,75 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some((webpki, authorities)) = &self.trusted else {
+        let Some(authorities) = &self.authorities else {
+            self.allowed.check(end_entity)?;
             return Ok(ServerCertVerified::assertion());
         };
-        let verified =
-            webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match verified {
-            // A certificate of X.509 version 1 contains no host name, so it is rejected here, as in
-            // Go.
-            Err(error)
-                if authorities.is_undecided(end_entity, &error) && !is_version_1(end_entity) =>
-            {
-                let check = ChainCheck {
-                    authorities,
-                    algorithms: self.algorithms,
-                    revocations: &[],
-                    usage: Usage::Server,
-                    now,
-                };
-                check.verify(end_entity, intermediates)?;
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
+        if is_version_1(end_entity) {
+            return Err(refusal(Self::OF_VERSION_1.to_owned()).into());
         }
+        let check = ChainCheck { authorities, usage: Usage::Server, now, handled_extensions: &[] };
+        check.verify(end_entity, intermediates)?;
+        let names = self.allowed.check(end_entity)?;
+        if !names.is_valid_for(&server_name.to_str()) {
+            let addresses = names.addresses.iter().map(ToString::to_string);
+            let presented = names.hosts.iter().cloned().chain(addresses).collect();
+            let expected = server_name.to_owned();
+            return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
+    handshake_signatures!();
+}
+
+impl ServerVerifier {
+    /// The reason for a certificate that plain `openssl x509 -req` has made.
+    pub const OF_VERSION_1: &str = "its certificate is of X.509 version 1, which cannot name a \
+         host; create it with an extension file (openssl x509 -req -extfile)";
+}
+
+/// Verifies that a client's certificate leads to one of the authorities, and that none of the
+/// certificates that the client presents is revoked.
+pub struct ClientVerifier {
+    pub authorities: Authorities,
+    pub allowed: AllowedNames,
+    /// Returns the current lists. They change on their own, also while another file cannot be used.
+    pub revocations: Box<dyn Fn() -> Arc<Revocations> + Send + Sync>,
+    /// See [`ChainCheck::handled_extensions`].
+    pub handled_extensions: Vec<String>,
+}
+
+impl fmt::Debug for ClientVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientVerifier").finish_non_exhaustive()
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.authorities.subjects
+    }
+
+    fn verify_client_cert(
         &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.algorithms)
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let Self { authorities, handled_extensions, .. } = self;
+        let check = ChainCheck { authorities, usage: Usage::Client, now, handled_extensions };
+        check.verify(end_entity, intermediates)?;
+        let revocations = (self.revocations)();
+        if intermediates.iter().chain([end_entity]).any(|it| revocations.contains(it)) {
+            return Err(CertificateError::Revoked.into());
+        }
+        self.allowed.check(end_entity)?;
+        Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-/// # Errors
-/// If the signature is not by the key of the certificate.
-pub fn verify_tls12_signature(
-    message: &[u8],
-    certificate: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> Result<HandshakeSignatureValid, Error> {
-    if !is_version_1(certificate) {
-        return rustls::crypto::verify_tls12_signature(message, certificate, signed, algorithms);
-    }
-    let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| bad_encoding())?;
-    let key = &parsed.public_key().subject_public_key.data;
-    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-    let mut candidates = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
-    match candidates.any(|it| it.verify_signature(key, message, signed.signature()).is_ok()) {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(Error::InvalidCertificate(CertificateError::BadSignature)),
-    }
-}
-
-/// # Errors
-/// If the signature is not by the key of the certificate.
-pub fn verify_tls13_signature(
-    message: &[u8],
-    certificate: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> Result<HandshakeSignatureValid, Error> {
-    if !is_version_1(certificate) {
-        return rustls::crypto::verify_tls13_signature(message, certificate, signed, algorithms);
-    }
-    let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| bad_encoding())?;
-    let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
-    verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
-}
-
-fn bad_encoding() -> Error {
-    Error::InvalidCertificate(CertificateError::BadEncoding)
+    handshake_signatures!();
 }

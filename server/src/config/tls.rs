@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::{SupportedProtocolVersion, version};
+use x509::AllowedNames;
 
 use super::tls_suites;
 
@@ -56,6 +57,13 @@ impl Settings {
     /// True if connecting clients or members must present a certificate.
     pub fn asks_for_certificates(&self) -> bool {
         self.trusted_ca.is_some() || self.client_cert_auth
+    }
+
+    pub fn allowed_names(&self) -> AllowedNames {
+        AllowedNames {
+            common_names: self.allowed_cns.clone(),
+            hosts: self.allowed_hostnames.clone(),
+        }
     }
 
     pub fn provider(&self) -> Arc<CryptoProvider> {

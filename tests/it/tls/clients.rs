@@ -32,7 +32,7 @@ fn only_valid_client_certificates_are_accepted() {
     let (ok, output) = server.kvctl(&["put", "k", "v", &server.cacert()]);
     assert!(!ok, "{output}");
     server.wait_for_log("it presented no certificate, but one is required");
-    assert!(!server.node.log().contains("the revocation list of"), "{}", server.node.log_tail());
+    assert!(!server.node.log().contains("is the revocation list of"), "{}", server.node.log_tail());
 }
 
 /// As in etcd, a CA file is enough to make client certificates mandatory.
@@ -101,6 +101,13 @@ fn a_certificate_can_be_revoked_at_run_time() {
     server.ca.revoke("list", &[]).unwrap();
     let (ok, output) = put_with(&server, &lost);
     assert!(ok, "{output}");
+
+    // A list takes effect while another file cannot be used.
+    if server.is_kvd() {
+        std::fs::write(&server.certificate.key, "half").unwrap();
+        server.ca.revoke("list", &[21]).unwrap();
+        assert!(put_with(&server, &kept).0 && !put_with(&server, &lost).0);
+    }
 }
 
 /// With separate listeners for HTTP pages, the revocation list also applies to those for gRPC.
@@ -166,7 +173,7 @@ fn a_revocation_list_of_an_unknown_authority_is_reported() {
             format!("--client-crl-file={}", untrusted.revoke("list", &[13]).unwrap().display()),
         ]
     });
-    server.wait_for_log("list.crl: the revocation list of CN=stranger has no effect");
+    server.wait_for_log("list.crl is the revocation list of CN=stranger, which is not in");
     let good = server.ca.issue("good", &client_for("good")).unwrap();
     assert!(put_with(&server, &good).0);
 }
@@ -225,7 +232,7 @@ fn an_authority_may_sign_with_any_hash_and_other_certificates_with_none() {
     }
     let forged = issued_by_trusted(&server, "P-256", "sha256", false);
     assert!(!put_with(&server, &forged).0);
-    server.wait_for_log("its certificate is not signed by a CA in the trusted CA file");
+    server.wait_for_log("the CA certificate CN=issuer lacks CA:TRUE in its basic constraints");
     let issuer = |name| forged.cert.with_file_name(name);
     let pinned = CertificatePaths { cert: issuer("ca.pem"), key: issuer("ca.key") };
     assert!(put_with(&server, &pinned).0, "the trusted certificate itself is accepted");

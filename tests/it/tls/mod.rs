@@ -4,6 +4,7 @@
 mod clients;
 mod errors;
 mod health;
+mod matrix;
 mod members;
 mod users;
 

@@ -1,23 +1,20 @@
 //! Server side of TLS: performs the handshake and returns the verified certificate of the client.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
-use rustls::pki_types::CertificateRevocationListDer;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use anyhow::Context;
+use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
-use x509::{CertificateNames, is_version_1, names};
-use x509_parser::parse_x509_crl;
+use x509::{ClientVerifier, Revocations, is_version_1, names};
 
-use super::files::{self, Reloadable};
+use super::address::check_address;
+use super::files::Reloadable;
 use super::joining::JoinAcceptor;
-use super::verify::{AllowedNames, ClientVerifier};
 use super::{ClientCertificate, Stream, UNBUFFERED, reason};
 use crate::config::tls::Settings;
 use crate::limits;
@@ -43,11 +40,16 @@ pub enum Role {
     Member,
 }
 
+/// The revocation list. It is loaded apart from the other files, so that a certificate that is being
+/// renewed does not delay a revocation.
+type RevocationFile = Arc<Reloadable<Revocations>>;
+
 /// Performs the TLS handshakes for one kind of listener.
 pub struct Acceptor {
     /// Kind of the connecting side, for log messages: "client" or "member".
     peer_role: &'static str,
     config: Reloadable<ServerConfig>,
+    revocations: Option<RevocationFile>,
     check_address: bool,
     /// Size of each connection's buffer below TLS. Clients have none, because there are thousands.
     read_buffer_bytes: usize,
@@ -68,18 +70,17 @@ impl Acceptor {
             .server_key_pair
             .clone()
             .with_context(|| format!("{description}: no certificate"))?;
-        let used =
-            [Some(own.cert), Some(own.key), settings.trusted_ca.clone(), settings.crl.clone()];
-        let loaded = settings.clone();
-        let config =
-            Reloadable::new(description, used.into_iter().flatten().collect(), move || {
-                server_config(&loaded)
-            })
+        let revocations = revocation_file(settings).context(description)?;
+        let used = [Some(own.cert), Some(own.key), settings.trusted_ca.clone()];
+        let (loaded, lists) = (settings.clone(), revocations.clone());
+        let load = move || server_config(&loaded, lists.clone());
+        let config = Reloadable::new(description, used.into_iter().flatten().collect(), load)
             .context(description)?;
         let check_address = settings.check_address;
         Ok(Acceptor {
             peer_role,
             config,
+            revocations,
             check_address,
             read_buffer_bytes,
             joins: None,
@@ -90,6 +91,14 @@ impl Acceptor {
     #[must_use]
     pub fn with_joins(self, joins: Option<JoinAcceptor>) -> Acceptor {
         Acceptor { joins, ..self }
+    }
+
+    /// Returns the reason why the file of the revocation list cannot be read. The list that was read
+    /// last is in force meanwhile.
+    pub fn revocation_failure(&self) -> Option<String> {
+        let failure = self.revocations.as_ref()?.failure()?;
+        // Without the remedy, which the finding has.
+        Some(failure.rsplit_once("; ").map_or(&*failure, |(reason, _)| reason).to_owned())
     }
 
     /// Performs the TLS handshake. A connection without TLS is accepted only if `allows_plaintext`.
@@ -206,40 +215,16 @@ async fn linger_close(mut stream: TcpStream) {
     let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, end).await;
 }
 
-/// Checks that a member connects from an address in its certificate, or from one that a host name
-/// in the certificate resolves to, as etcd does. A certificate without names and addresses is
-/// accepted.
-async fn check_address(names: &CertificateNames, from: IpAddr) -> Result<(), String> {
-    let from = from.to_canonical();
-    if names.addresses.contains(&from) || names.addresses.is_empty() && names.hosts.is_empty() {
-        return Ok(());
-    }
-    for host in &names.hosts {
-        // A host name that does not resolve matches no address.
-        if let Ok(mut found) = tokio::net::lookup_host((host.as_str(), 0)).await
-            && found.any(|address| address.ip().to_canonical() == from)
-        {
-            return Ok(());
-        }
-    }
-    let addresses = names.addresses.iter().map(ToString::to_string);
-    let all: Vec<String> = addresses.chain(names.hosts.iter().cloned()).collect();
-    Err(format!(
-        "its certificate is for {}, and it calls from {from}; start it with \
-         --feature-gates=SetMemberLocalAddr=true if it has several addresses, or this member with \
-         --peer-skip-client-san-verification",
-        all.join(", ")
-    ))
-}
-
-fn server_config(settings: &Settings) -> anyhow::Result<ServerConfig> {
-    let provider = settings.provider();
+fn server_config(
+    settings: &Settings,
+    revocations: Option<RevocationFile>,
+) -> anyhow::Result<ServerConfig> {
     let own = settings.server_key_pair.as_ref().expect("it was checked that there is one");
-    let builder = ServerConfig::builder_with_provider(provider.clone())
+    let builder = ServerConfig::builder_with_provider(settings.provider())
         .with_protocol_versions(settings.versions())?;
-    let builder = match client_verifier(settings)? {
-        None => builder.with_no_client_auth(),
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
+    let builder = match settings.asks_for_certificates() {
+        false => builder.with_no_client_auth(),
+        true => builder.with_client_cert_verifier(client_verifier(settings, revocations)?),
     };
     if x509::certificates(&own.cert)?.first().is_some_and(is_version_1) {
         tracing::warn!(
@@ -259,40 +244,41 @@ fn server_config(settings: &Settings) -> anyhow::Result<ServerConfig> {
     Ok(config)
 }
 
-/// Returns the issuers of revocation lists that are not among the trusted authorities.
-fn untrusted_crl_issuers(
-    lists: &[CertificateRevocationListDer<'_>],
-    roots: &RootCertStore,
-) -> Vec<String> {
-    let known = roots.subjects();
-    let parsed = lists.iter().filter_map(|list| Some(parse_x509_crl(list).ok()?.1));
-    let unknown = parsed
-        .filter(|list| known.iter().all(|subject| subject.as_ref() != list.issuer().as_raw()));
-    unknown.map(|list| list.issuer().to_string()).collect()
-}
-
-fn client_verifier(settings: &Settings) -> anyhow::Result<Option<Arc<dyn ClientCertVerifier>>> {
-    if !settings.asks_for_certificates() {
-        return Ok(None);
-    }
+fn client_verifier(
+    settings: &Settings,
+    revocations: Option<RevocationFile>,
+) -> anyhow::Result<Arc<ClientVerifier>> {
     let trusted =
         settings.trusted_ca.as_ref().context("no CA certificate to verify certificates")?;
-    let authorities = x509::authorities(trusted)?;
-    let lists = settings.crl.as_deref().map(files::revocations).transpose()?.unwrap_or_default();
-    if let Some(crl) = &settings.crl {
-        for issuer in untrusted_crl_issuers(&lists, &authorities.roots) {
-            tracing::warn!(
-                "{}: the revocation list of {issuer} has no effect, because that CA is not in {}",
-                crl.display(),
-                trusted.display()
-            );
+    Ok(Arc::new(ClientVerifier {
+        authorities: x509::authorities(trusted)?,
+        allowed: settings.allowed_names(),
+        revocations: Box::new(move || {
+            revocations.as_ref().map(|it| it.current()).unwrap_or_default()
+        }),
+        handled_extensions: Vec::new(),
+    }))
+}
+
+fn revocation_file(settings: &Settings) -> anyhow::Result<Option<RevocationFile>> {
+    let (Some(path), Some(trusted)) = (settings.crl.clone(), settings.trusted_ca.clone()) else {
+        return Ok(None);
+    };
+    let files = vec![path.clone()];
+    let load = move || {
+        let lists = Revocations::read(&path)?;
+        // The load of the authorities reports their errors.
+        if let Ok(authorities) = x509::authorities(&trusted) {
+            for issuer in lists.other_issuers(&authorities) {
+                tracing::warn!(
+                    "{} is the revocation list of {issuer}, which is not in {}; check that it is \
+                     the right file",
+                    path.display(),
+                    trusted.display()
+                );
+            }
         }
-    }
-    let clients =
-        ClientVerifier::new(authorities, lists, AllowedNames::of(settings), settings.provider());
-    let clients = clients.map_err(|error| {
-        let about = settings.crl.as_ref().unwrap_or(trusted);
-        anyhow!("{} and {}: {error}", trusted.display(), about.display())
-    })?;
-    Ok(Some(Arc::new(clients)))
+        Ok(lists)
+    };
+    Ok(Some(Arc::new(Reloadable::new("the revocation list", files, load)?)))
 }

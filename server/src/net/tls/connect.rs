@@ -6,15 +6,15 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::BufReader;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
+use x509::ServerVerifier;
 
 use super::files::Reloadable;
-use super::verify::{AllowedNames, MemberVerifier};
 use super::{Stream, UNBUFFERED, reason};
 use crate::config::Url;
 use crate::config::tls::Settings;
@@ -145,19 +145,18 @@ async fn unix(path: &Path) -> io::Result<TcpStream> {
 }
 
 fn client_config(settings: &Settings) -> anyhow::Result<ClientConfig> {
-    let provider = settings.provider();
     let authorities = match (&settings.trusted_ca, settings.self_signed_years) {
         // Self-signed certificates cannot be verified, as in etcd.
         (_, Some(_)) => None,
         (Some(trusted), None) => Some(x509::authorities(trusted)?),
         (None, None) => Some(x509::authorities_of_system()),
     };
-    let named = settings.trusted_ca.as_deref().map_or("this system".into(), Path::to_string_lossy);
-    let verifier = MemberVerifier::new(authorities, AllowedNames::of(settings), provider.clone())
-        .with_context(|| {
-        format!("{named} has no CA certificate to verify members; add --peer-trusted-ca-file")
-    })?;
-    let builder = ClientConfig::builder_with_provider(provider)
+    ensure!(
+        authorities.as_ref().is_none_or(|known| !known.certificates.is_empty()),
+        "this system has no CA certificate to verify members; add --peer-trusted-ca-file"
+    );
+    let verifier = ServerVerifier { authorities, allowed: settings.allowed_names() };
+    let builder = ClientConfig::builder_with_provider(settings.provider())
         .with_protocol_versions(settings.versions())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));

@@ -1,17 +1,14 @@
-//! Files of TLS: values that are loaded again when their files change, revocation lists, and
-//! certificates that a member generates.
+//! Files of TLS: values that are loaded again when their files change, and certificates that
+//! a member generates.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::Context;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair as RcgenKeyPair};
-use rustls::pki_types::CertificateRevocationListDer;
-use rustls::pki_types::pem::PemObject as _;
-use x509::read_pem;
 use x509_parser::time::ASN1Time;
 
 use super::pki::replace_file;
@@ -32,7 +29,12 @@ struct State<T> {
     stamps: Vec<Option<FileStamp>>,
     value: Arc<T>,
     /// Set if the last load has failed.
-    retry_at: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    reason: String,
+    retry_at: Instant,
 }
 
 /// Identity, size and times of a file, which stay the same as long as its content, owner and mode do.
@@ -56,21 +58,33 @@ impl<T> Reloadable<T> {
         // again.
         let stamps = stamps(&files);
         let value = Arc::new(load()?);
-        let state = Mutex::new(State { stamps, value, retry_at: None });
+        let state = Mutex::new(State { stamps, value, failure: None });
         Ok(Self { description, files, load: Box::new(load), state })
     }
 
     /// Returns the value of the current files. If they have become unusable, the previous value
     /// stays in use. Each call reads the metadata of all files.
     pub fn current(&self) -> Arc<T> {
+        self.refreshed().value.clone()
+    }
+
+    /// Returns the reason why the current files cannot be used.
+    pub fn failure(&self) -> Option<String> {
+        self.refreshed().failure.as_ref().map(|failure| failure.reason.clone())
+    }
+
+    fn refreshed(&self) -> MutexGuard<'_, State<T>> {
         // A poisoned lock means a panic, and a panic aborts the process.
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
         let has_changed = state.stamps != stamps;
-        if has_changed || state.retry_at.is_some_and(|at| at <= Instant::now()) {
+        if has_changed || state.failure.as_ref().is_some_and(|it| it.retry_at <= Instant::now()) {
             state.stamps = stamps;
             let loaded = (self.load)();
-            state.retry_at = loaded.is_err().then(|| Instant::now() + RELOAD_RETRY_INTERVAL);
+            state.failure = loaded.as_ref().err().map(|error| Failure {
+                reason: format!("{error:#}"),
+                retry_at: Instant::now() + RELOAD_RETRY_INTERVAL,
+            });
             match loaded {
                 Ok(value) => {
                     state.value = Arc::new(value);
@@ -83,7 +97,7 @@ impl<T> Reloadable<T> {
                 ),
             }
         }
-        state.value.clone()
+        state
     }
 }
 
@@ -100,19 +114,6 @@ fn stamps(files: &[PathBuf]) -> Vec<Option<FileStamp>> {
         })
     };
     files.iter().map(stamp).collect()
-}
-
-/// Reads revocation lists in PEM, or in DER, which is the format that etcd accepts.
-pub fn revocations(path: &Path) -> anyhow::Result<Vec<CertificateRevocationListDer<'static>>> {
-    let bytes = read_pem(path)?;
-    if !bytes.starts_with(b"-----BEGIN") {
-        return Ok(vec![CertificateRevocationListDer::from(bytes)]);
-    }
-    let lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(&bytes)
-        .collect::<Result<_, _>>()
-        .map_err(|error| anyhow!("{} is not a PEM file: {error}", path.display()))?;
-    ensure!(!lists.is_empty(), "{} contains no certificate revocation list", path.display());
-    Ok(lists)
 }
 
 pub(super) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -188,6 +189,8 @@ fn is_current(cert: &Path) -> bool {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use anyhow::anyhow;
+
     use super::*;
 
     #[test]
@@ -213,9 +216,10 @@ mod tests {
         let loaded = Reloadable::new("a key", vec![file.path().to_owned()], load).unwrap();
         fs::write(file.path(), "renewed").unwrap();
         assert_eq!(*loaded.current(), 1);
-        *loaded.state.lock().unwrap().retry_at.as_mut().unwrap() = Instant::now();
+        assert_eq!(loaded.failure().as_deref(), Some("too many open files"));
+        loaded.state.lock().unwrap().failure.as_mut().unwrap().retry_at = Instant::now();
         assert_eq!(*loaded.current(), 2);
-        assert_eq!(loaded.state.lock().unwrap().retry_at, None);
+        assert_eq!(loaded.failure(), None);
     }
 
     #[test]

@@ -12,15 +12,15 @@ use anyhow::Context;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ClientHello, ParsedCertificate};
+use rustls::server::ClientHello;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
-    SignatureScheme, version,
+    CertificateError, ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme, version,
 };
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
+use x509::{Authorities, ChainCheck, Usage};
 
 use super::files::Reloadable;
 use super::pki::{self, CA_CERTIFICATE, Fingerprint, MEMBER_CERTIFICATE, MEMBER_KEY};
@@ -116,15 +116,18 @@ impl ServerCertVerifier for FingerprintVerifier {
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let authority = intermediates.iter().find(|it| pki::fingerprint(it) == self.0);
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.ok_or(CertificateError::UnknownIssuer)?.clone())?;
-        rustls::client::verify_server_cert_signed_by_trust_anchor(
-            &ParsedCertificate::try_from(end_entity)?,
-            &roots,
-            &[],
-            UnixTime::since_unix_epoch(std::time::Duration::ZERO),
-            x509::provider().signature_verification_algorithms.all,
-        )?;
+        let mut authorities = Authorities::default();
+        if !authority.is_some_and(|it| authorities.add(it.clone().into_owned())) {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+        let now = UnixTime::since_unix_epoch(std::time::Duration::ZERO);
+        ChainCheck {
+            authorities: &authorities,
+            usage: Usage::Server,
+            now,
+            handled_extensions: &[],
+        }
+        .verify(end_entity, &[])?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -1,5 +1,4 @@
-//! TLS for connections with clients and between members: certificates, their verification, and
-//! readable errors.
+//! TLS for connections with clients and between members. The crate `x509` judges the certificates.
 //!
 //! - [`Settings`]: options for one kind of connection.
 //! - [`Acceptor`] and [`Connector`]: the server side and the client side of a connection. Both read
@@ -13,17 +12,17 @@
 //! without `--client-cert-auth`. Handshakes run on the thread that serves the connection.
 
 mod accept;
+mod address;
 mod connect;
 mod files;
+mod inspect;
 pub mod joining;
 pub mod pki;
 mod reason;
-mod verify;
 
 pub use accept::{Acceptor, Role};
 pub use connect::Connector;
-pub use files::revocations;
-pub use verify::{CertificateInfo, check_issued};
+pub use inspect::{CertificateInfo, check_issued};
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;

@@ -66,8 +66,8 @@ fn describe_certificate_error(error: &CertificateError) -> String {
             "its certificate is not signed by a CA in the trusted CA file".to_owned()
         }
         CertificateError::BadSignature => {
-            "its certificate's signature is not from the CA in the trusted CA file, or its key \
-             is RSA with fewer than 2048 bits"
+            "its signature is not by the key of its certificate, or that key is RSA with fewer \
+             than 2048 bits"
                 .to_owned()
         }
         CertificateError::Revoked => "its certificate was revoked".to_owned(),
@@ -81,13 +81,6 @@ fn describe_certificate_error(error: &CertificateError) -> String {
              for callers, serverAuth for servers)"
                 .to_owned()
         }
-        // rustls has no variant for this error.
-        CertificateError::Other(why) if why.to_string().contains("UnsupportedCertVersion") => {
-            "its certificate is of X.509 version 1: make it with an extension file (openssl x509 -req \
-             -extfile)"
-                .to_owned()
-        }
-        // Errors of the rules in `verify` have their own text.
         CertificateError::Other(why) => why.to_string(),
         other => format!("its certificate cannot be used: {other}"),
     }

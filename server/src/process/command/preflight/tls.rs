@@ -37,9 +37,9 @@ pub(super) fn check_tls(context: &mut PreflightContext<'_>, now: SystemTime) {
         check_authorities(context, option, now);
     }
     for option in ["client-crl-file", "peer-crl-file"] {
-        let read = context.path(option).map(|path| tls::revocations(Path::new(path)));
+        let read = context.path(option).map(|path| x509::Revocations::read(Path::new(path)));
         if let Some(Err(error)) = read {
-            context.problem(option, format!("{error:#}"), "name a certificate revocation list");
+            context.problem(option, error.reason, error.remedy);
         }
     }
     if context.findings.problems.len() == before {

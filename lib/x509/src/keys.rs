@@ -1,50 +1,34 @@
-//! Support for keys and certificates on the curve P-521 in rustls, whose provider ring has none.
-//! etcd generates such certificates with `--auto-tls`.
+//! Private keys that Go loads and ring does not: those on the curve P-521, which etcd generates with
+//! `--auto-tls`, and those without their public part, which Java's keystores export.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use p256::pkcs8::EncodePrivateKey as _;
 use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::{Signature, SigningKey as EcdsaKey, VerifyingKey};
-use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::KeyProvider;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
-use crate::ecdsa::{OTHER_PAIRS, P521_SHA512};
-
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// Returns a provider that also signs and verifies on this curve.
-pub(crate) fn add_to(provider: CryptoProvider) -> CryptoProvider {
-    let algorithms = with_p521_algorithm(provider.signature_verification_algorithms);
-    CryptoProvider {
-        signature_verification_algorithms: algorithms,
-        key_provider: &P521KeyProvider,
-        ..provider
-    }
-}
-
-/// Returns these algorithms, the one for this curve, and [`OTHER_PAIRS`].
-fn with_p521_algorithm(known: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
-    static ALL: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
-    *ALL.get_or_init(|| {
-        // Leaked, because rustls needs references that are valid as long as the process runs.
-        let p521_only: &[_] = Vec::leak(vec![P521_SHA512]);
-        let all = known.all.iter().copied().chain([P521_SHA512]).chain(OTHER_PAIRS).collect();
-        let mapping = known.mapping.iter().copied().chain([(SCHEME, p521_only)]).collect();
-        WebPkiSupportedAlgorithms { all: Vec::leak(all), mapping: Vec::leak(mapping) }
-    })
-}
-
-/// Loads private keys of the kinds that ring supports, and keys on this curve.
 #[derive(Debug)]
-struct P521KeyProvider;
+pub(crate) struct Keys;
 
-impl KeyProvider for P521KeyProvider {
+impl KeyProvider for Keys {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        ring::sign::any_supported_type(&key).or_else(|error| match P521Key::read(&key) {
-            Some(key) => Ok(Arc::new(key)),
-            None => Err(error),
+        // The content decides about the format, because some tools write the label of another.
+        let der = key.secret_der();
+        let key = PrivateKeyDer::try_from(der).unwrap_or_else(|_| key.clone_key());
+        any_supported_type(&key).or_else(|error| {
+            let completed = match (p256::SecretKey::from_der(der), p384::SecretKey::from_der(der)) {
+                (Ok(secret), _) => secret.to_pkcs8_der().ok(),
+                (_, Ok(secret)) => secret.to_pkcs8_der().ok(),
+                _ => return Ok(Arc::new(P521Key::read(&key).ok_or(error)?)),
+            };
+            any_supported_type(&PrivateKeyDer::Pkcs8(completed.ok_or(error)?.as_bytes().into()))
         })
     }
 }
