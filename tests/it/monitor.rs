@@ -251,6 +251,36 @@ async fn a_full_quota_an_ending_certificate_and_a_worn_or_slow_card_are_sent() {
 }
 
 #[tokio::test]
+async fn a_revocation_list_that_cannot_be_read_is_sent_and_named_by_doctor() {
+    let (webhook, dir) = (Webhook::start(), tempfile::tempdir().unwrap());
+    let ca = harness::certs::CertificateAuthority::new(dir.path(), "ca").unwrap();
+    let (own, list) =
+        (ca.issue("own", &Default::default()).unwrap(), ca.revoke("list", &[]).unwrap());
+    let args = [
+        format!("--notify={}", webhook.url),
+        "--notify-after=1s".to_owned(),
+        format!("--cert-file={}", own.cert.display()),
+        format!("--key-file={}", own.key.display()),
+        format!("--trusted-ca-file={}", ca.cert.display()),
+        format!("--client-crl-file={}", list.display()),
+    ];
+    let cluster = start(1, &args.each_ref().map(String::as_str));
+    let member = Some(cluster.id(0).await.unwrap());
+    assert!(!kvctl(&cluster, "doctor").contains("revocation list"));
+    // No client connects with TLS, so the member has to look at the file by itself.
+    std::fs::write(&list, "half").unwrap();
+    let doctor = kvctl(&cluster, "doctor");
+    let words = format!("cannot read its revocation list: {} is not a complete", list.display());
+    assert!(doctor.contains(&words), "{doctor}");
+    webhook.wait_for(&cluster, "revocation-list", member, 1).await;
+    std::fs::remove_file(&list).unwrap();
+    assert!(kvctl(&cluster, "doctor").contains("no such file"));
+    ca.revoke("list", &[]).unwrap();
+    webhook.wait_for(&cluster, "revocation-list", member, 2).await;
+    assert!(!kvctl(&cluster, "doctor").contains("revocation list"));
+}
+
+#[tokio::test]
 async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
     let webhook = Webhook::start();
     webhook.refuses.store(true, Ordering::Relaxed);

@@ -36,6 +36,8 @@ pub struct MemberMetrics {
     pub notify_error: Option<String>,
     /// Seconds for which the member signs its certificate. `None` if it does not renew it.
     pub certificate_lifetime: Option<f64>,
+    /// Reason why the file of a revocation list cannot be read.
+    pub revocation_list_error: Option<String>,
 }
 
 /// Bytes that a member has written to its disk.
@@ -107,6 +109,9 @@ impl MemberMetrics {
             }
             if let Some(reason) = between(name, "kvd_notify_failed{reason=\"", "\"}") {
                 metrics.notify_error = Some(unescape(reason));
+            }
+            if let Some(reason) = between(name, "kvd_revocation_list_failed{reason=\"", "\"}") {
+                metrics.revocation_list_error = Some(unescape(reason));
             }
             match name {
                 "kvd_backup_interval_seconds" => metrics.backups.interval = Some(value),

@@ -23,7 +23,7 @@ use self::wear::WearCounter;
 use crate::api::Maintenance;
 use crate::config::{Config, NotifyConfig};
 use crate::limits::SURVEY_AGE_MAX;
-use crate::net::tls::{Connector, TlsContexts};
+use crate::net::tls::{Acceptor, Connector, TlsContexts};
 use crate::raft::Identity;
 use crate::raft::peer_pages::ReportSource;
 use crate::replica::Replica;
@@ -33,6 +33,7 @@ pub struct MonitorState {
     pub wear: WearCounter,
     /// Reason why the last notification was not delivered.
     pub notify_error: Mutex<Option<String>>,
+    pub acceptors: Vec<Arc<Acceptor>>,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,
@@ -52,6 +53,7 @@ impl MonitorState {
         MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
             notify_error: Mutex::default(),
+            acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
             sent: config.monitor.notify.as_ref().map(sent),
             connector: tls.to_members.clone(),
             name: config.name.clone(),

@@ -5,6 +5,7 @@
 
 mod data;
 mod members;
+mod revocations;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -101,6 +102,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::quota,
     data::uncompacted,
     data::backups,
+    revocations::unreadable,
     security::member_certificates,
     security::other_certificates,
     security::clocks,

@@ -133,11 +133,16 @@ impl MemberMetrics {
         }
     }
 
-    /// Writes the lifetime of certificates, the failure of notifications, and the wear of the disk.
+    /// Writes the state of certificates, the failure of notifications, and the wear of the disk.
     pub fn monitor(&self, text: &mut MetricsPage) {
         if let Some(lifetime) = self.certificate_lifetime {
             let help = "Time for which this member signs its certificate.";
             text.gauge("kvd_certificate_lifetime_seconds", help, lifetime.as_secs());
+        }
+        if let Some(reason) = self.monitor.acceptors.iter().find_map(|it| it.revocation_failure()) {
+            let help = "1 if the file of a certificate revocation list cannot be read.";
+            text.family("kvd_revocation_list_failed", "gauge", help);
+            text.series("kvd_revocation_list_failed", &[("reason", &reason)], 1u64);
         }
         if let Some(reason) = panics::lock(&self.monitor.notify_error).as_deref() {
             let help = "1 if the last notification of this member was not delivered.";
