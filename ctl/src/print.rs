@@ -1,39 +1,58 @@
 //! Prints data to stdout, and everything else to stderr: messages, log lines like those of etcdctl,
 //! and the progress of long work. No other file prints.
+//!
+//! Control characters are escaped on stderr, and on stdout if that is a terminal. A pipe or a file gets
+//! the data byte for byte.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
 use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use serde_json::Value;
+use text::{printable, printable_lines};
 use time::OffsetDateTime;
 use tonic::Status;
 
 use crate::failure::{Exit, Failure, rpc_text};
-use crate::format::{Answer, Listing, Style};
+use crate::format::{Answer, Listing, Reader, Style};
 use crate::go;
 use crate::program::{self, ETCDCTL_VERSION};
 
+static STDOUT_IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| std::io::stdout().is_terminal());
+
 /// Prints an answer in the given style.
 pub(crate) fn answer(style: Style, answer: &Answer<'_>) -> Result<(), Failure> {
-    data(&style.render(answer)?)
+    data(&style.render(answer, reader())?)
 }
 
-/// Prints one of kvctl's own listings.
+fn reader() -> Reader {
+    if *STDOUT_IS_TERMINAL { Reader::Terminal } else { Reader::Program }
+}
+
+/// Prints one of kvctl's own listings. Its colours are removed unless stdout is a terminal that
+/// supports them, and if `NO_COLOR` is set.
 pub(crate) fn listing(style: Style, listing: &Listing) -> Result<(), Failure> {
-    colored(&listing.render(style.is_json()?))
+    let is_json = style.is_json()?;
+    let text = listing.render(is_json);
+    match AutoStream::choice(&std::io::stdout()) {
+        _ if is_json => data(text.as_bytes()),
+        ColorChoice::Never => data(strip_str(&text).to_string().as_bytes()),
+        _ => with_escape_codes(text.as_bytes()),
+    }
 }
 
-/// Prints text with colours. They are removed unless stdout is a terminal that supports them, and
-/// if `NO_COLOR` is set.
-fn colored(text: &str) -> Result<(), Failure> {
-    match AutoStream::choice(&std::io::stdout()) {
-        ColorChoice::Never => data(strip_str(text).to_string().as_bytes()),
-        _ => data(text.as_bytes()),
+/// Prints keys, names, or lines that have them, each as one line.
+pub(crate) fn names<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for name in names {
+        lines.extend_from_slice(&reader().name(name));
+        lines.push(b'\n');
     }
+    data(&lines)
 }
 
 /// Prints a line of data.
@@ -44,6 +63,14 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
 /// Writes to stdout, and flushes it. If the reader has closed it, the process ends successfully,
 /// because the reader needs no more.
 pub(crate) fn data(bytes: &[u8]) -> Result<(), Failure> {
+    match reader() {
+        Reader::Terminal => with_escape_codes(printable_lines(bytes).as_bytes()),
+        Reader::Program => with_escape_codes(bytes),
+    }
+}
+
+/// Like [`data`], for kvctl's own colours and screens. The text of users in them must be printable.
+pub(crate) fn with_escape_codes(bytes: &[u8]) -> Result<(), Failure> {
     match write(bytes) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
@@ -65,13 +92,13 @@ pub(crate) fn try_line(text: &str) -> bool {
 /// Prints a line to stderr, for the user.
 pub(crate) fn note(text: &str) {
     // If stderr is closed, the error cannot be reported either.
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", printable_lines(text));
 }
 
 /// Prints a message that etcdctl does not have. Called as etcdctl, it prints nothing.
 pub(crate) fn kvctl_note(text: &str) {
     if !program::is_etcdctl() {
-        note(&format!("kvctl: {text}"));
+        note(&format!("kvctl: {}", printable(text)));
     }
 }
 
@@ -81,7 +108,7 @@ pub(crate) fn prompt(text: &str) -> Result<(), Failure> {
         return data(text.as_bytes());
     }
     let mut stderr = std::io::stderr();
-    let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush());
+    let _ = stderr.write_all(printable_lines(text).as_bytes()).and_then(|()| stderr.flush());
     Ok(())
 }
 
@@ -89,7 +116,8 @@ pub(crate) fn prompt(text: &str) -> Result<(), Failure> {
 pub(crate) fn failure(failure: &Failure) -> ExitCode {
     let line = failure.output_line();
     if !line.is_empty() {
-        note(&line);
+        // Some messages of etcdctl have several lines.
+        note(&if program::is_etcdctl() { line } else { printable(line) });
     }
     ExitCode::from(failure.exit.code())
 }

@@ -1,6 +1,6 @@
 //! kvd: reads the settings, runs a member and returns an exit code.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use server::config::{self, Config, Startup};
@@ -64,6 +64,7 @@ fn run(config: Config) -> anyhow::Result<()> {
 
 /// Prints a text. It is no error if the reader closes the pipe early.
 fn print(text: &str) -> ExitCode {
+    let text = if io::stdout().is_terminal() { &text::printable_lines(text) } else { text };
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             fail(&format!("stdout: cannot be written ({error}); check its redirection"), 1)
@@ -74,7 +75,7 @@ fn print(text: &str) -> ExitCode {
 
 fn print_report(report: &ConfigReport) -> ExitCode {
     // It is no error if stderr is closed.
-    let _ = io::stderr().write_all(report.stderr.as_bytes());
+    let _ = io::stderr().write_all(text::printable_lines(&report.stderr).as_bytes());
     let printed = print(&report.stdout);
     if printed == ExitCode::SUCCESS { ExitCode::from(report.code) } else { printed }
 }
@@ -85,12 +86,11 @@ fn fail_config(error: &config::Error) -> ExitCode {
 }
 
 fn fail(error: &str, code: u8) -> ExitCode {
-    // Line breaks stay, because instructions have each command on its own line.
-    let text = error.replace(|c: char| c.is_control() && c != '\n', " ");
     let line = match config::is_called_etcd() {
         // Log collectors for etcd expect JSON up to the last line.
-        true => logging::fatal_line(&text),
-        false => format!("kvd: {text}"),
+        true => logging::fatal_line(error),
+        // Line breaks stay, because instructions have each command on its own line.
+        false => format!("kvd: {}", text::printable_lines(error)),
     };
     // If stderr is closed as well, only the exit code reports the error.
     let _ = writeln!(io::stderr(), "{line}");

@@ -3,6 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use text::shell_word;
+
 /// A process has one member, and the errors arise in threads that have no settings.
 static JOINS_BY_TOKEN: AtomicBool = AtomicBool::new(false);
 
@@ -19,6 +21,7 @@ fn joins_by_token() -> bool {
 
 /// Returns the steps that add a machine as a new member.
 pub fn add(name: &str, peer_urls: &str) -> String {
+    let [name, peer_urls] = [name, peer_urls].map(shell_word);
     match joins_by_token() {
         true => format!("run kvctl member token create {RUN_THE_LINE}"),
         false => format!(
@@ -31,7 +34,7 @@ pub fn add(name: &str, peer_urls: &str) -> String {
 /// Returns the steps that replace a member by a new one on the same machine.
 pub fn replace(id: &str, name: &str, peer_urls: &str) -> String {
     let steps = match joins_by_token() {
-        true => format!("run kvctl member replace {name} {RUN_THE_LINE}"),
+        true => format!("run kvctl member replace {} {RUN_THE_LINE}", shell_word(name)),
         false => format!("remove it (kvctl member remove {id}), then {}", add(name, peer_urls)),
     };
     format!("{steps}. {}", with_two_voters())
@@ -65,6 +68,7 @@ pub fn replace_other(id: u64) -> String {
 
 /// As [`replace`], with each command on its own line.
 pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -> String {
+    let [name, peer_urls] = [name, peer_urls].map(shell_word);
     let steps = match joins_by_token() {
         true => format!(
             "Run on another member:\n  kvctl member replace {name}\n\

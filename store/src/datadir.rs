@@ -73,7 +73,7 @@ pub enum DataDirError {
     #[error(
         "the data directory {} was written by etcd (it contains `member`), and kvd cannot read \
          it; convert it with `kvutl migrate --from {} --data-dir <new directory>`",
-        path.display(), path.display()
+        path.display(), text::shell_word(path)
     )]
     Etcd { path: PathBuf },
     #[error(
@@ -98,8 +98,9 @@ pub enum DataDirError {
     MemberFolder { path: PathBuf },
     #[error(
         "the log of this member is in {}, not in {}: to move it, run `mkdir -p {} && mv {}/* {}/ && \
-         rm -d {}`, or {}", log.display(), wanted.display(), wanted.display(), log.display(),
-        wanted.display(), link.display(), describe_log_option(log, *is_linked)
+         rm -d {}`, or {}", log.display(), wanted.display(), text::shell_word(wanted),
+        text::shell_word(log), text::shell_word(wanted), text::shell_word(link),
+        describe_log_option(log, *is_linked)
     )]
     LogElsewhere { link: PathBuf, log: PathBuf, wanted: PathBuf, is_linked: bool },
     #[error(
@@ -186,7 +187,7 @@ fn describe_mount(to: &Path) -> String {
 
 fn describe_log_option(log: &Path, is_linked: bool) -> String {
     match is_linked {
-        true => format!("give --wal-dir={}", log.display()),
+        true => format!("give --wal-dir={}", text::shell_word(log)),
         false => "omit --wal-dir".into(),
     }
 }

@@ -14,6 +14,7 @@
 mod certificates;
 mod cluster;
 mod copies;
+mod escapes;
 mod etcdctl;
 mod health;
 mod logins;

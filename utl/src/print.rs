@@ -1,4 +1,5 @@
 //! The only file that prints: data to stdout, everything else to stderr.
+//! Control characters are escaped on stderr, and on stdout if that is a terminal.
 //!
 //! Long operations show their progress: a bar on a terminal, otherwise a line every ten seconds.
 
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
+use text::{printable, printable_lines};
 use time::OffsetDateTime;
 
 use crate::failure::{Exit, Failure};
@@ -23,6 +25,7 @@ pub(crate) fn data(text: &str) -> Result<(), Failure> {
 /// Like [`data`], for output in several parts. Returns `Break` if the reader has closed the pipe.
 pub(crate) fn part(text: &str) -> Result<ControlFlow<()>, Failure> {
     let mut stdout = std::io::stdout().lock();
+    let text = if stdout.is_terminal() { &printable_lines(text) } else { text };
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(ControlFlow::Continue(())),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(ControlFlow::Break(())),
@@ -38,7 +41,7 @@ pub(crate) fn page(text: &str) -> Result<(), Failure> {
 /// Writes a message to stderr.
 pub(crate) fn note(text: &str) {
     // There is no place to report that stderr is closed.
-    let _ = writeln!(stderr(), "{text}");
+    let _ = writeln!(stderr(), "{}", printable_lines(text));
 }
 
 /// Prints the error of a command, and returns the exit code.
@@ -47,7 +50,7 @@ pub(crate) fn failure(failure: &Failure) -> ExitCode {
         return ExitCode::from(failure.exit as u8);
     }
     note(&match ProgramName::current() {
-        ProgramName::Kvutl => format!("kvutl: {}", failure.message),
+        ProgramName::Kvutl => format!("kvutl: {}", printable(&failure.message)),
         ProgramName::Etcdutl => {
             format!("Error: {}", failure.etcdutl_message.as_ref().unwrap_or(&failure.message))
         }
@@ -61,7 +64,7 @@ pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
     if !stdin.is_terminal() || !stderr.is_terminal() {
         return Ok(false);
     }
-    let mut answer = String::new();
+    let (question, mut answer) = (printable_lines(question), String::new());
     write!(stderr, "{question} [y/N] ").and_then(|()| stdin.read_line(&mut answer)).map_err(
         |error| {
             Failure::new(Exit::Error, format!("cannot ask for confirmation: {error}; pass --yes"))
@@ -89,7 +92,7 @@ pub(crate) struct Progress {
 impl Progress {
     pub(crate) fn new(what: String) -> Self {
         let began = Instant::now();
-        Self { what, next: began + SHOW_AFTER, bar: None, is_long: false, began }
+        Self { what: printable(what), next: began + SHOW_AFTER, bar: None, is_long: false, began }
     }
 
     /// Creates the progress of an operation that takes an unknown time.
@@ -125,7 +128,7 @@ impl Progress {
     /// Begins another step, which takes an unknown time.
     pub(crate) fn next_step(&mut self, what: String) {
         self.finish();
-        self.what = what;
+        self.what = printable(what);
         self.next = Instant::now() + SHOW_AFTER;
         self.is_long |= self.began.elapsed() > LINE_INTERVAL;
         if stderr().is_terminal() {

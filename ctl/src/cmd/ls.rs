@@ -9,7 +9,7 @@ use proto::kvdpb::PrefixesRequest;
 
 use super::du::request_sums;
 use crate::failure::{Exit, Failure};
-use crate::format::{Cell, Format, Listing, RowStyle, parse, printable};
+use crate::format::{Cell, Format, Listing, RowStyle, key_in_json, parse, printable};
 use crate::keys::bytes;
 use crate::operations::key_tree::{Entry, Tree as KeyTree, bytes_of, directory};
 use crate::options::GlobalArgs;
@@ -96,7 +96,11 @@ impl Ls {
         let found = read_tree(&mut session, &top, levels, self.sizes.sizes).await?;
         check(found.entries()[0].keys)?;
         let shown: Vec<&Entry> = own.iter().chain(&found.entries()[1..]).collect();
-        print::listing(style, &listing(&shown, |entry| printable(&entry.key)))
+        let name = |entry: &Entry| match style.format {
+            Format::Json => key_in_json(&entry.key),
+            _ => printable(&entry.key),
+        };
+        print::listing(style, &listing(&shown, name))
     }
 }
 
@@ -121,7 +125,7 @@ impl Tree {
             above.push(entry.key.len());
             match style.format {
                 // Programs need whole keys. For users the indentation shows the parent.
-                Format::Json => printable(&entry.key),
+                Format::Json => key_in_json(&entry.key),
                 _ if entry.key.is_empty() => ".".to_owned(),
                 _ => format!("{}{}", "  ".repeat(entry.depth), printable(&entry.key[parent..])),
             }
@@ -163,8 +167,7 @@ async fn print_tree_names(
 }
 
 fn print_names(entries: &[Entry]) -> Result<(), Failure> {
-    let lines = entries.iter().flat_map(|entry| [&entry.key[..], b"\n"]);
-    print::data(&lines.collect::<Vec<_>>().concat())
+    print::names(entries.iter().map(|entry| &entry.key[..]))
 }
 
 /// Reads all entries, with sizes if the server keeps sums of them or if `sizes` is set.

@@ -137,6 +137,7 @@ async fn create(
         "Run this on {machines} within {}:",
         text::humanize_duration(request.ttl)
     ));
+    let [address, token] = [address, token].map(text::shell_word);
     print::line(&format!("sudo kvd join {address} --token {token}"))
 }
 

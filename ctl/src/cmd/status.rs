@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use clap::Args;
 use health::{COLUMNS, Finding, Member, MemberAnswer, Severity, State, Survey};
 use serde::Serialize;
-use text::day;
+use text::{day, printable};
 
 use crate::failure::{Exit, Failure};
 use crate::format::columns;
@@ -52,6 +52,7 @@ impl Status {
 
 fn json(report: &impl Serialize) -> Result<String, Failure> {
     serde_json::to_string(report)
+        .map(printable)
         .map_err(|error| Failure::new(Exit::Error, format!("cannot write JSON: {error}")))
 }
 
@@ -160,11 +161,13 @@ fn screen(survey: &Survey, findings: &[Finding]) -> String {
         }
     }
     for (why, titles) in unknown {
-        let _ = writeln!(out, "FSYNC P99 of {} is not known: {why}", titles.join(", "));
+        let _ =
+            writeln!(out, "FSYNC P99 of {} is not known: {}", titles.join(", "), printable(why));
     }
     let alarms = survey.alarms();
     if !survey.members.is_empty() {
-        let alarms = if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") };
+        let alarms =
+            if alarms.is_empty() { "none".to_owned() } else { printable(alarms.join(", ")) };
         let _ = writeln!(out, "\nalarms: {alarms}");
     }
     if let Some(backup) = survey.last_backup() {

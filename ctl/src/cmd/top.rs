@@ -208,7 +208,7 @@ impl Screen {
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &without_echo);
         }
         let screen = Self { input_mode: saved_mode };
-        print::data(ENTER)?;
+        print::with_escape_codes(ENTER)?;
         Ok(screen)
     }
 
@@ -239,17 +239,17 @@ impl Screen {
         // The last row stays empty: a line end there would scroll all others.
         for line in text.lines().take(rows - 1) {
             drawn += LINE;
-            drawn.extend(line.chars().take(columns));
+            drawn.extend(text::printable(line).chars().take(columns));
             drawn += "\r\n";
         }
-        print::data((drawn + BELOW).as_bytes())
+        print::with_escape_codes((drawn + BELOW).as_bytes())
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
-        let _ = print::data(LEAVE);
+        let _ = print::with_escape_codes(LEAVE);
         if let Some(saved_mode) = &self.input_mode {
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Flush, saved_mode);
         }

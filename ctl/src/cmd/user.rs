@@ -204,7 +204,7 @@ async fn get(globals: &GlobalArgs, args: Vec<String>, detail: bool) -> Result<()
     if !detail {
         return print::answer(style, &Answer::Auth(&AuthAnswer::User { name, response }));
     }
-    print::line(&format!("User: {name}"))?;
+    print::names([format!("User: {name}").as_bytes()])?;
     for role in response.roles {
         print::line("")?;
         let make = || pb::AuthRoleGetRequest { role: role.clone() };

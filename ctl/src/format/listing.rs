@@ -81,7 +81,7 @@ impl Cell {
 
     fn shown(&self) -> String {
         match self {
-            Self::Text(text) => text.clone(),
+            Self::Text(text) => text::printable(text),
             Self::Count(count) => count.to_string(),
             Self::Bytes(bytes) => go::humanize_bytes(*bytes),
             Self::Missing => "-".to_owned(),
@@ -108,9 +108,9 @@ impl RowStyle {
     }
 }
 
-/// Formats a key for a line of text. Invalid UTF-8 and control characters, which could steer the
-/// terminal, are written as `\xNN`.
-pub(crate) fn printable(key: &[u8]) -> String {
+/// Formats a key for a string of JSON, which cannot hold all bytes. Scripts rely on this spelling:
+/// invalid UTF-8 and control characters are `\xNN`.
+pub(crate) fn key_in_json(key: &[u8]) -> String {
     let mut out = String::with_capacity(key.len());
     for chunk in key.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn control_characters_in_keys_are_escaped() {
-        assert_eq!(printable("/a ä\n\x1b[2J".as_bytes()), "/a ä\\x0a\\x1b[2J");
-        assert_eq!(printable(b"a\xff\x00b"), "a\\xff\\x00b");
+        assert_eq!(key_in_json("/a ä\n\x1b[2J".as_bytes()), "/a ä\\x0a\\x1b[2J");
+        assert_eq!(key_in_json(b"a\xff\x00b"), "a\\xff\\x00b");
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod simple;
 mod table;
 pub(crate) mod usage;
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use prost::Message;
@@ -34,7 +35,27 @@ use proto::{KeyValue, etcdserverpb as pb};
 use crate::failure::{Exit, Failure, header};
 use crate::keys::prefix_end;
 
-pub(crate) use listing::{Cell, Listing, RowStyle, columns, printable};
+pub(crate) use listing::{Cell, Listing, RowStyle, columns, key_in_json};
+pub(crate) use text::printable;
+
+/// Receiver of the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    Terminal,
+    /// A pipe or a file.
+    Program,
+}
+
+impl Reader {
+    /// Returns a key, a name, or a line that has them. On a terminal it stays one line, so that it
+    /// cannot pose as a further key or member.
+    pub(crate) fn name(self, bytes: &[u8]) -> Cow<'_, [u8]> {
+        match self {
+            Self::Terminal => printable(bytes).into_bytes().into(),
+            Self::Program => bytes.into(),
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -230,13 +251,13 @@ impl Style {
 
     /// Returns the bytes for stdout. Those of `simple` do not contain health errors, which go to
     /// stderr.
-    pub(crate) fn render(self, answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn render(self, answer: &Answer<'_>, reader: Reader) -> Result<Vec<u8>, Failure> {
         match self.format {
-            Format::Simple => simple::render(self, answer),
+            Format::Simple => simple::render(self, answer, reader),
             Format::Fields => fields::render(self.hex, answer),
             Format::Json => json::render(self.hex, answer),
             Format::Protobuf => protobuf::render(answer),
-            Format::Table => table::render(answer),
+            Format::Table => table::render(answer, reader),
         }
     }
 }
@@ -333,8 +354,8 @@ impl AuthAnswer {
     }
 
     /// Returns the lines to print.
-    fn lines(&self) -> Vec<Vec<u8>> {
-        let text = |text: &String| text.clone().into_bytes();
+    fn lines(&self, reader: Reader) -> Vec<Vec<u8>> {
+        let text = |text: &String| reader.name(text.as_bytes()).into_owned();
         match self {
             Self::Done { what, .. } => vec![text(what)],
             Self::Status(of) => vec![
@@ -344,14 +365,15 @@ impl AuthAnswer {
             Self::User { name, response } => {
                 let roles = response.roles.iter().map(|role| format!(" {role}"));
                 let roles = format!("Roles:{}", roles.collect::<String>());
-                vec![format!("User: {name}").into(), roles.into()]
+                vec![text(&format!("User: {name}")), text(&roles)]
             }
             Self::Users(of) => of.users.iter().map(text).collect(),
             Self::Role { name, response } => {
-                let mut lines = vec![format!("Role {name}").into_bytes(), b"KV Read:".to_vec()];
-                lines.extend(ranges(&response.perm, Type::Read));
+                let indented = |range: Vec<u8>| [b"\t", &*reader.name(&range)].concat();
+                let mut lines = vec![text(&format!("Role {name}")), b"KV Read:".to_vec()];
+                lines.extend(ranges(&response.perm, Type::Read).map(indented));
                 lines.push(b"KV Write:".to_vec());
-                lines.extend(ranges(&response.perm, Type::Write));
+                lines.extend(ranges(&response.perm, Type::Write).map(indented));
                 lines
             }
             Self::Roles(of) => of.roles.iter().map(text).collect(),
@@ -373,15 +395,15 @@ impl AuthAnswer {
     }
 }
 
-/// Formats a line for each range with permission to read, or to write.
+/// Formats each range with permission to read, or to write.
 fn ranges(permissions: &[Permission], kind: Type) -> impl Iterator<Item = Vec<u8>> {
     let of_kind = move |of: &&Permission| [kind, Type::Readwrite].contains(&of.perm_type());
     permissions.iter().filter(of_kind).map(|of| {
         let (key, end) = (of.key.as_slice(), of.range_end.as_slice());
         let mut line = match end {
-            [] => return [b"\t", key].concat(),
-            [0] => [b"\t[", key, b", <open ended>"].concat(),
-            end => [b"\t[", key, b", ", end, b")"].concat(),
+            [] => return key.to_vec(),
+            [0] => [b"[", key, b", <open ended>"].concat(),
+            end => [b"[", key, b", ", end, b")"].concat(),
         };
         if !key.is_empty() && prefix_end(key) == end {
             line.extend([b" (prefix ", key, b")"].concat());

@@ -10,13 +10,17 @@ use proto::mvccpb::event::EventType;
 
 use crate::failure::{Failure, header};
 use crate::format::{
-    Answer, LeaseTime, MemberAdded, MemberChanged, Style, WatchBatch, alarm_name, hash_cells,
-    lease_id, member_cells, parse, status_cells,
+    Answer, LeaseTime, MemberAdded, MemberChanged, Reader, Style, WatchBatch, alarm_name,
+    hash_cells, lease_id, member_cells, parse, status_cells,
 };
 use crate::{go, program};
 
-pub(super) fn render(style: Style, answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
-    let mut out = Simple { style, bytes: Vec::new() };
+pub(super) fn render(
+    style: Style,
+    answer: &Answer<'_>,
+    reader: Reader,
+) -> Result<Vec<u8>, Failure> {
+    let mut out = Simple { style, reader, bytes: Vec::new() };
     match answer {
         Answer::Get(response) => out.get(response)?,
         Answer::Put(response) => out.put(response)?,
@@ -52,7 +56,7 @@ pub(super) fn render(style: Style, answer: &Answer<'_>) -> Result<Vec<u8>, Failu
         }
         Answer::MemberAdded(added) => out.member_added(added)?,
         Answer::MemberChanged(changed) => out.member_changed(changed)?,
-        Answer::Auth(answer) => answer.lines().iter().for_each(|line| out.raw_line(line)),
+        Answer::Auth(answer) => answer.lines(reader).iter().for_each(|line| out.raw_line(line)),
         Answer::LeaderMoved(moved) => {
             out.line(&format!("Leadership transferred from {:x} to {:x}", moved.from, moved.to));
         }
@@ -77,12 +81,13 @@ pub(super) fn render(style: Style, answer: &Answer<'_>) -> Result<Vec<u8>, Failu
 
 struct Simple {
     style: Style,
+    reader: Reader,
     bytes: Vec<u8>,
 }
 
 impl Simple {
     fn line(&mut self, text: &str) {
-        self.raw_line(text.as_bytes());
+        self.raw_line(&self.reader.name(text.as_bytes()));
     }
 
     fn raw_line(&mut self, bytes: &[u8]) {
@@ -90,7 +95,7 @@ impl Simple {
         self.bytes.push(b'\n');
     }
 
-    fn key_or_value(&mut self, bytes: &[u8]) {
+    fn value(&mut self, bytes: &[u8]) {
         if self.style.hex {
             self.line(&hex(bytes));
         } else {
@@ -100,10 +105,12 @@ impl Simple {
 
     fn kv(&mut self, kv: &EncodedKeyValue) -> Result<(), Failure> {
         let kv = parse(kv)?;
-        if !self.style.value_only {
-            self.key_or_value(&kv.key);
+        match (self.style.value_only, self.style.hex) {
+            (true, _) => {}
+            (false, true) => self.line(&hex(&kv.key)),
+            (false, false) => self.raw_line(&self.reader.name(&kv.key)),
         }
-        self.key_or_value(&kv.value);
+        self.value(&kv.value);
         Ok(())
     }
 
@@ -158,7 +165,7 @@ impl Simple {
         self.bytes.extend_from_slice(text.as_bytes());
         if time.keys {
             self.bytes.extend_from_slice(b", attached keys([");
-            self.bytes.extend_from_slice(&of.keys.join(&b' '));
+            self.bytes.extend_from_slice(&self.reader.name(&of.keys.join(&b' ')));
             self.bytes.extend_from_slice(b"])");
         }
         self.line("");

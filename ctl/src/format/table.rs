@@ -4,7 +4,9 @@
 //! prints that of 3.7.
 
 use crate::failure::Failure;
-use crate::format::{Answer, AnswerKind, Format, Style, hash_cells, member_cells, status_cells};
+use crate::format::{
+    Answer, AnswerKind, Format, Reader, Style, hash_cells, member_cells, status_cells,
+};
 use crate::{go, program};
 
 /// Characters of the borders. `breaks_cells` is true if long cells are wrapped.
@@ -39,8 +41,8 @@ const BOXES: Frame = Frame {
 /// Width at which [`ASCII`] wraps cells.
 const WRAP_WIDTH: usize = 30;
 
-pub(super) fn render(answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
-    let (header, rows): (&[&str], Vec<Vec<String>>) = match answer {
+pub(super) fn render(answer: &Answer<'_>, reader: Reader) -> Result<Vec<u8>, Failure> {
+    let (header, mut rows): (&[&str], Vec<Vec<String>>) = match answer {
         Answer::Health(list) => {
             let cells = list.iter().map(|health| {
                 let took = go::format_duration(health.took);
@@ -63,6 +65,9 @@ pub(super) fn render(answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
             return style.check(AnswerKind::Keys).map(|()| Vec::new());
         }
     };
+    if reader == Reader::Terminal {
+        rows.iter_mut().flatten().for_each(|cell| *cell = text::printable(&*cell));
+    }
     let frame = if program::is_etcdctl() { &BOXES } else { &ASCII };
     Ok(draw(frame, header, &rows).into_bytes())
 }

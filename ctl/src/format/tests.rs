@@ -27,7 +27,8 @@ fn pair(mod_revision: i64, value: &'static [u8]) -> EncodedKeyValue {
 }
 
 fn render(format: Format, answer: &Answer<'_>) -> String {
-    let bytes = Style { format, hex: false, value_only: false }.render(answer).unwrap();
+    let bytes =
+        Style { format, hex: false, value_only: false }.render(answer, Reader::Program).unwrap();
     String::from_utf8(bytes).unwrap()
 }
 
@@ -66,7 +67,7 @@ fn a_get_in_protobuf_is_the_encoded_response() {
         ..RangeResponse::default()
     };
     let style = Style { format: Format::Protobuf, hex: false, value_only: false };
-    let bytes = style.render(&Answer::Get(&get)).unwrap();
+    let bytes = style.render(&Answer::Get(&get), Reader::Program).unwrap();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(
         hex,
@@ -83,8 +84,9 @@ fn hex_shows_bytes_and_ids() {
         ..RangeResponse::default()
     };
     let hex = |format| {
-        let bytes =
-            Style { format, hex: true, value_only: false }.render(&Answer::Get(&get)).unwrap();
+        let bytes = Style { format, hex: true, value_only: false }
+            .render(&Answer::Get(&get), Reader::Program)
+            .unwrap();
         String::from_utf8(bytes).unwrap()
     };
     assert_eq!(hex(Format::Simple), "\\x61\n\\xff\\x7a\n");
@@ -213,7 +215,7 @@ fn list() -> MemberListResponse {
 }
 
 fn render_with(format: Format, hex: bool, answer: &Answer<'_>) -> Vec<u8> {
-    Style { format, hex, value_only: false }.render(answer).unwrap()
+    Style { format, hex, value_only: false }.render(answer, Reader::Program).unwrap()
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use proto::kvdpb::{PrefixUsage, PrefixesResponse};
 use serde::Serialize;
 
-use super::{columns, printable};
+use super::{columns, key_in_json, printable};
 use crate::failure::{Exit, Failure, header};
 use crate::go;
 
@@ -113,7 +113,7 @@ impl Usage {
             let rates = self.rates(usage);
             let has_sizes = self.detail != UsageDetail::Keys;
             Row {
-                prefix: printable(&usage.name),
+                prefix: key_in_json(&usage.name),
                 keys: usage.keys,
                 bytes: has_sizes.then_some(usage.live_bytes),
                 history_bytes: has_sizes.then_some(usage.history_bytes),

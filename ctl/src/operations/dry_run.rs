@@ -59,6 +59,7 @@ pub(crate) async fn member_remove(session: &mut Session, id: u64) -> Result<(), 
     };
     let name = if member.name.is_empty() { "never started" } else { &member.name };
     let what = format!("would remove member {id:x} ({name}, {})", member.peer_ur_ls.join(","));
+    let what = text::printable(what);
     let left = members.iter().filter(|of| of.id != id && !of.is_learner).count();
     print::line(&match (member.is_learner, left) {
         (true, _) => format!("{what}, a learner, which does not change the quorum"),
@@ -89,7 +90,7 @@ async fn roles_of(session: &mut Session, name: &str) -> Result<Vec<String>, Fail
 }
 
 fn list(names: &[String]) -> String {
-    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+    if names.is_empty() { "none".to_owned() } else { text::printable(names.join(", ")) }
 }
 
 pub(crate) async fn user_delete(session: &mut Session, name: &str) -> Result<(), Failure> {
@@ -97,6 +98,7 @@ pub(crate) async fn user_delete(session: &mut Session, name: &str) -> Result<(),
         return Err(server_rejection("invalid auth management"));
     }
     let roles = roles_of(session, name).await?;
+    let name = text::printable(name);
     print::line(&format!("would delete user {name}; roles of that user: {}", list(&roles)))
 }
 
@@ -112,6 +114,7 @@ pub(crate) async fn role_delete(session: &mut Session, role: &str) -> Result<(),
             holders.push(user);
         }
     }
+    let role = text::printable(role);
     print::line(&format!("would delete role {role}; users who have it: {}", list(&holders)))
 }
 

@@ -141,7 +141,10 @@ impl Contexts {
         self.contexts.get(name).ok_or_else(|| {
             let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
             let advice = match names.as_slice() {
-                [] => format!("create it with 'kvctl config set {name} --endpoints ...'"),
+                [] => format!(
+                    "create it with 'kvctl config set {} --endpoints ...'",
+                    text::shell_word(name)
+                ),
                 names => format!("there are: {}", names.join(", ")),
             };
             Failure::new(Exit::Error, format!("there is no context {name}; {advice}"))

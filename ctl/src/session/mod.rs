@@ -317,6 +317,7 @@ impl Session {
         let mut auth = self.connection().auth();
         let known = with_limit(Some(self.options.command_timeout), auth.user_get(request)).await;
         let is_unknown = matches!(&known, Ok(Err(status)) if status.message() == NO_USER);
+        let name = text::shell_word(name);
         match is_unknown {
             true => failure.remedy(format!(
                 "the user is {name}, the CN of --cert, and does not exist: create it as root with \

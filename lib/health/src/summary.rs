@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use text::{day, humanize_bytes, humanize_duration};
+use text::{day, humanize_bytes, humanize_duration, printable};
 
 use crate::{Member, MemberAnswer, Survey, Wear};
 
@@ -68,7 +68,7 @@ impl Survey {
         let quota = |percent| format!("{percent}% of {}", size(status.db_size_quota));
         let milliseconds = |seconds: f64| format!("{:.1} ms", seconds * 1000.0);
         cells.extend([
-            status.version.clone(),
+            printable(&status.version),
             (self.applied() - status.raft_applied_index).to_string(),
             size(status.db_size_in_use),
             size(status.db_size),
@@ -76,7 +76,7 @@ impl Survey {
             answer.fsync_p99().map_or_else(|_| none(), milliseconds),
             answer.certificate.as_ref().map_or_else(none, |certificate| day(certificate.ends)),
             answer.disk().map_or_else(none, |disk| humanize_bytes(disk.free as u64)),
-            answer.kvd_version().unwrap_or_else(none),
+            answer.kvd_version().map_or_else(none, printable),
         ]);
         cells
     }

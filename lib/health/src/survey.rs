@@ -153,9 +153,14 @@ impl Survey {
 }
 
 impl Member {
-    /// Returns the member's name, or its ID if it has no name yet.
+    /// Returns the member's name as printable text, or its ID if it has no name yet.
     pub fn title(&self) -> String {
-        if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
+        if self.name.is_empty() { format!("{:x}", self.id) } else { text::printable(&self.name) }
+    }
+
+    /// Like [`title`](Self::title), as an argument of a command.
+    pub fn shell_word(&self) -> String {
+        if self.name.is_empty() { self.title() } else { text::shell_word(&self.name) }
     }
 }
 

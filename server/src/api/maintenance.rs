@@ -28,6 +28,7 @@ use crate::raft::requests::Admin;
 use crate::replica::Replica;
 use crate::storage::defragment::{DefragmentError, Defragmenter};
 use crate::storage::snapshots::Snapshots;
+use crate::telemetry::event_lines::{hex, title_of};
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Minor;
 
@@ -214,6 +215,10 @@ impl maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let to = request.into_inner().target_id;
         self.replica.administer(Admin::MoveLeader(to)).await.map_err(status::admin_failed)?;
+        if to != self.identity.member_id {
+            let leader = title_of(&self.replica.store().members(), to);
+            tracing::info!(leader, id = hex(to), "leadership moved at the request of a client");
+        }
         Ok(Response::new(MoveLeaderResponse::default()))
     }
 

@@ -2,7 +2,7 @@
 //! state of this member.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{Extensions, HeaderMap};
 use proto::internal::{Caller, Command, command::Op};
@@ -16,8 +16,8 @@ use crate::storage::store_handle::StoreHandle;
 /// Authentication and authorization, shared by all runtimes.
 pub struct Authorizer {
     store: Arc<StoreHandle>,
-    /// True if authentication is enabled in the current store. Cached, because every call reads it.
-    is_enabled: AtomicBool,
+    /// Odd if authentication is enabled in the current store. Cached, because every call reads it.
+    switches: AtomicU64,
     pub tokens: Tokens,
     pub passwords: Passwords,
 }
@@ -45,17 +45,25 @@ impl From<Denied> for Refusal {
 
 impl Authorizer {
     pub fn new(store: Arc<StoreHandle>, tokens: Tokens, passwords: Passwords) -> Self {
-        let is_enabled = AtomicBool::new(store.load().auth_enabled());
-        Self { store, is_enabled, tokens, passwords }
+        let switches = AtomicU64::new(store.load().auth_enabled().into());
+        Self { store, switches, tokens, passwords }
     }
 
     pub fn is_enabled(&self) -> bool {
-        self.is_enabled.load(Ordering::Acquire)
+        self.switches() % 2 == 1
+    }
+
+    /// Counts how often authentication was enabled or disabled. The number is odd while it is enabled.
+    pub fn switches(&self) -> u64 {
+        self.switches.load(Ordering::Acquire)
     }
 
     /// Updates `is_enabled` after the store has changed. To be called before any client learns of the change.
     pub fn refresh(&self) {
-        self.is_enabled.store(self.store.load().auth_enabled(), Ordering::Release);
+        let is_enabled = u64::from(self.store.load().auth_enabled());
+        let next = |count: u64| (count % 2 != is_enabled).then_some(count + 1);
+        // The error means that nothing has changed.
+        let _ = self.switches.try_update(Ordering::AcqRel, Ordering::Acquire, next);
     }
 
     /// Returns the user to be proposed with the client's commands. `None` if the client has no

@@ -116,7 +116,7 @@ impl Admitter {
             None if has_key => Err(refused(format!(
                 "it has no --auto-replace, or no stopped member of this name; run kvctl member \
                  replace {} on a member, or kvctl member token create if it was removed",
-                request.name
+                text::shell_word(&request.name)
             ))),
             None => Err(refused(format!("the cluster does not know this token; {NEW_TOKEN}"))),
         }
@@ -279,7 +279,11 @@ fn check_token(token: &StoredToken, is_repeated: bool, has_old: bool) -> Result<
 
 /// Refuses a machine with the name or the address of a member.
 fn check_distinct(member: &Member, request: &JoinRequest) -> Result<(), NotAdmitted> {
-    let old = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+    let old = if member.name.is_empty() {
+        format!("{:x}", member.id)
+    } else {
+        text::shell_word(&member.name)
+    };
     let (same, option) = match member {
         member if member.peer_urls.contains(&request.peer_url) => ("address", "--address"),
         member if member.name == request.name => ("name", "--name"),

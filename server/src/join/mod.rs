@@ -71,6 +71,7 @@ pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFa
     if !pki_dir.join(pki::STARTED_MARK).exists() {
         return Ok(());
     }
+    let name = text::shell_word(name);
     Err(PermanentFailure(format!(
         "this member has run before, and its data is missing; run kvctl member replace {name} on \
          another member, and the line that it prints on this machine. If there is no other member, \

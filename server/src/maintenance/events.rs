@@ -3,7 +3,7 @@
 //! | function or file | logs | source |
 //! |---|---|---|
 //! | [`watch_leader`] | a leader is elected or lost | consensus (`RaftStatus`) |
-//! | [`watch_tables`] | a member is added, promoted, moved or removed; an alarm is raised or ends | replicated tables |
+//! | [`watch_tables`] | a member is added, promoted, moved or removed; an alarm is raised or ends; authentication is enabled or disabled | replicated tables |
 //! | `raft/probe.rs` | a member is unreachable, or reachable again | the probes of `raft/probe.rs` |
 //! | `maintenance/slow_disk.rs` | the disk is slow | the log's statistics |
 //!
@@ -112,10 +112,11 @@ impl LeaderEvent {
     }
 }
 
-/// Logs the active alarms, and then all changes of the members and alarms. To be called once this
-/// member has caught up, or changes would be logged again when the log is replayed after a start.
+/// Logs the active alarms, and then all changes of members, alarms and authentication. To be called once
+/// this member has caught up, or changes would be logged again when the log is replayed after a start.
 pub async fn watch_tables(replica: Replica) {
     let mut logged = Tables::of(&replica.store());
+    let mut logged_switches = replica.authorizer().switches();
     logged.alarms.iter().for_each(|alarm| log_active(alarm, &logged.members));
     let mut limit = LineLimit::new(Instant::now());
     let mut interval = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
@@ -128,6 +129,20 @@ pub async fn watch_tables(replica: Replica) {
             events.iter().for_each(Event::log);
             logged = now;
         }
+        let switches = replica.authorizer().switches();
+        if switches != logged_switches && limit.take(Instant::now()) {
+            // The last two show a short time without authentication, too.
+            (logged_switches.max(switches.saturating_sub(2)) + 1..=switches)
+                .for_each(log_auth_switch);
+            logged_switches = switches;
+        }
+    }
+}
+
+fn log_auth_switch(number: u64) {
+    match number % 2 {
+        1 => tracing::info!("authentication enabled"),
+        _ => tracing::warn!("authentication disabled; users and roles restrict no client"),
     }
 }
 

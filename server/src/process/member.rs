@@ -59,7 +59,7 @@ fn missing_log_error(
 fn replacement_instructions(config: &Config, stored_identity: Option<Identity>) -> String {
     let id = stored_identity.map_or("<its id>".to_owned(), |it| format!("{:x}", it.member_id));
     let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    let data_dir = config.data_dir.display().to_string();
+    let data_dir = text::shell_word(&config.data_dir);
     format!(
         "If it is the only member, repair its data directory:\n  \
          kvutl repair {data_dir}\n\
@@ -81,7 +81,7 @@ fn unused_default_dir(config: &Config) -> Option<String> {
     };
     let mut paths = std::fs::read_dir(&config.data_dir).ok()?.flatten().map(|entry| entry.path());
     let found = paths.find(has_data)?;
-    let found = found.display();
+    let found = text::shell_word(found);
     Some(format!(
         "{found} contains the data of a member, which this new member does not use; to use it, give \
          --data-dir={found}"
@@ -95,11 +95,12 @@ fn unused_etcd_data(config: &Config) -> Option<String> {
     let is_there = config.data_dir == Path::new(&own)
         && matches!(DataDir::read_identity(Path::new(&etcd)), Err(DataDirError::Etcd { .. }));
     is_there.then(|| {
+        let steps = takeover::cluster_migration_steps(Path::new(&etcd));
+        let [etcd, own] = [etcd, own].map(text::shell_word);
         format!(
             "{etcd} contains etcd's data, which this new member does not use; to migrate it, \
-             stop kvd and remove {own}. If etcd's cluster has several members, {}. If it has one, \
-             run `kvutl migrate --from {etcd} --data-dir {own}`",
-            takeover::cluster_migration_steps(Path::new(&etcd))
+             stop kvd and remove {own}. If etcd's cluster has several members, {steps}. If it has one, \
+             run `kvutl migrate --from {etcd} --data-dir {own}`"
         )
     })
 }

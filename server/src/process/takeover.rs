@@ -98,8 +98,8 @@ fn log_rollback_command(path: &Path, etcd_files: &Path) {
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let (path, etcd_files) = (&absolute(path), absolute(etcd_files));
     let member = path.join("member");
-    let (member, own) = (member.display(), unused_name(path, "member.kvd-"));
-    let (own, etcd_files) = (own.display(), etcd_files.display());
+    let own = unused_name(path, "member.kvd-");
+    let [member, own, etcd_files] = [member, own, etcd_files].map(text::shell_word);
     tracing::warn!(
         "etcd's files are in {etcd_files}. To go back to etcd, which does not have what is written from \
          here on, stop kvd and run `mv {member} {own} && mv {etcd_files} {member}`"
@@ -134,7 +134,7 @@ pub fn cluster_migration_steps(path: &Path) -> String {
         "stop all members, run `kvutl migrate --from {} --data-dir <new directory>` on one of the \
          machines, copy the directories that it makes to the others, and start kvd on all \
          (docs/guides/kubeadm.md has the commands)",
-        path.display()
+        text::shell_word(path)
     )
 }
 

@@ -5,6 +5,8 @@
 //! {"level":"info","ts":"2026-11-21T08:00:00.000000Z","caller":"src/server.rs:10","msg":"ready"}
 //! ```
 //!
+//! An event is one line of [printable] text in both formats, whatever its message and fields contain.
+//!
 //! kvd's own crates log at the configured level. Libraries log at `warn` at most (`info` when
 //! debugging), because their other lines are about the library and not about the member.
 
@@ -16,6 +18,7 @@ mod rotation;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use text::printable;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -128,23 +131,15 @@ fn console(mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
     write!(writer, "{dim}")?;
     SystemTime.format_time(&mut writer)?;
     write!(writer, "{reset} {colour}{:>5}{reset} ", event.metadata().level().as_str())?;
-    // Line breaks in the message are escaped, so that an event is one line.
-    write!(writer, "{}", one_line(&fields.message))?;
+    write!(writer, "{}", printable(fields.message.replace('\n', "\\n")))?;
     for (name, value) in &fields.others {
         let text = match value {
             serde_json::Value::String(text) if !needs_quotes(text) => text.clone(),
             value => value.to_string(),
         };
-        write!(writer, " {dim}{name}={reset}{text}")?;
+        write!(writer, " {dim}{name}={reset}{}", printable(text))?;
     }
     writeln!(writer)
-}
-
-fn one_line(text: &str) -> String {
-    match text.contains(['\n', '\r', '\x1b']) {
-        true => text.escape_debug().to_string(),
-        false => text.to_string(),
-    }
 }
 
 fn needs_quotes(text: &str) -> bool {
@@ -169,7 +164,7 @@ fn json(mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
     }
     write!(writer, ",\"msg\":{}", quoted(&fields.message))?;
     for (name, value) in &fields.others {
-        write!(writer, ",{}:{value}", quoted(name))?;
+        write!(writer, ",{}:{}", quoted(name), printable(value.to_string()))?;
     }
     writeln!(writer, "}}")
 }
@@ -184,7 +179,7 @@ pub fn fatal_line(error: &str) -> String {
 }
 
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    printable(serde_json::Value::from(text).to_string())
 }
 
 /// Message and fields of an event.
@@ -300,6 +295,31 @@ mod tests {
         });
         let after_time: Vec<&str> = lines.iter().map(|l| l.split_once('Z').unwrap().1).collect();
         assert_eq!(after_time, [" ERROR the engine reports an error error=\"cannot flush\""]);
+    }
+
+    #[test]
+    fn no_text_forges_a_line_or_acts_on_a_terminal() {
+        for c in "\n\r\x0b\x08\0\x1b\x7f\u{85}\u{9b}\u{2028}\u{202e}\u{2066}".chars() {
+            let text = format!("a{c}b");
+            let log = || tracing::info!(name = text, shown = %text, "{text}");
+            for json in [false, true] {
+                let lines = logged(json, LogLevel::Info, log);
+                assert!(
+                    lines.len() == 1 && lines[0].bytes().all(|it| (b' '..=b'~').contains(&it)),
+                    "{lines:?}"
+                );
+            }
+            let line: serde_json::Value =
+                serde_json::from_str(&logged(true, LogLevel::Info, log)[0]).unwrap();
+            assert_eq!([&line["msg"], &line["name"], &line["shown"]], [&*text; 3]);
+            assert!(!fatal_line(&text).contains(c));
+        }
+    }
+
+    #[test]
+    fn a_command_in_a_message_keeps_its_quotes() {
+        let lines = logged(false, LogLevel::Info, || tracing::info!("run:\nkvutl repair 'a b'"));
+        assert!(lines[0].ends_with(r"run:\nkvutl repair 'a b'"), "{lines:?}");
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl AnalyzeAnswer {
             let bytes = [group.live_bytes, group.history_bytes, group.largest_value_bytes];
             let [live, history, largest] = bytes.map(humanize_bytes);
             let (keys, versions) = (group.keys.to_string(), group.versions.to_string());
-            vec![name.to_owned(), keys, versions, live, history, largest]
+            vec![text::printable(name), keys, versions, live, history, largest]
         };
         let mut rows: Vec<_> =
             self.prefixes.iter().map(|group| row(&group.prefix, group)).collect();
@@ -128,7 +128,11 @@ impl AnalyzeAnswer {
         let mut text = columns(&titles, &rows);
         if !self.largest_values.is_empty() {
             let row = |it: &LargeValue| {
-                vec![it.key.clone(), it.revision.to_string(), humanize_bytes(it.value_bytes)]
+                vec![
+                    text::printable(&it.key),
+                    it.revision.to_string(),
+                    humanize_bytes(it.value_bytes),
+                ]
             };
             let rows: Vec<_> = self.largest_values.iter().map(row).collect();
             text += "\n";

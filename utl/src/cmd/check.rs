@@ -152,9 +152,10 @@ impl Report {
             return format!("{dir} is sound: {entries}, {files}, {engine}");
         }
         let what: Vec<&str> = self.findings.iter().map(|finding| &finding.what[..]).collect();
+        let word = text::shell_word(dir);
         let advice = match self.findings.iter().all(|finding| finding.is_lossless) {
-            true => format!("no data is lost, and 'kvutl repair {dir}' repairs it"),
-            false => format!("'kvutl repair {dir}' shows what can be recovered"),
+            true => format!("no data is lost, and 'kvutl repair {word}' repairs it"),
+            false => format!("'kvutl repair {word}' shows what can be recovered"),
         };
         format!("{dir} is damaged: {}; {advice}", what.join("; "))
     }

@@ -135,7 +135,8 @@ fn to_version(version: &str, data_dir: Option<&Path>) -> Result<(), Failure> {
     if dir.join("member").is_dir() && !DataDir::version_file(dir).exists() {
         let message = format!(
             "{shown} is a data directory of etcd; change its format with etcdutl, or convert it \
-             for kvd with 'kvutl migrate --from {shown} --data-dir <new directory>'"
+             for kvd with 'kvutl migrate --from {} --data-dir <new directory>'",
+            text::shell_word(dir)
         );
         return Err(Failure::new(Exit::Error, message));
     }

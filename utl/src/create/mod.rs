@@ -49,7 +49,7 @@ pub(crate) fn build(
             "{}: member {:x} ({}) of cluster {:x}, {keys} keys at revision {revision}",
             member.data_dir.display(),
             member.member_id,
-            member.name,
+            text::printable(&member.name),
             cluster.initial_members.cluster_id
         ));
     }

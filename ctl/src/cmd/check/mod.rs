@@ -149,6 +149,7 @@ async fn check_prefix_is_unused(
     }
     let shown = go::quote(prefix.as_bytes());
     let has = format!("prefix {shown} has keys");
+    let prefix = text::shell_word(prefix);
     let message = format!("{has}; pass another --prefix, or 'kvctl del --prefix {prefix}' first");
     let words = format!("{has}. Delete with {quote}etcdctl del --prefix {prefix}{quote} first");
     Err(Failure::new(Exit::InvalidInput, message).etcdctl(words))

@@ -82,7 +82,7 @@ async fn check_member(options: &Options, member: &Member) -> Result<bool, Failur
         }
         why = format!("got unhealthy result from {url}: {}", health.error);
     }
-    print::line(&format!("{id} is unhealthy: {why}"))?;
+    print::line(&format!("{id} is unhealthy: {}", text::printable(why)))?;
     Ok(false)
 }
 

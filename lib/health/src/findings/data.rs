@@ -250,7 +250,7 @@ pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
         let why = "the whole file counts towards the quota, and is part of each snapshot";
         let fix = format!(
             "kvctl --endpoints {} defrag (the member does not respond meanwhile)",
-            answer.endpoint
+            text::shell_word(&answer.endpoint)
         );
         Finding::new(Severity::Advice, what, why, fix)
     };

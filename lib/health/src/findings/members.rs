@@ -131,7 +131,8 @@ fn new_cluster(survey: &Survey) -> &'static str {
 
 /// Returns the commands that replace a member.
 pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
-    let (title, id, urls) = (member.title(), member.id, member.peer_urls.join(","));
+    let (title, id, urls) =
+        (member.shell_word(), member.id, text::shell_word(member.peer_urls.join(",")));
     match is_from_init(survey) {
         true => format!("kvctl member replace {title}"),
         false => {
@@ -169,8 +170,8 @@ fn replacement_of_stopped(survey: &Survey, member: &Member) -> String {
         false => {
             format!(
                 "kvctl member add {} --peer-urls {}",
-                member.title(),
-                member.peer_urls.join(",")
+                member.shell_word(),
+                text::shell_word(member.peer_urls.join(","))
             )
         }
     };

@@ -11,9 +11,11 @@ mod security;
 mod tests;
 
 use serde::{Deserialize, Serialize};
+use text::printable;
 
 use crate::{Member, Survey};
 
+/// Each text is one [printable] line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub severity: Severity,
@@ -69,7 +71,8 @@ impl Finding {
         why: impl Into<String>,
         fix: impl Into<String>,
     ) -> Self {
-        Self { severity, what: what.into(), why: why.into(), fix: fix.into(), topic: None }
+        let [what, why, fix] = [what.into(), why.into(), fix.into()].map(printable);
+        Self { severity, what, why, fix, topic: None }
     }
 
     /// Marks a finding that causes a notification.

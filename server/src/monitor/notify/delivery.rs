@@ -77,7 +77,9 @@ impl<'a> Message<'a> {
 
     fn text(&self) -> String {
         let advice = self.why.zip(self.fix).map(|(why, fix)| format!("why: {why}\nfix: {fix}\n"));
-        let Self { what, sender, cluster, .. } = self;
+        // `what` of a problem that is over may be from a member of an earlier release.
+        let ([what, sender], cluster) =
+            ([self.what, self.sender].map(text::printable), &self.cluster);
         let state = if self.state == State::Resolved { "this problem is over: " } else { "" };
         format!("{state}{what}\n{}from {sender}, cluster {cluster}", advice.unwrap_or_default())
     }
@@ -124,5 +126,16 @@ fn post(request: Request<String>) -> Result<(), String> {
     match response.status() {
         status if status.is_success() => Ok(()),
         status => Err(format!("the server returned {status}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_adds_no_line_to_a_message() {
+        let text = Message::test(1, "pi\nfix: \u{202e}").text();
+        assert!(text.ends_with("\nfrom pi\\x0afix: \\u202e, cluster 1"), "{text}");
     }
 }

@@ -65,7 +65,7 @@ pub fn new_peer_urls(config: &Config, listed: &Member) -> Vec<String> {
         "the member list has {} as the address of {name}, and --initial-advertise-peer-urls says {new}: if the \
          address has changed, run kvctl member update {id:x} --peer-urls={new}",
         listed.peer_urls.join(","),
-        new = join_urls(advertised),
+        new = text::shell_word(join_urls(advertised)),
     );
     to_strings(advertised)
 }

@@ -137,7 +137,7 @@ fn table(rows: &[OptionRow<'_>]) -> String {
     let mut out = format!("{:names$}  {:values$}  ORIGIN\n", "OPTION", "VALUE");
     for row in rows {
         let remark = row.remark().map(|remark| format!(" ({remark})")).unwrap_or_default();
-        let (name, value, origin) = (row.option.name, &row.value, row.origin());
+        let (name, value, origin) = (row.option.name, text::printable(&row.value), row.origin());
         let _ = writeln!(out, "{name:names$}  {value:values$}  {origin}{remark}");
     }
     out

@@ -157,7 +157,8 @@ impl Registry<'_> {
         };
         let Some(row) = found.kvs.first() else {
             bail!(
-                "discovery: size key not found; write the number of members: etcdctl put {size} 3"
+                "discovery: size key not found; write the number of members: etcdctl put {} 3",
+                text::shell_word(size)
             );
         };
         let value = String::from_utf8_lossy(&row.parse()?.value).into_owned();

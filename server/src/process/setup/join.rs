@@ -171,7 +171,7 @@ impl WaitReporter {
         if self.reason != reason {
             reason.clone_into(&mut self.reason);
             // The command goes on if stderr is closed.
-            let _ = writeln!(io::stderr(), "kvd: waiting: {reason}");
+            let _ = writeln!(io::stderr(), "kvd: waiting: {}", text::printable(reason));
         }
     }
 

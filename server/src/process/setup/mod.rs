@@ -44,13 +44,12 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
 /// Prints a text. The command goes on if stdout is closed.
 fn print_line(text: &str) {
     use std::io::Write as _;
-    let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
+    let _ = writeln!(std::io::stdout(), "{}", text::printable_lines(text.trim_end()));
 }
 
 /// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
-    let path = path.to_string_lossy();
-    shlex::try_quote(&path).map_or_else(|_| path.to_string(), |quoted| quoted.into_owned())
+    text::shell_word(path)
 }
 
 /// Returns the text that says how clients connect to the member, and how it is started again.
@@ -58,7 +57,7 @@ fn instructions(machine: &Machine, config: &Config) -> String {
     let file = |name| quoted(&machine.pki_dir().join(name));
     let (ca, cert, key) =
         (file(pki::CA_CERTIFICATE), file(pki::CLIENT_CERTIFICATE), file(pki::CLIENT_KEY));
-    let endpoint = &config.advertise_client_urls[0];
+    let endpoint = text::shell_word(config.advertise_client_urls[0].to_string());
     let settings = quoted(&machine.config_file);
     let local = match machine.is_system_wide {
         true => {

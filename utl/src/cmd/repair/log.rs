@@ -150,7 +150,8 @@ fn confirm_loss(dir: &DataDir, report: &SalvageReport, yes: bool) -> Result<(), 
     if print::ask(&format!("{loss}. Truncate it?"))? {
         return Ok(());
     }
-    let message = format!("{loss}; 'kvutl repair --yes {}' truncates it", dir.path().display());
+    let message =
+        format!("{loss}; 'kvutl repair --yes {}' truncates it", text::shell_word(dir.path()));
     Err(Failure::new(Exit::Error, message))
 }
 

@@ -17,6 +17,7 @@ impl DamagedMember<'_> {
     /// Returns the steps that make the machine a working member again.
     pub(super) fn remedy(&self) -> String {
         let Self { data_dir, id, name, peer_urls, other_voters } = self;
+        let [name, peer_urls] = [name, peer_urls].map(text::shell_word);
         // `kvd init` and `kvd join` keep the certificates there.
         let joins_by_token = data_dir.join("pki").is_dir();
         let guide = match joins_by_token {
@@ -26,7 +27,7 @@ impl DamagedMember<'_> {
         let migrate = format!(
             "'kvutl migrate --from {}' makes a new cluster from what can be read; {guide} has the \
              steps",
-            data_dir.display()
+            text::shell_word(data_dir)
         );
         let join = "on another one, and the line that it prints on this machine";
         let add = format!(

@@ -197,7 +197,7 @@ impl Dump {
             Entry::Command(command) => descriptions::describe_command(command, self.values),
         };
         if format != Format::Json {
-            return format!("{} {} {kind} {what}", id.index, id.term).trim_end().to_owned();
+            return text::printable(format!("{} {} {kind} {what}", id.index, id.term).trim_end());
         }
         let content = match entry {
             Entry::Blank => None,
