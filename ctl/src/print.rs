@@ -184,6 +184,16 @@ const SHOW_AFTER: Duration = Duration::from_secs(1);
 /// Interval between two lines if there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Awaits work that reports no progress, and says what it is if it takes longer than a moment.
+pub(crate) async fn while_waiting<T>(what: &str, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    if let Ok(result) = tokio::time::timeout(SHOW_AFTER, &mut work).await {
+        return result;
+    }
+    kvctl_note(what);
+    work.await
+}
+
 /// Unit of the progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {

@@ -439,6 +439,9 @@ pub const BACKUP_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(15 * 60);
 /// Time after which a backup counts as failed, and another member may make one.
 pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Number of the newest backups that stay in any case after a backup on request. The one before it may
+/// be of the same hour, and the last from before a mistake.
+pub const BACKUPS_SPARED_ON_REQUEST: usize = 10;
 
 /// Bytes of a part of an upload to S3, which are in memory. 10,000 parts limit a backup to 83 GB.
 pub const S3_PART_BYTES: usize = 8 << 20;

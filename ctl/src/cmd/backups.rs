@@ -1,13 +1,15 @@
-//! `backups`: lists the backups that members with `--backup-to` have made.
+//! `backups`: lists the backups that members with `--backup-to` have made, and requests one.
 
 use std::cmp::Reverse;
 
-use clap::Args;
-use proto::kvdpb::{BackupTarget, ListBackupsRequest};
+use clap::{Args, Subcommand};
+use proto::kvdpb::{BackupTarget, CreateBackupRequest, ForgetBackupsRequest, ListBackupsRequest};
+use text::printable;
+use tonic::{Code, Response, Status};
 
-use crate::failure::Failure;
-use crate::format::{Cell, Listing, RowStyle, printable};
-use crate::options::GlobalArgs;
+use crate::failure::{Exit, Failure};
+use crate::format::{Cell, Listing, RowStyle};
+use crate::options::{GlobalArgs, Options};
 use crate::print;
 use crate::session::{CallKind, Session};
 
@@ -19,37 +21,154 @@ of other clusters, such as the one before a restore, are not listed.
 
 Examples:
   kvctl backups
-  kvctl backups -w json | jq -r '.[0].file'"
+  kvctl backups -w json | jq -r '.[0].file'
+  kvctl backups now"
 )]
-pub(crate) struct Backups {}
+pub(crate) struct Backups {
+    #[command(subcommand)]
+    command: Option<BackupsCommand>,
+}
+
+#[derive(Subcommand, Debug)]
+enum BackupsCommand {
+    /// Makes a backup at once, and prints it when it is checked
+    #[command(
+        after_help = "A member with --backup-to makes it: that of the endpoint, or else another one,
+which is asked at its client URLs. The command waits for the result, unless
+--command-timeout is set. The exit code is 1 if the backup has failed.
+
+Examples:
+  kvctl backups now && apt-get upgrade"
+    )]
+    Now,
+    /// Ends the warning that backups have ended; removes no file
+    #[command(after_help = "For a cluster that is meant to go on without --backup-to.
+
+Examples:
+  kvctl backups forget")]
+    Forget,
+}
 
 impl Backups {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let options = globals.resolve()?;
         let (style, is_json) = (options.style, options.style.is_json()?);
-        let mut session = Session::open(options).await?;
-        let call = session.call(CallKind::Read, |to| async move {
-            to.backups().list(ListBackupsRequest {}).await
-        });
-        let targets = call.await?.targets;
-        if targets.is_empty() {
-            print::note(
-                "No member has made a backup. The option --backup-to of kvd schedules them.",
-            );
-        }
-        if !targets.is_empty()
-            && targets.iter().all(|it| it.files.is_empty() && it.error.is_empty())
-        {
-            print::note("The first backup is not finished yet.");
-        }
-        for BackupTarget { member_name, directory, error, .. } in &targets {
-            if !error.is_empty() {
-                let text =
-                    format!("The last backup of {member_name} to {directory} has failed: {error}");
-                print::note(&printable(text.as_bytes()));
+        let mut session = Session::open(options.clone()).await?;
+        let targets = match self.command {
+            None => {
+                let targets = list(&mut session).await?;
+                print_notes(&targets);
+                targets
             }
-        }
+            Some(BackupsCommand::Now) => vec![create_at_any(&mut session, &options).await?],
+            Some(BackupsCommand::Forget) => return forget(&mut session).await,
+        };
         print::listing(style, &listing(&targets, is_json))
+    }
+}
+
+/// Moves the errors that are about backups into the response, where the session leaves them alone.
+fn with_own_errors<T>(
+    result: Result<Response<T>, Status>,
+) -> Result<Response<Result<T, Status>>, Status> {
+    let status = match result {
+        Ok(response) => return Ok(response.map(Ok)),
+        Err(status) => status,
+    };
+    match status.code() {
+        Code::Unimplemented => Ok(Response::new(Err(Status::unimplemented(
+            "the server is an etcd, or a kvd that is too old for this command; 'kvctl snapshot save \
+             FILE' makes a backup with any server",
+        )))),
+        Code::FailedPrecondition | Code::Aborted => Ok(Response::new(Err(status))),
+        _ => Err(status),
+    }
+}
+
+fn failure(status: Status) -> Failure {
+    Failure::new(Exit::Error, status.message())
+}
+
+async fn list(session: &mut Session) -> Result<Vec<BackupTarget>, Failure> {
+    let call = session.call(CallKind::Read, |to| async move {
+        with_own_errors(to.backups().list(ListBackupsRequest {}).await)
+    });
+    Ok(call.await?.map_err(failure)?.targets)
+}
+
+async fn forget(session: &mut Session) -> Result<(), Failure> {
+    let call = session.call(CallKind::Release, |to| async move {
+        with_own_errors(to.backups().forget(ForgetBackupsRequest {}).await)
+    });
+    call.await?.map_err(failure)?;
+    let present = list(session).await?.into_iter().map(|target| printable(target.member_name));
+    print::note(&match present.collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => "The cluster expects no backups.".to_owned(),
+        names => format!("The cluster still expects backups, because of --backup-to at {names}."),
+    });
+    Ok(())
+}
+
+/// Requests a backup from the member of the session, or else from the first that makes backups and
+/// accepts the request.
+async fn create_at_any(session: &mut Session, options: &Options) -> Result<BackupTarget, Failure> {
+    if let Ok(target) = create(session, options).await? {
+        return Ok(target);
+    }
+    let (targets, members) = (list(session).await?, session.members(false).await?.members);
+    let mut reasons = Vec::new();
+    for member in members.iter().filter(|it| targets.iter().any(|of| of.member_name == it.name)) {
+        let endpoints = member.client_ur_ls.clone();
+        let reason = match Session::open(Options { endpoints, ..options.clone() }).await {
+            Ok(mut other) => match create(&mut other, options).await? {
+                Ok(target) => return Ok(target),
+                Err(reason) => reason,
+            },
+            Err(failure) => failure.text().to_owned(),
+        };
+        reasons.push(format!("{}: {reason}", member.name));
+    }
+    let message = match reasons.is_empty() {
+        true => "no member makes backups; give one the option --backup-to, or run 'kvctl snapshot \
+                 save FILE'"
+            .to_owned(),
+        false => {
+            format!("no member with --backup-to can make a backup now; {}", reasons.join("; "))
+        }
+    };
+    Err(Failure::new(Exit::Error, message))
+}
+
+/// The inner error is the reason why this member makes no backup on request, while another one may.
+async fn create(
+    session: &mut Session,
+    options: &Options,
+) -> Result<Result<BackupTarget, String>, Failure> {
+    let kind = options.command_timeout_set.map_or(CallKind::UnboundedWrite, |_| CallKind::Write);
+    let call = session.call(kind, |to| async move {
+        with_own_errors(to.backups().create(CreateBackupRequest {}).await)
+    });
+    match print::while_waiting("waiting for the backup and its check", call).await? {
+        Ok(created) => Ok(Ok(created.target.unwrap_or_default())),
+        Err(status) if status.code() == Code::Aborted => Err(failure(status)),
+        Err(status) => Ok(Err(status.message().to_owned())),
+    }
+}
+
+/// Says why a list is empty or old.
+fn print_notes(targets: &[BackupTarget]) {
+    if targets.is_empty() {
+        print::note("No member has made a backup. The option --backup-to of kvd schedules them.");
+    }
+    if !targets.is_empty() && targets.iter().all(|it| it.files.is_empty() && it.error.is_empty()) {
+        print::note("The first backup is not finished yet.");
+    }
+    for BackupTarget { member_name, directory, error, .. } in targets {
+        if !error.is_empty() {
+            let text =
+                format!("The last backup of {member_name} to {directory} has failed: {error}");
+            print::note(&printable(text));
+        }
     }
 }
 

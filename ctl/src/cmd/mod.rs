@@ -87,7 +87,7 @@ pub(crate) enum Command {
     Status(status::Status),
     /// Finds problems of the cluster, and explains their consequences and remedies
     Doctor(status::Doctor),
-    /// Lists the backups that the members have made
+    /// Lists the backups that the members have made, or requests one
     Backups(backups::Backups),
     /// Endpoint related commands: health, status, hashkv
     Endpoint(endpoint::Endpoint),

@@ -233,7 +233,7 @@ fn findings_text(survey: &Survey, findings: &[Finding]) -> String {
         );
     }
     let answering = survey.answers().count();
-    let _ = match findings.len() {
+    let _ = match findings.iter().filter(|it| it.severity != Severity::Advice).count() {
         0 => writeln!(out, "no problems found; members checked: {answering}"),
         count => writeln!(out, "problems found: {count}; members that answered: {answering}"),
     };

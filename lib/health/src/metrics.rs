@@ -59,11 +59,15 @@ impl Wear {
     }
 }
 
-/// State of scheduled backups. Empty if no member makes them.
+/// State of scheduled backups.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Backups {
-    /// Seconds between two backups.
+    /// True if this member makes backups. `None` for an etcd, and for a kvd that does not report it.
+    pub is_enabled: Option<bool>,
+    /// True if a present or former member has been set up to make backups.
+    pub is_expected: bool,
+    /// Seconds between two backups. `None` if no present member makes them.
     pub interval: Option<f64>,
     /// Seconds since the newest backup of any member.
     pub age: Option<f64>,
@@ -114,6 +118,8 @@ impl MemberMetrics {
                 metrics.revocation_list_error = Some(unescape(reason));
             }
             match name {
+                "kvd_backup_enabled" => metrics.backups.is_enabled = Some(value > 0.0),
+                "kvd_backup_expected" => metrics.backups.is_expected = value > 0.0,
                 "kvd_backup_interval_seconds" => metrics.backups.interval = Some(value),
                 "kvd_backup_last_success_timestamp_seconds" if value > 0.0 => {
                     metrics.backups.age = Some(now as f64 - value);

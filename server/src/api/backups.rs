@@ -1,22 +1,28 @@
-//! `kvdpb.Backups`: the reports of the members that make backups. Needs no other member, because they
-//! matter most when the cluster has no quorum.
+//! `kvdpb.Backups`: the reports of the members that make backups, and backups on request. The list needs
+//! no other member, because it matters most when the cluster has no quorum.
 
 use proto::kvdpb::backups_server;
-use proto::kvdpb::{BackupFile, BackupTarget, ListBackupsRequest, ListBackupsResponse};
+use proto::kvdpb::{
+    BackupFile, BackupTarget, CreateBackupRequest, CreateBackupResponse, ForgetBackupsRequest,
+    ForgetBackupsResponse, ListBackupsRequest, ListBackupsResponse,
+};
 use tonic::{Request, Response, Status};
 
-use super::Identity;
-use crate::backup::{files, records};
+use super::{Identity, status};
+use crate::backup::{BackupTask, files, records};
+use crate::limits::BACKUP_TIMEOUT;
 use crate::replica::Replica;
 
 pub struct Backups {
     replica: Replica,
     identity: Identity,
+    /// `None` without `--backup-to`.
+    task: Option<BackupTask>,
 }
 
 impl Backups {
-    pub fn new(replica: Replica, identity: Identity) -> Self {
-        Self { replica, identity }
+    pub fn new(replica: Replica, identity: Identity, task: Option<BackupTask>) -> Self {
+        Self { replica, identity, task }
     }
 }
 
@@ -39,5 +45,41 @@ impl backups_server::Backups for Backups {
         });
         let header = Some(self.identity.header(&self.replica, 0));
         Ok(Response::new(ListBackupsResponse { header, targets: targets.collect() }))
+    }
+
+    async fn create(
+        &self,
+        _: Request<CreateBackupRequest>,
+    ) -> Result<Response<CreateBackupResponse>, Status> {
+        let no_task = || Status::failed_precondition("this member has no --backup-to");
+        let task = self.task.clone().ok_or_else(no_task)?;
+        self.replica.read_barrier().await.map_err(status::unavailable)?;
+        let report =
+            tokio::time::timeout(BACKUP_TIMEOUT, task.back_up_now()).await.map_err(|_| {
+                let time = text::humanize_duration(BACKUP_TIMEOUT.as_secs());
+                Status::aborted(format!(
+                    "the backup has not ended within {time}; check the disk or its server"
+                ))
+            })?;
+        let mut members = self.replica.store().members().into_iter();
+        let own = members.find(|member| member.id == self.identity.member_id);
+        let (member_name, directory) = (own.unwrap_or_default().name, report.directory);
+        if let Some(error) = report.error {
+            let message = format!("the backup of {member_name} to {directory} has failed: {error}");
+            return Err(Status::aborted(message));
+        }
+        let files = report.files.iter().take(1).map(describe).collect();
+        let target = Some(BackupTarget { member_name, directory, files, error: String::new() });
+        let header = Some(self.identity.header(&self.replica, 0));
+        Ok(Response::new(CreateBackupResponse { header, target }))
+    }
+
+    async fn forget(
+        &self,
+        _: Request<ForgetBackupsRequest>,
+    ) -> Result<Response<ForgetBackupsResponse>, Status> {
+        records::forget(&self.replica).await.map_err(status::unavailable)?;
+        let header = Some(self.identity.header(&self.replica, 0));
+        Ok(Response::new(ForgetBackupsResponse { header }))
     }
 }

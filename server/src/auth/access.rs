@@ -73,6 +73,8 @@ const TABLE: &[(&str, Access)] = &[
     // Needs the same permissions as a range of these keys.
     ("/kvdpb.Usage/Prefixes", Fields),
     ("/kvdpb.Backups/List", Root),
+    ("/kvdpb.Backups/Create", Root),
+    ("/kvdpb.Backups/Forget", Root),
     ("/kvdpb.JoinTokens/Create", Root),
     ("/kvdpb.JoinTokens/List", Root),
     ("/kvdpb.JoinTokens/Revoke", Root),

@@ -25,12 +25,14 @@ pub(super) struct Job {
     pub(super) mount_point: Option<PathBuf>,
     /// Bytes that stay free on the member's own disk.
     pub(super) reserve: u64,
+    /// Number of the newest backups that stay, whatever the options say.
+    pub(super) spared: usize,
 }
 
 pub(super) struct JobResult {
     /// None for S3.
     pub(super) mount_point: Option<PathBuf>,
-    /// The backups of this cluster that are kept, newest first.
+    /// The backups of this cluster that are kept, newest first. The first is the new one.
     pub(super) files: Vec<BackupFile>,
     /// Reason why old backups are left.
     pub(super) removal_error: Option<anyhow::Error>,
@@ -58,7 +60,7 @@ impl Job {
     }
 
     fn copy_to(self, target: &dyn Target) -> anyhow::Result<JobResult> {
-        let Job { store_handle, snapshots, config, identity, .. } = self;
+        let Job { store_handle, snapshots, config, identity, spared, .. } = self;
         let time = now();
         let snapshot = snapshots.open_current(&store_handle.load())?;
         let snapshot = snapshot.context("the member's own disk has no room for a snapshot file")?;
@@ -74,24 +76,26 @@ impl Job {
         file.bytes = target.add(&file.name(), identity.member_id, &mut content)?;
         let shown = format!("{}/{}", config.location, file.name());
         tracing::info!(file = %shown, bytes = file.bytes, "made and checked a backup");
-        Ok(remove_old(target, config.keep, file))
+        Ok(remove_old(target, config.keep, spared, file))
     }
 }
 
 /// Removes the backups of the cluster that are not kept, and reports the others. Those with a later time
 /// or a higher revision than the new one stay and do not count: one of the clocks was wrong, or they are
 /// of an earlier cluster with the same ID.
-fn remove_old(target: &dyn Target, keep: BackupsKept, new: BackupFile) -> JobResult {
+fn remove_old(target: &dyn Target, keep: BackupsKept, spared: usize, new: BackupFile) -> JobResult {
     let mut result = JobResult { mount_point: None, files: Vec::new(), removal_error: None };
     let mut files = target.list().unwrap_or_else(|error| {
         result.removal_error = Some(error);
-        vec![new]
+        Vec::new()
     });
     files.retain(|file| file.cluster_id == new.cluster_id && file.time <= new.time);
-    files.retain(|file| file.revision <= new.revision);
+    files.retain(|file| file.revision <= new.revision && file.name() != new.name());
+    // The list of a server may not have the new object yet.
+    files.insert(0, new);
     let kept = files::to_keep(&files, keep);
     for (position, file) in files.into_iter().enumerate() {
-        if kept.contains(&position) || file.name() == new.name() {
+        if kept.contains(&position) || position < spared {
             result.files.push(file);
         } else if let Err(error) = target.remove(&file.name()) {
             result.removal_error.get_or_insert(error.context(file.name()));

@@ -5,8 +5,11 @@
 //! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
 //! failed pauses, so that another one tries, and then tries again.
 //!
+//! A client may also [request](BackupTask::back_up_now) a backup from a member. That needs no claim.
+//!
 //! # Invariants
 //! - A backup is reported only after it was read back from the target and checked.
+//! - A member makes one backup at a time.
 //! - Older backups are removed only after that, and only those of this cluster.
 //! - The store does not wait for the target, which may hang: the copy is made from a snapshot file.
 
@@ -19,12 +22,15 @@ pub mod target;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use self::records::{Claim, Report};
 use crate::config::BackupConfig;
 use crate::consensus::Unavailable;
-use crate::limits::{BACKUP_CHECK_INTERVAL_MAX, BACKUP_RETRY_PAUSE, BACKUP_TIMEOUT};
+use crate::limits::{
+    BACKUP_CHECK_INTERVAL_MAX, BACKUP_RETRY_PAUSE, BACKUP_TIMEOUT, BACKUPS_SPARED_ON_REQUEST,
+};
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::replica::records::now;
@@ -37,11 +43,16 @@ const LEADER_DELAY_CHECKS: u32 = 3;
 /// Pause between two attempts to store a report, which needs a leader.
 const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// Held while the member makes a backup or changes its report. All client runtimes share it.
+pub type BackupLock = Arc<Mutex<()>>;
+
+#[derive(Clone)]
 pub struct BackupTask {
     pub replica: Replica,
     pub identity: Identity,
     pub snapshots: Arc<Snapshots>,
     pub config: BackupConfig,
+    pub lock: BackupLock,
 }
 
 impl BackupTask {
@@ -56,8 +67,11 @@ impl BackupTask {
             checks_while_due = if is_due { checks_while_due + 1 } else { 0 };
             let may_claim =
                 !self.should_defer_to_followers() || checks_while_due > LEADER_DELAY_CHECKS;
-            if is_due && may_claim && self.claim().await == Ok(true) {
-                if self.back_up().await {
+            if is_due
+                && may_claim
+                && let Some(report) = self.claim_and_back_up().await
+            {
+                if report.error.is_none() {
                     pause = first_pause;
                 } else {
                     sleep(pause).await;
@@ -66,6 +80,32 @@ impl BackupTask {
                 }
             }
             sleep(check_interval).await;
+        }
+    }
+
+    /// Makes a backup after the one that is in progress, and returns the report. Once it has begun, it
+    /// goes on if the future is dropped.
+    pub async fn back_up_now(self) -> Report {
+        let guard = self.lock.clone().lock_owned().await;
+        let task = tokio::spawn(async move {
+            // Two backups of one second may have the same name, and a failure would remove both.
+            if records::newest_backup(&self.replica.store()) == Some(now()) {
+                sleep(Duration::from_secs(1)).await;
+            }
+            let report = self.back_up(BACKUPS_SPARED_ON_REQUEST).await;
+            drop(guard);
+            report
+        });
+        let stopped = |_| Report { error: Some("the member stops".into()), ..Report::default() };
+        task.await.unwrap_or_else(stopped)
+    }
+
+    /// Returns `None` if the backup that was due is not this member's to make.
+    async fn claim_and_back_up(&self) -> Option<Report> {
+        let _guard = self.lock.lock().await;
+        match self.claim().await {
+            Ok(true) => Some(self.back_up(0).await),
+            _ => None,
         }
     }
 
@@ -80,7 +120,8 @@ impl BackupTask {
         while self.replica.read_barrier().await.is_err_and(|why| why != Unavailable::Stopped) {
             sleep(REPORT_RETRY_PAUSE).await;
         }
-        self.report(self.own_report()).await;
+        let _guard = self.lock.lock().await;
+        self.report(&self.own_report()).await;
     }
 
     /// Returns the stored report with the present options.
@@ -123,8 +164,8 @@ impl BackupTask {
         (2 * self.config.interval).min(BACKUP_TIMEOUT)
     }
 
-    /// Makes a backup and reports it. Returns false if it has failed.
-    async fn back_up(&self) -> bool {
+    /// Makes a backup and reports it. The newest `spared` backups stay in any case.
+    async fn back_up(&self, spared: usize) -> Report {
         let before = self.own_report();
         let job = job::Job {
             store_handle: self.replica.store_handle(),
@@ -133,6 +174,7 @@ impl BackupTask {
             identity: self.identity,
             mount_point: before.mount_point.clone(),
             reserve: self.replica.disk().low_bytes(),
+            spared,
         };
         let mut task = tokio::task::spawn_blocking(move || job.run());
         let result = match timeout(BACKUP_TIMEOUT, &mut task).await {
@@ -140,7 +182,7 @@ impl BackupTask {
             Err(_) => {
                 let time = text::humanize_duration(BACKUP_TIMEOUT.as_secs());
                 let why = format!("it has not ended within {time}; check the disk or its server");
-                self.report(self.failed(before.clone(), why)).await;
+                self.report(&self.failed(before.clone(), why)).await;
                 // The thread cannot be ended, and a second one would hang, too.
                 task.await
             }
@@ -158,9 +200,8 @@ impl BackupTask {
             }
             Err(error) => self.failed(before, format!("{error:#}")),
         };
-        let has_succeeded = report.error.is_none();
-        self.report(report).await;
-        has_succeeded
+        self.report(&report).await;
+        report
     }
 
     fn failed(&self, before: Report, why: String) -> Report {
@@ -170,13 +211,13 @@ impl BackupTask {
     }
 
     /// Stores the report, and releases the claim.
-    async fn report(&self, report: Report) {
+    async fn report(&self, report: &Report) {
         let own = self.identity.member_id;
         let store = async || {
             self.replica.read_barrier().await?;
             let old = records::report(&self.replica.store(), own);
-            let is_stored = old.value.as_ref() == Some(&report);
-            if !is_stored && !old.swap(&self.replica, Some(&report)).await? {
+            let is_stored = old.value.as_ref() == Some(report);
+            if !is_stored && !old.swap(&self.replica, Some(report)).await? {
                 return Err(Unavailable::Timeout);
             }
             let claim = records::claim(&self.replica.store());

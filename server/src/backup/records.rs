@@ -1,5 +1,5 @@
-//! The replicated records about backups: a report of each member, and the claim of the one that makes a
-//! backup.
+//! The replicated records about backups: a report of each member, the claim of the one that makes a
+//! backup, and a mark that a member has stopped making them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,6 +14,7 @@ use crate::replica::Replica;
 use crate::replica::records::Record;
 
 const CLAIM: &str = "backup/claim";
+const ENDED: &str = "backup/ended";
 const REPORT_PREFIX: &str = "backup/member/";
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -100,19 +101,47 @@ pub fn interval(store: &Store) -> Option<Duration> {
     reports(store).into_iter().filter_map(|(_, report)| report.interval).min()
 }
 
-/// Removes the report of a member that was started without `--backup-to`, so that its backups do not
-/// count as overdue. After an error, the next start tries again.
+fn ended(store: &Store) -> Record<bool> {
+    Record::read(store, ENDED.to_owned())
+}
+
+/// True if a present or former member has had `--backup-to`. The report of a former member stays until
+/// another member reports.
+pub fn are_expected(store: &Store) -> bool {
+    ended(store).value.is_some() || !store.records(REPORT_PREFIX).is_empty()
+}
+
+/// Replaces the report of a member that was started without `--backup-to` by the mark, so that its
+/// backups do not count as overdue. After an error, the next start tries again.
 pub async fn remove_own(replica: Replica, member_id: u64) {
     let own = report(&replica.store(), member_id);
-    if own.value.is_some() {
+    let mark = ended(&replica.store());
+    // The swap of the mark is lost only to another member that sets it.
+    if own.value.is_some() && mark.swap(&replica, Some(&true)).await.is_ok() {
         let _ = own.swap(&replica, None).await;
     }
 }
 
+/// Removes all but the reports of present members.
+pub async fn forget(replica: &Replica) -> Result<(), Unavailable> {
+    replica.read_barrier().await?;
+    let mark = ended(&replica.store());
+    mark.swap(replica, None).await?;
+    // Also those of the cluster before a restore, which were never removed from this one.
+    remove_reports(replica, |store, id| store.members().iter().all(|member| member.id != id)).await
+}
+
 pub(super) async fn remove_of_former_members(replica: &Replica) -> Result<(), Unavailable> {
+    remove_reports(replica, Store::is_removed).await
+}
+
+async fn remove_reports(
+    replica: &Replica,
+    is_former: fn(&Store, u64) -> bool,
+) -> Result<(), Unavailable> {
     let listed = replica.store().records(REPORT_PREFIX).into_iter();
     for id in listed.filter_map(|(id, _)| u64::from_str_radix(&id, 16).ok()) {
-        if replica.store().is_removed(id) {
+        if is_former(&replica.store(), id) {
             let former = report(&replica.store(), id);
             former.swap(replica, None).await?;
         }

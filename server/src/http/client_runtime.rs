@@ -26,7 +26,7 @@ use crate::api::{
     Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, KvService, Lease, LocalClient, Lock,
     Maintenance, Usage,
 };
-use crate::backup::{self, BackupTask};
+use crate::backup::{self, BackupLock, BackupTask};
 use crate::config::{Config, Url};
 use crate::http::pages::Pages;
 use crate::http::pages::metrics::{self, MemberMetrics};
@@ -59,6 +59,7 @@ pub struct ClientRuntime {
     pub wal: Wal,
     pub snapshots: Arc<Snapshots>,
     pub defragmenter: Defragmenter,
+    pub backup_lock: BackupLock,
     pub monitor: Arc<MonitorState>,
     pub config: Config,
     pub connections: mpsc::UnboundedReceiver<AcceptedConnection>,
@@ -102,10 +103,30 @@ impl ClientRuntime {
         if let Some(tasks) = tasks {
             spawn_monitor_tasks(&pages.monitor, config, &tasks.report);
             spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
-            spawn_storage_tasks(&replica, config, *identity, &self.snapshots, &self.defragmenter);
+            self.spawn_storage_tasks(&replica);
         }
         let (services, options) = (self.services(replica, pages), connection_options(config));
         connection::serve(self.connections, services, options, self.stop).await;
+    }
+
+    /// Starts the tasks that make backups, and that defragment at the start, if they are configured.
+    fn spawn_storage_tasks(&self, replica: &Replica) {
+        if let Some(bytes) = self.config.defragment_threshold {
+            tokio::spawn(self.defragmenter.clone().run_if_unused(bytes));
+        }
+        if let Some(task) = self.backup_task(replica) {
+            tokio::spawn(task.run());
+        }
+    }
+
+    fn backup_task(&self, replica: &Replica) -> Option<BackupTask> {
+        Some(BackupTask {
+            config: self.config.backup.clone()?,
+            replica: replica.clone(),
+            identity: self.identity,
+            snapshots: self.snapshots.clone(),
+            lock: self.backup_lock.clone(),
+        })
     }
 
     fn pages(&self, replica: &Replica) -> Pages {
@@ -205,7 +226,11 @@ impl ClientRuntime {
                 .max_decoding_message_size(message_bytes_max),
             health: HealthServer::new(Health::new(is_busy, self.stop.clone())),
             usage: UsageServer::new(Usage::new(replica.clone(), identity)),
-            backups: BackupsServer::new(Backups::new(replica.clone(), identity)),
+            backups: BackupsServer::new(Backups::new(
+                replica.clone(),
+                identity,
+                self.backup_task(&replica),
+            )),
             join_tokens: JoinTokensServer::new(tokens),
             replica,
             pages: Arc::new(pages),
@@ -286,23 +311,6 @@ fn spawn_member_tasks(
         Some(mode) => tokio::spawn(compaction::run(replica.clone(), mode, member_id)),
         None => tokio::spawn(compaction::watch_growth(replica.clone(), config.quota_backend_bytes)),
     };
-}
-
-/// Starts the tasks that make backups, and that defragment at the start, if they are configured.
-fn spawn_storage_tasks(
-    replica: &Replica,
-    config: &Config,
-    identity: Identity,
-    snapshots: &Arc<Snapshots>,
-    defragmenter: &Defragmenter,
-) {
-    if let Some(bytes) = config.defragment_threshold {
-        tokio::spawn(defragmenter.clone().run_if_unused(bytes));
-    }
-    if let Some(config) = config.backup.clone() {
-        let (replica, snapshots) = (replica.clone(), snapshots.clone());
-        tokio::spawn(BackupTask { replica, identity, snapshots, config }.run());
-    }
 }
 
 /// Starts the tasks that report on the member's health, count its wear, and send notifications.

@@ -172,6 +172,7 @@ impl Member {
             self.wal.clone(),
             parts.waker.clone(),
         );
+        let backup_lock = crate::backup::BackupLock::default();
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();
@@ -185,6 +186,7 @@ impl Member {
                 wal: self.wal.clone(),
                 snapshots: self.snapshots.clone(),
                 defragmenter: defragmenter.clone(),
+                backup_lock: backup_lock.clone(),
                 monitor: parts.monitor.clone(),
                 config: config.clone(),
                 connections,

@@ -1,7 +1,9 @@
 //! Scheduled backups: which member makes them, which are kept, and what a failure leaves. `guides` and
 //! [`restore`] have their restoration.
 
+mod on_request;
 mod restore;
+mod s3_dialects;
 
 use std::fs;
 use std::path::Path;
@@ -27,6 +29,14 @@ fn run(program: &str, args: &[&str]) -> String {
 fn kvctl(cluster: &Cluster, line: &str) -> String {
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     run("kvctl", &[&*endpoints].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
+}
+
+/// Returns the exit code of kvctl at one endpoint, and its stdout and stderr.
+fn kvctl_with_code(endpoint: &str, line: &str) -> (i32, String) {
+    let mut command = Command::new(workspace_binary("kvctl").unwrap());
+    let output = command.args(["--endpoints", endpoint]).args(line.split(' ')).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
 }
 
 /// Puts a key, and waits for a backup that has it. Returns the path of that backup.

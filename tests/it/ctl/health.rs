@@ -39,7 +39,9 @@ fn report(endpoints: &str, command: &str) -> (i32, Value) {
 fn findings(report: &Value) -> Vec<&str> {
     let findings = report["findings"].as_array().unwrap();
     let texts = findings.iter().map(|finding| finding["what"].as_str().unwrap());
-    texts.filter(|what| !what.starts_with("any web page can reach")).collect()
+    // The clusters of these tests have neither TLS nor backups.
+    let always = ["any web page can reach", "no member makes backups"];
+    texts.filter(|what| !always.iter().any(|text| what.starts_with(text))).collect()
 }
 
 /// Returns kvd, and etcd if it was built.
@@ -66,6 +68,9 @@ async fn a_healthy_member_has_no_findings() {
             doctor.to_string().contains(&format!("any web page can reach {endpoint}")),
             "{doctor}"
         );
+        let (_, doctor) = run_line(&endpoint, "ctl doctor");
+        assert!(doctor.ends_with("\nno problems found; members checked: 1\n"), "{doctor}");
+        assert_eq!(doctor.contains("advice: no member makes backups"), target == Target::Kvd);
         let (code, screen) = run_line(&endpoint, "ctl status");
         let lines: Vec<&str> = screen.lines().collect();
         assert_eq!((code, lines.len()), (0, 7 + usize::from(target == Target::Kvd)), "{screen}");

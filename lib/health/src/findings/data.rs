@@ -286,33 +286,3 @@ pub(super) fn uncompacted(survey: &Survey) -> Vec<Finding> {
     );
     vec![Finding::new(Severity::Warning, what, why, fix)]
 }
-
-/// Seconds by which a backup may be later than two intervals, for the time that it takes.
-const BACKUP_DELAY_SECONDS: f64 = 3600.0;
-
-pub(super) fn backups(survey: &Survey) -> Vec<Finding> {
-    let why = "after the loss of most members, what was written since the last backup may be gone";
-    let states = || {
-        survey
-            .answering()
-            .filter_map(|(member, answer)| Some((member, &answer.metrics.as_ref().ok()?.backups)))
-    };
-    let failed = states().filter_map(|(member, backups)| {
-        let what = format!(
-            "the last backup of {} has failed: {}",
-            member.title(),
-            backups.error.as_ref()?
-        );
-        let fix =
-            "repair the target of its --backup-to; the member tries again by itself, or at a restart";
-        Some(Finding::new(Severity::Warning, what, why, fix).notify("backup", Some(member)))
-    });
-    let overdue = states().find_map(|(_, backups)| {
-        let limit = 2.0 * backups.interval? + BACKUP_DELAY_SECONDS;
-        let age = text::humanize_duration(backups.age.filter(|age| *age > limit)? as u64);
-        let fix = "'kvctl backups' shows the directories, and why backups have failed";
-        let what = format!("the newest backup is {age} old");
-        Some(Finding::new(Severity::Warning, what, why, fix).notify(Topic::BACKUP_OVERDUE, None))
-    });
-    failed.chain(overdue).collect()
-}

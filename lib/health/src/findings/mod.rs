@@ -3,6 +3,7 @@
 //! A rule is a function of the collected data, and reports only what they prove: missing data is no
 //! finding.
 
+mod backups;
 mod data;
 mod members;
 mod revocations;
@@ -41,6 +42,7 @@ impl Topic {
     pub const AWAY: &str = "member";
     const SLOW_DISK: &str = "slow-disk";
     const BACKUP_OVERDUE: &str = "backup-overdue";
+    const BACKUPS_ENDED: &str = "backups-ended";
 }
 
 /// Severity of a finding. The most severe is the first.
@@ -104,7 +106,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::full_disks,
     data::quota,
     data::uncompacted,
-    data::backups,
+    backups::failed_or_overdue,
     revocations::unreadable,
     security::member_certificates,
     security::other_certificates,
@@ -121,6 +123,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     security::unprotected_endpoints,
     members::even_number,
     data::fragmented,
+    backups::missing,
 ];
 
 impl Survey {
@@ -139,8 +142,12 @@ impl Survey {
             (Topic::SLOW_DISK, Some(member)) => {
                 member.answer.as_ref().is_ok_and(|it| it.fsync_p99().is_ok())
             }
-            (Topic::BACKUP_OVERDUE, _) => {
-                metrics.all(|it| it.backups.interval.is_none() || it.backups.age.is_some())
+            // An overdue backup is not made up for by the end of all backups.
+            (Topic::BACKUP_OVERDUE, _) => metrics.all(|it| {
+                it.backups.age.is_some() || it.backups.interval.is_none() && !it.backups.is_expected
+            }),
+            (Topic::BACKUPS_ENDED, _) => {
+                self.without_report.is_empty() && metrics.all(|it| it.backups.is_enabled.is_some())
             }
             _ => member.is_none_or(|member| self.is_running(member)),
         }

@@ -543,3 +543,23 @@ fn one_of_two_voters_is_replaced_after_a_forced_new_cluster() {
         assert!(fix.contains(&format!("--force-new-cluster, then kvctl {add}")), "{fix}");
     }
 }
+
+#[test]
+fn missing_backups_are_reported_only_if_all_running_members_say_so() {
+    let with = |is_enabled: [Option<bool>; 3], is_expected| {
+        let mut survey = cluster();
+        each(&mut survey, |index, answer| {
+            let backups = &mut answer.metrics.as_mut().unwrap().backups;
+            (backups.is_enabled, backups.is_expected) = (is_enabled[index], is_expected);
+        });
+        survey
+            .findings()
+            .into_iter()
+            .map(|it| (it.severity, it.topic.is_some()))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(with([Some(false); 3], false), [(Severity::Advice, false)]);
+    assert_eq!(with([Some(false); 3], true), [(Severity::Warning, true)]);
+    assert_eq!(with([Some(false), Some(false), Some(true)], true), []);
+    assert_eq!(with([Some(false), Some(false), None], true), [], "an older kvd may make them");
+}

@@ -110,9 +110,13 @@ impl MemberMetrics {
         text.gauge(name, help, self.election_timeout.as_secs_f64());
     }
 
-    /// Writes the state of backups, if any member makes them.
+    /// Writes the state of backups.
     pub fn backups(&self, text: &mut MetricsPage) {
         let store = self.replica.store();
+        let is_enabled = u64::from(self.backup_interval.is_some());
+        text.gauge("kvd_backup_enabled", "1 if this member makes backups.", is_enabled);
+        let help = "1 if a present or former member has been set up to make backups.";
+        text.gauge("kvd_backup_expected", help, u64::from(records::are_expected(&store)));
         let Some(interval) = self.backup_interval.or_else(|| records::interval(&store)) else {
             return;
         };

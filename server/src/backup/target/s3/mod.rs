@@ -4,16 +4,19 @@
 //! all. S3 cannot rename objects. So an empty object `NAME.unchecked` exists from before the upload until
 //! after the check, and a backup that has one is not listed.
 
+mod response;
+
+use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Write};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use http::header::ETAG;
 use http::{Request, Response};
-use rusty_s3::actions::{CompleteMultipartUploadResponse, CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::{Agent, Body};
 
+use self::response::{NOT_S3, Page, S3Error};
 use super::{Target, credentials};
 use crate::backup::content::Content;
 use crate::backup::files::{self, BackupFile};
@@ -27,8 +30,6 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 const UNCHECKED_SUFFIX: &str = ".unchecked";
 /// Seconds after which a backup that is still unchecked is one that a stopped member has left.
 const UNCHECKED_SECONDS_MAX: i64 = 24 * 3600;
-/// Characters of a server's error message that are kept.
-const MESSAGE_CHARS_MAX: usize = 200;
 
 pub struct Bucket {
     agent: Agent,
@@ -80,19 +81,22 @@ impl Bucket {
         action.with_prefix(self.key(files::NAME_PREFIX));
         // Objects below further slashes are no backups.
         action.with_delimiter("/");
-        let mut sizes = Vec::new();
+        let (mut sizes, mut tokens) = (Vec::new(), BTreeSet::new());
         loop {
-            let page = ListObjectsV2::parse_response(&self.text(&action, &[])?).context(NOT_S3)?;
-            for object in page.contents {
-                // Servers differ in how they encode the prefix, and the slash after it.
-                let key = object.key.replace("%2F", "/");
-                sizes.push((
-                    key.rsplit('/').next().unwrap_or_default().to_owned(),
-                    object.size.unwrap_or(0),
-                ));
-            }
-            match page.next_continuation_token {
-                Some(token) => action.with_continuation_token(token),
+            let page = match self.send(&action, &[]) {
+                Ok(response) => Page::parse(response.body())?,
+                // Servers that keep objects in directories say so of a prefix without objects.
+                Err(error) if sizes.is_empty() && is(&error, S3Error::is_no_such_key) => {
+                    return Ok(sizes);
+                }
+                Err(error) => return Err(error),
+            };
+            sizes.extend(page.objects);
+            match page.next_token {
+                Some(token) if tokens.insert(token.clone()) => {
+                    action.with_continuation_token(token)
+                }
+                Some(_) => bail!("S3 returns the same part of the list again; check the server"),
                 None => return Ok(sizes),
             }
         }
@@ -102,54 +106,71 @@ impl Bucket {
         format!("{}{name}", self.prefix)
     }
 
-    /// Sends a request, again after a failure of the network or of the server.
-    fn send<'a, A: S3Action<'a>>(&self, action: &A, body: &[u8]) -> anyhow::Result<Response<Body>> {
-        let mut attempt = 1;
-        loop {
-            let request = Request::builder()
-                .method(A::METHOD.to_str())
-                .uri(action.sign(SIGNATURE_LIFETIME).as_str());
-            let result = match A::METHOD {
-                rusty_s3::Method::Put | rusty_s3::Method::Post => {
-                    self.agent.run(request.body(body)?)
-                }
-                _ => self.agent.run(request.body(())?),
-            };
-            let (is_transient, error) = match result {
-                Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(mut response) => {
-                    let text = response.body_mut().read_to_string().unwrap_or_default();
-                    let status = response.status();
-                    let is_throttled = status == http::StatusCode::TOO_MANY_REQUESTS;
-                    (
-                        status.is_server_error() || is_throttled,
-                        response_error(&status.to_string(), &text),
-                    )
-                }
-                Err(error) => {
-                    let host = self.bucket.base_url().authority();
-                    let reason = http_client::reason(&error);
-                    (true, anyhow!("no response from {host}: {reason}; check --backup-s3-endpoint"))
-                }
-            };
-            if !is_transient || attempt == S3_ATTEMPTS {
-                return Err(error);
+    /// Sends a request once. The response has a successful status.
+    fn request<'a, A: S3Action<'a>>(
+        &self,
+        action: &A,
+        body: &[u8],
+    ) -> anyhow::Result<Response<Body>> {
+        let request = Request::builder()
+            .method(A::METHOD.to_str())
+            .uri(action.sign(SIGNATURE_LIFETIME).as_str());
+        let result = match A::METHOD {
+            rusty_s3::Method::Put | rusty_s3::Method::Post => self.agent.run(request.body(body)?),
+            _ => self.agent.run(request.body(())?),
+        };
+        let mut response = result.map_err(|error| self.no_response(&error))?;
+        let status = response.status();
+        let text = match status.is_success() {
+            true => String::new(),
+            false => response.body_mut().read_to_string().unwrap_or_default(),
+        };
+        S3Error::of(status, &text).map_or(Ok(response), |error| Err(error.into()))
+    }
+
+    fn no_response(&self, error: &ureq::Error) -> anyhow::Error {
+        let (host, reason) = (self.bucket.base_url().authority(), http_client::reason(error));
+        anyhow!("no response from {host}: {reason}; check --backup-s3-endpoint")
+    }
+
+    /// Sends a request until it succeeds or cannot, and reads the whole response.
+    fn send<'a>(
+        &self,
+        action: &impl S3Action<'a>,
+        body: &[u8],
+    ) -> anyhow::Result<Response<String>> {
+        with_retries(|| {
+            let (head, mut body) = self.request(action, body)?.into_parts();
+            let text = body.read_to_string().map_err(|error| self.no_response(&error))?;
+            match S3Error::of(head.status, &text) {
+                Some(error) => Err(error.into()),
+                None => Ok(Response::from_parts(head, text)),
             }
-            std::thread::sleep(S3_RETRY_PAUSE * attempt);
-            attempt += 1;
+        })
+    }
+
+    /// Like [`send`](Self::send), for a request that ends an object or an upload. It is no error if
+    /// that is gone: some servers say so for any missing object, and all when the request is repeated
+    /// after a lost response.
+    fn send_final<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> anyhow::Result<()> {
+        match self.send(action, body) {
+            Err(error) if !is(&error, S3Error::is_missing) => Err(error),
+            _ => Ok(()),
         }
     }
 
-    fn text<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> anyhow::Result<String> {
-        Ok(self.send(action, body)?.body_mut().read_to_string()?)
+    /// Begins a download, with one attempt.
+    fn download(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {
+        let key = self.key(name);
+        let response = self.request(&self.bucket.get_object(Some(&self.credentials), &key), &[])?;
+        Ok(Box::new(BufReader::new(response.into_body().into_reader())))
     }
 
     /// Returns the size of the new object.
     fn upload(&self, key: &str, content: &mut Content) -> anyhow::Result<u64> {
         let credentials = Some(&self.credentials);
-        let created = self.text(&self.bucket.create_multipart_upload(credentials, key), &[])?;
-        let created = CreateMultipartUpload::parse_response(&created).context(NOT_S3)?;
-        let id = created.upload_id();
+        let created = self.send(&self.bucket.create_multipart_upload(credentials, key), &[])?;
+        let id = &response::upload_id(created.body())?;
         let mut upload =
             Upload { bucket: self, key, id, part: Vec::new(), etags: Vec::new(), bytes: 0 };
         let written = content.write_to(&mut upload).map_err(anyhow::Error::from);
@@ -169,7 +190,23 @@ fn unchecked(objects: &[(String, u64)]) -> Vec<String> {
         .collect()
 }
 
-const NOT_S3: &str = "the response is not one of S3; check --backup-s3-endpoint";
+/// True if the server has returned an error of this kind.
+fn is(error: &anyhow::Error, kind: fn(&S3Error) -> bool) -> bool {
+    error.downcast_ref().is_some_and(kind)
+}
+
+/// Repeats an attempt after a failure of the network, or a transient one of the server.
+fn with_retries<T>(attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    for number in 1..S3_ATTEMPTS {
+        match attempt() {
+            Err(error) if error.downcast_ref().is_none_or(S3Error::is_transient) => {
+                std::thread::sleep(S3_RETRY_PAUSE * number);
+            }
+            result => return result,
+        }
+    }
+    attempt()
+}
 
 /// Puts the bucket into the host name for AWS, unless AWS's certificate would not be valid for that
 /// name. For other servers it is in the path.
@@ -183,46 +220,13 @@ fn locate(name: &str, region: &str, endpoint: Option<String>) -> anyhow::Result<
     rusty_s3::Bucket::new(endpoint, style, name.to_owned(), region.to_owned()).context(invalid)
 }
 
-/// Converts an error response of S3.
-fn response_error(status: &str, xml: &str) -> anyhow::Error {
-    let element = |name: &str| {
-        let content = xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0;
-        let line = content.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX);
-        Some(line.collect::<String>())
-    };
-    let code = element("Code").unwrap_or_else(|| status.to_owned());
-    // The error appears in the metrics, and AWS names the account when it denies access.
-    let message = element("Message")
-        .filter(|_| code != "AccessDenied")
-        .map(|text| format!(" ({})", text.trim_end_matches('.')));
-    let remedy = match code.as_str() {
-        "ExpiredToken"
-        | "InvalidToken"
-        | "TokenRefreshRequired"
-        | "InvalidAccessKeyId"
-        | "SignatureDoesNotMatch" => "the access key is wrong or has expired: renew it",
-        "AccessDenied" => {
-            "permit the access key to list, read, write and delete there, and check the clock"
-        }
-        "NoSuchBucket" => "check the name of the bucket and --backup-s3-endpoint, or create it",
-        "NoSuchKey" => "check the name",
-        "RequestTimeTooSkewed" => "set the clock of this machine",
-        "PermanentRedirect" | "AuthorizationQueryParametersError" => "check --backup-s3-region",
-        _ if code.contains("Quota") || code.contains("Full") || code.contains("Storage") => {
-            "free some space there, or keep fewer backups"
-        }
-        _ => "check the server, --backup-s3-endpoint and --backup-s3-region",
-    };
-    anyhow!("S3 returned {code}{}; {remedy}", message.unwrap_or_default())
-}
-
 impl Target for Bucket {
     fn add(&self, name: &str, _: u64, content: &mut Content) -> anyhow::Result<u64> {
         let marker = format!("{name}{UNCHECKED_SUFFIX}");
         self.send(&self.bucket.put_object(Some(&self.credentials), &self.key(&marker)), &[])?;
         let mut finish = || {
             let bytes = self.upload(&self.key(name), content)?;
-            let checked = content.check_copy(&mut self.open(name)?);
+            let checked = with_retries(|| content.check_copy(&mut self.download(name)?));
             checked.context("S3 does not return the backup").map(|()| bytes)
         };
         // The object may exist even if the response to its upload was lost.
@@ -238,14 +242,12 @@ impl Target for Bucket {
     }
 
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {
-        let key = self.key(name);
-        let response = self.send(&self.bucket.get_object(Some(&self.credentials), &key), &[])?;
-        Ok(Box::new(BufReader::new(response.into_body().into_reader())))
+        with_retries(|| self.download(name))
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         let key = self.key(name);
-        self.send(&self.bucket.delete_object(Some(&self.credentials), &key), &[]).map(drop)
+        self.send_final(&self.bucket.delete_object(Some(&self.credentials), &key), &[])
     }
 }
 
@@ -280,10 +282,8 @@ impl Upload<'_> {
         let Bucket { bucket, credentials, .. } = self.bucket;
         let etags = self.etags.iter().map(String::as_str);
         let action = bucket.complete_multipart_upload(Some(credentials), self.key, self.id, etags);
-        let response = self.bucket.text(&action, action.clone().body().as_bytes())?;
-        // S3 may report an error with the status 200.
-        CompleteMultipartUploadResponse::parse(&response)
-            .map_err(|_| response_error("an unknown response", &response))?;
+        // The check of the copy shows whether the object exists.
+        self.bucket.send_final(&action, action.clone().body().as_bytes())?;
         Ok(self.bytes)
     }
 }
@@ -347,19 +347,5 @@ mod tests {
         assert_eq!(url("b", None), "https://b.s3.eu-west-1.amazonaws.com/");
         assert_eq!(url("a.b", None), "https://s3.eu-west-1.amazonaws.com/a.b/");
         assert_eq!(url("b", Some("http://nas:9000/s3")), "http://nas:9000/s3/b/");
-    }
-
-    #[test]
-    fn an_error_of_s3_is_one_line_with_a_remedy() {
-        let xml = "<Error><Code>ExpiredToken</Code><Message>It is\n too old.</Message></Error>";
-        assert_eq!(
-            response_error("400 Bad Request", xml).to_string(),
-            "S3 returned ExpiredToken (It is too old); the access key is wrong or has expired: renew it"
-        );
-        let full = response_error("507 Insufficient Storage", "<html>").to_string();
-        assert!(
-            full.starts_with("S3 returned 507 Insufficient Storage; free some space"),
-            "{full}"
-        );
     }
 }
