@@ -30,6 +30,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
         notify_error: None,
         certificate_lifetime: None,
+        revocation_list_error: None,
         is_kvd: true,
         kvd_version: None,
         fsync_p99: Some(0.004),
