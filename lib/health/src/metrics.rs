@@ -38,6 +38,8 @@ pub struct MemberMetrics {
     pub certificate_lifetime: Option<f64>,
     /// Reason why the file of a revocation list cannot be read.
     pub revocation_list_error: Option<String>,
+    /// True if the member was started with `--force-new-cluster`.
+    pub has_force_new_cluster: bool,
 }
 
 /// Bytes that a member has written to its disk.
@@ -129,6 +131,7 @@ impl MemberMetrics {
                 "kvd_history_bytes" => metrics.history_bytes = Some(value as i64),
                 "kvd_election_timeout_seconds" => metrics.election_timeout = Some(value),
                 "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),
+                "kvd_force_new_cluster" => metrics.has_force_new_cluster = value > 0.0,
                 "kvd_disk_free_bytes" => disk.free = value,
                 "kvd_disk_reserve_bytes" => disk.reserve = value,
                 "kvd_disk_written_bytes_total" => metrics.wear_mut().written = value,

@@ -34,6 +34,8 @@ pub struct MonitorState {
     /// Reason why the last notification was not delivered.
     pub notify_error: Mutex<Option<String>>,
     pub acceptors: Vec<Arc<Acceptor>>,
+    /// True if the member was started with `--force-new-cluster`.
+    pub has_force_new_cluster: bool,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,
@@ -54,6 +56,7 @@ impl MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
             notify_error: Mutex::default(),
             acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
+            has_force_new_cluster: config.force_new_cluster,
             sent: config.monitor.notify.as_ref().map(sent),
             connector: tls.to_members.clone(),
             name: config.name.clone(),

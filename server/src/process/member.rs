@@ -189,10 +189,8 @@ impl Member {
             let replaced = snapshots.replace_lost_file(&store, purged, wal.committed_index());
             replaced.unwrap_or_else(|fatal| stop::fatal(&fatal));
         }
-        if config.force_new_cluster {
-            let term = vote.map_or(0, |vote| vote.leader_id.term);
-            new_cluster::remove_others(config, identity.member_id, term, &wal, &store)?;
-        }
+        let term = vote.map_or(0, |vote| vote.leader_id.term);
+        new_cluster::force_once(config, identity.member_id, term, &wal, &store)?;
         Ok(Self {
             identity,
             incarnation,

@@ -3,7 +3,13 @@
 //! As in etcd, the member and the cluster keep their IDs, and the others are removed by an entry at
 //! the end of the log. All entries before it stay and are committed, even those that had no quorum,
 //! because the log does not show which of them were acknowledged.
+//!
+//! The option does not act at two starts in a row. Left in the settings, it would remove the members that
+//! were added since, and the writes that only they have would be lost. So a start with the option leaves a
+//! mark beside the data, and a start without it removes the mark.
 
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use anyhow::{Context, anyhow};
@@ -19,9 +25,53 @@ use crate::config::{Config, Url};
 /// Number of bytes of entries that are read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// Makes this member the only one of its cluster, unless it is that already. `term` is the one of
-/// its last vote.
-pub fn remove_others(
+/// Returns the path of the file that exists if the last start had the option.
+fn mark(config: &Config) -> PathBuf {
+    config.data_dir.join("member/FORCED")
+}
+
+/// Returns the warning about the option if the last start had it, too.
+pub fn left_over_warning(config: &Config) -> Option<String> {
+    let mark = std::path::absolute(mark(config)).ok().filter(|mark| mark.exists())?;
+    Some(format!(
+        "has no effect, because the last start had it, too; remove it from the settings. To force a new \
+         cluster again, run `rm {}` and restart the member",
+        text::shell_word(mark)
+    ))
+}
+
+/// Carries out the option, if this start has it and the last one did not. `term` is the one of the
+/// member's last vote.
+pub fn force_once(
+    config: &Config,
+    member_id: u64,
+    term: u64,
+    wal: &Wal,
+    store: &Store,
+) -> anyhow::Result<()> {
+    let mark = mark(config);
+    match (config.force_new_cluster, left_over_warning(config)) {
+        (false, None) => {}
+        (false, Some(_)) => {
+            fs::remove_file(&mark).with_context(|| format!("cannot remove {}", mark.display()))?;
+        }
+        (true, Some(warning)) => tracing::warn!("--force-new-cluster {warning}"),
+        (true, None) => {
+            // The mark is last: after a crash before it, the next start finds no other member.
+            remove_others(config, member_id, term, wal, store)?;
+            create_durably(&mark).with_context(|| format!("cannot write {}", mark.display()))?;
+        }
+    }
+    Ok(())
+}
+
+fn create_durably(file: &Path) -> std::io::Result<()> {
+    File::create(file)?.sync_all()?;
+    File::open(file.parent().expect("the file is in a folder"))?.sync_all()
+}
+
+/// Makes this member the only one of its cluster, unless it is that already.
+fn remove_others(
     config: &Config,
     member_id: u64,
     term: u64,
@@ -59,7 +109,7 @@ pub fn remove_others(
     let removed: Vec<String> = others.iter().map(|id| format!("{id:x}")).collect();
     tracing::warn!(
         removed = removed.join(","),
-        "this member continues alone, because of --force-new-cluster; omit it at the next start, \
+        "this member continues alone, because of --force-new-cluster; remove it from the settings, \
          and never start the removed members with their data"
     );
     Ok(())

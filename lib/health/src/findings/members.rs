@@ -352,6 +352,21 @@ pub(super) fn failed_notifications(survey: &Survey) -> Vec<Finding> {
     survey.answering().filter_map(to_finding).collect()
 }
 
+pub(super) fn forced_new_clusters(survey: &Survey) -> Vec<Finding> {
+    let has_option = |(_, answer): &(&Member, &MemberAnswer)| {
+        answer.metrics.as_ref().is_ok_and(|metrics| metrics.has_force_new_cluster)
+    };
+    let to_finding = |(member, _): (&Member, &MemberAnswer)| {
+        let what = format!("{} runs with --force-new-cluster", member.title());
+        let why = "the option is for one start: left in the settings, it does not act in the next \
+                   emergency, and it removes the other members after a restore";
+        let fix = "remove it from the flags, the variables and the config file of that member, and \
+                   restart the member";
+        Finding::new(Severity::Warning, what, why, fix)
+    };
+    survey.answering().filter(has_option).map(to_finding).collect()
+}
+
 pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
     let count = voters(survey).len();
     if count == 0 || count % 2 == 1 || awaits_second_member(survey) {

@@ -119,6 +119,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::never_started,
     members::learners,
     members::versions,
+    members::forced_new_clusters,
     members::failed_notifications,
     security::unprotected_endpoints,
     members::even_number,

@@ -31,6 +31,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         notify_error: None,
         certificate_lifetime: None,
         revocation_list_error: None,
+        has_force_new_cluster: false,
         is_kvd: true,
         kvd_version: None,
         fsync_p99: Some(0.004),

@@ -44,7 +44,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "force-new-cluster",
         Bool,
         "false",
-        "Remove all other members of the cluster, which are lost, and continue alone.",
+        "Remove all other members of the cluster, which are lost, and continue alone. Has no effect \
+         if the last start had it, too.",
     ),
 ];
 

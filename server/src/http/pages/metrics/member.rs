@@ -137,7 +137,8 @@ impl MemberMetrics {
         }
     }
 
-    /// Writes the state of certificates, the failure of notifications, and the wear of the disk.
+    /// Writes the state of certificates, a forced new cluster, the failure of notifications, and the wear of
+    /// the disk.
     pub fn monitor(&self, text: &mut MetricsPage) {
         if let Some(lifetime) = self.certificate_lifetime {
             let help = "Time for which this member signs its certificate.";
@@ -147,6 +148,10 @@ impl MemberMetrics {
             let help = "1 if the file of a certificate revocation list cannot be read.";
             text.family("kvd_revocation_list_failed", "gauge", help);
             text.series("kvd_revocation_list_failed", &[("reason", &reason)], 1u64);
+        }
+        if self.monitor.has_force_new_cluster {
+            let help = "1 if this member was started with --force-new-cluster.";
+            text.gauge("kvd_force_new_cluster", help, 1u64);
         }
         if let Some(reason) = panics::lock(&self.monitor.notify_error).as_deref() {
             let help = "1 if the last notification of this member was not delivered.";

@@ -17,9 +17,9 @@ use crate::backup::target::{Bucket, Directory};
 use crate::config::settings::Settings;
 use crate::config::{Config, Error, Location, LogOutput, Url};
 use crate::net::listen::{self, TcpOptions};
-use crate::process::bootstrap;
 use crate::process::member::unused_data;
 use crate::process::takeover::EtcdMember;
+use crate::process::{bootstrap, new_cluster};
 use crate::telemetry::logging;
 
 pub(super) fn run_checks(settings: &Settings, config: &Config) -> Findings {
@@ -28,6 +28,7 @@ pub(super) fn run_checks(settings: &Settings, config: &Config) -> Findings {
     let has_data = check_disk(&mut context);
     check_network(&mut context);
     check_initial_cluster(&mut context, has_data);
+    check_force_new_cluster(&mut context);
     context.findings
 }
 
@@ -302,5 +303,14 @@ fn check_initial_cluster(context: &mut PreflightContext<'_>, has_data: bool) {
             members - 1
         );
         context.warning("initial-cluster", why);
+    }
+}
+
+fn check_force_new_cluster(context: &mut PreflightContext<'_>) {
+    const ACTS: &str = "the next start removes all other members from the cluster; remove the option \
+                        unless they are lost";
+    if context.config.force_new_cluster {
+        let left_over = new_cluster::left_over_warning(context.config);
+        context.warning("force-new-cluster", left_over.as_deref().unwrap_or(ACTS));
     }
 }
