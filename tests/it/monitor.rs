@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use harness::http::HttpRequest;
-use harness::machine_faults::{DiskFault, FaultyDisk};
+use harness::machine_faults::{DiskFault, FaultyDisk, WallClock};
 use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
 use serde_json::Value;
 
@@ -217,6 +217,43 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     let of_first = webhook.about("member", Some(first_id));
     assert_eq!(of_first, [notification("problem", second), notification("resolved", first)]);
     assert_eq!(webhook.about("test", None).len(), 3);
+}
+
+/// The certificates of tests are valid for a day.
+#[tokio::test]
+async fn a_member_with_a_wrong_clock_reports_itself_and_not_a_lost_quorum() {
+    let dir = tempfile::tempdir().unwrap();
+    let clock = WallClock::new(dir.path()).unwrap().expect("apt install faketime");
+    let (webhook, of_others) = (Webhook::start(), Webhook::start());
+    let options =
+        ClusterOptions { links: false, peer_tls: true, ..ClusterOptions::new(Target::Kvd, 3) };
+    let options = options.arg("--notify-after=5s").arg(format!("--notify={}", of_others.url));
+    let mut cluster = Cluster::prepare(options).unwrap();
+    let options = cluster.node_mut(2).options_mut();
+    options.env.extend(clock.env());
+    options.args.push(format!("--notify={}", webhook.url));
+    cluster.start_all().unwrap();
+    let id = cluster.id(2).await.unwrap();
+    let has_text =
+        |text: &str| webhook.posts.lock().unwrap().iter().any(|it| it.body.contains(text));
+
+    // The connections of Raft stay open when the clock is set. After a restart there are none.
+    clock.set("-3d").unwrap();
+    let text = "n3 has a leader, but TLS with n1 and n2 fails: its certificate is not valid yet";
+    cluster.wait(text, async || has_text(text).then_some(())).await.unwrap();
+    cluster.kill(2).unwrap();
+    // Before the first election, there was no leader indeed.
+    let mut posts = std::mem::take(&mut *webhook.posts.lock().unwrap());
+    posts.retain(|it| it.body.contains("the quorum is lost: ") && it.body.contains("certificate"));
+    assert!(posts.is_empty(), "{posts:?}");
+    std::fs::remove_file(cluster.node(2).member_dir().join("notifications.json")).ok();
+    clock.set("+3d").unwrap();
+    cluster.spawn(2).unwrap();
+    let text = "n3 has no leader, and TLS with n1 and n2 fails: its certificate has expired";
+    cluster.wait(text, async || has_text(text).then_some(())).await.unwrap();
+    of_others.wait_for(&cluster, "member", Some(id), 1).await;
+    assert!(has_text("check the clock of n3") && !has_text("the quorum is lost: "));
+    assert!(!has_text("the cluster has no leader"), "{:?}", webhook.posts);
 }
 
 #[tokio::test]

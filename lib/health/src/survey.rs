@@ -89,11 +89,18 @@ pub struct Diagnosis {
     pub advice: String,
     /// Time of the server's clock, in seconds since 1970, if that is the cause.
     pub server_time: Option<i64>,
+    /// True if a server has responded, and TLS with it has failed.
+    pub is_tls_failure: bool,
 }
 
 impl Diagnosis {
     pub fn new(reason: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { reason: reason.into(), advice: advice.into(), server_time: None }
+        Self {
+            reason: reason.into(),
+            advice: advice.into(),
+            server_time: None,
+            is_tls_failure: false,
+        }
     }
 }
 

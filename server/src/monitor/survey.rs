@@ -1,5 +1,6 @@
 //! Collects the reports of all members.
 
+use std::io;
 use std::time::Instant;
 
 use futures_util::future::{join_all, select_ok};
@@ -31,6 +32,8 @@ enum Response {
     Report(Box<(MemberAnswer, MemberReport)>),
     /// The member runs a version without reports.
     NoReport,
+    /// The member runs, but one side refuses the certificate or the settings of the other.
+    TlsFailed(String),
     Failed(String),
 }
 
@@ -66,6 +69,11 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
                 survey.without_report.push(member.id);
                 Err(unreachable(member, "its version of kvd sends no report".to_owned()))
             }
+            Response::TlsFailed(reason) => {
+                let mut unreachable = unreachable(member, reason);
+                unreachable.cause.is_tls_failure = true;
+                Err(unreachable)
+            }
             Response::Failed(reason) => Err(unreachable(member, reason)),
         };
         let Member { id, name, is_learner, peer_urls, .. } = member.clone();
@@ -96,7 +104,7 @@ async fn request_report(monitor: &Monitor, member: &Member) -> Response {
     let report = match tokio::time::timeout(REPORT_TIMEOUT, fetch(monitor, member)).await {
         Ok(Ok(Some(report))) => report,
         Ok(Ok(None)) => return Response::NoReport,
-        Ok(Err(error)) => return Response::Failed(text::without_errno(error.root_cause())),
+        Ok(Err(error)) => return failure(&error),
         Err(_) => return Response::Failed("the request timed out".to_owned()),
     };
     let endpoint = member.client_urls.first().cloned().unwrap_or_default();
@@ -107,6 +115,15 @@ async fn request_report(monitor: &Monitor, member: &Member) -> Response {
     match report.to_answer(endpoint, requested_at).filter(is_from_member) {
         Some(answer) => Response::Report(Box::new((answer, report))),
         None => Response::Failed("another member answers there".to_owned()),
+    }
+}
+
+fn failure(error: &anyhow::Error) -> Response {
+    let reason = text::without_errno(error.root_cause());
+    // The TLS library gives its errors this kind.
+    match error.root_cause().downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::InvalidData) => Response::TlsFailed(reason),
+        _ => Response::Failed(reason),
     }
 }
 

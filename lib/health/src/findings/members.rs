@@ -29,7 +29,8 @@ pub(super) fn no_answer(survey: &Survey) -> Vec<Finding> {
 }
 
 pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
-    if survey.members.is_empty() || survey.answers().any(|answer| answer.status.leader != 0) {
+    let has_leader = survey.answers().any(|answer| answer.status.leader != 0);
+    if survey.members.is_empty() || has_leader || is_quorum_unknown(survey) {
         return Vec::new();
     }
     let voters = voters(survey);
@@ -40,8 +41,12 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
         .collect();
     stopped.sort();
     let fix = if stopped.len() * 2 >= voters.len() {
+        let moved = match is_from_init(survey) {
+            true => "; if their addresses have changed: kvd init --help",
+            false => "",
+        };
         format!(
-            "start {}, each on its machine: systemctl start {}; if a majority is lost permanently, \
+            "start {}, each on its machine: systemctl start {}{moved}; if a majority is lost permanently, \
              create a new cluster from the data of a remaining member ({}), or from a backup (kvd \
              restore --help)",
             join_names(&stopped),
@@ -55,12 +60,60 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     };
     vec![
         Finding::new(Severity::Urgent, "the cluster has no leader", WITHOUT_A_LEADER, fix)
-            .notify("leader", None),
+            .notify(Topic::LEADER, None),
     ]
+}
+
+/// Returns the voters that run, and with which TLS fails, each with the reason.
+fn tls_failures(survey: &Survey) -> Vec<(&Member, &str)> {
+    let failed = voters(survey).into_iter().filter_map(|voter| {
+        let cause = &voter.answer.as_ref().err()?.cause;
+        (cause.is_tls_failure || cause.server_time.is_some()).then_some((voter, &*cause.reason))
+    });
+    failed.collect()
+}
+
+/// True if too few members answer for a quorum, but those with which TLS fails may have one. A machine
+/// with a wrong clock sees its cluster like this: the certificates of all others seem to have expired.
+pub(super) fn is_quorum_unknown(survey: &Survey) -> bool {
+    let voters = voters(survey);
+    let quorum = voters.len() / 2 + 1;
+    let running = voters.iter().filter(|member| survey.is_running(member)).count();
+    let failing = tls_failures(survey).len();
+    // Connections from before the failure stay open, so the leader may count both.
+    let connected = if survey.leader().is_some() { running } else { 0 };
+    running < quorum && connected + failing >= quorum
+}
+
+/// Finds members that are separated from the majority by failures of TLS.
+pub(super) fn separated_by_tls(survey: &Survey) -> Vec<Finding> {
+    let failures = tls_failures(survey);
+    let Some((_, reason)) = failures.first().filter(|_| is_quorum_unknown(survey)) else {
+        return Vec::new();
+    };
+    let others: Vec<String> = failures.iter().map(|(member, _)| member.title()).collect();
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
+        let (title, others) = (member.title(), join_names(&others));
+        let what = match answer.status.leader {
+            0 => format!("{title} has no leader, and TLS with {others} fails: {reason}"),
+            _ => format!("{title} has a leader, but TLS with {others} fails: {reason}"),
+        };
+        let why = "writes through a member fail while it cannot connect to the leader; the other \
+                   members run, and may have a leader";
+        let fix = format!(
+            "check the clock of {title} (timedatectl), then the certificates; kvctl status on another \
+             machine shows the other members"
+        );
+        Finding::new(Severity::Urgent, what, why, fix).notify(Topic::AWAY, Some(member))
+    };
+    survey.answering().map(to_finding).collect()
 }
 
 /// Finds members that have started once and do not answer.
 pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
+    if is_quorum_unknown(survey) {
+        return Vec::new();
+    }
     let voters = voters(survey);
     let running = voters.iter().filter(|member| survey.is_running(member)).count();
     let spare = running.checked_sub(voters.len() / 2 + 1);

@@ -40,6 +40,7 @@ pub struct Topic {
 impl Topic {
     /// Name for a member that does not take part in the cluster.
     pub const AWAY: &str = "member";
+    const LEADER: &str = "leader";
     const SLOW_DISK: &str = "slow-disk";
     const BACKUP_OVERDUE: &str = "backup-overdue";
     const BACKUPS_ENDED: &str = "backups-ended";
@@ -99,6 +100,7 @@ impl Severity {
 const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::no_answer,
     members::no_leader,
+    members::separated_by_tls,
     members::unresponsive,
     members::cut_off,
     members::unmatched_endpoints,
@@ -140,6 +142,7 @@ impl Survey {
         let member = self.members.iter().find(|member| Some(member.id) == topic.member);
         let mut metrics = self.answers().filter_map(|answer| answer.metrics.as_ref().ok());
         match (topic.name.as_str(), member) {
+            (Topic::LEADER, _) => self.leader().is_some() || !members::is_quorum_unknown(self),
             (Topic::SLOW_DISK, Some(member)) => {
                 member.answer.as_ref().is_ok_and(|it| it.fsync_p99().is_ok())
             }

@@ -565,3 +565,35 @@ fn missing_backups_are_reported_only_if_all_running_members_say_so() {
     assert_eq!(with([Some(false), Some(false), Some(true)], true), []);
     assert_eq!(with([Some(false), Some(false), None], true), [], "an older kvd may make them");
 }
+
+/// Each letter is a member: it answers with a `l`eader or with `n`one, `t`LS with it fails, or it is `d`own.
+#[test]
+fn the_quorum_is_not_called_lost_while_members_that_refuse_tls_may_have_it() {
+    for (members, is_lost, is_separated) in [
+        ("ntt", false, true),
+        ("ltt", false, true),
+        ("ltd", false, true),
+        ("llt", false, false),
+        ("ntd", true, false),
+        ("ndd", true, false),
+        ("nt", true, false),
+    ] {
+        let mut survey = cluster();
+        survey.members.truncate(members.len());
+        for (index, state) in members.chars().enumerate() {
+            if "td".contains(state) {
+                make_unreachable(&mut survey, index, "a reason");
+            }
+            match &mut survey.members[index].answer {
+                Ok(answer) => answer.status.leader = u64::from(state == 'l'),
+                Err(unreachable) => unreachable.cause.is_tls_failure = state == 't',
+            }
+        }
+        let text = format!("{:?}", survey.findings());
+        assert_eq!(text.contains("the quorum is lost: "), is_lost, "{members}: {text}");
+        assert_eq!(text.contains("the cluster has no leader"), is_lost, "{members}: {text}");
+        assert_eq!(text.contains("check the clock of n1"), is_separated, "{members}: {text}");
+        let leader = crate::Topic { name: "leader".into(), member: None };
+        assert_eq!(survey.has_data_for(&leader), members != "ntt", "{members}");
+    }
+}
