@@ -22,15 +22,6 @@ pub struct DataDir {
     wal: PathBuf,
 }
 
-/// Returns the data directory if `file` is the database in it. The database alone lacks the newest
-/// writes, which are only in the log.
-#[must_use]
-pub fn dir_around(file: &Path) -> Option<PathBuf> {
-    let file = file.canonicalize().ok()?;
-    let dir = file.ancestors().nth(3)?;
-    file.ends_with("member/snap/db").then(|| dir.to_owned())
-}
-
 impl DataDir {
     /// Opens the directory. `wal` is the folder of the log, if it is not in the data directory.
     pub fn open(path: &Path, wal: Option<&Path>) -> Result<Self, Error> {
@@ -45,11 +36,12 @@ impl DataDir {
             return Err(Error::Unusable(message));
         }
         let wal = wal.map_or_else(|| member.join("wal"), Path::to_owned);
-        Ok(Self {
-            database: Database::open(&database, Checksum::Skip)?,
-            snap: member.join("snap"),
-            wal,
-        })
+        let (mut database, snap) =
+            (Database::open(&database, Checksum::Skip)?, member.join("snap"));
+        if let Some(received) = received_database(&snap, database.snapshot.state().applied.index) {
+            database.snapshot = Database::open(&received, Checksum::Skip)?.snapshot;
+        }
+        Ok(Self { database, snap, wal })
     }
 
     pub fn members(&self) -> Vec<Member> {
@@ -120,6 +112,17 @@ impl DataDir {
             lock: Some(Box::new(lock)),
         })
     }
+}
+
+/// Returns the newest database from a leader that goes beyond the index `applied`. etcd leaves such a file
+/// if it ends before it has installed it.
+fn received_database(snap: &Path, applied: u64) -> Option<PathBuf> {
+    let files = std::fs::read_dir(snap).ok()?.flatten().filter_map(|entry| {
+        let name = entry.file_name();
+        let index = u64::from_str_radix(name.to_str()?.strip_suffix(".snap.db")?, 16).ok()?;
+        (index > applied).then(|| (index, entry.path()))
+    });
+    files.max().map(|(_, path)| path)
 }
 
 /// A change of the membership in the log.

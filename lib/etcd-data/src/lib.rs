@@ -6,6 +6,7 @@
 
 mod data_dir;
 mod database;
+mod enclosing_dir;
 mod log;
 mod raft_snapshot;
 mod requests;
@@ -24,8 +25,9 @@ use store::engine::SledOptions;
 use store::mvcc::{Store, StoreOptions};
 use store::snapshot::{Source, WithNewMembership};
 
-pub use data_dir::{DataDir, dir_around};
+pub use data_dir::DataDir;
 pub use database::Database;
+pub use enclosing_dir::dir_around;
 
 /// Time without progress after which opening a newly built engine fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,7 +3,7 @@
 //! file.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueHint};
 use serde::Serialize;
@@ -16,7 +16,7 @@ use crate::failure::{Exit, Failure};
 use crate::format::{Answer, Format, humanize_bytes};
 use crate::print::{self, Progress, etcdutl_log};
 use crate::program::ProgramName;
-use crate::source::open_database;
+use crate::source::{DataSource, note_whole_directory, open_database};
 
 #[derive(Args, Debug)]
 #[command(infer_subcommands = true)]
@@ -117,6 +117,9 @@ impl Answer for StatusAnswer {
 /// Run it for each member, with the same file and --initial-cluster, and the member's --name. Then start
 /// them all.
 ///
+/// A file in member/snap of a stopped etcd or kvd lacks the newest writes, so the log beside it is read,
+/// too. To go back to the state of such a file, restore a copy of it.
+///
 /// Clients may have seen revisions that are newer than the snapshot, and are lost. So the history
 /// continues 1,000,000,000 revisions later, and everything before that counts as compacted: watches
 /// and caches, above all those of Kubernetes, detect it and read everything again. --bump-revision
@@ -169,29 +172,22 @@ impl Restore {
         let bump = if self.keep_revision { 0 } else { self.revisions.bump(default_bump)? };
         let mut cluster = self.cluster.single_member()?;
         cluster.new_members[0].wal_dir = self.wal_dir;
-        // etcdutl has another message for a missing file here than in the commands that only read.
-        fs::metadata(file).map_err(|error| {
-            let message = format!("open {}: {}", file.display(), text::without_errno(&error));
-            Failure::of_files(&Fatal::io("open", file, error)).with_etcdutl_message(message)
-        })?;
-        let is_checked = !self.skip_hash_check.unwrap_or(false);
-        let checksum = if is_checked { Checksum::VerifyIfThere } else { Checksum::Skip };
-        let database = open_database(file, checksum)?;
-        if is_checked && !database.snapshot.has_checksum() {
-            let message = format!(
-                "{} has no checksum at its end; if it was copied from etcd's data directory, \
-                 pass --skip-hash-check, else it is truncated",
-                file.display()
-            );
-            return Err(Failure::new(Exit::Error, message)
-                .with_etcdutl_message("snapshot missing hash but --skip-hash-check=false"));
-        }
+        let dir = etcd_data::dir_around(file);
+        let source = match &dir {
+            Some(dir) => open_whole_directory(file, dir)?,
+            None => open_file(file, !self.skip_hash_check.unwrap_or(false))?,
+        };
         let paths = [
             ("path", file.display().to_string().into()),
             ("data-dir", cluster.new_members[0].data_dir.display().to_string().into()),
         ];
         etcdutl_log("snapshot/v3_snapshot.go:306", "restoring snapshot", &paths);
-        build(&cluster, |_| Ok(database.into_data()?), bump)?;
+        let explain = |failure: Failure| match &dir {
+            Some(dir) => unreadable_directory(file, dir, &failure.message),
+            None => failure,
+        };
+        build(&cluster, |scratch| source.read(scratch).map_err(explain), bump)?;
+        dir.inspect(|dir| note_whole_directory(file, dir));
         for (id, member) in &cluster.initial_members.members {
             let urls: Vec<String> = member.peer_urls.iter().map(ToString::to_string).collect();
             let fields = [
@@ -204,4 +200,54 @@ impl Restore {
         etcdutl_log("snapshot/v3_snapshot.go:334", "restored snapshot", &paths);
         Ok(())
     }
+}
+
+fn open_file(file: &Path, is_checked: bool) -> Result<DataSource, Failure> {
+    // etcdutl has another message for a missing file here than in the commands that only read.
+    fs::metadata(file).map_err(|error| {
+        let message = format!("open {}: {}", file.display(), text::without_errno(&error));
+        Failure::of_files(&Fatal::io("open", file, error)).with_etcdutl_message(message)
+    })?;
+    let checksum = if is_checked { Checksum::VerifyIfThere } else { Checksum::Skip };
+    let database = open_database(file, checksum)?;
+    if is_checked && !database.snapshot.has_checksum() {
+        let message = format!(
+            "{} has no checksum at its end; if it was copied from etcd's data directory, \
+             pass --skip-hash-check, else it is truncated",
+            file.display()
+        );
+        return Err(Failure::new(Exit::Error, message)
+            .with_etcdutl_message("snapshot missing hash but --skip-hash-check=false"));
+    }
+    Ok(DataSource::File(Box::new(database)))
+}
+
+/// Opens the data directory that `given` leads into, unless some of its writes cannot be read.
+fn open_whole_directory(given: &Path, dir: &Path) -> Result<DataSource, Failure> {
+    let source = DataSource::open_dir(dir, None).map_err(|failure| match failure.is_in_use {
+        true => {
+            let message = format!(
+                "{} is part of the data directory of a running member; stop that member, or restore a \
+                 file from 'kvctl snapshot save'",
+                given.display()
+            );
+            Failure { message, ..failure }
+        }
+        false => unreadable_directory(given, dir, &failure.message),
+    })?;
+    match source.loss() {
+        Some(loss) => Err(unreadable_directory(given, dir, loss)),
+        None => Ok(source),
+    }
+}
+
+fn unreadable_directory(given: &Path, dir: &Path, why: &str) -> Failure {
+    let message = format!(
+        "{} is part of a data directory whose newest writes cannot be read; run `kvutl migrate --from {} \
+         --data-dir <new directory>`, or restore a copy of a file in its folder snap, which lacks them. The \
+         cause: {why}",
+        given.display(),
+        text::shell_word(dir)
+    );
+    Failure::new(Exit::Error, message)
 }

@@ -179,7 +179,7 @@ pub(crate) fn read_all_rows(store: &Arc<Store>) -> Result<(), Fatal> {
 }
 
 /// Returns the state of the newest intact snapshot file whose last entry has one of these indexes.
-fn newest_snapshot(
+pub(crate) fn newest_snapshot(
     dir: &DataDir,
     indexes: RangeInclusive<u64>,
 ) -> Result<Option<Arc<Store>>, Fatal> {

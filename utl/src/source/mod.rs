@@ -4,6 +4,7 @@
 //!  a file       a snapshot of kvd or etcd, a database file of etcd, or the SQLite file of kine
 //!  a directory  the data directory of a stopped etcd or kvd: its database, and what its log holds
 //!               beyond that
+//!               (a file in its `member/snap` stands for the whole directory)
 //!  endpoints    a running member of etcd or kvd, from which a snapshot is requested
 //! ```
 //! A source is opened first, which gives the members of its cluster, and read when there is a
@@ -27,6 +28,7 @@ use store::snapshot::Checksum;
 use crate::failure::{Exit, Failure, io_error_message};
 use crate::member::salvage::{self, BaseState};
 use crate::member::{self, Log};
+use crate::print;
 use crate::program::ProgramName;
 
 pub(crate) use network::EndpointArgs;
@@ -49,18 +51,17 @@ impl DataSource {
         access: &EndpointArgs,
     ) -> Result<Self, Failure> {
         let path = Path::new(from);
-        let dir = if path.is_dir() { Some(path.to_owned()) } else { etcd_data::dir_around(path) };
-        if let Some(dir) = dir.as_ref().filter(|dir| !is_data_dir(dir)) {
-            return Ok(Self::Etcd(Box::new(etcd_data::DataDir::open(dir, wal)?)));
-        }
-        if wal.is_some() {
+        let dir = etcd_data::dir_around(path).or_else(|| path.is_dir().then(|| path.to_owned()));
+        if wal.is_some() && dir.as_deref().is_none_or(is_data_dir) {
             let message = format!(
                 "--wal-dir applies only to a data directory of etcd, and {from} is none; omit it"
             );
             return Err(Failure::new(Exit::BadArguments, message));
         }
         if let Some(dir) = dir {
-            return Ok(Self::Kvd(StoppedMember::open(&dir)?));
+            let source = Self::open_dir(&dir, wal)?;
+            note_whole_directory(path, &dir);
+            return Ok(source);
         }
         if !path.exists() && network::are_endpoints(from) {
             return Ok(Self::Network(network::RemoteMember::open(from, access)?));
@@ -69,6 +70,14 @@ impl DataSource {
             return Ok(Self::Kine(kine::Kine::open(path)?));
         }
         Ok(Self::File(Box::new(open_database(path, Checksum::VerifyIfThere)?)))
+    }
+
+    /// Opens the data directory of a stopped etcd or kvd.
+    pub(crate) fn open_dir(dir: &Path, wal: Option<&Path>) -> Result<Self, Failure> {
+        match is_data_dir(dir) {
+            true => Ok(Self::Kvd(StoppedMember::open(dir)?)),
+            false => Ok(Self::Etcd(Box::new(etcd_data::DataDir::open(dir, wal)?))),
+        }
     }
 
     /// Returns the members of the cluster, as far as they are known.
@@ -104,6 +113,18 @@ impl DataSource {
             Self::Kine(kine) => kine.read(),
             Self::Network(remote) => remote.read(scratch),
         }
+    }
+}
+
+/// Says that the whole directory is read, if `given` is only a file in it.
+pub(crate) fn note_whole_directory(given: &Path, dir: &Path) {
+    if !given.is_dir() {
+        print::note(&format!(
+            "{} is part of the data directory {}, so the later writes in its log are taken, too; a copy of \
+             the file in another directory gives the state without them",
+            given.display(),
+            dir.display()
+        ));
     }
 }
 
@@ -164,6 +185,9 @@ impl StoppedMember {
         let store = member::state(&dir, &log)?;
         // The newest acknowledged entries may not be recorded as committed yet.
         log.replay(&store, u64::MAX)?;
+        // A follower may have ended before it installed a snapshot from the leader.
+        let received = member::newest_snapshot(&dir, store.applied().index + 1..=u64::MAX);
+        let store = received.map_err(|fatal| Failure::of_files(&fatal))?.unwrap_or(store);
         Ok(Self { dir, store, loss: None })
     }
 
