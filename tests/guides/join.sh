@@ -87,12 +87,18 @@ dead_card_before() {
 
 dead_card_after() { all_three_work; }
 
+# Restarts a member that finds no leader, and waits until it has its ports.
+restart_without_leader() { # MACHINE
+  on "$1" "systemctl restart --no-block kvd"
+  until_true "$1" "ss -Hltn | grep :2380"
+  on "$1" "{ systemctl is-active kvd || true; } | grep -x activating"
+}
+
 new_address_before() {
   joined 3
   on pi3 "ip addr del 10.0.0.3/24 dev eth0; ip addr add 10.0.0.9/24 dev eth0"
-  on pi3 "systemctl stop kvd; env kvd --config-file /etc/kvd/kvd.yaml &>start.log & echo \$! >start.pid"
-  until_true pi3 "grep 'does not have the advertised address 10.0.0.3; .* run kvd init' start.log"
-  on pi3 "end \$(cat start.pid)"
+  restart_without_leader pi3
+  until_true pi3 "grep 'does not have the advertised address 10.0.0.3; .* run kvd init' /var/log/kvd.log"
 }
 
 new_address_after() {
@@ -100,10 +106,50 @@ new_address_after() {
   on pi1 "kvctl member list | grep 'pi3, https://10.0.0.9:2380, https://10.0.0.9:2379'"
 }
 
+# The first member lacks the last write, so a new cluster from its data would lose that.
+all_addresses_before() {
+  local n
+  joined 3
+  on pi1 "kvctl member list | cut -d, -f1 >ids; systemctl stop kvd"
+  until_true pi2 "kvctl put last acknowledged"
+  for n in 1 2 3; do on pi$n "ip addr del 10.0.0.$n/24 dev eth0; ip addr add 10.0.1.$n/24 dev eth0"; done
+  for n in 1 2 3; do restart_without_leader pi$n; done
+  # The command prints the steps before it waits for a leader.
+  on pi1 "cp /run/kvd.pid old.pid; env kvd init &>init.log & echo \$! >init.pid"
+  until_true pi1 "grep -x '  sudo kvd init --peers ADDRESS,ADDRESS,ADDRESS' init.log"
+  until_true pi1 "test -s /run/kvd.pid && ! cmp /run/kvd.pid old.pid"
+  on pi1 "end \$(cat init.pid)"
+}
+
+all_addresses_after() {
+  local n
+  all_three_work
+  on pi1 "kvctl get last | grep acknowledged && kvctl member list | cut -d, -f1 | diff - ids"
+  for n in 1 2 3; do
+    on pi1 "kvctl member list | grep 'pi$n, https://10.0.1.$n:2380, https://10.0.1.$n:2379'"
+    until_true pi$n "! test -e /var/lib/kvd/member/PEER-URLS"
+  done
+}
+
+restore_without_leader_before() {
+  joined 2
+  on pi1 "kvctl snapshot save backup.db"
+  new_card pi2
+  restart_without_leader pi1
+}
+
+restore_without_leader_after() {
+  on pi2 "mkdir /var/lib/kvd && mount -t tmpfs -o size=1m small /var/lib/kvd"
+  on pi1 "scp backup.db pi2:backup.db"
+  on pi2 "{ kvd restore backup.db --check 2>&1 || true; } | grep 'not enough disk space'"
+  on pi1 "kvd restore backup.db --check && kvd restore backup.db && kvctl get greeting | grep hello"
+}
+
 dead_machines_before() {
   joined 3
   new_card pi2
   new_card pi3
+  on pi1 "mkdir -p /var/lib/kvd.old/of-an-earlier-rescue"
 }
 
 dead_machines_after() {
@@ -144,6 +190,7 @@ back_to_backup_before() {
   # kvd restore refuses a newer backup that is damaged, and does not change the data.
   on pi2 "cp -r /mnt/usb/kvd damaged && echo damaged >damaged/kvd-1-29990101T000000Z-r9.db
     { kvd restore damaged 2>&1 || true; } | grep 'Use another snapshot'
+    { kvd restore damaged --check 2>&1 || true; } | grep 'Use another snapshot'
     { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'no backup is that old'
     kvctl get greeting | grep later; cp /var/lib/kvd/pki/ca.crt ."
 }

@@ -1,9 +1,11 @@
 # Shell functions that replace systemd and the kubelet on a test machine.
 # They start the commands of unit files and manifests.
 
+is_ready() { grep -q 'ready to serve client requests' "$1"; } # LOG
+
 # Waits until a process logs that it serves clients. If the process exits first, prints its log and fails.
 until_ready() { # PID LOG
-  until grep -q 'ready to serve client requests' "$2"; do
+  until is_ready "$2"; do
     kill -0 "$1" 2>/dev/null || { cat "$2" >&2; return 1; }
     sleep 0.05
   done
@@ -19,7 +21,12 @@ systemctl() {
   local log=/var/log/$name.log pid=/run/$name.pid unit=/etc/systemd/system/$name.service
   case $verb in
     daemon-reload | show) return 0 ;;
-    is-active) kill -0 "$(cat "$pid" 2>/dev/null)" 2>/dev/null && echo active; return ;;
+    is-active)
+      kill -0 "$(cat "$pid" 2>/dev/null)" 2>/dev/null || { echo inactive; return 3; }
+      ! grep -q '^Type=notify' "$unit" || is_ready "$log" || { echo activating; return 3; }
+      echo active
+      return
+      ;;
     enable | disable) [ "$2" = --now ] || return 0 ;;
   esac
   [ -e "$unit" ] || { echo "Unit $name.service not found." >&2; return 5; }
@@ -35,7 +42,7 @@ systemctl() {
       (cd "$(sed -n 's/^WorkingDirectory=//p' "$unit")" && eval "exec setsid ${command/\$FLAGS/$FLAGS}") \
         >>"$log" 2>&1 </dev/null &
       echo $! >"$pid"
-      ! grep -q '^Type=notify' "$unit" || until_ready $! "$log"
+      [ "$2" = --no-block ] || ! grep -q '^Type=notify' "$unit" || until_ready $! "$log"
       ;;
   esac
 }

@@ -160,6 +160,8 @@ dead_member_after() {
 
 lost_quorum_before() {
   members
+  # An earlier rescue has left older data.
+  on pi1 "systemctl stop kvd; cp -a /var/lib/kvd /var/lib/kvd.old; systemctl start kvd; $kvctl put later write"
   # Enables auth, so that no client can log in after the quorum is lost.
   on pi1 "$kvctl user add root:secret && $kvctl auth enable"
   kvctl+=' --user root:secret'
@@ -167,6 +169,7 @@ lost_quorum_before() {
 }
 
 lost_quorum_after() {
+  on pi1 "$kvctl get later" | grep write
   keys '' | grep -x 5
   on pi1 "$kvctl put key6 of-kvd"
   [ "$(on pi1 "$kvctl member list" | wc -l)" = 1 ]

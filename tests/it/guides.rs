@@ -34,6 +34,7 @@ guides!(
     one_more_machine "machines#One more machine",
     dead_card "machines#A machine or its card is dead",
     new_address "machines#The address of a machine has changed",
+    all_addresses "machines#All addresses have changed",
     dead_machines "machines#Most machines are dead",
     scheduled_backups "backups#Every six hours",
     encrypted_backups "backups#Encrypted",
@@ -90,6 +91,12 @@ fn bitnami() {
 #[test]
 fn stopped_leader() {
     run("stopped_leader", &[]);
+}
+
+/// For systemd, the service is `activating` then.
+#[test]
+fn restore_without_leader() {
+    run("restore_without_leader", &[]);
 }
 
 fn root() -> PathBuf {

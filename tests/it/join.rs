@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
@@ -115,6 +115,18 @@ impl WorkDir {
     /// Runs a command that must fail. Returns its output.
     pub(crate) fn refused(&self, name: &'static str, dir: &str, command: &str) -> String {
         self.refused_at(name, dir, &free_address(), command)
+    }
+
+    /// Runs a command that must end by itself, with success. Returns its output.
+    pub(crate) fn completed(&self, name: &'static str, dir: &str, command: &str) -> String {
+        let mut member = self.set_up(name, dir, &free_address(), command);
+        let status = wait("the command ends", || member.process.try_wait().unwrap());
+        assert!(status.success());
+        member.output()
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
     }
 
     fn refused_at(&self, name: &'static str, dir: &str, address: &str, command: &str) -> String {
@@ -308,6 +320,42 @@ fn init_keeps_the_data_of_a_member_and_follows_its_address() {
         (moved.kvctl("member list").matches("https://127.0.0.2:").count() == 2).then_some(())
     });
     assert_eq!(moved.kvctl("get key --print-value-only"), "value");
+}
+
+/// Each member gets the address of the next one, so each old address leads to a wrong member.
+#[test]
+fn the_printed_steps_reunite_members_after_all_addresses_have_changed() {
+    let work_dir = WorkDir::new();
+    let mut old = work_dir.start_three();
+    let before = old[0].header();
+    old[0].kill();
+    old[1].kvctl("put key value");
+    old.iter_mut().for_each(Member::kill);
+    let mut moved = [0, 1, 2]
+        .map(|at| work_dir.set_up(old[at].name, old[at].name, &old[(at + 1) % 3].address, "init"));
+    let addresses = old.each_ref().map(|it| it.address.as_str()).join(",");
+    for member in &mut moved {
+        wait("no leader", || member.output().contains("no leader elected").then_some(()));
+    }
+    let [a, b, c] = moved.map(|mut member| {
+        let output = member.output();
+        let line = output.lines().find_map(|line| line.strip_prefix("  kvd ")).unwrap();
+        member.kill();
+        let args = line.replace("ADDRESS,ADDRESS,ADDRESS", &addresses);
+        work_dir.spawn(member.name, member.name, &member.address, &args)
+    });
+    a.wait_for_voters(&[&a, &b, &c]);
+    for field in ["cluster_id", "member_id"] {
+        assert_eq!(a.header()[field], before[field], "{field}");
+    }
+    for member in [&a, &b, &c] {
+        assert_eq!(member.kvctl("get key --print-value-only"), "value");
+        let port: u16 = member.address.rsplit(':').next().unwrap().parse().unwrap();
+        let listed = format!("{}, https://127.0.0.1:{}, ", member.name, port + 1);
+        wait(&listed, || a.kvctl("member list").contains(&listed).then_some(()));
+    }
+    let output = work_dir.refused("d", "d", &format!("init --peers {addresses}"));
+    assert!(output.contains("--peers is for a member of a cluster"), "{output}");
 }
 
 #[test]

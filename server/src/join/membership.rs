@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::Request;
 use proto::internal::{MemberUpdate, command::Op};
+use store::Refusal;
 use store::mvcc::Member;
 use tokio::net::TcpStream;
 
@@ -43,14 +44,46 @@ pub async fn update_peer_urls(replica: &Replica, config: &Config, id: u64) {
     }
     let peer_urls: Vec<String> =
         config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+    if !set_peer_urls(replica, id, &peer_urls).await {
+        // The other member may be down, and this one must not wait for it.
+        tokio::spawn(take_over_peer_urls(replica.clone(), id, peer_urls));
+    }
+}
+
+/// Returns false if the member list has one of the URLs for another member.
+async fn set_peer_urls(replica: &Replica, id: u64, peer_urls: &[String]) -> bool {
     while find(replica, id).is_some_and(|own| own.peer_urls != peer_urls) {
-        let update = MemberUpdate { id, peer_urls: peer_urls.clone() };
+        let update = MemberUpdate { id, peer_urls: peer_urls.to_vec() };
         match replica.propose(Op::MemberUpdate(update)).await {
             Ok(Ok(_)) => tracing::info!("updated the peer URLs to {}", peer_urls.join(",")),
-            Ok(Err(refusal)) => return tracing::warn!(%refusal, "cannot update the peer URLs"),
-            Err(Unavailable::Stopped) => return,
+            Ok(Err(Refusal::PeerUrlExists)) => return false,
+            Ok(Err(refusal)) => {
+                tracing::warn!(%refusal, "cannot update the peer URLs");
+                break;
+            }
+            Err(Unavailable::Stopped) => break,
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
+    }
+    true
+}
+
+/// Sets the peer URLs when no other member is listed with them. Members that have swapped their addresses
+/// would wait for each other, so each first gives up its old URLs. Meanwhile the others know the new ones
+/// from its messages.
+async fn take_over_peer_urls(replica: Replica, id: u64, peer_urls: Vec<String>) {
+    tracing::warn!(
+        "the member list has {} for another member; this member takes it when that one has its new \
+         address there, or is removed",
+        peer_urls.join(",")
+    );
+    set_peer_urls(&replica, id, &[format!("https://moving-{id:x}.invalid:2380")]).await;
+    let has_url =
+        |it: &Member| it.id != id && it.peer_urls.iter().any(|url| peer_urls.contains(url));
+    while replica.store().members().iter().any(has_url)
+        || !set_peer_urls(&replica, id, &peer_urls).await
+    {
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

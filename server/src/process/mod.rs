@@ -7,6 +7,7 @@
 //! | `takeover.rs` | converts the data of etcd in the data directory |
 //! | `bootstrap.rs` | finds out whether the member creates a cluster or joins one |
 //! | `new_cluster.rs` | removes the other members of a lost cluster |
+//! | `peer_search.rs` | finds the other members after all addresses have changed |
 //! | `discovery` | finds the members of a new cluster by DNS, or in a list of another cluster |
 //! | `systemd.rs` | reports to the service manager, and to its watchdog |
 //! | `setup` | `kvd init`, `kvd join` and `kvd restore` |
@@ -17,6 +18,7 @@ pub mod command;
 mod discovery;
 pub mod member;
 pub mod new_cluster;
+mod peer_search;
 pub mod server;
 pub mod setup;
 pub mod systemd;

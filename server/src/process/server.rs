@@ -23,6 +23,7 @@ use crate::net::tls::{self, Connector};
 use crate::net::{budget, response_buffer};
 use crate::process::bootstrap::{self, PeerTransport};
 use crate::process::member::Member;
+use crate::process::peer_search::PeerSearch;
 use crate::process::setup::replace_if_data_is_lost;
 use crate::process::systemd::ServiceManager;
 use crate::raft;
@@ -81,7 +82,8 @@ impl Member {
         let (stop_clients, clients_stopping) = watch::channel(false);
         let (stop_raft, raft_stopping) = watch::channel(false);
         let (peer_sender, peer_connections) = mpsc::unbounded_channel();
-        let mut parts = self.start(config, peer_connections, &tls, raft_stopping.clone())?;
+        let (found_sender, found) = mpsc::channel(1);
+        let mut parts = self.start(config, peer_connections, found, &tls, raft_stopping.clone())?;
 
         // The next leader must reach this member until the last client has its response.
         let peers = ConnectionDispatcher {
@@ -114,6 +116,7 @@ impl Member {
             let ready = async {
                 peers.accept_all(open.peers)?;
                 tokio::spawn(self.announce_move(config, &parts, tls.to_members.clone()));
+                tokio::spawn(self.search_peers(config, &parts, &tls, found_sender));
                 // Monitoring must be able to see that the member still waits.
                 clients.with_own_limit(limits::METRICS_CONNECTIONS_MAX).accept_all(open.metrics)?;
                 let mut published = published;
@@ -203,6 +206,7 @@ impl Member {
         &self,
         config: &Config,
         peers: mpsc::UnboundedReceiver<AcceptedConnection>,
+        found_peers: mpsc::Receiver<raft::FoundPeer>,
         tls: &tls::TlsContexts,
         stop: watch::Receiver<bool>,
     ) -> anyhow::Result<MemberParts> {
@@ -240,6 +244,7 @@ impl Member {
             me: self.local_identity(),
             founders: self.founders.clone(),
             moved_to: self.announced_urls.clone(),
+            found_peers,
             options: raft_options(config),
             log: self.log.clone(),
             machine: self.state_machine(config, &shared, &hub, &waker, &forwarded),
@@ -338,6 +343,19 @@ impl Member {
                 let _ = announced.set(header);
             }
         }
+    }
+
+    fn search_peers(
+        &self,
+        config: &Config,
+        parts: &MemberParts,
+        tls: &tls::TlsContexts,
+        found: mpsc::Sender<raft::FoundPeer>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (shared, connector) = (parts.shared.clone(), tls.to_members.clone());
+        let search = PeerSearch { identity: self.identity, shared, connector, found };
+        let data_dir = config.data_dir.clone();
+        async move { search.run(&data_dir).await }
     }
 
     fn local_identity(&self) -> raft::LocalIdentity {

@@ -21,12 +21,14 @@ use super::lease_consensus::RaftLeaseConsensus;
 use super::log::Log;
 use super::log_check::LogCheck;
 use super::network::PeerNetwork;
-use super::peer_pool::{AddressBook, ConnectionTimeouts, LocalIdentity, MovedTo, PeerPool};
+use super::peer_pool::{
+    AddressBook, ConnectionTimeouts, FoundPeer, LocalIdentity, MovedTo, PeerPool,
+};
 use super::peer_server::PeerServices;
 use super::probe::ReachablePeers;
 use super::read::confirmation::Confirmations;
 use super::read::{LeaderClient, ReadIndexTask, ReadService, TermRequests};
-use super::service::{PeerChecks, PeerService};
+use super::service::PeerService;
 use super::snapshot_transfer::SnapshotProvider;
 use super::state_machine::StateMachine;
 use super::types::{Node, Proposal, ProposalCallback, ProposalResponder, Types};
@@ -83,6 +85,7 @@ pub struct Start {
     /// if the log has begun, or if a leader will send it.
     pub founders: Option<BTreeMap<u64, Node>>,
     pub moved_to: MovedTo,
+    pub found_peers: mpsc::Receiver<FoundPeer>,
     pub options: RaftOptions,
     pub log: Log,
     pub machine: StateMachine,
@@ -211,7 +214,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         Arc::new(AddressBook::new(start.store_handle.clone(), start.connector.clone()));
     let timeouts =
         ConnectionTimeouts::new(start.options.election_timeout, start.options.peer_timeouts);
-    let pool = PeerPool::new(start.me, address_book.clone(), timeouts, start.moved_to.clone());
+    let pool = PeerPool::new(start.me, address_book, timeouts, start.moved_to.clone());
     let context = RaftContext::new(&start, &pool);
     let network = peer_network(&start, &context, &pool);
     let Start { me, founders, mut log, mut machine, requests, purge, .. } = start;
@@ -224,13 +227,13 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     let (leases, lease_requests) = start.lease_requests;
     lease::task::start(consensus, start.lessor, leases.clone(), lease_requests);
     let log_check = LogCheck::new(log.clone(), context.store_handle.clone());
-    let peers = PeerChecks { log_check, address_book };
-    let service = PeerService::new(&raft, &context, &pool, me, start.snapshots, leases, peers);
+    let service = PeerService::new(&raft, &context, &pool, me, start.snapshots, leases, log_check);
     let read_service = ReadService::new(service.clone(), log.clone(), stop.clone());
     let services = PeerServices::new(service, read_service, start.pages);
     let peer_server_task =
         peer_server::open(services, start.peers, start.peer_options, stop.clone());
     corruption::start(&raft, &context, &pool, start.checks);
+    tokio::spawn(pool.clone().use_found_urls(start.found_peers));
     probe::start(&context, &pool);
     log_cache::start(&raft, log.clone());
     bootstrap(&raft, me.member_id, founders).await?;

@@ -65,6 +65,6 @@ pub use self::deferred_responses::DeferredResponses;
 pub use self::forward::ForwardedProposals;
 pub use self::log::Log;
 pub use self::peer_pages::Identity;
-pub use self::peer_pool::{LocalIdentity, MovedTo};
+pub use self::peer_pool::{FoundPeer, LocalIdentity, MovedTo};
 pub use self::probe::ReachablePeers;
 pub use self::state_machine::StateMachine;

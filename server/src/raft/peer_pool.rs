@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use proto::peer::Identity;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::reads_client::ReadsClient;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
@@ -43,6 +44,12 @@ pub type MovedTo = Arc<OnceLock<http::HeaderValue>>;
 
 /// Header that carries these URLs in each request.
 pub const PEER_URLS_HEADER: &str = "x-kvd-peer-urls";
+
+/// A member that has responded at a URL that the operator has given.
+pub struct FoundPeer {
+    pub id: u64,
+    pub url: String,
+}
 
 /// Identity of this member and of this process.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +80,7 @@ pub struct AddressBook {
     store_handle: Arc<StoreHandle>,
     /// URLs that are used until the member table has the member.
     bootstrap_urls: Mutex<BTreeMap<u64, Vec<String>>>,
-    /// URLs that members have sent themselves, because the member table has others.
+    /// URLs that members have sent themselves or were found at, because the member table has others.
     moved: Mutex<BTreeMap<u64, Vec<String>>>,
     connector: Arc<Connector>,
 }
@@ -89,17 +96,6 @@ impl AddressBook {
         lock(&self.bootstrap_urls).entry(id).or_insert_with(|| peer_urls.to_vec());
     }
 
-    /// Takes a member's URLs from the headers of its own request, which has them only if the member
-    /// table has others.
-    pub fn update_moved_urls(&self, id: u64, headers: &MetadataMap) {
-        let urls = headers.get(PEER_URLS_HEADER).and_then(|urls| urls.to_str().ok());
-        let mut moved = lock(&self.moved);
-        match urls {
-            Some(urls) => drop(moved.insert(id, urls.split(',').map(str::to_owned).collect())),
-            None => drop(moved.remove(&id)),
-        }
-    }
-
     fn urls(&self, id: u64) -> Vec<String> {
         if let Some(urls) = lock(&self.moved).get(&id) {
             return urls.clone();
@@ -112,16 +108,20 @@ impl AddressBook {
     }
 
     async fn connect(&self, id: u64) -> io::Result<MeteredStream<Stream>> {
-        let stream = self.dial(id).await?;
+        let urls = self.urls(id);
+        let stream = self.dial(id, urls.clone()).await?;
+        if self.urls(id) != urls {
+            return Err(io::Error::other("its peer URLs have changed meanwhile"));
+        }
         Ok(MeteredStream::new(stream, TrafficMeter::of(&METRICS.raft.peer(id).traffic)))
     }
 
     /// Tries all URLs at once, because a wrong one may fail late, or never.
-    async fn dial(&self, id: u64) -> io::Result<Stream> {
+    async fn dial(&self, id: u64, urls: Vec<String>) -> io::Result<Stream> {
         let unknown = format!("no peer URL of member {id:x} is known");
         let mut failure = io::Error::new(io::ErrorKind::NotFound, unknown);
         let mut attempts = JoinSet::new();
-        for url in self.urls(id) {
+        for url in urls {
             let connector = self.connector.clone();
             attempts.spawn(async move {
                 let connected = match Url::parse(&url) {
@@ -196,6 +196,34 @@ impl PeerPool {
 
     pub fn address_book(&self) -> &AddressBook {
         &self.address_book
+    }
+
+    /// Takes a member's URLs from the headers of its own request, which has them only if the member
+    /// table has others.
+    pub fn update_moved_urls(&self, id: u64, headers: &MetadataMap) {
+        match headers.get(PEER_URLS_HEADER).and_then(|urls| urls.to_str().ok()) {
+            Some(urls) => self.move_to(id, urls.split(',').map(str::to_owned).collect()),
+            None => drop(lock(&self.address_book.moved).remove(&id)),
+        }
+    }
+
+    /// Uses the URLs at which members are found, unless they have sent their own.
+    pub async fn use_found_urls(self, mut found: mpsc::Receiver<FoundPeer>) {
+        while let Some(FoundPeer { id, url }) = found.recv().await {
+            if !lock(&self.address_book.moved).contains_key(&id) {
+                self.move_to(id, vec![url]);
+            }
+        }
+    }
+
+    fn move_to(&self, id: u64, urls: Vec<String>) {
+        if self.address_book.urls(id) == urls {
+            return;
+        }
+        lock(&self.address_book.moved).insert(id, urls);
+        // Another member may have the old address now. It refuses each request, but keeps the connection.
+        let open = lock(&self.open);
+        open.iter().filter(|((to, _), _)| *to == id).for_each(|(_, channel)| channel.abort());
     }
 
     /// Returns the connection to a member. Must be called on the runtime that will use it.

@@ -21,7 +21,7 @@ use super::incarnation::COPIED_DATA_DIR;
 use super::install::Installer;
 use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
-use super::peer_pool::{AddressBook, LOST_LOG, LocalIdentity, PeerPool, REMOVED};
+use super::peer_pool::{LOST_LOG, LocalIdentity, PeerPool, REMOVED};
 use super::read::confirmation::{self, Requester};
 use super::types::Types;
 use super::{append_window, change, corruption, snapshot_transfer, wire};
@@ -44,18 +44,11 @@ pub struct PeerService {
     leases: mpsc::UnboundedSender<PendingLeaseRequest>,
     /// Numbers the snapshot files that are received.
     received: Arc<AtomicU64>,
-    peers: PeerChecks,
+    log_check: LogCheck,
     /// Time until which requests for votes wait, except those of a leadership transfer.
     votes_from: Instant,
     /// True if the process is about to end.
     is_stopping: Arc<AtomicBool>,
-}
-
-/// Checks of the messages of other members, and the state that is learned from these messages.
-#[derive(Clone)]
-pub struct PeerChecks {
-    pub log_check: LogCheck,
-    pub address_book: Arc<AddressBook>,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -76,19 +69,19 @@ impl PeerService {
         me: LocalIdentity,
         snapshots: Arc<Snapshots>,
         leases: mpsc::UnboundedSender<PendingLeaseRequest>,
-        peers: PeerChecks,
+        log_check: LogCheck,
     ) -> PeerService {
         // A log that lost its newest entries must not vote. The pause gives a leader time to send
         // what this log should hold. No other member campaigns so soon after it has lost its
         // leader.
-        let pause = if peers.log_check.has_entries() {
+        let pause = if log_check.has_entries() {
             context.election_timeout * 3 / 10
         } else {
             Duration::ZERO
         };
         let votes_from = Instant::now() + pause;
         let (received, is_stopping) = Default::default();
-        let log = peers.log_check.log().clone();
+        let log = log_check.log().clone();
         let installer = Installer::new(raft.clone(), snapshots.clone(), log);
         PeerService {
             raft: raft.clone(),
@@ -99,7 +92,7 @@ impl PeerService {
             installer,
             leases,
             received,
-            peers,
+            log_check,
             votes_from,
             is_stopping,
         }
@@ -201,7 +194,6 @@ fn requests(
         let mut message = message?;
         let from = service.check(message.identity.take())?;
         service
-            .peers
             .log_check
             .append(&message)
             .map_err(|contradiction| service.stop_after_contradiction(from, contradiction))?;
@@ -252,9 +244,8 @@ impl peer_server::Peer for PeerService {
     async fn append(&self, request: Request<peer::AppendRequest>) -> Answer<peer::AppendResponse> {
         let (headers, _, mut message) = request.into_parts();
         let from = self.check(message.identity.take())?;
-        self.peers.address_book.update_moved_urls(from, &headers);
-        self.peers
-            .log_check
+        self.pool.update_moved_urls(from, &headers);
+        self.log_check
             .append(&message)
             .map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
         let mut request = wire::to_append(message).map_err(malformed)?;
@@ -289,7 +280,7 @@ impl peer_server::Peer for PeerService {
     async fn pre_vote(&self, request: Request<peer::VoteRequest>) -> Answer<peer::VoteResponse> {
         let (headers, _, mut message) = request.into_parts();
         let from = self.check(message.identity.take())?;
-        self.peers.address_book.update_moved_urls(from, &headers);
+        self.pool.update_moved_urls(from, &headers);
         let request = wire::to_vote_request(message).map_err(malformed)?;
         tokio::time::sleep_until(self.votes_from).await;
         let (requested_vote, last) = (request.vote, request.last_log_id);
@@ -325,7 +316,7 @@ impl peer_server::Peer for PeerService {
         let from = self.check(head.identity.take())?;
         let vote = head.vote.as_ref().map(wire::to_vote);
         let vote = vote.ok_or_else(|| malformed("it has no vote"))?;
-        let checked = self.peers.log_check.snapshot(vote.leader_id.term, head.applied);
+        let checked = self.log_check.snapshot(vote.leader_id.term, head.applied);
         checked.map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
         // The installation of an earlier transfer of this file may still be running.
         drop(self.snapshots.installing().await);

@@ -83,6 +83,46 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     assert!(!names(&restored.data_dir).iter().any(|name| name.starts_with("restoring")));
 }
 
+#[test]
+fn a_check_finds_what_would_stop_a_restore_and_changes_nothing() {
+    let work_dir = WorkDir::new();
+    let (member, dir) = (work_dir.start("a", "init"), work_dir.path());
+    member.kvctl("put key old");
+    member.kvctl(&format!("snapshot save {}/good.db", dir.display()));
+    member.kvctl("put key new");
+    let mut bytes = fs::read(dir.join("good.db")).unwrap();
+    fs::write(dir.join("short.db"), &bytes[..bytes.len() - 32]).unwrap();
+    bytes[9000] ^= 1;
+    fs::write(dir.join("damaged.db"), bytes).unwrap();
+    let [(_, public), _] = ["key", "other"].map(|name| age_key(dir, name));
+    let encrypt = ["-r", &public, "-o", "good.db.age", "good.db"];
+    assert!(Command::new("age").args(encrypt).current_dir(dir).status().unwrap().success());
+    let state = || (names(&member.data_dir), fs::read(member.data_dir.join("kvd.yaml")).unwrap());
+    let before = state();
+
+    // The member in `a` runs, and `new` does not exist.
+    for data_dir in ["a", "new"] {
+        for source in ["good.db", "good.db.age --identity key"] {
+            let output = work_dir.completed("a", data_dir, &format!("restore {source} --check"));
+            assert!(output.contains("has revision 2, and can be restored"), "{output}");
+        }
+        for (source, reason) in [
+            ("none.db", "cannot open"),
+            ("short.db", "Nothing was changed"),
+            ("damaged.db", "checksum"),
+            ("good.db.age", "add --identity FILE"),
+            ("good.db.age --identity other", "is not encrypted for the key in"),
+            ("good.db --token-file none/token", "give another --token-file"),
+            ("good.db --wal-dir key/log", "give another --wal-dir"),
+        ] {
+            let output = work_dir.refused("a", data_dir, &format!("restore {source} --check"));
+            assert!(output.contains(reason), "{source}: {output}");
+        }
+    }
+    assert!(state() == before && !dir.join("new").exists());
+    assert_eq!(member.kvctl("get key --print-value-only"), "new");
+}
+
 /// An S3 server with the bucket `backups`, whose objects are files.
 struct S3Server {
     dir: TempDir,

@@ -1,10 +1,11 @@
 //! Data directories that are created from other data: from snapshots (`restore`), from etcd's data
 //! and back (`etcd`, and `takeover` without kvutl), from a member with TLS (`tls`) and from the database of k3s (`kine`).
-//! Damaged files create none (`damage`).
+//! Damaged files create none (`damage`). A file of a member stands for its directory (`member_files`).
 
 mod damage;
 mod etcd;
 mod kine;
+mod member_files;
 mod restore;
 mod takeover;
 mod tls;

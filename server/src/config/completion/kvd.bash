@@ -12,8 +12,8 @@ _kvd() {
     config) words='check show' ;;
     esac
     case ${COMP_WORDS[1]}$word in
-    init-*) words='--address --foreground --token-file' ;;
-    restore-*) words='--address --foreground --time --token-file' ;;
+    init-*) words='--address --foreground --peers --token-file' ;;
+    restore-*) words='--address --check --foreground --identity --time --token-file' ;;
     join-*) words='--address --foreground --token --token-file' ;;
     esac
     for entry in @OPTIONS@; do

@@ -7,6 +7,9 @@ complete -c kvd -n '__fish_seen_subcommand_from init join restore' -l foreground
 complete -c kvd -n '__fish_seen_subcommand_from init join restore' -l token-file -r -F
 complete -c kvd -n '__fish_seen_subcommand_from join' -l token -x
 complete -c kvd -n '__fish_seen_subcommand_from restore' -l time -x
+complete -c kvd -n '__fish_seen_subcommand_from restore' -l check
+complete -c kvd -n '__fish_seen_subcommand_from restore' -l identity -r -F
+complete -c kvd -n '__fish_seen_subcommand_from init' -l peers -x
 for entry in @OPTIONS@
     set -l parts (string split = $entry)
     switch $entry

@@ -6,8 +6,8 @@ _kvd() {
     case $words[2] in
     completion) specs+=('2:shell:(bash fish zsh)') ;;
     config) specs+=('2:command:(check show)') ;;
-    init) specs+=(--address=:address: --foreground --token-file=:file:_files) ;;
-    restore) specs+=(2:backup:_files --address=:address: --foreground --time=:time: --token-file=:file:_files) ;;
+    init) specs+=(--address=:address: --foreground --peers=:addresses: --token-file=:file:_files) ;;
+    restore) specs+=(2:backup:_files --address=:address: --check --foreground --identity=:file:_files --time=:time: --token-file=:file:_files) ;;
     join) specs+=(2:member:_hosts --address=:address: --foreground --token=:token: --token-file=:file:_files) ;;
     esac
     for entry in @OPTIONS@; do

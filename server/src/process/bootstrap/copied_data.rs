@@ -61,11 +61,21 @@ pub fn new_peer_urls(config: &Config, listed: &Member) -> Vec<String> {
         return Vec::new();
     }
     let (name, id) = (&listed.name, listed.id);
+    let new = join_urls(advertised);
+    let remedy = match config.join.updates_peer_urls {
+        true => {
+            "the member updates the list when it has a leader; if the addresses of the others have \
+             changed, too, see \"All addresses have changed\" in docs/guides/machines.md"
+                .to_owned()
+        }
+        false => format!(
+            "if the address has changed, run kvctl member update {id:x} --peer-urls={}",
+            text::shell_word(&new)
+        ),
+    };
     tracing::warn!(
-        "the member list has {} as the address of {name}, and --initial-advertise-peer-urls says {new}: if the \
-         address has changed, run kvctl member update {id:x} --peer-urls={new}",
+        "the member list has {} as the address of {name}, and --initial-advertise-peer-urls says {new}: {remedy}",
         listed.peer_urls.join(","),
-        new = text::shell_word(join_urls(advertised)),
     );
     to_strings(advertised)
 }

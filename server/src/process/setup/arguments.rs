@@ -11,7 +11,8 @@ use crate::config::{Error, Location};
 const INIT_HELP: &str = "\
 kvd init: start the first member of a cluster
 
-Usage: kvd init [--address HOST[:PORT]] [--foreground] [--token-file FILE] [options of kvd]
+Usage: kvd init [--address HOST[:PORT]] [--foreground] [--token-file FILE]
+                [--peers HOST[:PORT],...] [options of kvd]
 
 Makes a CA, certificates and a config file, starts the member, and prints the command for each further
 machine. If this machine has a member already, its data, IDs and other settings stay. After a change
@@ -25,6 +26,9 @@ Options:
       Run the member in this process, not as kvd.service. The default without systemd.
   --token-file <file>
       Write the token to this file instead of printing it.
+  --peers <host[:port],...>
+      The new addresses of the members, if most of them have changed at once. Run the same command on
+      each machine. This needs no quorum, and loses no data.
   --name <text>
       Name of the member. Default: the name of this machine.
   --data-dir <dir>
@@ -34,6 +38,8 @@ Any other option of kvd --help is written to the config file.
 Examples:
   sudo kvd init
       The first of three machines.
+  sudo kvd init --peers 192.168.1.11,192.168.1.12,192.168.1.13
+      On each of three machines, after a new router has given them these addresses.
   kvd init --foreground --name a --address 127.0.0.1:2379 --data-dir a --token-file token
       The first of three members on one machine; see kvd join --help.
 ";
@@ -74,7 +80,7 @@ Examples:
 const RESTORE_HELP: &str = "\
 kvd restore: start a new cluster from a backup
 
-Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME] [--identity FILE]
+Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--check] [--time TIME] [--identity FILE]
                    [options of kvd init]
 
 Checks the newest backup at the place of --backup-to, or any snapshot file, and makes it the data
@@ -83,6 +89,8 @@ then join again with the command that is printed. Revisions continue 1,000,000,0
 clients with a cache, such as Kubernetes, notice the change.
 
 Options:
+  --check
+      Only check the settings, the key, the checksum and the free space. The member goes on running.
   --time <time>
       Take the newest backup that is not later, such as 2027-03-01 or \"2027-03-01 14:30\". The time is
       in UTC, as in the names of the files. A day or a minute stands for its end.
@@ -91,6 +99,7 @@ Options:
 For S3, the options --backup-s3-* of kvd apply: those of this machine's member, or those given here.
 
 Examples:
+  sudo kvd restore /mnt/usb/kvd --check
   sudo kvd restore /mnt/usb/kvd
   sudo kvd restore /mnt/usb/kvd --time 2027-03-01
   sudo kvd restore s3://backups/kvd --backup-s3-credentials s3.ini --identity key.txt
@@ -109,6 +118,10 @@ pub(super) struct Arguments {
     pub(super) backup: Option<Location>,
     pub(super) time: Option<i64>,
     pub(super) identity: Option<PathBuf>,
+    /// `kvd restore --check`.
+    pub(super) only_checks: bool,
+    /// The addresses of `kvd init --peers`.
+    pub(super) peers: Vec<Address>,
     pub(super) address: Option<Address>,
     pub(super) foreground: bool,
     pub(super) token: Option<String>,
@@ -136,6 +149,12 @@ impl Arguments {
             match name.strip_prefix('-').map(|name| name.trim_start_matches('-')) {
                 Some("address") => parsed.address = Some(address(value()?)?),
                 Some("foreground") if name == word => parsed.foreground = true,
+                Some("check") if is_restore && name == word => parsed.only_checks = true,
+                Some("peers") if command == "init" => {
+                    let list = value()?;
+                    let peers = list.split(',').map(|peer| address(peer.trim().to_owned()));
+                    parsed.peers.extend(peers.collect::<Result<Vec<_>, _>>()?);
+                }
                 Some("token") if is_join => parsed.token = Some(value()?),
                 Some("time") if is_restore => {
                     parsed.time = Some(parse_time(&value()?).map_err(|why| usage(name, &why))?);
@@ -211,6 +230,8 @@ mod tests {
             ("join pi1", "2 kvd join: needs either --token or --token-file; see kvd join --help"),
             ("init --address", "2 --address: needs a value; see kvd init --help"),
             ("init --token T", "2 --token: there is no such option"),
+            ("init --peers pi1,,pi3", "2 --peers: must be HOST or HOST:PORT"),
+            ("init --check", "2 --check: there is no such option"),
             ("init pi1", "2 \"pi1\": kvd takes options only"),
             ("join -h", "kvd join: start a further member of a cluster"),
         ] {

@@ -13,8 +13,9 @@ use store::wal::{ReadableRecord, read_damaged};
 use super::address::{self, Address};
 use super::arguments::Arguments;
 use super::machine::Machine;
-use super::{TWO_MEMBERS, instructions, member_settings, quoted};
+use super::{TWO_MEMBERS, instructions, member_settings, print_line, quoted};
 use crate::config::Url;
+use crate::config::settings::Settings;
 use crate::http::client_runtime::runtime;
 use crate::join::check_never_started;
 use crate::join::token::Token;
@@ -22,34 +23,20 @@ use crate::join::tokens::{FIRST_TOKEN_FILE, NewToken};
 use crate::limits::{self, FIRST_TOKEN_TTL, FIRST_TOKEN_USES};
 use crate::net::tls::Connector;
 use crate::net::tls::pki::{self, Authority, replace_file};
-use crate::process::bootstrap;
+use crate::process::{bootstrap, peer_search};
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     let dir = machine.pki_dir();
     let has_authority = dir.join(pki::CA_CERTIFICATE).exists();
     let address = own_address(arguments, machine)?;
     let mut settings = member_settings::merge(arguments, machine, &address)?;
-    if machine.identity.is_none() {
-        check_never_started(&dir, &machine.name)?;
-        ensure!(
-            !has_authority || machine.previous.text("initial-cluster-state") != "existing",
-            "kvd join has begun to set up this machine; repeat that command. To found a new cluster \
-             instead, remove {}",
-            quoted(&dir)
-        );
-        // Otherwise the cluster would have the ID of an earlier one at this address.
-        if arguments.settings.given("initial-cluster-token").is_none() {
-            let token = format!("kvd-{:x}", rand::random::<u64>());
-            member_settings::set(&mut settings, "initial-cluster-token", token);
-        }
-    } else {
-        // The member may be in the middle of a replacement.
-        for name in ["initial-cluster-state", "replace-member"] {
-            if let Some(given) = machine.previous.given(name) {
-                member_settings::set(&mut settings, name, given.text.clone());
-            }
-        }
-    }
+    ensure!(
+        arguments.peers.is_empty() || has_authority && machine.identity.is_some(),
+        "--peers is for a member of a cluster whose addresses have changed, and {} has none that kvd init \
+         or kvd join has set up; give its --data-dir, or leave --peers out",
+        quoted(&machine.data_dir)
+    );
+    set_bootstrap_options(arguments, machine, has_authority, &mut settings)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
     if machine.identity.is_some() && machine.previous.given("pki-dir").is_none() {
@@ -60,7 +47,9 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let has_moved = has_authority
         && machine.identity.is_some()
         && member_settings::previous_address(machine).is_some_and(|old| old != address);
-    let needs_token = !has_moved || arguments.token_file.is_some() || arguments.backup.is_some();
+    let has_peers = !arguments.peers.is_empty();
+    let needs_token =
+        !(has_moved || has_peers) || arguments.token_file.is_some() || arguments.backup.is_some();
     let token = Token::generate(authority.fingerprint()?);
     if let Some(file) = &arguments.token_file {
         replace_file(file, &format!("{token}\n"), 0o600)?;
@@ -75,10 +64,70 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         replace_file(&dir.join(FIRST_TOKEN_FILE), &serde_json::to_string(&first)?, 0o600)?;
         join_instructions(arguments, machine, &address, &token)
     } else {
-        format!("The member {} keeps its data, and has the new address {address}.", machine.name)
+        format!(
+            "The member {} keeps its data, and has the {}address {address}.",
+            machine.name,
+            if has_moved { "new " } else { "" }
+        )
     };
+    // Before the start, which waits for a leader.
+    if has_peers {
+        let urls: Vec<String> = arguments.peers.iter().map(Address::peer_url).collect();
+        peer_search::write_urls(&machine.data_dir, &urls)?;
+        print_line("The member waits for a leader. Run the same command on each other machine.");
+    } else if has_authority && (has_moved || machine.is_service_waiting()) {
+        print_line(&steps_without_quorum(machine));
+    }
     machine.write_settings(&settings)?;
     machine.start(&format!("{summary}\n\n{}", instructions(machine, &config)))
+}
+
+/// Sets the options of a first start: new ones for a new cluster, or else those that the member has had.
+fn set_bootstrap_options(
+    arguments: &Arguments,
+    machine: &Machine,
+    has_authority: bool,
+    settings: &mut Settings,
+) -> anyhow::Result<()> {
+    if machine.identity.is_some() {
+        // The member may be in the middle of a replacement.
+        for name in ["initial-cluster-state", "replace-member"] {
+            if let Some(given) = machine.previous.given(name) {
+                member_settings::set(settings, name, given.text.clone());
+            }
+        }
+        return Ok(());
+    }
+    let dir = machine.pki_dir();
+    check_never_started(&dir, &machine.name)?;
+    ensure!(
+        !has_authority || machine.previous.text("initial-cluster-state") != "existing",
+        "kvd join has begun to set up this machine; repeat that command. To found a new cluster \
+         instead, remove {}",
+        quoted(&dir)
+    );
+    // Otherwise the cluster would have the ID of an earlier one at this address.
+    if arguments.settings.given("initial-cluster-token").is_none() {
+        let token = format!("kvd-{:x}", rand::random::<u64>());
+        member_settings::set(settings, "initial-cluster-token", token);
+    }
+    Ok(())
+}
+
+/// Returns the steps for a member that does not find the others at their addresses in the member list.
+fn steps_without_quorum(machine: &Machine) -> String {
+    let sudo = if machine.is_system_wide { "sudo " } else { "" };
+    let options = match (machine.is_service, machine.is_system_wide) {
+        (true, _) => String::new(),
+        (false, true) => " --foreground".to_owned(),
+        (false, false) => format!(" --foreground --data-dir {}", quoted(&machine.data_dir)),
+    };
+    format!(
+        "The member waits for a leader. If the addresses of the other machines have changed, too, it \
+         finds none. Then press Ctrl-C, and run this on each machine, with the new addresses of all:\n\n  \
+         {sudo}kvd init{options} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
+         This needs no quorum, and loses no data (docs/guides/machines.md)."
+    )
 }
 
 /// Returns the address that was given, or the one that the member has had if it is still valid, or else
@@ -98,7 +147,7 @@ pub(super) fn own_address(arguments: &Arguments, machine: &Machine) -> anyhow::R
 
 /// Refuses a member of a larger cluster: the others would not accept its new certificates.
 fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
-    let members = if machine.is_service_active() {
+    let members = if machine.is_service_running() {
         let old = member_settings::check(&machine.previous)?;
         let (listen_url, connector) = (&old.listen_peer_urls[0], Connector::new(&old.peer_tls)?);
         // By its address, because a small system may not resolve `localhost`.

@@ -112,14 +112,27 @@ impl Machine {
         self.data_dir.join("pki")
     }
 
-    /// True if the member runs as a service.
-    pub(super) fn is_service_active(&self) -> bool {
-        self.is_service && systemctl(&["is-active", "kvd"]).is_ok_and(|it| it.trim() == "active")
+    /// Returns systemd's state of the service, such as `active`. Empty without a service.
+    fn service_state(&self) -> String {
+        // The exit code is 0 for few states.
+        let run = || Command::new("systemctl").args(["is-active", "kvd"]).output().ok();
+        let stdout = self.is_service.then(run).flatten().map(|output| output.stdout);
+        String::from_utf8_lossy(&stdout.unwrap_or_default()).trim().to_owned()
+    }
+
+    /// True if the service may have a process, with the ports and the data directory.
+    pub(super) fn is_service_running(&self) -> bool {
+        matches!(&*self.service_state(), "active" | "activating" | "deactivating" | "reloading")
+    }
+
+    /// True if the service has had no leader since its start.
+    pub(super) fn is_service_waiting(&self) -> bool {
+        self.service_state() == "activating"
     }
 
     /// Fails if the member could not have its ports or its data directory.
     pub(super) fn check_can_start(&self, config: &Config) -> anyhow::Result<()> {
-        if self.is_service_active() {
+        if self.is_service_running() {
             return Ok(());
         }
         if self.identity.is_some() && !self.is_service {
