@@ -13,6 +13,7 @@ fn main() {
         "usage.proto",
         "join.proto",
         "backup.proto",
+        "certificate.proto",
         "internal.proto",
         "peer.proto",
     ];

@@ -423,6 +423,15 @@ pub const JOIN_NAME_BYTES_MAX: usize = 300;
 /// Time for which `kvd join` waits for its token file, and for a member that does not respond.
 pub const JOIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Number of certificates of devices in a cluster, bytes of the name and of the prefix of one, and its
+/// days. X.509 has the same limit for a name.
+pub const DEVICES_MAX: usize = 256;
+pub const DEVICE_NAME_BYTES_MAX: usize = 64;
+pub const DEVICE_PREFIX_BYTES_MAX: usize = 512;
+pub const DEVICE_DAYS_MAX: u32 = 20 * 365;
+/// Time for which a device without a valid certificate stays connected, to receive the reason.
+pub const REFUSED_DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Number of join tokens in a cluster, and of the uses of one, and its TTL.
 pub const JOIN_TOKENS_MAX: usize = 100;
 pub const JOIN_TOKEN_USES_MAX: u32 = 16;

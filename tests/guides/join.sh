@@ -220,8 +220,11 @@ status_page_before() {
 status_page_after() {
   local curl='curl -sf --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/status'
   on pi1 "! $curl"
-  on pi1 "$curl --cert kvd.p12:kvd --cert-type P12 | grep -o 'Certificate ends</dt><dd>20' | wc -l | grep -x 3"
+  on pi1 "$curl --cert phone.crt --key phone.key | grep -o 'Certificate ends</dt><dd>20' | wc -l | grep -x 3"
 }
+
+prometheus_before() { status_page_before; }
+prometheus_after() { on pi2 "kvctl cert list | grep 'prometheus  valid  status-only'"; }
 
 # The host name of the notification target resolves to the member's own machine, which refuses the connection.
 notifications_before() {

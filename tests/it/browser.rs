@@ -1,4 +1,4 @@
-//! A web page cannot use the certificate or the password that a browser has for a member.
+//! Browsers use their certificate or password for a member, and web pages of other origins cannot.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,8 +9,10 @@ use harness::{Client, Node, NodeOptions, Target, free_port};
 use proto::etcdserverpb::PutRequest;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::devices::Device;
 use crate::join::WorkDir;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
@@ -22,8 +24,10 @@ const NAVIGATE: (&str, &str) = ("Sec-Fetch-Mode", "navigate");
 const LINK: Headers<'_> = &[CROSS_SITE, NAVIGATE, ("Sec-Fetch-Dest", "document")];
 
 pub(crate) fn has_browser() -> bool {
-    let missing = |_| anyhow::anyhow!("apt install chromium-driver python3-selenium libnss3-tools");
-    let programs = ["/usr/bin/chromedriver", "/usr/bin/certutil"];
+    let missing = |_| {
+        anyhow::anyhow!("apt install chromium-driver python3-selenium libnss3-tools firefox-esr")
+    };
+    let programs = ["/usr/bin/chromedriver", "/usr/bin/certutil", "/usr/bin/firefox-esr"];
     programs
         .iter()
         .all(|it| harness::nightly_program(std::fs::canonicalize(it).map_err(missing)).is_some())
@@ -46,11 +50,13 @@ pub(crate) fn tls_client(ca: &Path, stem: &Path) -> Arc<ClientConfig> {
     let certificate = CertificateDer::from_pem_file(stem.with_added_extension("crt")).unwrap();
     let key = PrivateKeyDer::from_pem_file(stem.with_added_extension("key")).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let key = provider.key_provider.load_private_key(key).unwrap();
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().unwrap();
-    let config =
-        builder.with_root_certificates(roots).with_client_auth_cert(vec![certificate], key);
-    Arc::new(config.unwrap())
+    // `with_client_auth_cert` would refuse the critical extension of a device.
+    let pair = CertifiedKey::new(vec![certificate], key);
+    let resolver = Arc::new(SingleCertAndKey::from(pair));
+    Arc::new(builder.with_root_certificates(roots).with_client_cert_resolver(resolver))
 }
 
 #[test]
@@ -162,4 +168,18 @@ fn in_chromium_only_a_named_origin_uses_the_certificate() {
     let keys = member.kvctl("get --prefix --keys-only ");
     let keys: Vec<&str> = keys.split_whitespace().collect();
     assert_eq!(keys, ["named/form", "named/grpc", "named/json", "named/text"]);
+}
+
+#[test]
+fn chromium_and_firefox_use_the_certificate_of_a_device() {
+    if !has_browser() {
+        return;
+    }
+    let (work_dir, port) = (WorkDir::new(), free_port().to_string());
+    let member = work_dir.start("a", &format!("init --cors=http://127.0.0.1:{port}"));
+    let phone = Device::issue(&member, "phone --status-only");
+    let files = ["cacert", "pkcs12", "pkcs12_password"].map(|field| phone.field(field));
+    let url = format!("https://{}/status", member.address);
+    assert!(browse("page_title.py", &[&[&url[..]], &files[..]].concat()).starts_with("kvd: "));
+    assert_eq!(browse("firefox.py", &[&[&url[..], &port], &files[..]].concat()), "200\n");
 }

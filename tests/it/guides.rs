@@ -39,6 +39,7 @@ guides!(
     scheduled_backups "backups#Every six hours",
     encrypted_backups "backups#Encrypted",
     status_page "status#The status page",
+    prometheus "status#Prometheus",
     notifications "status#Notifications",
     wear "status#Wear",
     back_to_backup "backups#Back to a backup",

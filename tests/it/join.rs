@@ -70,7 +70,7 @@ impl WorkDir {
     }
 
     /// Runs kvd with these arguments, as the member with the data in `dir`.
-    fn spawn(&self, name: &'static str, dir: &str, address: &str, args: &str) -> Member {
+    pub(crate) fn spawn(&self, name: &'static str, dir: &str, address: &str, args: &str) -> Member {
         let log = self.0.path().join(format!("{dir}.log"));
         let output = File::create(&log).unwrap();
         let mut command = Command::new(Target::Kvd.binary().unwrap());
@@ -105,7 +105,7 @@ impl WorkDir {
     }
 
     /// Starts three members at once, and waits until all vote.
-    fn start_three(&self) -> [Member; 3] {
+    pub(crate) fn start_three(&self) -> [Member; 3] {
         let a = self.init("a", "");
         let (b, c) = (self.join("b", &a), self.join("c", &a));
         a.wait_for_voters(&[&a, &b, &c]);
@@ -142,7 +142,7 @@ impl Member {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

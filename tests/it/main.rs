@@ -11,6 +11,7 @@ mod compactor;
 mod config;
 mod ctl;
 mod defragment;
+mod devices;
 mod differential;
 mod docs;
 mod formats;

@@ -6,6 +6,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod backups;
+pub(crate) mod cert;
 pub(crate) mod check;
 pub(crate) mod completion;
 pub(crate) mod config;
@@ -117,6 +118,8 @@ pub(crate) enum Command {
     User(user::User),
     /// Role related commands: add, delete, get, list, grant-permission, revoke-permission
     Role(role::Role),
+    /// Manages the certificates of single devices: issue, list, revoke
+    Cert(cert::Cert),
     /// Holds a lock while a program runs, or until a signal arrives
     Lock(lock::Lock),
     /// Takes part in an election, or shows its leader
@@ -192,6 +195,7 @@ impl Command {
             Self::Auth(command) => command.run(globals).await,
             Self::User(command) => command.run(globals).await,
             Self::Role(command) => command.run(globals).await,
+            Self::Cert(command) => command.run(globals).await,
             Self::Lock(command) => command.run(globals).await,
             Self::Elect(command) => command.run(globals).await,
             Self::Options => help::options(),

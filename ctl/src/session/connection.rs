@@ -11,6 +11,7 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::kvdpb::backups_client::BackupsClient;
+use proto::kvdpb::certificates_client::CertificatesClient;
 use proto::kvdpb::join_tokens_client::JoinTokensClient;
 use proto::kvdpb::usage_client::UsageClient;
 use proto::v3electionpb::election_client::ElectionClient;
@@ -98,6 +99,7 @@ impl Connection {
     service!(election, ElectionClient);
     service!(usage, UsageClient);
     service!(backups, BackupsClient);
+    service!(certificates, CertificatesClient);
     service!(join_tokens, JoinTokensClient);
 
     /// Rejects a request that is too large, with the error of Go's client. The library would abort

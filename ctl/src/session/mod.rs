@@ -316,6 +316,13 @@ impl Session {
         let request = AuthUserGetRequest { name: name.clone() };
         let mut auth = self.connection().auth();
         let known = with_limit(Some(self.options.command_timeout), auth.user_get(request)).await;
+        // Every user may request itself, and no device may.
+        if matches!(&known, Ok(Err(status)) if status.code() == Code::PermissionDenied) {
+            return failure.remedy(
+                "--cert is the certificate of a device: 'kvctl cert list' on a member shows its limits"
+                    .to_owned(),
+            );
+        }
         let is_unknown = matches!(&known, Ok(Err(status)) if status.message() == NO_USER);
         let name = text::shell_word(name);
         match is_unknown {

@@ -16,7 +16,7 @@ use store::mvcc::{self, Need, RangeRead, Response as StoreResponse, Step, TxnRea
 use tokio_stream::Stream;
 use tonic::{Request, Status};
 
-use super::{Identity, disk, status, wrong_response};
+use super::{Identity, authorize_proposal, disk, status, wrong_response};
 use crate::auth::{AuthorizedAt, Client};
 use crate::net::budget::BudgetShare;
 use crate::net::read_memory::{READS, ReadMemory};
@@ -156,7 +156,7 @@ impl Kv {
     }
 
     async fn propose(&self, writer: &Writer, op: Op) -> KvResult<StoreResponse> {
-        let caller = self.replica.authorizer().caller(&writer.client).await?;
+        let caller = authorize_proposal(&self.replica, &writer.client, &op).await?;
         let command = Command { caller, ..Command::from(op) };
         let completion = self.replica.propose_counted(command, &writer.writes).await;
         let completion = completion.map_err(status::unavailable)?;

@@ -18,7 +18,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Identity, status, wrong_response};
+use super::{Identity, authorize_proposal, status, wrong_response};
 use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::lease::{LeaseRequest, LeaseTtl};
@@ -84,9 +84,9 @@ impl lease_server::Lease for Lease {
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         // Checked here and not by the access table, because locks and elections grant leases as well.
-        let authorizer = self.replica.authorizer();
-        authorizer.check_user(&Client::of(&request)).await?;
-        let request = request.into_inner();
+        let (client, request) = (Client::of(&request), request.into_inner());
+        self.replica.authorizer().check_user(&client).await?;
+        authorize_proposal(&self.replica, &client, &Op::LeaseGrant(request)).await?;
         let StoreResponse::LeaseGrant(mut response) = self.grant(request).await? else {
             wrong_response()
         };
@@ -101,8 +101,8 @@ impl lease_server::Lease for Lease {
         let authorizer = self.replica.authorizer();
         let client = Client::of(&request);
         authorizer.check_user(&client).await?;
-        let caller = authorizer.caller(&client).await?;
         let op = Op::LeaseRevoke(request.into_inner());
+        let caller = authorize_proposal(&self.replica, &client, &op).await?;
         let revoked = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
         let StoreResponse::LeaseRevoke(mut response) = revoked.outcome.map_err(status::refused)?
         else {
@@ -270,7 +270,7 @@ impl Lease {
     /// Checks that the client may renew a lease: it needs write permission for the keys of the lease.
     async fn check_renew_permission(&self, client: &Client, id: i64) -> Result<(), Status> {
         let authorizer = self.replica.authorizer();
-        if !authorizer.is_enabled() {
+        if !authorizer.is_limited(client) {
             return Ok(());
         }
         authorizer.check_user(client).await?;

@@ -5,6 +5,7 @@
 
 mod auth;
 mod backups;
+mod certificates;
 mod cluster;
 mod concurrency;
 mod disk;
@@ -21,6 +22,7 @@ pub mod watch;
 
 pub use auth::{Auth, check_password};
 pub use backups::Backups;
+pub use certificates::Certificates;
 pub use cluster::Cluster;
 pub use concurrency::{Election, LocalClient, Lock};
 pub use health::Health;
@@ -33,8 +35,11 @@ pub use usage::Usage;
 
 use http::{HeaderMap, HeaderName};
 use proto::etcdserverpb::ResponseHeader;
+use proto::internal::{Caller, command::Op};
+use store::mvcc::Need;
 use tonic::Status;
 
+use crate::auth::Client;
 use crate::raft::Identity;
 use crate::replica::Replica;
 
@@ -56,6 +61,22 @@ impl Identity {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(replica, revision));
     }
+}
+
+/// Checks a command against the limits of the client's certificate, and returns the user to be proposed
+/// with it.
+async fn authorize_proposal(
+    replica: &Replica,
+    client: &Client,
+    op: &Op,
+) -> Result<Option<Caller>, Status> {
+    if client.device.is_some() {
+        // A member that lags may lack a revocation, or keys of a lease. Boxed, so that the futures of
+        // other clients are small.
+        Box::pin(replica.read_barrier()).await.map_err(status::unavailable)?;
+        replica.authorizer().check_device(client, &Need::of_command(op))?;
+    }
+    Ok(replica.authorizer().caller(client).await?)
 }
 
 /// Ends the process: the result belongs to another command, which is a bug, and must not reach a client.

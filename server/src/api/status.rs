@@ -57,6 +57,19 @@ impl From<Denied> for Status {
     }
 }
 
+pub fn revoked_certificate() -> Status {
+    Status::permission_denied(
+        "the client's certificate was revoked; kvctl cert issue makes a new one",
+    )
+}
+
+pub fn unknown_certificate() -> Status {
+    Status::permission_denied(
+        "this member has no record of the client's certificate: it was replaced, the cluster was \
+         restored, or the member is cut off; kvctl cert issue makes a new one",
+    )
+}
+
 /// Text in the status of a member whose disk has only space for the log. etcd has no text for this;
 /// `kvctl doctor` looks for it.
 pub const DISK_FULL: &str = "disk is nearly full, writes are refused";

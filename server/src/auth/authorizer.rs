@@ -8,9 +8,12 @@ use http::{Extensions, HeaderMap};
 use proto::internal::{Caller, Command, command::Op};
 use store::mvcc::{Need, Response};
 use store::{LogId, Refusal};
+use tokio::sync::watch;
 use tonic::Request;
 
+use super::devices::{self, DeviceRecord};
 use super::{Access, Passwords, Tokens};
+use crate::net::tls::Device;
 use crate::storage::store_handle::StoreHandle;
 
 /// Authentication and authorization, shared by all runtimes.
@@ -18,6 +21,8 @@ pub struct Authorizer {
     store: Arc<StoreHandle>,
     /// Odd if authentication is enabled in the current store. Cached, because every call reads it.
     switches: AtomicU64,
+    /// Notified when the record of a device may have changed.
+    devices_changed: watch::Sender<()>,
     pub tokens: Tokens,
     pub passwords: Passwords,
 }
@@ -46,7 +51,7 @@ impl From<Denied> for Refusal {
 impl Authorizer {
     pub fn new(store: Arc<StoreHandle>, tokens: Tokens, passwords: Passwords) -> Self {
         let switches = AtomicU64::new(store.load().auth_enabled().into());
-        Self { store, switches, tokens, passwords }
+        Self { store, switches, devices_changed: watch::Sender::default(), tokens, passwords }
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -58,12 +63,44 @@ impl Authorizer {
         self.switches.load(Ordering::Acquire)
     }
 
-    /// Updates `is_enabled` after the store has changed. To be called before any client learns of the change.
+    /// True if the requests of this client need a check of their keys.
+    pub fn is_limited(&self, client: &Client) -> bool {
+        self.is_enabled() || client.device.is_some()
+    }
+
+    /// To be called when the store has changed, before any client learns of the change.
     pub fn refresh(&self) {
         let is_enabled = u64::from(self.store.load().auth_enabled());
         let next = |count: u64| (count % 2 != is_enabled).then_some(count + 1);
         // The error means that nothing has changed.
         let _ = self.switches.try_update(Ordering::AcqRel, Ordering::Acquire, next);
+        self.devices_changed.send_replace(());
+    }
+
+    /// Returns None if this member has no record of the certificate.
+    pub fn device_record(&self, device: &Device) -> Option<DeviceRecord> {
+        DeviceRecord::find(&self.store.load(), device)
+    }
+
+    pub fn is_valid(&self, device: &Device) -> bool {
+        self.device_record(device).is_some_and(|record| !record.is_revoked)
+    }
+
+    /// Returns when the certificate is not valid.
+    pub async fn wait_revoked(&self, device: &Device) {
+        let mut changes = self.devices_changed.subscribe();
+        while self.is_valid(device) && changes.changed().await.is_ok() {}
+    }
+
+    /// Checks the permissions that a request needs against the limits of the client's certificate.
+    pub fn check_device(&self, client: &Client, needs: &[Need<'_>]) -> Result<(), Denied> {
+        let Some(device) = &client.device else { return Ok(()) };
+        let store = self.store.load();
+        let record = DeviceRecord::find(&store, device).filter(|record| !record.is_revoked);
+        match record.is_some_and(|record| needs.iter().all(|need| record.permits(&store, need))) {
+            true => Ok(()),
+            false => Err(Denied(Refusal::PermissionDenied)),
+        }
     }
 
     /// Returns the user to be proposed with the client's commands. `None` if the client has no
@@ -116,6 +153,7 @@ impl Authorizer {
     }
 
     pub async fn check_root(&self, client: &Client) -> Result<(), Denied> {
+        self.check_device(client, &[Need::Root])?;
         let caller = self.caller(client).await?.unwrap_or_default();
         Ok(self.store.load().auth().check_root(&caller)?)
     }
@@ -147,6 +185,7 @@ impl Authorizer {
 
     /// Returns the auth revisions of the client's token and of the permissions that were checked.
     async fn check_needs(&self, client: &Client, needs: &[Need<'_>]) -> Result<(u64, u64), Denied> {
+        self.check_device(client, needs)?;
         if !self.is_enabled() {
             return Ok((0, 0));
         }
@@ -170,8 +209,12 @@ impl Authorizer {
     pub fn applied(&self, id: LogId, command: &Command, outcome: &Result<Response, Refusal>) {
         if outcome.is_ok() {
             self.tokens.applied(id, command);
-            if let Some(Op::AuthEnable(_) | Op::AuthDisable(_)) = command.op {
-                self.refresh();
+            match &command.op {
+                Some(Op::AuthEnable(_) | Op::AuthDisable(_)) => self.refresh(),
+                Some(Op::SwapRecord(swap)) if swap.key.starts_with(devices::RECORD_PREFIX) => {
+                    self.refresh();
+                }
+                _ => {}
             }
         }
     }
@@ -188,6 +231,8 @@ pub struct CommonName(pub Arc<str>);
 pub struct Client {
     pub token: Option<String>,
     pub common_name: Option<Arc<str>>,
+    /// Set if the connection has the certificate of a device, also with a token or through the gateway.
+    pub device: Option<Arc<Device>>,
 }
 
 impl Client {
@@ -197,10 +242,11 @@ impl Client {
 
     /// A token has priority over a certificate. The certificate of a gateway does not authenticate its users.
     pub fn new(headers: &HeaderMap, extensions: &Extensions) -> Self {
-        Self::with_name(headers, extensions.get::<CommonName>())
+        let device = extensions.get::<Arc<Device>>().cloned();
+        Self { device, ..Self::with_name(headers, extensions.get::<CommonName>()) }
     }
 
-    /// Like [`Self::new`], for a call without extensions.
+    /// Like [`Self::new`], for a call without extensions that is not from a device.
     pub fn with_name(headers: &HeaderMap, name: Option<&CommonName>) -> Self {
         let header = headers.get("token").or_else(|| headers.get("authorization"));
         let token = header.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned());
@@ -210,7 +256,7 @@ impl Client {
         });
         let through_gateway = headers.contains_key("grpcgateway-accept");
         let name = name.filter(|_| !through_gateway && token.is_none());
-        Self { token, common_name: name.map(|name| name.0.clone()) }
+        Self { token, common_name: name.map(|name| name.0.clone()), device: None }
     }
 }
 

@@ -4,6 +4,7 @@
 //!  authorizer  credentials of a call (a token, or the name in a certificate), and its permissions;
 //!              the services call it
 //!  access      access rule of each RPC; an RPC without one is refused
+//!  devices     limits of the certificates of single devices
 //!  tokens/     from a token to a user: random tokens that members store, or signed claims
 //!  passwords   hashing, on separate threads
 //! ```
@@ -15,10 +16,12 @@
 //! # Invariants
 //! - A client's command has its user, or none. Without a user it has no permissions while authentication
 //!   is enabled. Only commands that the leader issues itself (with `only_in_term`) need no permission.
+//! - A device is never root. Its limits are checked before a proposal, so a command does not carry them.
 //! - Passwords are neither in log entries nor in log lines.
 
 mod access;
 mod authorizer;
+pub mod devices;
 mod passwords;
 mod tokens;
 

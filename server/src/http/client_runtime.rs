@@ -12,6 +12,7 @@ use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::internal::MemberAttributes;
 use proto::kvdpb::backups_server::BackupsServer;
+use proto::kvdpb::certificates_server::CertificatesServer;
 use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -23,8 +24,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::watch::{Headers, LeaderLost, PermissionCheck, WatchService};
 use crate::api::{
-    Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, KvService, Lease, LocalClient, Lock,
-    Maintenance, Usage,
+    Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Kv, KvService, Lease,
+    LocalClient, Lock, Maintenance, Usage,
 };
 use crate::backup::{self, BackupLock, BackupTask};
 use crate::config::{Config, Url};
@@ -207,6 +208,7 @@ impl ClientRuntime {
         );
         let local_client = LocalClient::new(kv.clone(), lease.clone(), watch.clone(), header);
         let tokens = JoinTokens::new(replica.clone(), identity, config.join.pki_dir.clone());
+        let devices = Certificates::new(replica.clone(), identity, config.join.pki_dir.clone());
         Services {
             unary_kv: kv.clone(),
             kv: KvServer::new(KvService(kv))
@@ -231,6 +233,7 @@ impl ClientRuntime {
                 identity,
                 self.backup_task(&replica),
             )),
+            certificates: CertificatesServer::new(devices),
             join_tokens: JoinTokensServer::new(tokens),
             replica,
             pages: Arc::new(pages),
@@ -255,11 +258,11 @@ fn leader_lost(replica: &Replica) -> LeaderLost {
     })
 }
 
-/// Checks the permission for each new watcher while authentication is enabled.
+/// Checks the permission for each new watcher of a device, or while authentication is enabled.
 fn permission_check(replica: &Replica) -> PermissionCheck {
     let replica = replica.clone();
     Arc::new(move |client, create| {
-        if !replica.authorizer().is_enabled() {
+        if !replica.authorizer().is_limited(client) {
             return None;
         }
         let (replica, client, create) = (replica.clone(), client.clone(), create.clone());

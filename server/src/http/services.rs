@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request};
 use proto::MethodKind;
 use proto::etcdserverpb::auth_server::AuthServer;
@@ -14,6 +15,7 @@ use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::kvdpb::backups_server::BackupsServer;
+use proto::kvdpb::certificates_server::CertificatesServer;
 use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -24,8 +26,8 @@ use tonic::{Code, Status};
 
 use crate::api::watch::WatchService;
 use crate::api::{
-    self, Auth, Backups, Cluster, Election, Health, JoinTokens, Kv, Lease, Lock, Maintenance,
-    Usage, status,
+    self, Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Kv, Lease, Lock,
+    Maintenance, Usage, status,
 };
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
@@ -40,6 +42,7 @@ use crate::net::metered::TrafficMeter;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
 use crate::net::response_buffer;
+use crate::net::tls::Device;
 use crate::replica::Replica;
 use crate::telemetry::metrics::{METRICS, Method};
 use crate::telemetry::pending_call::PendingCall;
@@ -61,6 +64,7 @@ pub struct Services {
     pub health: HealthServer<Health>,
     pub usage: UsageServer<Usage>,
     pub backups: BackupsServer<Backups>,
+    pub certificates: CertificatesServer<Certificates>,
     pub join_tokens: JoinTokensServer<JoinTokens>,
     pub replica: Replica,
     pub pages: Arc<Pages>,
@@ -73,9 +77,12 @@ pub struct Services {
 }
 
 impl ConnectionHandler for Services {
-    fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
+    fn serve(&self, mut request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
         if let Some(refused) = self.pages.access.check_origin(&request, info) {
             return pages::ready(refused);
+        }
+        if let Some(device) = info.device() {
+            request.extensions_mut().insert(device.clone());
         }
         let serves_grpc =
             matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc);
@@ -109,6 +116,28 @@ impl ConnectionHandler for Services {
         self.begin_unary(head, body, info)
     }
 
+    fn look_up_device(&self, device: Arc<Device>) -> BoxFuture<'static, ()> {
+        let replica = self.replica.clone();
+        Box::pin(async move {
+            if replica.wait_replayed().await
+                && replica.authorizer().device_record(&device).is_none()
+            {
+                // Another member may have issued it a moment ago. Without a leader, it stays unknown.
+                let _ = replica.read_barrier().await;
+            }
+        })
+    }
+
+    fn wait_revoked(&self, device: Arc<Device>) -> BoxFuture<'static, ()> {
+        let replica = self.replica.clone();
+        Box::pin(async move {
+            if !replica.authorizer().is_valid(&device) {
+                tokio::time::sleep(limits::REFUSED_DEVICE_TIMEOUT).await;
+            }
+            replica.authorizer().wait_revoked(&device).await;
+        })
+    }
+
     /// A connection counts as a client's from its first gRPC call on, not if it only requests pages.
     fn meter() -> TrafficMeter {
         TrafficMeter::default()
@@ -125,6 +154,17 @@ impl Services {
     pub(super) fn common_name(&self, info: &ConnectionInfo) -> Option<CommonName> {
         let certificate = info.certificate.as_ref().filter(|_| self.client_cert_auth)?;
         Some(CommonName(certificate.common_name.clone()))
+    }
+
+    /// Refuses an RPC or a page that the certificate of a device does not permit.
+    pub(super) fn check_device<B>(&self, request: &Request<B>) -> Result<(), Status> {
+        let Some(device) = request.extensions().get::<Arc<Device>>() else { return Ok(()) };
+        match self.replica.authorizer().device_record(device) {
+            None => Err(status::unknown_certificate()),
+            Some(record) if record.is_revoked => Err(status::revoked_certificate()),
+            Some(record) if record.permits_path(request.uri().path()) => Ok(()),
+            Some(_) => Err(status::refused(Refusal::PermissionDenied)),
+        }
     }
 
     /// Answers a gRPC call, from a connection or from the gateway.
@@ -156,7 +196,10 @@ impl Services {
     }
 
     fn dispatch(&self, request: Request<RequestBody>) -> Answer {
-        if let Err(status) = self.check(request.headers(), request.uri().path()) {
+        let permitted = self.check_device(&request);
+        if let Err(status) =
+            permitted.and_then(|()| self.check(request.headers(), request.uri().path()))
+        {
             return error_response(status);
         }
         if self.is_ready_for(request.uri().path()) {
@@ -217,6 +260,7 @@ impl Services {
             }
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "kvdpb.Backups" => self.backups.clone().call(request),
+            "kvdpb.Certificates" => self.certificates.clone().call(request),
             "kvdpb.JoinTokens" => self.join_tokens.clone().call(request),
             "kvdpb.Usage" => self.usage.clone().call(request),
             _ => return error_response(status::unknown_method(request.uri().path())),

@@ -1,4 +1,4 @@
-//! Fast path for Range, Put, Txn and DeleteRange. It supports no streams, compression or spans.
+//! Fast path for Range, Put, Txn and DeleteRange. It supports no streams, compression, spans or devices.
 
 use http::header::CONTENT_TYPE;
 use prost::Message;
@@ -34,6 +34,7 @@ impl Services {
             matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc)
                 && is_grpc(&head.headers)
                 && !self.pages.access.is_forged(&head.headers, info)
+                && info.device().is_none()
                 && head.bytes <= limits::HEADER_BYTES_UNCOUNTED
                 && !spans::are_recorded()
                 && self.replica.has_replayed()

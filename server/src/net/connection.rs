@@ -1,12 +1,13 @@
 //! Serves the accepted connections of a runtime, and passes their requests to the services.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn, ready};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -22,7 +23,7 @@ use crate::net::metered::{MeteredStream, TrafficMeter};
 use crate::net::page::Answer;
 use crate::net::request_body::Incoming;
 use crate::net::rewound::Rewound;
-use crate::net::tls::{Acceptor, ClientCertificate, Stream};
+use crate::net::tls::{Acceptor, ClientCertificate, Device, Stream};
 use crate::net::write_rate::WriteRate;
 use crate::telemetry::spans::LocalAddress;
 
@@ -39,6 +40,17 @@ pub trait ConnectionHandler: Clone + Send + Unpin + 'static {
         _info: &ConnectionInfo,
     ) -> Option<UnaryCall> {
         None
+    }
+
+    /// Completes when the handler can decide on the requests of a device.
+    fn look_up_device(&self, _device: Arc<Device>) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
+    }
+
+    /// Completes when the connection of a device has to be closed: at once, unless the handler serves
+    /// devices.
+    fn wait_revoked(&self, _device: Arc<Device>) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
     }
 
     /// Returns the traffic meter of a new connection.
@@ -58,6 +70,13 @@ pub struct ConnectionInfo {
     pub writes: WriteRate,
     /// Address of this member. None unless spans are recorded.
     pub local_address: Option<LocalAddress>,
+}
+
+impl ConnectionInfo {
+    /// Set if the client's certificate is that of a device.
+    pub fn device(&self) -> Option<&Arc<Device>> {
+        self.certificate.as_ref()?.device.as_ref()
+    }
 }
 
 /// Protocols and TLS settings of a listener.
@@ -167,10 +186,23 @@ async fn connection<S: ConnectionHandler>(
             return log_end(peer, &io::Error::other("timed out waiting for the HTTP preface"));
         }
     };
-    let result = if first == PREFACE {
-        serve_http2(stream, services, info, &options, &mut stop).await
-    } else {
-        serve_http1(Rewound::new(first, stream), services, info, &mut stop).await
+    let revoked = match info.device() {
+        None => Box::pin(pending()),
+        Some(device) => {
+            services.look_up_device(device.clone()).await;
+            services.wait_revoked(device.clone())
+        }
+    };
+    let result = tokio::select! {
+        biased;
+        () = revoked => Err("its certificate is not valid".into()),
+        result = async {
+            if first == PREFACE {
+                serve_http2(stream, services, info, &options, &mut stop).await
+            } else {
+                serve_http1(Rewound::new(first, stream), services, info, &mut stop).await
+            }
+        } => result,
     };
     if let Err(error) = result {
         log_end(peer, &*error);

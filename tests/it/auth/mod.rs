@@ -1,10 +1,11 @@
 //! Auth: permissions of all methods (`permission_matrix`), vulnerabilities of etcd (`advisories`), expiry of
 //! simple tokens (`tokens`), signed tokens (`jwt`), several members (`cluster`), a forgotten root
-//! password (`reset`), and random commands (`random`). With `TARGET=etcd` the tests run against
-//! etcd.
+//! password (`reset`), limits of certificates (`devices`), and random commands (`random`). With
+//! `TARGET=etcd` the tests run against etcd.
 
 mod advisories;
 mod cluster;
+mod devices;
 mod gateway;
 mod jwt;
 mod permission_matrix;

@@ -34,7 +34,7 @@ const RANGE_STREAM_AND_RANGE: (&str, &str) =
 const KVD_METHOD: &str = "/kvdpb.Usage/Prefixes";
 
 /// Services of kvd only, for root alone, and a method of etcd with the same rule.
-const ROOT_SERVICES: [&str; 2] = ["/kvdpb.JoinTokens/", "/kvdpb.Backups/"];
+const ROOT_SERVICES: [&str; 3] = ["/kvdpb.JoinTokens/", "/kvdpb.Certificates/", "/kvdpb.Backups/"];
 const ROOT_METHOD: &str = "/etcdserverpb.Maintenance/Hash";
 
 /// etcd does not refuse this method without permission for the election, but lets the client wait.

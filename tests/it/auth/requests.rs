@@ -47,7 +47,9 @@ pub(super) fn of(path: &str) -> Vec<Variant> {
         "etcdserverpb.Cluster" => members(method),
         "etcdserverpb.Maintenance" => maintenance(method),
         "etcdserverpb.Auth" => users(method),
-        "grpc.health.v1.Health" | "kvdpb.JoinTokens" | "kvdpb.Backups" => one("", &()),
+        "grpc.health.v1.Health" | "kvdpb.JoinTokens" | "kvdpb.Backups" | "kvdpb.Certificates" => {
+            one("", &())
+        }
         "kvdpb.Usage" => prefixes(),
         _ => lock_and_election(path),
     }

@@ -44,6 +44,7 @@ use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use crate::net::http2::AboveStreamLimit;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody, reserve_request};
+use crate::net::tls::Device;
 use crate::net::write_rate::WriteRate;
 
 /// Marks calls from the gateway, so that the certificate of the connection does not authenticate
@@ -119,6 +120,9 @@ async fn call_service(
     request
         .extensions_mut()
         .insert(parts.extensions.get::<WriteRate>().cloned().unwrap_or_default());
+    if let Some(device) = parts.extensions.get::<Arc<Device>>() {
+        request.extensions_mut().insert(device.clone());
+    }
     match services.call(request).await {
         Ok(response) => Ok(response),
         Err(never) => match never {},

@@ -99,6 +99,9 @@ impl Pages {
         if is_not_served {
             return ready(not_found());
         }
+        if let Err(refused) = services.check_device(&request) {
+            return ready(error(StatusCode::FORBIDDEN, format!("{}\n", refused.message())));
+        }
         if self.gateway && path.starts_with("/v3/") {
             let certificate = info.certificate.as_ref().filter(|it| !it.common_name.is_empty());
             if certificate.is_some() && services.authenticates_by_certificate() {

@@ -15,7 +15,7 @@ use x509::{ClientVerifier, Revocations, is_version_1, names};
 use super::address::check_address;
 use super::files::Reloadable;
 use super::joining::JoinAcceptor;
-use super::{ClientCertificate, Stream, UNBUFFERED, reason};
+use super::{ClientCertificate, Device, Stream, UNBUFFERED, device, reason};
 use crate::config::tls::Settings;
 use crate::limits;
 
@@ -73,7 +73,7 @@ impl Acceptor {
         let revocations = revocation_file(settings).context(description)?;
         let used = [Some(own.cert), Some(own.key), settings.trusted_ca.clone()];
         let (loaded, lists) = (settings.clone(), revocations.clone());
-        let load = move || server_config(&loaded, lists.clone());
+        let load = move || server_config(role, &loaded, lists.clone());
         let config = Reloadable::new(description, used.into_iter().flatten().collect(), load)
             .context(description)?;
         let check_address = settings.check_address;
@@ -179,8 +179,9 @@ impl Acceptor {
         if let (true, Some(names), Some(from)) = (self.check_address, &names, from) {
             check_address(names, from.ip()).await?;
         }
+        let device = presented.map(Device::of).transpose()?.flatten().map(Arc::new);
         let certificate =
-            names.map(|names| ClientCertificate { common_name: names.common_name.into() });
+            names.map(|names| ClientCertificate { common_name: names.common_name.into(), device });
         Ok(Some((Stream::Tls(Box::new(stream.into())), certificate)))
     }
 
@@ -216,6 +217,7 @@ async fn linger_close(mut stream: TcpStream) {
 }
 
 fn server_config(
+    role: Role,
     settings: &Settings,
     revocations: Option<RevocationFile>,
 ) -> anyhow::Result<ServerConfig> {
@@ -224,7 +226,7 @@ fn server_config(
         .with_protocol_versions(settings.versions())?;
     let builder = match settings.asks_for_certificates() {
         false => builder.with_no_client_auth(),
-        true => builder.with_client_cert_verifier(client_verifier(settings, revocations)?),
+        true => builder.with_client_cert_verifier(client_verifier(role, settings, revocations)?),
     };
     if x509::certificates(&own.cert)?.first().is_some_and(is_version_1) {
         tracing::warn!(
@@ -245,6 +247,7 @@ fn server_config(
 }
 
 fn client_verifier(
+    role: Role,
     settings: &Settings,
     revocations: Option<RevocationFile>,
 ) -> anyhow::Result<Arc<ClientVerifier>> {
@@ -256,7 +259,10 @@ fn client_verifier(
         revocations: Box::new(move || {
             revocations.as_ref().map(|it| it.current()).unwrap_or_default()
         }),
-        handled_extensions: Vec::new(),
+        handled_extensions: match role {
+            Role::Client => vec![device::extension_id()],
+            Role::Member => Vec::new(),
+        },
     }))
 }
 

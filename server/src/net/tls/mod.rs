@@ -6,6 +6,7 @@
 //!   the new files cannot be used, the previous version stays in use, with a warning.
 //! - [`Stream`]: a connection with or without TLS.
 //! - [`pki`] and [`joining`]: the certificates of `kvd init`, and the handshake of `kvd join`.
+//! - [`Device`]: a client whose certificate has limits.
 //! - [`reason`]: error messages that name the cause and the remedy.
 //!
 //! If there is an authority to verify certificates, clients must present one, as in etcd, even
@@ -14,6 +15,7 @@
 mod accept;
 mod address;
 mod connect;
+mod device;
 mod files;
 mod inspect;
 pub mod joining;
@@ -22,6 +24,7 @@ mod reason;
 
 pub use accept::{Acceptor, Role};
 pub use connect::Connector;
+pub use device::Device;
 pub use inspect::{CertificateInfo, check_issued};
 
 use std::io::{self, IoSlice};
@@ -47,6 +50,8 @@ const UNBUFFERED: usize = 1;
 pub struct ClientCertificate {
     /// Empty if the certificate has none.
     pub common_name: Arc<str>,
+    /// Set if `kvctl cert issue` has made it.
+    pub device: Option<Arc<Device>>,
 }
 
 /// TLS configurations for all connections of a member.

@@ -1,5 +1,5 @@
 //! The directory of `--pki-dir`: the cluster's CA, and the certificates that a member signs with it
-//! for itself and for clients.
+//! for itself, for clients and for devices.
 //!
 //! Every member has the key of the CA. So it renews its certificates without a quorum, and any member
 //! can admit a new one.
@@ -16,12 +16,14 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SignatureAlgorithm,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
+use super::device;
 use super::files::{YEAR, program_time};
 use crate::config::Config;
 
@@ -38,6 +40,8 @@ pub const STARTED_MARK: &str = "STARTED";
 pub const MEMBER_NAME: &str = "kvd-member";
 /// Common name of clients, which is their user while authentication is enabled.
 const CLIENT_NAME: &str = "root";
+
+pub(super) const CA_NAME_PREFIX: &str = "kvd CA ";
 
 const CA_YEARS: u32 = 50;
 /// Long, because copies of this certificate on other machines are not renewed.
@@ -122,24 +126,81 @@ impl Authority {
                 key
             }
         };
-        let mut params = CertificateParams::new(Vec::from_iter(leaf.hosts.iter().cloned()))?;
-        params.distinguished_name = name(leaf.common_name);
-        params.serial_number = Some(rand::random::<u64>().into());
-        params.not_before = SystemTime::UNIX_EPOCH.into();
-        params.not_after = (SystemTime::now() + leaf.lifetime).into();
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !leaf.hosts.is_empty() {
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
+        let params = leaf_params(leaf.common_name, &leaf.hosts, SystemTime::now() + leaf.lifetime)?;
+        replace_file(&leaf.certificate, &params.signed_by(&key, &self.issuer()?)?.pem(), 0o644)
+    }
+
+    /// Signs the certificate of a device.
+    pub fn sign_device(
+        &self,
+        name: &str,
+        key: &DeviceKey,
+        expires: SystemTime,
+    ) -> anyhow::Result<Certificate> {
+        let mut params = leaf_params(name, &BTreeSet::new(), expires)?;
+        params.custom_extensions.push(device::mark());
+        // Firefox accepts the mark only beside basic constraints.
+        params.is_ca = IsCa::ExplicitNoCa;
+        Ok(params.signed_by(key, &self.issuer()?)?)
+    }
+
+    /// Returns the certificate of the CA in PEM.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
         let ca_key = KeyPair::from_pem(&self.key).context("the key of the CA cannot be read")?;
         let is_its_key = x509::names(&CertificateDer::from_pem_slice(self.certificate.as_bytes())?)
             .is_ok_and(|names| names.common_name == ca_name(&ca_key));
         ensure!(is_its_key, "{CA_CERTIFICATE} and {CA_KEY} are not a pair that kvd init has made");
-        let certificate = params.signed_by(&key, &Issuer::new(ca_params(&ca_key), ca_key))?;
-        replace_file(&leaf.certificate, &certificate.pem(), 0o644)
+        Ok(Issuer::new(ca_params(&ca_key), ca_key))
     }
+}
+
+/// The public key of a device: an uncompressed point on P-256.
+pub struct DeviceKey(Vec<u8>);
+
+impl DeviceKey {
+    pub fn parse(point: Vec<u8>) -> Option<DeviceKey> {
+        let is_uncompressed = point.first() == Some(&4);
+        (is_uncompressed && p256::PublicKey::from_sec1_bytes(&point).is_ok()).then_some(Self(point))
+    }
+}
+
+impl PublicKeyData for DeviceKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
+    }
+}
+
+/// True for the common name of the members, or of the client that has all rights.
+pub fn is_reserved(name: &str) -> bool {
+    [MEMBER_NAME, CLIENT_NAME].iter().any(|reserved| reserved.eq_ignore_ascii_case(name))
+}
+
+/// A certificate without hosts is for a client only.
+fn leaf_params(
+    common_name: &str,
+    hosts: &BTreeSet<String>,
+    expires: SystemTime,
+) -> anyhow::Result<CertificateParams> {
+    let mut params = CertificateParams::new(Vec::from_iter(hosts.iter().cloned()))?;
+    params.distinguished_name = name(common_name);
+    params.serial_number = Some(rand::random::<u64>().into());
+    params.not_before = SystemTime::UNIX_EPOCH.into();
+    params.not_after = expires.into();
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if !hosts.is_empty() {
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    Ok(params)
 }
 
 fn name(common_name: &str) -> DistinguishedName {
@@ -151,7 +212,7 @@ fn name(common_name: &str) -> DistinguishedName {
 /// Each CA has its own name, which follows from its key.
 fn ca_name(key: &KeyPair) -> String {
     let end = key.public_key_raw().last_chunk().copied().unwrap_or_default();
-    format!("kvd CA {:08x}", u32::from_be_bytes(end))
+    format!("{CA_NAME_PREFIX}{:08x}", u32::from_be_bytes(end))
 }
 
 fn ca_params(key: &KeyPair) -> CertificateParams {
