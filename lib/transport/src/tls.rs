@@ -127,6 +127,7 @@ const OTHER_HOST: &str = "the server's certificate is for another host";
 const OF_VERSION_1: &str =
     "the server's certificate is of X.509 version 1, which cannot name a host";
 const UNUSABLE: &str = "the server's certificate cannot be used";
+const UNUSABLE_CA: &str = "a CA above the server's certificate cannot be used";
 const CLIENT_CERT_REQUIRED: &str = "the server requires a client certificate";
 const NOT_TRUSTED: &str = "the server does not trust the CA that signed --cert";
 const OWN_EXPIRED: &str = "the certificate of --cert has expired";
@@ -144,6 +145,7 @@ const REMEDIES: &[(&str, &str)] = &[
     (OTHER_HOST, "use a host name from the certificate in --endpoints"),
     (OF_VERSION_1, "create it with an extension file (openssl x509 -req -extfile)"),
     (UNUSABLE, "give the server another certificate"),
+    (UNUSABLE_CA, "check that CA in --cacert or in the server's chain, and this machine's clock"),
     (CLIENT_CERT_REQUIRED, "pass --cert and --key"),
     (NOT_TRUSTED, "use one that is signed by a CA in the server's --trusted-ca-file"),
     (OWN_EXPIRED, "renew it, or correct the clocks"),
@@ -227,10 +229,11 @@ fn of_certificate(why: &CertificateError) -> String {
         CertificateError::Other(why) if why.to_string() == ServerVerifier::OF_VERSION_1 => {
             OF_VERSION_1.to_owned()
         }
-        // The remedy is the same for all: the server needs another certificate.
+        // Its remedy is for the log of a member.
         CertificateError::Other(why) => {
             let why = why.to_string();
-            format!("{UNUSABLE} ({})", why.rsplit_once("; ").map_or(&*why, |(reason, _)| reason))
+            let kind = if why.starts_with("the CA certificate") { UNUSABLE_CA } else { UNUSABLE };
+            format!("{kind} ({})", why.rsplit_once("; ").map_or(&*why, |(reason, _)| reason))
         }
         other => format!("{UNUSABLE} ({other})"),
     }

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::fmt;
 
 use rustls::pki_types::CertificateDer;
+use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::oid_registry::{OID_KEY_TYPE_EC_PUBLIC_KEY, OID_PKIX_AUTHORITY_INFO_ACCESS};
@@ -33,11 +34,15 @@ mod standard {
     pub(super) const INHIBIT_ANY_POLICY: u8 = 54;
 }
 
+/// Length of a subject or an identifier in a reason. A stranger chooses them, and they go into the log.
+const SHOWN_CHARS_MAX: usize = 100;
+
 /// P-224, P-256, P-384 and P-521.
 const CURVES: [&str; 4] = ["1.3.132.0.33", "1.2.840.10045.3.1.7", "1.3.132.0.34", "1.3.132.0.35"];
 
 /// A well-formed certificate. It is shown as its subject.
 pub(crate) struct Certificate<'a> {
+    subject: String,
     pub(crate) x509: X509Certificate<'a>,
     pub(crate) names: CertificateNames,
     /// None without basic constraints.
@@ -61,13 +66,14 @@ impl<'a> Certificate<'a> {
         let Ok(([], x509)) = parse_x509_certificate(der) else {
             return Err("a certificate is not valid X.509".to_owned());
         };
-        let subject = x509.subject().to_string();
+        let subject: String = x509.subject().to_string().chars().take(SHOWN_CHARS_MAX).collect();
         let malformed = |what: &str| format!("the certificate {subject} has {what}");
         check_form(&x509).map_err(malformed)?;
         let extensions = x509.extensions().to_vec();
         let mut certificate = Self {
             names: CertificateNames::read(&x509).ok_or_else(|| malformed("a malformed name"))?,
             x509,
+            subject: subject.clone(),
             is_ca: None,
             path_length: None,
             signs_certificates: true,
@@ -78,7 +84,8 @@ impl<'a> Certificate<'a> {
             unknown_critical: Vec::new(),
         };
         for extension in &extensions {
-            let id = || extension.oid.to_id_string();
+            let id =
+                || extension.oid.to_id_string().chars().take(SHOWN_CHARS_MAX).collect::<String>();
             match certificate.add(extension) {
                 None => return Err(malformed(&format!("an invalid extension {}", id()))),
                 Some(false) if extension.critical => certificate.unknown_critical.push(id()),
@@ -94,7 +101,7 @@ impl<'a> Certificate<'a> {
         let number = match extension.oid.as_bytes() {
             [0x55, 0x1d, number] => *number,
             _ if extension.oid == OID_PKIX_AUTHORITY_INFO_ACCESS => {
-                return (!extension.critical).then_some(true);
+                return der::sequence(extension.value).and((!extension.critical).then_some(true));
             }
             _ => return Some(false),
         };
@@ -119,14 +126,16 @@ impl<'a> Certificate<'a> {
                 self.signs_certificates = usage.flags == 0 || usage.key_cert_sign();
             }
             (standard::EXTENDED_KEY_USAGE, ParsedExtension::ExtendedKeyUsage(usage)) => {
-                let is_for_all = usage.any || der::sequence(extension.value)?.is_empty();
+                let usages = der::sequence(extension.value)?;
+                usages.iter().all(|id| der::is_short_identifier(id.data)).then_some(())?;
+                let is_for_all = usage.any || usages.is_empty();
                 self.is_for_clients = is_for_all || usage.client_auth;
                 self.is_for_servers = is_for_all || usage.server_auth;
             }
             (standard::POLICIES, _) => {
                 for policy in der::sequence(extension.value)? {
                     let id = der::elements(policy.data)?.first()?.data.to_vec();
-                    (!self.policies.own.contains(&id)).then(|| self.policies.own.push(id))?;
+                    self.policies.own.insert(id).then_some(())?;
                 }
             }
             (standard::POLICY_MAPPINGS, _) => {
@@ -163,7 +172,7 @@ impl<'a> Certificate<'a> {
 
 impl fmt::Display for Certificate<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.x509.subject().fmt(f)
+        f.write_str(&self.subject)
     }
 }
 
@@ -185,11 +194,28 @@ fn check_form(x509: &X509Certificate<'_>) -> Result<(), &'static str> {
         Err("a malformed subject or issuer")
     } else if key.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY && !is_known_point {
         Err("a key on an unknown curve, or in compressed form")
+    } else if has_sound_extension_heads(x509) != Some(true) {
+        Err("an extension with a malformed flag, or with a number above 2^31 in its identifier")
     } else if kinds.len() < extensions.len() {
         Err("the same extension twice")
     } else {
         Ok(())
     }
+}
+
+fn has_sound_extension_heads(x509: &X509Certificate<'_>) -> Option<bool> {
+    let fields = der::sequence(x509.tbs_certificate.as_ref())?;
+    let Some(list) = fields.last().filter(|_| !x509.extensions().is_empty()) else {
+        return Some(true);
+    };
+    let is_sound = |part: &Any<'_>| match part.tag() {
+        Tag::Oid => der::is_short_identifier(part.data),
+        Tag::Boolean => matches!(part.data, [0 | 0xff]),
+        _ => true,
+    };
+    let has_sound_head =
+        |it: &Any<'_>| der::elements(it.data).is_some_and(|it| it.iter().all(is_sound));
+    Some(der::sequence(list.data)?.iter().all(has_sound_head))
 }
 
 /// Returns the public key of a certificate with its algorithm, in DER. None if the certificate

@@ -37,7 +37,7 @@ impl Authorities {
     }
 
     /// Returns the certificates with this subject, which is in DER.
-    pub(crate) fn named(&self, subject: &[u8]) -> impl Iterator<Item = &CertificateDer<'static>> {
+    fn named(&self, subject: &[u8]) -> impl Iterator<Item = &CertificateDer<'static>> {
         let all = self.subjects.iter().zip(&self.certificates);
         all.filter(move |(own, _)| own.as_ref() == subject).map(|(_, certificate)| certificate)
     }
@@ -86,6 +86,18 @@ impl ChainCheck<'_> {
             true => Ok(()),
             false => Err(search.failure.unwrap_or(CertificateError::UnknownIssuer)),
         }
+    }
+
+    /// Returns a reason for each trusted CA below which no certificate is accepted. Its dates, and a
+    /// certificate that is trusted only itself, are no reason here.
+    #[must_use]
+    pub fn unusable_authorities(&self) -> Vec<String> {
+        let reason = |der: &CertificateDer<'_>| match Certificate::read(der) {
+            Ok(ca) if ca.is_ca != Some(true) || self.check_dates(&ca).is_err() => None,
+            Ok(ca) => self.check_authority(&ca, &[], true).err(),
+            Err(reason) => Some(format!("{reason}; issue a new one")),
+        };
+        self.authorities.certificates.iter().filter_map(reason).collect()
     }
 
     /// Judges a chain that begins with the presented certificate and ends with a trusted one.
@@ -140,7 +152,7 @@ impl ChainCheck<'_> {
                     day(validity.not_before)
                 ),
             });
-        } else if let Some(length) = ca.path_length.filter(|it| below.len() - 1 > *it as usize) {
+        } else if let Some(length) = ca.path_length.filter(|it| below.len() > *it as usize + 1) {
             format!("allows {length} CAs below it (pathlen), and the chain has more")
         } else if !self.is_for_usage(ca) {
             let usage = if self.usage == Usage::Client { "clientAuth" } else { "serverAuth" };

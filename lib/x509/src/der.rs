@@ -19,6 +19,12 @@ pub(crate) fn sequence(bytes: &[u8]) -> Option<Vec<Any<'_>>> {
     (sequence.tag() == Tag::Sequence).then(|| elements(sequence.data))?
 }
 
+/// True if each number of an object identifier has 31 bits at most. Go reads no others.
+pub(crate) fn is_short_identifier(bytes: &[u8]) -> bool {
+    let mut numbers = bytes.split_inclusive(|byte| *byte < 0x80);
+    numbers.all(|number| matches!(number.len(), ..5) || number.len() == 5 && number[0] < 0x88)
+}
+
 /// A name of one of the four kinds that Go knows, or a constraint on such names.
 pub(crate) enum GeneralName<'a> {
     Email(&'a str),

@@ -105,14 +105,23 @@ pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
 fn host_of_uri(uri: &str) -> Option<&str> {
     let before_query = uri.split(['?', '#']).next()?;
     let is_escape = |after: &str| after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    if uri.bytes().any(|byte| byte.is_ascii_control()) || uri.starts_with(':') {
+    let is_scheme = |scheme: &str| {
+        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+    };
+    let (has_scheme, path) = match before_query.split_once(':') {
+        Some((scheme, rest)) if !scheme.contains('/') => (is_scheme(scheme).then_some(true)?, rest),
+        _ => (false, before_query),
+    };
+    // As in `urn:a`, where all characters are allowed.
+    let is_opaque = has_scheme && !path.starts_with('/');
+    let escaped = [if is_opaque { "" } else { path }, uri.split_once('#').map_or("", |it| it.1)];
+    if uri.bytes().any(|byte| byte.is_ascii_control())
+        || !escaped.iter().all(|part| part.split('%').skip(1).all(is_escape))
+    {
         return None;
     }
-    let after_scheme = match before_query.split_once(':') {
-        Some((scheme, rest)) if !scheme.contains('/') => rest,
-        _ => before_query,
-    };
-    let Some(rest) = after_scheme.strip_prefix("//") else { return Some("") };
+    let Some(rest) = path.strip_prefix("//") else { return Some("") };
     let authority = rest.split('/').next()?.rsplit('@').next()?;
     let (host, port) = match authority.rsplit_once(':') {
         Some(parts) if !authority.ends_with(']') => parts,
@@ -120,8 +129,7 @@ fn host_of_uri(uri: &str) -> Option<&str> {
     };
     let is_valid = is_domain(authority)
         && !host.contains(['%', '\\', '^', '`', '{', '|', '}'])
-        && port.bytes().all(|byte| byte.is_ascii_digit())
-        && rest.split('%').skip(1).all(is_escape);
+        && port.bytes().all(|byte| byte.is_ascii_digit());
     is_valid.then_some(host)
 }
 

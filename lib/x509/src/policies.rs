@@ -12,7 +12,7 @@ const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
 /// may follow before a rule applies.
 #[derive(Default)]
 pub(crate) struct Policies {
-    pub(crate) own: Vec<Vec<u8>>,
+    pub(crate) own: HashSet<Vec<u8>>,
     /// A policy of the issuer, and the name that it has below this certificate.
     pub(crate) mappings: Vec<(Vec<u8>, Vec<u8>)>,
     pub(crate) require_after: Option<u32>,

@@ -24,9 +24,8 @@ pub struct Revocations {
 
 #[derive(Debug)]
 struct List {
-    /// In DER.
-    issuer: Vec<u8>,
-    issuer_text: String,
+    /// As text, because a list and a certificate may encode the same name differently.
+    issuer: String,
     serials: HashSet<BigUint>,
 }
 
@@ -41,9 +40,13 @@ impl Revocations {
             reason: format!("{} is not a complete revocation list", path.display()),
             remedy: "replace it with one in DER or PEM, as openssl ca -gencrl writes it",
         };
-        let blocks: Result<Vec<_>, _> =
-            CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-        let blocks = blocks.map_err(|_| unreadable())?;
+        // `cat` puts two markers into one line if a file lacks its last line end.
+        let text = String::from_utf8_lossy(&bytes).replace("-----BEGIN", "\n-----BEGIN");
+        let blocks = CertificateRevocationListDer::pem_slice_iter(text.as_bytes());
+        let blocks: Vec<_> = blocks.collect::<Result<_, _>>().map_err(|_| unreadable())?;
+        if blocks.len() < text.matches("X509 CRL-----").count().div_ceil(2) {
+            return Err(unreadable());
+        }
         let der = match blocks.is_empty() {
             true => bytes,
             false => blocks.iter().flat_map(|block| block.iter().copied()).collect(),
@@ -53,8 +56,7 @@ impl Revocations {
         while revocations.lists.is_empty() || !rest.trim_ascii().is_empty() {
             let (after, list) = parse_x509_crl(rest).map_err(|_| unreadable())?;
             revocations.lists.push(List {
-                issuer: list.issuer().as_raw().to_vec(),
-                issuer_text: list.issuer().to_string(),
+                issuer: list.issuer().to_string(),
                 serials: list.iter_revoked_certificates().map(|it| it.serial().clone()).collect(),
             });
             rest = after;
@@ -64,8 +66,11 @@ impl Revocations {
 
     /// Returns the issuers of lists that are not among these authorities.
     pub fn other_issuers(&self, authorities: &Authorities) -> impl Iterator<Item = &str> {
-        let others = self.lists.iter().filter(|list| authorities.named(&list.issuer).count() == 0);
-        others.map(|list| list.issuer_text.as_str())
+        let parsed =
+            authorities.certificates.iter().filter_map(|it| parse_x509_certificate(it).ok());
+        let trusted: Vec<String> = parsed.map(|(_, ca)| ca.subject().to_string()).collect();
+        let others = self.lists.iter().filter(move |list| !trusted.contains(&list.issuer));
+        others.map(|list| list.issuer.as_str())
     }
 
     pub(crate) fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
@@ -75,7 +80,7 @@ impl Revocations {
         let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return true };
         self.lists.iter().any(|list| {
             list.serials.contains(&certificate.serial)
-                && (!self.is_by_issuer || list.issuer == certificate.issuer().as_raw())
+                && (!self.is_by_issuer || list.issuer == certificate.issuer().to_string())
         })
     }
 }

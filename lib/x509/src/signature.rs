@@ -34,14 +34,10 @@ pub(crate) fn check_issued(
     };
     let named: Vec<_> = ALGORITHMS.all.iter().copied().filter(is_named).collect();
     let is_short = matches!(key.parsed(), Ok(PublicKey::RSA(rsa)) if rsa.key_size() < RSA_BITS_MIN);
-    if named.is_empty() || is_short {
-        return Err(SignatureError::Unsupported);
-    }
+    let is_unknown = || is_valid(ALGORITHMS.all, key.raw, &[], &[]).is_none();
     match is_valid(&named, key.raw, signed.tbs_certificate.as_ref(), &signed.signature_value.data) {
         Some(true) => Ok(()),
-        None if is_valid(ALGORITHMS.all, key.raw, &[], &[]).is_none() => {
-            Err(SignatureError::Unsupported)
-        }
+        _ if named.is_empty() || is_short || is_unknown() => Err(SignatureError::Unsupported),
         _ => Err(SignatureError::Wrong),
     }
 }

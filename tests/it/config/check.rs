@@ -258,3 +258,20 @@ fn backups_that_would_fail_or_be_unencrypted_are_named() {
         assert!(!check.contains("S3CRET") && !show.contains("S3CRET"), "{check}{show}");
     }
 }
+
+#[test]
+fn a_trusted_ca_that_accepts_no_client_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let for_servers = "req -x509 -newkey ed25519 -nodes -subj /CN=web -keyout web.key -out web.pem \
+                       -addext extendedKeyUsage=serverAuth";
+    let mut openssl = Command::new("openssl");
+    assert!(
+        openssl.args(for_servers.split(' ')).current_dir(&dir).output().unwrap().status.success()
+    );
+    let flags = [("cert", "web.pem"), ("key", "web.key"), ("trusted-ca", "web.pem")];
+    expect_finding(
+        dir.path(),
+        &flags.map(|(option, name)| format!("--{option}-file={}", dir.path().join(name).display())),
+        "warning: --trusted-ca-file: DIR/web.pem: the CA certificate CN=web lacks clientAuth",
+    );
+}

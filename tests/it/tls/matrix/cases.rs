@@ -78,7 +78,7 @@ fn extensions() -> Vec<Case> {
         "basicConstraints=CA:FALSE",
         "basicConstraints=CA:TRUE,pathlen:0",
         "basicConstraints=CA:TRUE,pathlen:1",
-        "1.2.3.4.5=DER:0500",
+        "1.2.3.4.2147483647=DER:0500",
         "1.2.3.4.5=critical,DER:0500",
         "certificatePolicies=critical,1.2.3.4",
         "crlDistributionPoints=critical,URI:http://a.example/list",
@@ -87,7 +87,7 @@ fn extensions() -> Vec<Case> {
         "inhibitAnyPolicy=critical,0",
         "subjectAltName=critical,DNS:localhost",
         "subjectAltName=critical,RID:1.2.3",
-        "subjectAltName=DNS:localhost,otherName:1.2.3;UTF8:a,URI:urn:a,email:a",
+        "subjectAltName=DNS:localhost,otherName:1.2.3;UTF8:a,URI:urn:100%,email:a",
         "nameConstraints=critical,permitted;dirName:other",
         "nameConstraints=permitted;dirName:other",
     ];
@@ -115,6 +115,12 @@ fn malformed() -> Vec<Case> {
         "nameConstraints=permitted;DNS:localhost.",
         "nameConstraints=permitted;IP:10.0.0.0/255.0.255.0",
         "nameConstraints=permitted;URI:10.0.0.1",
+        "authorityInfoAccess=DER:0500",
+        "2.25.329800735698586629295641978511506172918=DER:0500",
+        "extendedKeyUsage=clientAuth,serverAuth,1.2.2147483648",
+        "subjectAltName=DNS:localhost,URI:10.0.0.1:2379",
+        "subjectAltName=DNS:localhost,URI:my_app://x/y",
+        "subjectAltName=DNS:localhost,URI:a/100%",
         "subjectAltName=DNS:localhost,DNS:küche.example",
         "subjectAltName=DNS:localhost,URI:https://a.example./",
         "subjectAltName=DNS:localhost,URI:https://a.example:port/",
@@ -176,6 +182,7 @@ fn keys() -> Vec<Case> {
     for (key, difference) in KEYS.map(|key| (key, None)).into_iter().chain(unsupported) {
         cases.extend(LEVELS.map(|level| Case { difference, ..Case::usual().with_key(level, key) }));
     }
+    cases.push(Case::usual().with_key(ROOT, "RSA -pkeyopt rsa_keygen_bits:2047"));
     cases.push(Case::usual().with_key(INTERMEDIATE, "EC -pkeyopt ec_paramgen_curve:secp256k1"));
     for key in &KEYS[..4] {
         for hash in ["-sha1", "-sha224", "-sha384", "-sha512"] {

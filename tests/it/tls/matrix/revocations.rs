@@ -117,7 +117,8 @@ fn each_of_several_lists_in_a_file_counts_for_its_own_authority() {
     for (name, Issued { chain, .. }) in [("a", &all[0]), ("b", &all[3])] {
         write(issuer.dir(), name, List { format: "PEM -text", ..USUAL }, &chain[1], &chain[0].cert);
     }
-    sh(issuer.dir(), "cat a b >list");
+    // The first file lacks its last line end.
+    sh(issuer.dir(), "{ head -c -1 a; openssl crl -in b; } >list");
     let servers = start(&mut issuer, &all);
     let verdicts = all.each_ref().map(|issued| servers.verdicts(issued, Port::Clients, &TLS13)[1]);
     assert_eq!(verdicts, [false, true, true, false]);

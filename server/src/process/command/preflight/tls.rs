@@ -4,6 +4,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use rustls::pki_types::UnixTime;
+use x509::{ChainCheck, Usage};
+
 use super::PreflightContext;
 use crate::config::Url;
 use crate::config::tls::KeyPair;
@@ -138,14 +141,24 @@ fn check_validity(
 /// be valid.
 fn check_authorities(context: &mut PreflightContext<'_>, option: &str, now: SystemTime) {
     let Some(path) = context.path(option).map(Path::new) else { return };
-    let all = match x509::certificates(path).and_then(|all| x509::authorities(path).map(|_| all)) {
-        Ok(all) => all,
+    let authorities = match x509::authorities(path) {
+        Ok(authorities) => authorities,
         Err(error) => {
             context.problem(option, error.reason, error.remedy);
             return;
         }
     };
-    let all: Vec<CertificateInfo> = all.iter().filter_map(CertificateInfo::read).collect();
+    let check = ChainCheck {
+        authorities: &authorities,
+        usage: Usage::Client,
+        now: UnixTime::now(),
+        handled_extensions: &[],
+    };
+    for reason in check.unusable_authorities() {
+        context.warning(option, format!("{}: {reason}", path.display()));
+    }
+    let all: Vec<CertificateInfo> =
+        authorities.certificates.iter().filter_map(CertificateInfo::read).collect();
     let is_valid = |one: &CertificateInfo| one.not_before <= now && now <= one.not_after;
     let (valid, invalid): (Vec<&CertificateInfo>, Vec<&CertificateInfo>) =
         all.iter().partition(|one| is_valid(one));
@@ -156,7 +169,7 @@ fn check_authorities(context: &mut PreflightContext<'_>, option: &str, now: Syst
     let what = invalid.iter().map(text).collect::<Vec<_>>().join(", ");
     if valid.is_empty() {
         let what = format!(
-            "{}: no CA certificate is valid now: {what}. kvd accepts them, but others may not; \
+            "{}: no CA certificate is valid now: {what}. kvd refuses their certificates; \
              renew them, or check this machine's clock",
             path.display()
         );
