@@ -71,6 +71,7 @@ fn instructions(machine: &Machine, config: &Config) -> String {
     };
     format!(
         "{local}:\n\n  export KVCTL_ENDPOINTS={endpoint} KVCTL_CACERT={ca} KVCTL_CERT={cert} \
-         KVCTL_KEY={key}\n\n{restart_hint}"
+         KVCTL_KEY={key}\n\nFor a certificate that can be revoked, run: kvctl cert issue NAME\n\n\
+         {restart_hint}"
     )
 }
