@@ -253,3 +253,39 @@ fn with_authentication_the_user_and_the_limits_both_apply() {
         app.expect_error(address, line, "permission denied");
     }
 }
+
+#[test]
+fn with_authentication_a_device_compacts_if_its_user_and_its_limits_permit_it() {
+    let work_dir = WorkDir::new();
+    let member = work_dir.start("a", "init");
+    let [api, app, stranger] =
+        ["api", "app --prefix /app/", "stranger"].map(|line| Device::issue(&member, line));
+    for name in ["api", "app"] {
+        member.kvctl(&format!("user add {name} --no-password"));
+        member.kvctl(&format!("user grant-role {name} root"));
+    }
+    for line in ["put k v", "user add root:pw", "auth enable"] {
+        member.kvctl(line);
+    }
+    let address = &member.address;
+    app.expect_error(address, "compaction 2", "permission denied");
+    stranger.expect_error(address, "put k v", "a user stranger must exist");
+    stranger.expect_error(address, "compaction 2", "a user stranger must exist");
+    api.kvctl(address, "compaction 2");
+    api.expect_error(address, "user list", "permission denied");
+}
+
+#[test]
+fn a_device_that_only_reads_cannot_write_to_the_log() {
+    let work_dir = WorkDir::new();
+    let member = work_dir.start("a", "init");
+    let range = r#"{"success":[{"request_range":{"key":"aw=="}}]}"#;
+    let nested = format!(r#"{{"success":[{{"request_txn":{range}}}]}}"#);
+    for (line, nested_status) in [("reader --read-only", 403), ("writer", 200)] {
+        let device = Device::issue(&member, line);
+        let status = |body: &str| {
+            device.send(HttpRequest::post(&member.address, "/v3/kv/txn", body)).unwrap().status
+        };
+        assert_eq!([status(range), status(&nested)], [200, nested_status], "{line}");
+    }
+}

@@ -318,10 +318,12 @@ impl Session {
         let known = with_limit(Some(self.options.command_timeout), auth.user_get(request)).await;
         // Every user may request itself, and no device may.
         if matches!(&known, Ok(Err(status)) if status.code() == Code::PermissionDenied) {
-            return failure.remedy(
-                "--cert is the certificate of a device: 'kvctl cert list' on a member shows its limits"
-                    .to_owned(),
-            );
+            return failure.remedy(format!(
+                "--cert is the certificate of a device: 'kvctl cert list' on a member shows its \
+                 limits; while authentication is enabled, a user {} must exist and have the \
+                 permission, too",
+                text::shell_word(name)
+            ));
         }
         let is_unknown = matches!(&known, Ok(Err(status)) if status.message() == NO_USER);
         let name = text::shell_word(name);

@@ -36,7 +36,6 @@ pub use usage::Usage;
 use http::{HeaderMap, HeaderName};
 use proto::etcdserverpb::ResponseHeader;
 use proto::internal::{Caller, command::Op};
-use store::mvcc::Need;
 use tonic::Status;
 
 use crate::auth::Client;
@@ -74,7 +73,7 @@ async fn authorize_proposal(
         // A member that lags may lack a revocation, or keys of a lease. Boxed, so that the futures of
         // other clients are small.
         Box::pin(replica.read_barrier()).await.map_err(status::unavailable)?;
-        replica.authorizer().check_device(client, &Need::of_command(op))?;
+        replica.authorizer().check_device_command(client, op)?;
     }
     Ok(replica.authorizer().caller(client).await?)
 }

@@ -11,7 +11,7 @@ use store::{LogId, Refusal};
 use tokio::sync::watch;
 use tonic::Request;
 
-use super::devices::{self, DeviceRecord};
+use super::devices::{self, DeviceAccess, DeviceRecord};
 use super::{Access, Passwords, Tokens};
 use crate::net::tls::Device;
 use crate::storage::store_handle::StoreHandle;
@@ -103,6 +103,15 @@ impl Authorizer {
         }
     }
 
+    /// Like [`Self::check_device`], for a command. Even one that changes no key is written to the log.
+    pub fn check_device_command(&self, client: &Client, op: &Op) -> Result<(), Denied> {
+        let record = client.device.as_ref().and_then(|device| self.device_record(device));
+        match record.is_some_and(|record| record.access < DeviceAccess::ReadWrite) {
+            true => Err(Denied(Refusal::PermissionDenied)),
+            false => self.check_device(client, &Need::of_command(op)),
+        }
+    }
+
     /// Returns the user to be proposed with the client's commands. `None` if the client has no
     /// credentials, or while authentication is disabled.
     pub async fn caller(&self, client: &Client) -> Result<Option<Caller>, Denied> {
@@ -129,6 +138,8 @@ impl Authorizer {
             }
             Some(Access::Open | Access::Fields) => Ok(()),
             Some(Access::User) => self.check_user(client).await,
+            // The limits of a device may permit it, although no device is root.
+            Some(Access::Root) if path == devices::COMPACT => self.check_root_role(client).await,
             Some(Access::Root) => self.check_root(client).await,
         }
     }
@@ -154,6 +165,10 @@ impl Authorizer {
 
     pub async fn check_root(&self, client: &Client) -> Result<(), Denied> {
         self.check_device(client, &[Need::Root])?;
+        self.check_root_role(client).await
+    }
+
+    async fn check_root_role(&self, client: &Client) -> Result<(), Denied> {
         let caller = self.caller(client).await?.unwrap_or_default();
         Ok(self.store.load().auth().check_root(&caller)?)
     }

@@ -2,7 +2,7 @@
 //! enabled or not, and in addition to the permissions of a user.
 //!
 //! The cluster has a record for each name. A certificate is valid only while the record has its
-//! fingerprint, so no loss of records, such as a restore, makes a revoked one valid again.
+//! fingerprint, so the loss of all records in a restore does not make a revoked one valid again.
 
 use serde::{Deserialize, Serialize};
 use store::mvcc::{Need, Store, prefix_range};
@@ -66,7 +66,7 @@ const PATHS: &[(&str, DeviceAccess)] = &[
 ];
 
 /// Removes the history of all keys, so a device with a prefix may not call it.
-const COMPACT: &str = "/etcdserverpb.KV/Compact";
+pub(super) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 
 /// An unknown field may be a limit of a later release. The certificate is refused then.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -24,8 +24,8 @@ pub fn is_cross_origin(headers: &HeaderMap, is_tls: bool) -> bool {
     }
 }
 
-/// True if a page of any origin has caused the request. That includes a page whose host name
-/// resolves to this member.
+/// True if a page of any origin has caused the request. A page whose host name resolves to this
+/// member can still send a GET without these marks, unless the port has TLS.
 pub fn is_from_page(headers: &HeaderMap) -> bool {
     headers.contains_key(ORIGIN) || headers.get(&FETCH_SITE).is_some_and(|site| site != "none")
 }

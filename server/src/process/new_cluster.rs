@@ -110,7 +110,8 @@ fn remove_others(
     tracing::warn!(
         removed = removed.join(","),
         "this member continues alone, because of --force-new-cluster; remove it from the settings, \
-         and never start the removed members with their data"
+         and never start the removed members with their data; writes that it had not received are \
+         lost, so look for revoked certificates that are valid again in 'kvctl cert list'"
     );
     Ok(())
 }
