@@ -50,15 +50,13 @@ enum CertCommand {
 }
 
 #[derive(Args, Debug)]
-#[command(
-    after_help = "Writes NAME.crt, NAME.key and NAME-ca.crt for programs, and NAME.p12 for browsers
-and phones. The password of NAME.p12 is printed once. Without options, the
-device may read and write all keys.
+#[command(after_help = "Writes NAME.crt, NAME.key and NAME-ca.crt for programs, and NAME.p12 for
+browsers and phones. The password of NAME.p12 is printed once. Without options,
+the device may read and write all keys.
 
 Examples:
   kvctl cert issue phone --status-only
-  kvctl cert issue dashboard --read-only --prefix /app/ --dir /etc/dashboard"
-)]
+  kvctl cert issue dashboard --read-only --prefix /app/ --dir /etc/dashboard")]
 struct Issue {
     /// Name of the device; with authentication, also its user
     name: String,
