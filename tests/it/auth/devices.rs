@@ -83,6 +83,10 @@ async fn compare(options: &str, permission: (Type, &str, &str), methods: &[&str]
                     false => denied.clone(),
                     // Among users, only root may compact.
                     true if path.ends_with("Compact") => Verdict::Permitted,
+                    // It is written to the log, even if it only reads.
+                    true if name.starts_with("nested") && !methods.contains(&WRITE) => {
+                        denied.clone()
+                    }
                     true => send(&anonymous, Some(&token), path, &body).await,
                 }
             };
