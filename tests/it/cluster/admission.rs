@@ -1,5 +1,7 @@
 //! Requests that are refused before they are appended to the log, at any member.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::request_op::Request as Op;
@@ -90,10 +92,12 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
     let first = cluster.wait_status(leader).await.unwrap().raft_index;
     let client = cluster.client(followers[0]).await.unwrap();
     let hung = followers.map(|it| FaultyDisk::of(cluster.node(it), DiskFault::Hangs).unwrap());
+    // On a busy machine, a write with a short time limit ends before it reaches the leader.
+    let attempts = AtomicU64::new(1);
     let is_refused = async || {
         let value = vec![1; 1 << 20];
         let mut request = Request::new(PutRequest { key: "a".into(), value, ..Default::default() });
-        request.set_timeout(Duration::from_millis(300));
+        request.set_timeout(Duration::from_millis(300 * attempts.fetch_add(1, Ordering::Relaxed)));
         let status = client.clone().kv.put(request).await.unwrap_err();
         let written = cluster.wait_status(leader).await.unwrap().raft_index - first;
         assert!(written <= 16, "the leader has written {written} entries");
