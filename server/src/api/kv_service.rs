@@ -1,9 +1,7 @@
-//! `etcdserverpb.KV` for tonic. A large response has an empty message here, and its content in a body that
-//! is encoded in parts. So code in this process calls [`Kv`], and never this service.
+//! `etcdserverpb.KV` for tonic.
 
 use std::sync::Arc;
 
-use prost::Message;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, kv_server,
@@ -13,8 +11,6 @@ use tonic::{Request, Response, Status};
 use super::kv::{Kv, RangeStream, Writer};
 use crate::auth::Client;
 use crate::net::budget::BudgetShare;
-use crate::net::message_body::MessageBody;
-use crate::net::message_parts::MessageParts;
 use crate::net::response_buffer;
 
 pub struct KvService(pub Arc<Kv>);
@@ -63,13 +59,6 @@ impl kv_server::Kv for KvService {
     }
 }
 
-/// Only a large response has a reservation.
-fn respond<T>((response, claim): (T, BudgetShare)) -> Response<T>
-where
-    T: Message + Into<MessageParts> + Default + Unpin + 'static,
-{
-    match claim.size() {
-        0 => Response::new(response),
-        _ => response_buffer::with_body(MessageBody::unary(response), claim),
-    }
+fn respond<T>((response, claim): (T, BudgetShare)) -> Response<T> {
+    response_buffer::with_encoded_copy(response, claim)
 }

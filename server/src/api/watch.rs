@@ -7,13 +7,15 @@ use std::vec;
 
 use prost::Message;
 use prost::encoding::message;
+use proto::codec::SizedCodec;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::watch_server::Watch;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
 use store::Refusal;
 use tokio_stream::Stream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::body::Body;
+use tonic::codec::Codec as _;
+use tonic::{Status, Streaming};
 
 #[cfg(test)]
 mod tests;
@@ -23,9 +25,7 @@ use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
-use crate::net::message_body::MessageBody;
-use crate::net::message_parts::WATCH_EVENTS;
-use crate::net::response_buffer;
+use crate::net::messages;
 use crate::watch::{self, Hub, Lane, Outgoing, Subscription};
 
 /// Creates a response header of this member for a revision.
@@ -39,6 +39,9 @@ pub type PermissionCheck =
     Arc<dyn Fn(&Client, &WatchCreateRequest) -> Option<PermissionFuture> + Send + Sync>;
 
 type PermissionFuture = Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send>>;
+
+/// The number of the field `events` in `WatchResponse`.
+const WATCH_EVENTS: u32 = 11;
 
 /// Requests of one stream that are handled before other tasks of the runtime run.
 const REQUESTS_MAX: usize = 64;
@@ -74,41 +77,25 @@ impl WatchService {
     pub fn subscribe(&self) -> Subscription {
         self.lane.subscribe()
     }
-}
 
-#[tonic::async_trait]
-impl Watch for WatchService {
-    type WatchStream = NoMessages;
-
-    async fn watch(
-        &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<NoMessages>, Status> {
-        let needs_leader = super::needs_leader(request.metadata().as_ref());
-        let responses = WatchStream {
-            client: Client::of(&request),
+    /// Serves `Watch/Watch`. tonic decodes the requests, and [`messages::response`] says why it does
+    /// not encode the responses.
+    pub fn serve(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let (head, body) = request.into_parts();
+        let decoder = SizedCodec::<WatchResponse, WatchRequest>::default().decoder();
+        // A request has the same limit as a fragment, as in etcd.
+        let requests = Streaming::new_request(decoder, body, None, Some(self.fragment_bytes));
+        messages::response(WatchStream {
+            client: Client::new(&head.headers, &head.extensions),
             permission_check: self.permission_check.clone(),
             pending_check: None,
-            requests: Some(request.into_inner()),
-            leader_lost: needs_leader.then(|| (self.leader_lost)()),
+            requests: Some(requests),
+            leader_lost: super::needs_leader(&head.headers).then(|| (self.leader_lost)()),
             subscription: self.lane.subscribe(),
             headers: self.headers.clone(),
             fragment_bytes: self.fragment_bytes,
             fragments: None,
-        };
-        Ok(response_buffer::with_body(MessageBody::new(responses), budget::RESPONSES.claim()))
-    }
-}
-
-/// The stream that tonic gets. The responses are in a body that encodes them in parts.
-#[derive(Default)]
-pub struct NoMessages;
-
-impl Stream for NoMessages {
-    type Item = Result<WatchResponse, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Poll::Ready(None)
+        })
     }
 }
 

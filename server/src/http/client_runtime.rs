@@ -8,7 +8,6 @@ use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::internal::MemberAttributes;
 use proto::kvdpb::backups_server::BackupsServer;
@@ -214,7 +213,7 @@ impl ClientRuntime {
             kv: KvServer::new(KvService(kv))
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(usize::MAX),
-            watch: WatchServer::new(watch).max_decoding_message_size(message_bytes_max),
+            watch,
             lease: LeaseServer::new(lease).max_decoding_message_size(message_bytes_max),
             cluster: ClusterServer::new(Cluster::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),

@@ -2,6 +2,7 @@
 //!
 //! One port serves gRPC over HTTP/2 and plain HTTP/1. The content type of the request decides.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -12,7 +13,6 @@ use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use proto::etcdserverpb::watch_server::WatchServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::kvdpb::backups_server::BackupsServer;
 use proto::kvdpb::certificates_server::CertificatesServer;
@@ -21,6 +21,7 @@ use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
 use proto::v3lockpb::lock_server::LockServer;
 use store::Refusal;
+use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::{Code, Status};
 
@@ -54,7 +55,7 @@ pub struct Services {
     pub kv: KvServer<api::KvService>,
     /// The service of `kv`, for the calls in `unary.rs`.
     pub unary_kv: Arc<Kv>,
-    pub watch: WatchServer<WatchService>,
+    pub watch: WatchService,
     pub lease: LeaseServer<Lease>,
     pub cluster: ClusterServer<Cluster>,
     pub maintenance: MaintenanceServer<Maintenance>,
@@ -248,7 +249,7 @@ impl Services {
         let deadline = || deadline_of(request.headers()).unwrap_or(None);
         let response_future: Answer = match service {
             "etcdserverpb.KV" => self.kv.clone().call(request),
-            "etcdserverpb.Watch" => self.watch.clone().call(request),
+            "etcdserverpb.Watch" => Box::pin(ready(Ok(self.watch.serve(request.map(Body::new))))),
             "etcdserverpb.Lease" => self.lease.clone().call(request),
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
@@ -351,7 +352,7 @@ fn count_headers(request: &mut Request<RequestBody>) -> Result<(), BudgetExhaust
 }
 
 fn error_response(status: Status) -> Answer {
-    Box::pin(std::future::ready(Ok(status.into_http())))
+    Box::pin(ready(Ok(status.into_http())))
 }
 
 /// Replaces tonic's error for a message above the limit by the code and text of grpc-go, which

@@ -1,9 +1,7 @@
 //! Fast path for Range, Put, Txn and DeleteRange. It supports no streams, compression, spans or devices.
 
-use http::header::CONTENT_TYPE;
 use prost::Message;
 use proto::MethodKind;
-use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 use super::services::{Services, is_grpc};
@@ -12,8 +10,7 @@ use crate::auth::Client;
 use crate::limits;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::http2::{RequestHead, UnaryCall, UnaryResponse};
-use crate::net::message_body::MessageBody;
-use crate::net::message_parts::{MESSAGE_HEADER_BYTES, MessageParts, encode_whole};
+use crate::net::messages::{self, MESSAGE_HEADER_BYTES};
 use crate::net::response_buffer;
 use crate::telemetry::metrics::{METRICS, Method};
 use crate::telemetry::pending_call::PendingCall;
@@ -83,7 +80,7 @@ impl Services {
 
 fn response<A>(call: PendingCall, result: KvResult<A>) -> UnaryResponse
 where
-    A: Message + Into<MessageParts> + Unpin + 'static,
+    A: Message + Unpin + 'static,
 {
     call.end(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
     let (message, reserved) = match result {
@@ -91,16 +88,11 @@ where
         Err(status) => return UnaryResponse::Other(status.into_http()),
     };
     // A response with a reservation is large, so it is not measured.
-    if reserved.size() == 0
-        && let length @ ..=limits::RESPONSE_CHUNK_BYTES = message.encoded_len()
-    {
-        let mut encoded = Vec::new();
-        encode_whole(&message, length, &mut encoded);
-        return UnaryResponse::Message(encoded);
+    if reserved.size() == 0 && message.encoded_len() <= limits::RESPONSE_CHUNK_BYTES {
+        return UnaryResponse::Message(messages::encode(&message));
     }
-    let body = MessageBody::unary(message);
-    let body = response_buffer::body_in_pieces(body, reserved, MethodKind::Unary);
-    let mut response = http::Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    UnaryResponse::Other(response)
+    let response = messages::response(tokio_stream::once(Ok(message)));
+    UnaryResponse::Other(
+        response.map(|body| response_buffer::body_in_pieces(body, reserved, MethodKind::Unary)),
+    )
 }

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::limits;
 use crate::net::budget::{self, BudgetShare};
-use crate::net::message_parts::MESSAGE_HEADER_BYTES;
+use crate::net::messages::MESSAGE_HEADER_BYTES;
 use crate::net::request_body::RequestBody;
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");

@@ -60,26 +60,17 @@ impl HoldingBody for Body {
     }
 }
 
-/// An extension of a response: the body that is sent instead of the one that tonic encodes.
-#[derive(Clone)]
-struct OwnBody(Arc<Mutex<Option<Box<dyn HoldingBody>>>>);
-
-/// Returns a response with this body. Its message is not sent. tonic would encode each message as a
-/// whole.
-pub fn with_body<T: Default>(
-    body: impl HoldingBody + 'static,
-    claim: BudgetShare,
-) -> tonic::Response<T> {
-    let mut response = with_reservation(T::default(), claim);
-    response.extensions_mut().insert(OwnBody(Arc::new(Mutex::new(Some(Box::new(body))))));
-    response
-}
-
 /// Returns a response with a reservation for all of it.
 pub fn reserve_encoded<T: Message>(message: T) -> Result<tonic::Response<T>, Status> {
     let mut claim = budget::RESPONSES.claim();
     reserve(&mut claim, message.encoded_len())?;
-    Ok(with_reservation(message, claim))
+    Ok(with_encoded_copy(message, claim))
+}
+
+/// Returns a response with the reservation for its message. That doubles until the message is encoded.
+pub fn with_encoded_copy<T>(message: T, mut claim: BudgetShare) -> tonic::Response<T> {
+    claim.force_resize(2 * claim.size());
+    with_reservation(message, claim)
 }
 
 pub fn with_reservation<T>(message: T, claim: BudgetShare) -> tonic::Response<T> {
@@ -143,16 +134,12 @@ pub fn body_in_pieces(
 /// The same for the response of a service.
 pub fn in_pieces(mut response: Response<Body>, kind: MethodKind) -> Response<Body> {
     let claim = claim_of(&mut response).unwrap_or_else(|| budget::RESPONSES.claim());
-    let own = response.extensions_mut().remove::<OwnBody>().and_then(|own| lock(&own.0).take());
-    response.map(|body| {
-        Body::new(BufferedBody::new(own.unwrap_or_else(|| Box::new(body)), claim, kind))
-    })
+    response.map(|body| body_in_pieces(body, claim, kind))
 }
 
 /// As [`in_pieces`], but only if the service has reserved memory. Other responses are small.
 pub fn in_pieces_if_claimed(response: Response<Body>) -> Response<Body> {
-    let extensions = response.extensions();
-    match extensions.get::<ReservedMemory>().is_some() || extensions.get::<OwnBody>().is_some() {
+    match response.extensions().get::<ReservedMemory>().is_some() {
         true => in_pieces(response, MethodKind::Unary),
         false => response,
     }
@@ -279,10 +266,8 @@ impl BufferedBody {
         let bytes = self.needed_bytes(remaining);
         let is_reserved = self.kind == MethodKind::Unary || self.lasting_bytes > 0;
         if bytes > remaining.claim.size() && !is_reserved {
-            // Only the encoding has to fit. The list of a large deletion's events is several times as large.
-            let rest = remaining.body.as_ref().map_or(0, |body| body.size_hint().lower() as usize);
             let refused = |it| Status::new(dropped_code(self.kind), Status::from(it).message());
-            grow(&mut remaining.claim, remaining.data.len() + rest).map_err(refused)?;
+            grow(&mut remaining.claim, remaining.data.len()).map_err(refused)?;
         }
         if bytes != remaining.claim.size() {
             force_grow(&mut remaining.claim, bytes);
@@ -370,10 +355,8 @@ mod tests {
     use std::task::Wake;
 
     use hyper::body::Body as _;
-    use proto::etcdserverpb::RangeResponse;
 
     use super::*;
-    use crate::net::message_body::MessageBody;
     use crate::net::request_body::RequestBody;
 
     fn poll(unsent: &mut BufferedBody) -> Option<Result<Bytes, Status>> {
@@ -440,17 +423,6 @@ mod tests {
             (waiting.buffered.drop_if_stalled(Duration::ZERO), wakes.0.load(Relaxed)),
             (size, 1)
         );
-
-        let row = proto::EncodedKeyValue::from_bytes(vec![7; 1000].into());
-        let range = RangeResponse { kvs: vec![row; 1000], ..Default::default() };
-        let (body, claim) = (Box::new(MessageBody::unary(range)), budget::RESPONSES.claim());
-        let mut in_parts = BufferedBody::new(body, claim, MethodKind::BidiStream);
-        assert!(poll(&mut in_parts).is_some_and(|piece| piece.is_ok()));
-        assert!(
-            in_parts.buffered.drop_if_stalled(Duration::ZERO) > 1_000_000,
-            "rows that are not encoded count"
-        );
-        assert!(poll(&mut in_parts).is_some_and(|piece| piece.is_err()));
 
         let response = Bytes::from(vec![7; size]);
         let body = Body::new(RequestBody::Whole(Some(response.clone())));

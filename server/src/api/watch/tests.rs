@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::watch_server::WatchServer;
 use proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
 };
@@ -16,7 +14,6 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
-use tower::util::MapResponse;
 
 use super::*;
 use crate::watch::tests::model::Model;
@@ -51,13 +48,14 @@ impl Member {
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let in_pieces = |it| response_buffer::in_pieces(it, proto::MethodKind::BidiStream);
-        let server = MapResponse::new(WatchServer::new(service), in_pieces);
+        let server = hyper::service::service_fn(move |request: http::Request<_>| {
+            std::future::ready(Ok::<_, Status>(service.serve(request.map(Body::new))))
+        });
         tokio::spawn(async move {
             // The client has one connection.
             let (connection, _) = listener.accept().await.unwrap();
             let http = auto::Builder::new(TokioExecutor::new()).http2_only();
-            http.serve_connection(TokioIo::new(connection), TowerToHyperService::new(server)).await
+            http.serve_connection(TokioIo::new(connection), server).await
         });
         let client = WatchClient::connect(format!("http://{address}")).await.unwrap();
         let client = client.max_decoding_message_size(usize::MAX);

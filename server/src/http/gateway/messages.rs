@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::{json, read_piece};
 use crate::limits;
-use crate::net::message_parts::{MESSAGE_HEADER_BYTES, put_header};
+use crate::net::messages::{MESSAGE_HEADER_BYTES, put_header};
 use crate::net::request_body::{Incoming, ReceivedBody};
 
 /// Message types of a call.
