@@ -102,7 +102,7 @@ fn prefix_range(prefix: &str) -> Result<(Vec<u8>, Vec<u8>)> {
     Ok((key, range_end))
 }
 
-/// Fails if there is a key with this prefix. The read waits for a deletion that the server has deferred.
+/// Fails if there is a key with this prefix.
 pub(crate) fn check_deleted(endpoint: &str, prefix: &str) -> Result<()> {
     let (key, range_end) = prefix_range(prefix)?;
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };

@@ -126,11 +126,6 @@ pub const DEFRAGMENT_WAIT_MAX: Duration = Duration::from_secs(60);
 pub const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 pub const APPLY_WAITS_MAX: usize = 30;
 
-/// Steps of a write's ranges for which later entries wait. A step visits 512 keys or reads 1 MiB.
-pub const IMMEDIATE_RANGE_STEPS_MAX: usize = 8;
-/// Responses that wait for their further steps may hold `--max-response-bytes`, divided by this.
-pub const DEFERRED_RESPONSES_DIVISOR: usize = 4;
-
 /// Time limit for a proposal to wait for a checkpoint before it enters the log. Then the client gets
 /// "too many requests". Shorter than the time limit of a request.
 pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(5);

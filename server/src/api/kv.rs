@@ -130,7 +130,6 @@ impl Kv {
             return Ok((Box::pin(tokio_stream::iter(pieces.map(Ok))), claim));
         }
         self.barrier(range.serializable).await?;
-        self.wait_for_deletion(range).await;
         let mut memory = READS.begin();
         loop {
             match self.try_begin_chunks(client, range, &mut memory).await {
@@ -168,10 +167,6 @@ impl Kv {
             true => Ok(()),
             false => self.replica.read_barrier().await.map_err(status::unavailable),
         }
-    }
-
-    async fn wait_for_deletion(&self, range: &RangeRequest) {
-        self.replica.wait_for_deletion(|store| store.deletion_overlaps(range)).await;
     }
 
     /// Returns the response without the IDs in its header.
@@ -214,7 +209,6 @@ impl Kv {
             let step = match read.try_step().map_err(status::read_failed)? {
                 Some(step) => step,
                 None => {
-                    Box::pin(self.wait_for_deletion(range)).await;
                     let (rest, step) = Box::pin(disk::step(read, RangeRead::step)).await?;
                     read = rest;
                     step
@@ -274,10 +268,6 @@ impl Kv {
             let step = match read.try_step().map_err(status::read_failed)? {
                 Some(step) => step,
                 None => {
-                    let op = Op::Txn(txn.clone());
-                    self.replica
-                        .wait_for_deletion(|store| store.deletion_conflicts_with(&op))
-                        .await;
                     let (rest, step) = disk::step(read, TxnRead::step).await?;
                     read = rest;
                     step

@@ -280,8 +280,6 @@ fn store_options(config: &Config) -> boot::Options {
             recent_bytes_max: config.memory.recent_bytes_max,
             cache_bytes: config.memory.row_cache_bytes,
             compaction_batch: config.compaction_batch.unwrap_or(defaults.compaction_batch),
-            immediate_deletions_max: store::mvcc::DELETED_KEYS_MAX,
-            immediate_range_steps_max: limits::IMMEDIATE_RANGE_STEPS_MAX,
             ..defaults
         },
         engine: Default::default(),

@@ -311,9 +311,6 @@ impl Member {
             fatal_backlog_bytes: half_of_memory,
             written_bytes: 0,
             changes: 0,
-            deferred_responses: raft::DeferredResponses::new(
-                config.memory.max_response_bytes / limits::DEFERRED_RESPONSES_DIVISOR,
-            ),
         }
     }
 

@@ -26,7 +26,6 @@ mod change;
 mod commit_delay;
 mod core;
 mod corruption;
-mod deferred_responses;
 mod elections;
 mod forward;
 #[cfg(feature = "fuzzing")]
@@ -61,7 +60,6 @@ mod wire;
 pub use self::change::{Change, ChangeError};
 pub use self::core::{RaftOptions, Start, start};
 pub use self::corruption::CorruptionCheckOptions;
-pub use self::deferred_responses::DeferredResponses;
 pub use self::forward::ForwardedProposals;
 pub use self::log::Log;
 pub use self::peer_pages::Identity;

@@ -13,13 +13,10 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader as _, RaftSnapshotBuilder, Snapshot};
 use proto::internal::Command;
 use store::mutants::{Bug, injected};
-use store::mvcc::{
-    ApplyInput, ApplyResult, DeferredDeletion, DeferredRanges, Response, RevisionEvents, Store,
-};
+use store::mvcc::{ApplyInput, ApplyResult, RevisionEvents, Store};
 use store::{Fatal, LogId};
 use tokio_stream::StreamExt;
 
-use super::deferred_responses::DeferredResponses;
 use super::forward::ForwardedProposals;
 use super::install::{PreparedInstallation, PreparedState};
 use super::log::Log;
@@ -66,7 +63,6 @@ pub struct StateMachine {
     pub written_bytes: usize,
     /// Keys that were put or deleted since applying last yielded.
     pub changes: usize,
-    pub deferred_responses: DeferredResponses,
 }
 
 /// The receiver of an entry's result.
@@ -170,60 +166,14 @@ impl StateMachine {
         }
         batch.changes += applied.events.iter().map(|it| it.events.len()).sum::<usize>();
         batch.events.extend(applied.events);
-        if let Some(deletion) = applied.deferred {
-            self.hub.publish(std::mem::take(&mut batch.events));
-            self.spawn_deferred_deletion(store.clone(), deletion);
-        }
         batch.written_bytes += proposal.map_or(0, Proposal::command_len);
         let forwarded = || self.forwarded.take(proposal?).map(Recipient::Forwarded);
-        let Some(recipient) = responder.map(Recipient::Responder).or_else(forwarded) else {
-            return Ok(());
-        };
-        match (applied.outcome, applied.deferred_ranges) {
-            (Ok(response), Some(ranges)) => {
-                self.finish_batch(std::mem::take(batch)).await?;
-                self.defer_response(store.clone(), ranges, response, recipient).await;
-            }
-            (outcome, _) => {
-                let outcome = Outcome(applied.has_all_rows.then_some(outcome));
-                batch.answer_bytes += outcome.held_bytes();
-                batch.answers.push((recipient, outcome));
-            }
+        if let Some(recipient) = responder.map(Recipient::Responder).or_else(forwarded) {
+            let outcome = Outcome(applied.has_all_rows.then_some(applied.outcome));
+            batch.answer_bytes += outcome.held_bytes();
+            batch.answers.push((recipient, outcome));
         }
         Ok(())
-    }
-
-    /// Completes and sends a response on another thread. Its events must have been published.
-    async fn defer_response(
-        &self,
-        store: Arc<Store>,
-        ranges: DeferredRanges,
-        response: Response,
-        recipient: Recipient,
-    ) {
-        let bytes = response.held_bytes() + ranges.held_bytes();
-        let completion_queues = self.completion_queues.clone();
-        let complete = move || {
-            match ranges.complete(&store, response) {
-                Ok(response) => recipient.send(Outcome(response.map(Ok))),
-                Err(fatal) => crate::stop::fatal(&fatal),
-            }
-            completion_queues.flush();
-        };
-        self.deferred_responses.push(bytes, complete).await;
-    }
-
-    /// Finishes a deletion of many keys on another thread, while later entries are applied.
-    fn spawn_deferred_deletion(&self, store: Arc<Store>, deletion: DeferredDeletion) {
-        let (hub, waker, store_handle) =
-            (self.hub.clone(), self.waker.clone(), self.store_handle.clone());
-        hub.reserve(deletion.revision);
-        tokio::task::spawn_blocking(move || {
-            hub.publish_reserved(deletion.finish(&store));
-            store_handle.on_deletion_finished();
-            // A checkpoint may be due, and a compaction may have waited.
-            waker.wake();
-        });
     }
 
     async fn apply_command(
@@ -431,7 +381,7 @@ impl StateMachine {
     }
 
     /// Publishes the events before it answers the proposals: a client that has the answer to a
-    /// write may expect the event to be on its way, unless a deferred deletion is before it.
+    /// write may expect the event to be on its way.
     fn publish_results(&self, batch: ApplyBatch) {
         if !batch.events.is_empty() {
             self.hub.publish(batch.events);

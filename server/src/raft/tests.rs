@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio_stream::StreamExt as _;
 
 use super::types::{self, Entry, Proposal, Types};
-use super::{DeferredResponses, ForwardedProposals, Log, StateMachine};
+use super::{ForwardedProposals, Log, StateMachine};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::lease::Lessor;
 use crate::limits;
@@ -162,7 +162,6 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
         fatal_backlog_bytes: NO_BOUND,
         written_bytes: 0,
         changes: 0,
-        deferred_responses: DeferredResponses::new(NO_BOUND),
     };
     Ok((Guard { wal, _data_dir: data_dir, _folder: folder }, log, machine))
 }
@@ -364,9 +363,10 @@ async fn applying_fails_if_no_checkpoint_frees_the_memory() {
 #[tokio::test]
 async fn applying_yields_between_commands_that_delete_many_keys() {
     const GROUPS: usize = 8;
+    const GROUP_KEYS: usize = 2048;
     let (_guard, _log, mut machine) = open(NO_BOUND).expect("a machine");
     let store = machine.store_handle.load();
-    for number in 0..GROUPS * store::mvcc::DELETED_KEYS_MAX {
+    for number in 0..GROUPS * GROUP_KEYS {
         let key = format!("{}/{number}", number % GROUPS).into();
         let put = Command::from(Op::Put(PutRequest { key, ..Default::default() }));
         let id = store::LogId { term: 1, index: store.applied().index + 1 };

@@ -173,11 +173,6 @@ impl Replica {
         }
     }
 
-    /// Returns when a request does not need a deferred deletion to be finished.
-    pub async fn wait_for_deletion(&self, needs_it: impl Fn(&Store) -> bool) {
-        self.shared.store_handle.wait_for_deletion(needs_it).await;
-    }
-
     /// False until this process has had all committed entries once. It may lack the entries that enable
     /// authentication or revoke a role.
     pub fn has_caught_up(&self) -> bool {
@@ -233,11 +228,7 @@ impl Replica {
     ) -> Result<Completion, Unavailable> {
         let ReplicaContext { admission, quota, completion_queues, .. } = &*self.shared;
         let op = command.op.as_ref().expect("a proposed command has an operation");
-        let mut store = self.store();
-        if store.deletion_conflicts_with(op) {
-            Box::pin(self.wait_for_deletion(|store| store.deletion_conflicts_with(op))).await;
-            store = self.store();
-        }
+        let store = self.store();
         let mut decision = quota.check(&store, admission.waiting_bytes(), op);
         let is_delayed = admission.is_delaying(&store);
         drop(store);

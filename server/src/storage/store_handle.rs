@@ -12,15 +12,12 @@ pub struct StoreHandle {
     applied: watch::Sender<LogId>,
     /// Number of rounds that the maintenance thread has completed.
     maintenance_rounds: watch::Sender<u64>,
-    /// Notified when a deferred deletion is finished and published.
-    deletions: watch::Sender<()>,
 }
 
 impl StoreHandle {
     pub fn new(store: Arc<Store>) -> Self {
         let applied = watch::Sender::new(store.applied());
-        let (maintenance_rounds, deletions) = Default::default();
-        Self { store: RwLock::new(store), applied, maintenance_rounds, deletions }
+        Self { store: RwLock::new(store), applied, maintenance_rounds: Default::default() }
     }
 
     pub fn load(&self) -> Arc<Store> {
@@ -41,17 +38,6 @@ impl StoreHandle {
 
     pub fn rounds(&self) -> watch::Receiver<u64> {
         self.maintenance_rounds.subscribe()
-    }
-
-    pub fn on_deletion_finished(&self) {
-        self.deletions.send_replace(());
-    }
-
-    /// Returns when a request does not need the deferred deletion to be finished. A request that waits
-    /// here holds up no other, as it would in the state machine or on a thread for the disk.
-    pub async fn wait_for_deletion(&self, needs_it: impl Fn(&Store) -> bool) {
-        let mut finished = self.deletions.subscribe();
-        while needs_it(&self.load()) && finished.changed().await.is_ok() {}
     }
 
     pub fn notify_applied(&self) {

@@ -11,7 +11,6 @@ use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents, 
 use store::{Fatal, ReadError, Revision};
 use tokio::sync::Notify;
 
-use super::held::HeldRuns;
 use super::lane::Lane;
 use crate::blocking_threads::BlockingThreads;
 use crate::limits;
@@ -111,8 +110,6 @@ pub struct Hub {
     pub(super) history_threads: BlockingThreads,
     /// Held by the one of these threads that reads more previous values than a lane may hold.
     pub(super) large_read: Mutex<()>,
-    /// Locked before `ring`.
-    held: Mutex<HeldRuns>,
     ring: Mutex<Ring>,
     signals: RwLock<Vec<Arc<LaneSignal>>>,
     closed: AtomicBool,
@@ -141,7 +138,7 @@ impl Hub {
         on_fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     ) -> Arc<Self> {
         let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
-        let (large_read, held, signals, closed) = Default::default();
+        let (large_read, signals, closed) = Default::default();
         let [ring_threads, history_threads] =
             [limits::WATCH_DISK_READS_MAX; 2].map(BlockingThreads::new);
         Arc::new(Self {
@@ -150,7 +147,6 @@ impl Hub {
             ring_threads,
             history_threads,
             large_read,
-            held,
             ring,
             signals,
             closed,
@@ -166,34 +162,8 @@ impl Hub {
         if run.is_empty() {
             return;
         }
-        let run = (run_bytes(&run), Arc::new(run));
-        self.release(|held| held.push(run));
-    }
-
-    /// Reserves the next revision for a deletion whose events do not exist yet. The runs after it are
-    /// held back until [`Hub::publish_reserved`].
-    pub fn reserve(&self, revision: i64) {
-        self.held().reserve(revision);
-    }
-
-    /// Publishes a reserved revision, unless a snapshot was installed meanwhile. Called by any thread.
-    pub fn publish_reserved(&self, events: Arc<RevisionEvents>) {
-        let (revision, run) = (events.main, vec![events]);
-        // The exact size of a run that does not fit into the ring takes long and does not matter.
-        let least = run[0].events.len() * size_of::<ChangeEvent>();
-        let bytes = if least > self.limits.ring_bytes { least } else { run_bytes(&run) };
-        let run = (bytes, Arc::new(run));
-        self.release(|held| held.fill(revision, run));
-    }
-
-    /// Changes the held runs, and adds those that are ready to the ring.
-    fn release(&self, change: impl FnOnce(&mut HeldRuns)) {
-        let (mut held, mut displaced) = (self.held(), Vec::new());
-        change(&mut held);
-        while let Some((bytes, run)) = held.pop_ready() {
-            displaced.extend(self.ring().push(bytes, run));
-        }
-        drop(held);
+        let (bytes, run) = (run_bytes(&run), Arc::new(run));
+        let displaced = self.ring().push(bytes, run);
         self.wake_lanes();
         drop(displaced);
     }
@@ -201,9 +171,7 @@ impl Hub {
     /// Called after an installed snapshot has replaced the source by a newer one. Watchers read
     /// from it what they missed.
     pub fn reset_to_revision(&self, revision: i64) {
-        let mut held = self.held();
-        let displaced = (std::mem::take(&mut *held), self.ring().restart(revision));
-        drop(held);
+        let displaced = self.ring().restart(revision);
         self.wake_lanes();
         drop(displaced);
     }
@@ -214,10 +182,6 @@ impl Hub {
             let displaced = self.ring().shrink(self.limits.ring_bytes / 32);
             drop(displaced);
         }
-    }
-
-    fn held(&self) -> MutexGuard<'_, HeldRuns> {
-        self.held.lock().expect("no panic under the lock")
     }
 
     fn wake_lanes(&self) {

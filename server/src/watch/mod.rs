@@ -28,7 +28,6 @@
 //! - No runtime waits for the disk. Rows that are not in memory are read on other threads.
 
 mod catch_up;
-mod held;
 mod hub;
 mod index;
 mod lane;

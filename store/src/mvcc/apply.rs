@@ -14,15 +14,12 @@ use proto::internal::{self, command::Op};
 use super::alarms;
 use super::auth::Need;
 use super::check;
-use super::deferred_ranges::DeferredRanges;
-use super::deletion::DeferredDeletion;
 use super::leases::Lease;
 use super::members;
 use super::range::STEP_KEYS;
 use super::recent::RevisionEvents;
 use super::records;
 use super::store::Store;
-use super::txn::LaterOps;
 use super::write::{CommandWriter, header};
 use crate::{Fatal, LogId, Refusal};
 
@@ -41,12 +38,8 @@ pub struct ApplyResult {
     pub outcome: Result<Response, Refusal>,
     /// False if the response may lack rows; see [`Store::apply_within`].
     pub has_all_rows: bool,
-    /// `None` when no key changed, or when the entry has a deferred deletion.
+    /// `None` when no key changed.
     pub events: Option<Arc<RevisionEvents>>,
-    /// See [`StoreOptions::immediate_deletions_max`](super::StoreOptions).
-    pub deferred: Option<DeferredDeletion>,
-    /// See [`StoreOptions::immediate_range_steps_max`](super::StoreOptions).
-    pub deferred_ranges: Option<DeferredRanges>,
 }
 
 /// Response to a command, without the parts that differ between members: headers have the revision
@@ -151,21 +144,15 @@ impl Store {
             ApplyInput::Command(command) if ![0, id.term].contains(&command.only_in_term) => {
                 Ok(Response::None)
             }
-            ApplyInput::Command(command) => {
-                if command.op.as_ref().is_some_and(|op| write.state().deletion_conflicts_with(op)) {
-                    write.finish_deletion();
-                }
-                match check_permitted(&mut write, command) {
-                    Ok(()) => run(&mut write, id, command)?,
-                    Err(refusal) => Err(refusal),
-                }
-            }
+            ApplyInput::Command(command) => match check_permitted(&mut write, command) {
+                Ok(()) => run(&mut write, id, command)?,
+                Err(refusal) => Err(refusal),
+            },
         };
-        let (revision, deferred_ranges) = (write.revision(), write.take_deferred_ranges());
-        let has_all_rows = write.response_room.is_some();
-        let (events, deferred) = write.finish(id);
+        let (revision, has_all_rows) = (write.revision(), write.response_room.is_some());
+        let events = write.finish(id);
         *position = ApplyPosition { applied: id, revision };
-        Ok(ApplyResult { outcome, has_all_rows, events, deferred, deferred_ranges })
+        Ok(ApplyResult { outcome, has_all_rows, events })
     }
 }
 
@@ -206,9 +193,7 @@ fn run(
 ) -> Result<Outcome, Fatal> {
     Ok(match &command.op {
         Some(Op::Put(request)) => put(write, request)?,
-        Some(Op::DeleteRange(request)) => {
-            Ok(Response::DeleteRange(write.delete_request(request, LaterOps::None)?))
-        }
+        Some(Op::DeleteRange(request)) => Ok(Response::DeleteRange(write.delete_request(request)?)),
         Some(Op::Txn(request)) => write.txn(request)?.map(Response::Txn),
         Some(Op::Compaction(request)) => compact(write, request.revision),
         Some(Op::LeaseGrant(request)) => grant(write, request),
@@ -281,13 +266,8 @@ fn revoke(write: &mut CommandWriter<'_>, id: i64) -> Outcome {
     let Some(handle) = write.state().leases.handle(id) else {
         return Err(Refusal::LeaseNotFound);
     };
-    if write.defer_attached(id, handle) {
-        write.state().leases.remove(id);
-    } else {
-        write.delete_attached(handle);
-        write.state().leases.remove(id);
-        write.state().leases.release(handle);
-    }
+    write.delete_attached(handle);
+    write.state().leases.remove(id);
     let header = Some(header(write.revision()));
     Ok(Response::LeaseRevoke(LeaseRevokeResponse { header }))
 }

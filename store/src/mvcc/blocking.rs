@@ -14,7 +14,7 @@ use crate::Revision;
 use crate::engine::Blocking;
 
 /// Keys that a command deletes within a few milliseconds.
-pub const DELETED_KEYS_MAX: usize = 2048;
+const DELETED_KEYS_MAX: usize = 2048;
 
 impl Store {
     /// True if [`Store::read`] would wait for the disk. Otherwise the row is in the cache afterwards,
@@ -26,10 +26,9 @@ impl Store {
 
     /// True if [`Store::apply`] would wait for the disk: the command returns, keeps or compares a
     /// version of a key that is not in memory. Also true if it does so for any range of keys, or
-    /// if it deletes so many keys that this takes as long, or has to finish a deferred deletion.
+    /// if it deletes so many keys that this takes as long.
     pub fn apply_would_block(&self, command: &Command) -> bool {
         let keys = match &command.op {
-            Some(op) if self.deletion_conflicts_with(op) => return true,
             Some(Op::Put(request)) => keys_of_put(request),
             Some(Op::DeleteRange(request)) => {
                 match keys_of_delete(&self.state(), request, DELETED_KEYS_MAX) {

@@ -279,7 +279,7 @@ impl Store {
         {
             return None;
         }
-        assert!(state.pending.events.is_empty(), "commands are applied whole");
+        assert!(state.pending.is_empty(), "commands are applied whole");
         let revision = state.revision;
         let next = RecentRows::new(revision + 1);
         let above = std::mem::replace(&mut state.engine_revision, revision);

@@ -103,8 +103,8 @@ impl Store {
     }
 
     /// Does a bounded step of the pending compaction. Returns true if the next step can follow at
-    /// once, and false if there is nothing to do, or if the removal must wait for a reader, a
-    /// checkpoint or a deferred deletion.
+    /// once, and false if there is nothing to do, or if the removal must wait for a reader or a
+    /// checkpoint.
     pub fn compact_step(&self) -> Result<bool, Fatal> {
         let mut compacting = self.compacting.lock().expect("a panic ends the process");
         let Some(running) = &mut *compacting else {
@@ -164,7 +164,7 @@ impl Store {
         // The rows that a checkpoint writes must match its meta row. If a tombstone were dropped
         // meanwhile, it would not reach the engine, and after a restart an older version of the key
         // could be live again.
-        if state.frozen.is_some() || state.deletion.is_some() || self.pins.any_below(target) {
+        if state.frozen.is_some() || self.pins.any_below(target) {
             return SliceOutcome::Waiting;
         }
         let mut dropped = Vec::new();

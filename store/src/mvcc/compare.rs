@@ -8,7 +8,6 @@ use proto::etcdserverpb::{Compare, RangeRequest};
 
 use super::range::{ChunkBounds, RangeWork};
 use super::rows::{self, KeyValueFields};
-use super::span::KeySpan;
 use super::state::State;
 use super::store::{Step, Store};
 use crate::Fatal;
@@ -86,7 +85,7 @@ impl CompareWork {
 /// Decides a condition on a single key whose row is in RAM, or for which the index has enough.
 /// `None` otherwise.
 pub(super) fn decide_in_memory(state: &State, compare: &Compare, revision: i64) -> Option<bool> {
-    if !compare.range_end.is_empty() || state.is_deleting(KeySpan::Key(&compare.key), revision) {
+    if !compare.range_end.is_empty() {
         return None;
     }
     let found = state.index.find(&compare.key).and_then(|slot| slot.at(revision));

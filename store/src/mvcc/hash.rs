@@ -222,7 +222,6 @@ impl HashWork {
         let (revision, compacted) = (self.revision, self.compacted);
         match &mut self.stage {
             Stage::Live(from) => {
-                store.finish_deletion(revision);
                 let present_keys = self.present_keys;
                 let mut live =
                     PresentKeySearch { revision, present_keys, found: false, budget: STEP_KEYS };

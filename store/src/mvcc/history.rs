@@ -44,8 +44,7 @@ pub struct History {
     pub events: Vec<Arc<RevisionEvents>>,
     /// The first revision that was not examined.
     pub next: i64,
-    /// The newest revision of the history when the call ended: the current one, or the one before
-    /// an unfinished deletion. If `next` is above it, `events` has all wanted events.
+    /// The newest revision of the history when the call ended. If `next` is above it, `events` has all wanted events.
     pub current: i64,
 }
 
@@ -63,8 +62,7 @@ impl Store {
         if from < state.compacted {
             return Err(Refusal::Compacted.into());
         }
-        let deletion = state.deletion.as_ref().map_or(i64::MAX, |it| it.main.max(from));
-        Ok(span.next_change(&state.index, from).map(|next| next.min(deletion)))
+        Ok(span.next_change(&state.index, from))
     }
 
     /// Returns the revisions from `from` on that changed a key of the span, within the limits.
@@ -104,7 +102,7 @@ impl Store {
                 remaining.bytes = room_after(&events, remaining.bytes);
                 history.events.push(events);
             }
-            history.current = self.state().history_end();
+            history.current = self.revision();
             if remaining.is_used_up() || history.next > history.current {
                 break;
             }
@@ -202,7 +200,7 @@ fn event(row: StoredRow, previous: Option<Revision>) -> ChangeEvent {
 }
 
 fn from_ram(state: &State, from: i64, count: usize, span: KeySpan<'_>) -> HistoryStep {
-    let end = from.max(state.history_end() + 1);
+    let end = from.max(state.revision + 1);
     if let Some(Changes { records, end, .. }) = span.changes(&state.index, from..end, count) {
         let revisions = records.chunk_by(|a, b| a.main == b.main);
         return (revisions.map(|records| events_in_ram(state, records)).collect(), end);

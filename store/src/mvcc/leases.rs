@@ -17,7 +17,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::rows;
-use super::span::KeySpan;
 use super::store::Store;
 use crate::Fatal;
 use crate::engine::WriteBatch;
@@ -66,7 +65,7 @@ impl Lease {
     }
 }
 
-/// Position of a lease in [`Leases`]. Valid until [`Leases::release`].
+/// Position of a lease in [`Leases`]. Valid until [`Leases::remove`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseHandle(NonZeroU32);
 
@@ -184,11 +183,6 @@ impl Leases {
         self.slots[handle.position()].keys.from(&[]).take(count).map(<[u8]>::to_vec).collect()
     }
 
-    pub(super) fn has_key_in(&self, handle: LeaseHandle, span: KeySpan<'_>) -> bool {
-        let mut keys = self.slots[handle.position()].keys.from(span.start());
-        keys.next().is_some_and(|key| span.contains(key))
-    }
-
     /// Adds a lease whose id is not in use.
     pub(super) fn grant(&mut self, lease: Lease) {
         // A row of an earlier lease with this id may be waiting for its removal.
@@ -235,19 +229,15 @@ impl Leases {
         }
     }
 
-    /// Removes a lease. Its handle stays valid until [`Leases::release`].
+    /// Removes a lease that has no keys left.
     pub(super) fn remove(&mut self, id: i64) {
         let Some(handle) = self.by_id.remove(&(id as u64)) else { return };
-        match self.slots[handle.position()].stored {
+        let slot = std::mem::take(&mut self.slots[handle.position()]);
+        assert!(matches!(slot.keys, LeaseKeys::None), "the keys of a lease go before it");
+        match slot.stored {
             true => self.changed.insert(id as u64),
             false => self.changed.remove(&(id as u64)),
         };
-    }
-
-    /// Frees the handle of a removed lease that has no keys left.
-    pub(super) fn release(&mut self, handle: LeaseHandle) {
-        let slot = std::mem::take(&mut self.slots[handle.position()]);
-        assert!(matches!(slot.keys, LeaseKeys::None), "the keys of a lease go before it");
         self.free.push(handle);
     }
 
@@ -366,12 +356,6 @@ impl Store {
     pub fn lease_keys_from(&self, id: i64, from: &[u8], count: usize) -> Option<Vec<Vec<u8>>> {
         let state = self.state();
         let keys = &state.leases.slots[state.leases.handle(id)?.position()].keys;
-        let Some((start, end)) = state.deleting_range() else {
-            return Some(keys.from(from).take(count).map(<[u8]>::to_vec).collect());
-        };
-        // The deleted keys are skipped in one step, because the lock is held.
-        let before = keys.from(from).take_while(|key| *key < start);
-        let after = end.into_iter().flat_map(|end| keys.from(end.max(from).max(start)));
-        Some(before.chain(after).take(count).map(<[u8]>::to_vec).collect())
+        Some(keys.from(from).take(count).map(<[u8]>::to_vec).collect())
     }
 }

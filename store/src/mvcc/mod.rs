@@ -14,7 +14,6 @@
 //! # Invariants
 //! - One thread applies commands. Until a command is complete, its changes are above the revision
 //!   that readers use. So writers and readers hold the lock for one step at a time only.
-//! - The exception is a deletion of many keys, which is complete later; see [`deletion`].
 //! - Rows never change. A row is in `recent`, in the frozen rows of a checkpoint, or in the engine.
 //! - Applying a compaction raises a watermark. The rows are removed later, the oldest compaction
 //!   first, and not while a revision below its watermark is pinned. A row is removed from the index
@@ -49,9 +48,6 @@ mod apply;
 mod blocking;
 pub mod check;
 mod compare;
-mod deferred_ranges;
-mod deletion;
-mod pending;
 mod txn;
 mod write;
 
@@ -76,9 +72,6 @@ mod tests;
 pub use alarms::Alarms;
 pub use apply::{ApplyInput, ApplyResult, Response};
 pub use auth::{Auth, Need, ROOT};
-pub use blocking::DELETED_KEYS_MAX;
-pub use deferred_ranges::DeferredRanges;
-pub use deletion::DeferredDeletion;
 pub use hash::{CompactionHash, HashKv, HashKvRead, HashRead};
 pub use history::{History, HistoryLimits};
 pub use leases::Lease;

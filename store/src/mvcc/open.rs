@@ -66,7 +66,6 @@ impl Store {
                 is_interrupted,
             )),
             apply_position: Mutex::new(ApplyPosition { applied, revision }),
-            deleting: Mutex::default(),
             compacting: Mutex::new(None),
             state: StateLock::new(state),
             auth: auth::AuthCell::new(auth.auth),

@@ -72,7 +72,7 @@ pub(super) struct RecentRows {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// `None` when a compaction has dropped all its rows, and for an unfinished deletion.
+    /// `None` when a compaction has dropped all its rows.
     events: Option<Arc<RevisionEvents>>,
     /// Number of rows that no compaction has dropped.
     rows: usize,
@@ -100,23 +100,11 @@ impl RecentRows {
     }
 
     pub(super) fn push(&mut self, events: Arc<RevisionEvents>) {
-        self.reserve(events.main);
-        let bytes = events.events.iter().map(event_bytes).sum();
-        self.fill(events, bytes);
-    }
-
-    /// Adds a revision without its events. No row may be dropped until [`RecentRows::fill`].
-    pub(super) fn reserve(&mut self, main: i64) {
-        assert_eq!(main, self.first + self.entries.len() as i64, "revisions have no gaps");
-        self.entries.push(Entry::default());
-    }
-
-    /// Sets the events of a reserved revision. `bytes` is the sum of their [`event_bytes`].
-    pub(super) fn fill(&mut self, events: Arc<RevisionEvents>, bytes: usize) {
-        self.bytes += REVISION_BYTES + bytes;
-        self.largest = self.largest.max((REVISION_BYTES + bytes, events.main));
-        let entry = self.position(events.main).and_then(|position| self.entries.get_mut(position));
-        *entry.expect("it is reserved") = Entry { rows: events.events.len(), events: Some(events) };
+        assert_eq!(events.main, self.first + self.entries.len() as i64, "revisions have no gaps");
+        let bytes = bytes_of(&events);
+        self.bytes += bytes;
+        self.largest = self.largest.max((bytes, events.main));
+        self.entries.push(Entry { rows: events.events.len(), events: Some(events) });
     }
 
     fn position(&self, main: i64) -> Option<usize> {
@@ -191,7 +179,7 @@ impl Drop for RecentRows {
 }
 
 /// Approximate RAM of an event.
-pub(super) fn event_bytes(event: &ChangeEvent) -> usize {
+fn event_bytes(event: &ChangeEvent) -> usize {
     event.kv.as_bytes().len() + EVENT_BYTES
 }
 

@@ -122,7 +122,6 @@ impl Scan {
         if self.next.main > self.upto {
             return Ok(None);
         }
-        store.finish_deletion(self.upto);
         let state = store.state();
         let below_ram = state.revision_below_ram();
         let in_ram = (self.next.main > below_ram).then(|| self.read_ram(&state));

@@ -33,23 +33,6 @@ impl<'a> KeySpan<'a> {
         }
     }
 
-    pub(super) fn start(&self) -> &'a [u8] {
-        match *self {
-            KeySpan::Key(start) | KeySpan::Range { start, .. } => start,
-        }
-    }
-
-    /// True if a key of the span is in the range from `start` to before `end`.
-    pub(super) fn overlaps(&self, start: &[u8], end: Option<&[u8]>) -> bool {
-        self.intersects(KeySpan::Range { start, end })
-    }
-
-    /// True if a key is in both spans.
-    pub(super) fn intersects(&self, other: KeySpan<'_>) -> bool {
-        let first = self.start().max(other.start());
-        self.contains(first) && other.contains(first)
-    }
-
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match *self {

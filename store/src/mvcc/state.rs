@@ -4,17 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use proto::internal;
+use smallvec::SmallVec;
 
 use super::alarms::Alarms;
 use super::checkpoint::FrozenRecent;
 use super::chunks::Chunks;
 use super::compact::PendingCompactions;
-use super::deletion::Deletion;
 use super::hash::{CompactionHash, HashKv};
 use super::index::Index;
 use super::leases::Leases;
 use super::meta::{Counters, Member, Meta, Tables};
-use super::pending::PendingChanges;
 use super::recent::{ChangeEvent, RecentRows, RevisionEvents};
 use super::slot::Record;
 use crate::{LogId, Revision};
@@ -31,8 +30,7 @@ pub(super) struct State {
     pub(super) engine_revision: i64,
     /// Changes of the command being applied, at `revision + 1`. Readers see them only once
     /// `revision` is raised.
-    pub(super) pending: PendingChanges,
-    pub(super) deletion: Option<Deletion>,
+    pub(super) pending: SmallVec<[ChangeEvent; 1]>,
     pub(super) applied: LogId,
     pub(super) revision: i64,
     pub(super) compacted: i64,
@@ -64,8 +62,7 @@ impl State {
             recent: RecentRows::new(meta.revision + 1),
             frozen: None,
             engine_revision: meta.revision,
-            pending: PendingChanges::default(),
-            deletion: None,
+            pending: SmallVec::new(),
             applied: meta.applied,
             revision: meta.revision,
             compacted: meta.compacted,
@@ -116,9 +113,9 @@ impl State {
     /// The row at `at`, if it is in RAM.
     pub(super) fn row(&self, at: Revision) -> Option<&ChangeEvent> {
         if at.main > self.revision {
-            self.pending.row(at.sub)
+            self.pending.get(usize::try_from(at.sub).ok()?)
         } else if at.main > self.engine_revision {
-            self.recent.row(at).or_else(|| self.deletion.as_ref()?.other_row(at))
+            self.recent.row(at)
         } else {
             self.frozen.as_ref()?.rows.row(at)
         }

@@ -24,7 +24,6 @@ pub(super) struct StateLock {
     backlog_bytes: AtomicUsize,
     no_space: AtomicBool,
     corrupt: AtomicBool,
-    has_deletion: AtomicBool,
 }
 
 /// Updates the copy before it releases the lock.
@@ -35,8 +34,7 @@ pub(super) struct StateWriteGuard<'a> {
 
 impl StateLock {
     pub(super) fn new(state: State) -> Self {
-        let (waiting, used_bytes, backlog_bytes, no_space, corrupt, has_deletion) =
-            Default::default();
+        let (waiting, used_bytes, backlog_bytes, no_space, corrupt) = Default::default();
         let (state, next_writer, has_next_writer) =
             (RwLock::new(state), Mutex::new(()), false.into());
         let lock = Self {
@@ -48,7 +46,6 @@ impl StateLock {
             backlog_bytes,
             no_space,
             corrupt,
-            has_deletion,
         };
         drop(lock.write());
         lock
@@ -104,11 +101,6 @@ impl StateLock {
         self.backlog_bytes.load(Acquire)
     }
 
-    /// True while a deferred deletion is not finished.
-    pub(super) fn has_deletion(&self) -> bool {
-        self.has_deletion.load(Acquire)
-    }
-
     pub(super) fn alarms(&self) -> Alarms {
         Alarms { no_space: self.no_space.load(Acquire), corrupt: self.corrupt.load(Acquire) }
     }
@@ -122,7 +114,6 @@ impl Drop for StateWriteGuard<'_> {
         lock.backlog_bytes.store(state.backlog_bytes(), Release);
         lock.no_space.store(state.alarms.no_space, Release);
         lock.corrupt.store(state.alarms.corrupt, Release);
-        lock.has_deletion.store(state.deletion.is_some(), Release);
     }
 }
 

@@ -33,12 +33,6 @@ pub struct StoreOptions {
     pub rewrite_bytes: usize,
     /// Number of records that a compaction removes while it holds the lock once, at least 1.
     pub compaction_batch: usize,
-    /// Number of keys above which a deletion is deferred. The caller of [`Store::apply`] then has to
-    /// finish it. By default none is.
-    pub immediate_deletions_max: usize,
-    /// Number of steps after which the ranges of a command are deferred. The caller of [`Store::apply`]
-    /// then has to complete the response. By default none is.
-    pub immediate_range_steps_max: usize,
 }
 
 impl Default for StoreOptions {
@@ -49,8 +43,6 @@ impl Default for StoreOptions {
             cache_bytes: 0,
             rewrite_bytes: 8 << 20,
             compaction_batch: 1000,
-            immediate_deletions_max: usize::MAX,
-            immediate_range_steps_max: usize::MAX,
         }
     }
 }
@@ -65,8 +57,6 @@ pub struct Store {
     /// Locked while a command is applied, so that a checkpoint never has a part of one.
     pub(super) apply_position: Mutex<ApplyPosition>,
     pub(super) compacting: Mutex<Option<RunningCompaction>>,
-    /// Locked by the thread that finishes a deferred deletion, so that others sleep meanwhile.
-    pub(super) deleting: Mutex<()>,
     pub(super) state: StateLock,
     pub(super) auth: auth::AuthCell,
     pub(super) cache: Mutex<Cache>,
@@ -218,16 +208,9 @@ impl Store {
         self.state.write()
     }
 
-    /// Excludes commands, once all that were applied are complete.
+    /// Excludes commands.
     pub(super) fn between_commands(&self) -> MutexGuard<'_, ApplyPosition> {
-        loop {
-            // Without the lock, so that commands are applied meanwhile.
-            self.finish_deletion(i64::MAX);
-            let apply_position = self.apply_position.lock().expect("a panic ends the process");
-            if !self.state.has_deletion() {
-                return apply_position;
-            }
-        }
+        self.apply_position.lock().expect("a panic ends the process")
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {

@@ -2,8 +2,6 @@
 //! the state before the transaction. Then everything that could be refused is checked. Then the
 //! operations run in order.
 
-use std::cell::Cell;
-
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
@@ -13,67 +11,17 @@ use proto::etcdserverpb::{
 
 use super::alarms::put_grows;
 use super::compare::CompareWork;
-use super::span::KeySpan;
 use super::state::State;
 use super::store::{Step, Store};
 use super::write::{CommandWriter, header};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, Refusal};
 
-/// Later operations that are examined for one range. Nested transactions may have tens of thousands.
-const LATER_OPS_MAX: usize = 256;
-
 /// The branch that is taken, and those of the transactions nested in it, in order.
 struct TakenBranch<'r> {
     succeeded: bool,
     ops: &'r [RequestOp],
     nested: Vec<TakenBranch<'r>>,
-}
-
-/// The operations of a command that follow the one being applied.
-#[derive(Clone, Copy)]
-pub(super) enum LaterOps<'r> {
-    None,
-    /// They may use any key.
-    Any,
-    /// The rest of a branch, and what follows its transaction.
-    InBranch(&'r [RequestOp], &'r Self),
-}
-
-impl LaterOps<'_> {
-    /// True if one of them may read or change a key of the span, or if there are too many to examine.
-    pub(super) fn may_use(&self, span: KeySpan<'_>) -> bool {
-        let examined = Cell::new(0);
-        self.any_span(&|key, end| {
-            examined.set(examined.get() + 1);
-            examined.get() > LATER_OPS_MAX || span.intersects(KeySpan::of(key, end))
-        })
-    }
-
-    fn any_span(&self, predicate: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-        match self {
-            Self::None => false,
-            Self::Any => true,
-            Self::InBranch(ops, outer) => any_op_span(ops, predicate) || outer.any_span(predicate),
-        }
-    }
-}
-
-/// True if `predicate` holds for the key and range end of a condition or an operation.
-pub(super) fn any_span(txn: &TxnRequest, predicate: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-    txn.compare.iter().any(|compare| predicate(&compare.key, &compare.range_end))
-        || any_op_span(&txn.success, predicate)
-        || any_op_span(&txn.failure, predicate)
-}
-
-fn any_op_span(ops: &[RequestOp], predicate: &dyn Fn(&[u8], &[u8]) -> bool) -> bool {
-    ops.iter().any(|op| match &op.request {
-        Some(Request::RequestRange(range)) => predicate(&range.key, &range.range_end),
-        Some(Request::RequestPut(put)) => predicate(&put.key, &[]),
-        Some(Request::RequestDeleteRange(delete)) => predicate(&delete.key, &delete.range_end),
-        Some(Request::RequestTxn(nested)) => any_span(nested, predicate),
-        None => false,
-    })
 }
 
 impl CommandWriter<'_> {
@@ -90,38 +38,34 @@ impl CommandWriter<'_> {
         if let Err(refusal) = check(self.state(), &branch, &mut Vec::new()) {
             return Ok(Err(refusal));
         }
-        let mut response = self.run(&branch, LaterOps::None)?;
+        let mut response = self.run(&branch)?;
         response.header = Some(header(self.revision()));
         Ok(Ok(response))
     }
 
     /// Runs the operations of a branch. The header stays empty, as in nested responses.
-    fn run(&mut self, branch: &TakenBranch<'_>, outer: LaterOps<'_>) -> Result<TxnResponse, Fatal> {
+    fn run(&mut self, branch: &TakenBranch<'_>) -> Result<TxnResponse, Fatal> {
         let mut responses = Vec::with_capacity(branch.ops.len());
         let mut nested = branch.nested.iter();
         for (position, op) in branch.ops.iter().enumerate() {
-            let later = LaterOps::InBranch(&branch.ops[position + 1..], &outer);
             let response = match &op.request {
                 None => None,
                 _ if position == 2 && injected(Bug::LeavesOperationOut) => None,
                 Some(Request::RequestRange(request)) => {
-                    Some(Response::ResponseRange(self.range(request, later)?))
+                    Some(Response::ResponseRange(self.range(request)?))
                 }
                 Some(Request::RequestPut(request)) => {
                     let response = self.put_request(request)?.expect("its key was checked");
                     Some(Response::ResponsePut(response))
                 }
                 Some(Request::RequestDeleteRange(request)) => {
-                    Some(Response::ResponseDeleteRange(self.delete_request(request, later)?))
+                    Some(Response::ResponseDeleteRange(self.delete_request(request)?))
                 }
                 Some(Request::RequestTxn(_)) => {
                     let branch = nested.next().expect("a path was decided for each");
-                    Some(Response::ResponseTxn(self.run(branch, later)?))
+                    Some(Response::ResponseTxn(self.run(branch)?))
                 }
             };
-            if let Some(Response::ResponseRange(_) | Response::ResponseDeleteRange(_)) = response {
-                self.ranges.position += 1;
-            }
             responses.push(ResponseOp { response });
         }
         let header = Some(ResponseHeader::default());

@@ -38,7 +38,6 @@ const REVISIONS_MAX: i64 = 1 << 18;
 /// Sums over prefixes in progress; see [`Store::usage`].
 pub struct UsageRead {
     store: Arc<Store>,
-    revision: i64,
     walk: UsageVisitor,
     next: Vec<u8>,
     end: Vec<u8>,
@@ -57,24 +56,13 @@ impl Store {
         };
         let walk = UsageVisitor::new(request, written_after, state.revision);
         let (next, end) = prefix_range(&request.prefix);
-        let revision = state.revision;
-        UsageRead {
-            store: self.clone(),
-            revision,
-            walk,
-            next,
-            end,
-            _pin: self.pin(state.compacted),
-        }
+        UsageRead { store: self.clone(), walk, next, end, _pin: self.pin(state.compacted) }
     }
 }
 
 impl UsageRead {
     /// Does a bounded step of work. Callers yield between two calls.
     pub fn step(&mut self) -> Step<PrefixesResponse> {
-        if self.store.deletion_step(self.revision) {
-            return Step::More;
-        }
         self.walk.budget = STEP_KEYS;
         let end = span_end(&self.end);
         let next = self.store.state().index.walk(&self.next, end, &mut self.walk);

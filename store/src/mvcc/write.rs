@@ -5,22 +5,21 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, ResponseHeader,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader,
 };
 use proto::mvccpb::event::EventType;
 
-use super::deferred_ranges::CommandRanges;
-use super::deletion::{DeferredDeletion, Remaining};
+use super::apply::row_bytes;
 use super::index::{Index, IndexVisitor};
 use super::key_list::KeyParts;
 use super::leases::LeaseHandle;
-use super::range::STEP_KEYS;
+use super::range::{RangeWork, STEP_KEYS};
 use super::recent::{ChangeEvent, RevisionEvents};
 use super::slot::{Record, Slot};
 use super::state::State;
 use super::state_lock::StateWriteGuard;
-use super::store::Store;
-use super::txn::LaterOps;
+use super::store::{Step, Store};
 use super::{rows, span_end};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Refusal, Revision};
@@ -33,10 +32,7 @@ pub(super) struct CommandWriter<'a> {
     state: Option<StateWriteGuard<'a>>,
     /// The revision before this command.
     pub(super) revision_before: i64,
-    pub(super) changes: i64,
-    /// The keys whose deletion this command defers.
-    pub(super) deferred_keys: Option<Remaining>,
-    pub(super) ranges: CommandRanges,
+    changes: i64,
     /// Bytes of rows that the response may still take. `None` if it lacks rows; no more are read then.
     pub(super) response_room: Option<usize>,
 }
@@ -51,8 +47,7 @@ impl<'a> CommandWriter<'a> {
         revision_before: i64,
         response_room: Option<usize>,
     ) -> Self {
-        let (state, changes, deferred_keys, ranges) = Default::default();
-        Self { store, state, revision_before, changes, deferred_keys, ranges, response_room }
+        Self { store, state: None, revision_before, changes: 0, response_room }
     }
 
     pub(super) fn state(&mut self) -> &mut State {
@@ -76,27 +71,38 @@ impl<'a> CommandWriter<'a> {
         self.revision_before + i64::from(self.changes > 0)
     }
 
-    /// Makes the changes visible, and marks the entry as applied. Returns the events, or the deletion
-    /// that will have them.
-    pub(super) fn finish(
-        mut self,
-        id: LogId,
-    ) -> (Option<Arc<RevisionEvents>>, Option<DeferredDeletion>) {
-        let (main, deferred_keys) = (self.revision_before + 1, self.deferred_keys.take());
+    /// Makes the changes visible, and marks the entry as applied. Returns the events, if there are any.
+    pub(super) fn finish(mut self, id: LogId) -> Option<Arc<RevisionEvents>> {
+        let main = self.revision_before + 1;
         let state = self.state();
         state.applied = id;
-        if let Some(keys) = deferred_keys {
-            return (None, Some(state.begin_deletion(keys)));
+        if state.pending.is_empty() {
+            return None;
         }
-        if state.pending.events.is_empty() {
-            return (None, None);
-        }
-        let mut events = std::mem::take(&mut state.pending.events);
+        let mut events = std::mem::take(&mut state.pending);
         events.shrink_to_fit();
         let events = Arc::new(RevisionEvents { main, events });
         state.recent.push(events.clone());
         state.revision = main;
-        (Some(events), None)
+        Some(events)
+    }
+
+    /// Reads the current state, including the changes of this command so far. The revision of the
+    /// request must have been checked. The response is empty if its rows do not fit.
+    pub(super) fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Fatal> {
+        let Some(room) = self.response_room else { return Ok(RangeResponse::default()) };
+        let (current, compacted) = (self.revision(), self.state().compacted);
+        self.release();
+        let mut work = RangeWork::begin(&self.store.state(), request, current, compacted)
+            .expect("its revision was checked");
+        while work.held_bytes() <= room {
+            if let Step::Done(response) = work.step(self.store)? {
+                let fits = self.take_room(row_bytes(&response.kvs));
+                return Ok(if fits { response } else { RangeResponse::default() });
+            }
+        }
+        self.response_room = None;
+        Ok(RangeResponse::default())
     }
 
     /// Applies a put whose lease has been checked.
@@ -129,7 +135,7 @@ impl<'a> CommandWriter<'a> {
     }
 
     /// Counts rows of the response. False if they do not fit.
-    pub(super) fn take_room(&mut self, bytes: usize) -> bool {
+    fn take_room(&mut self, bytes: usize) -> bool {
         self.response_room = self.response_room.and_then(|room| room.checked_sub(bytes));
         self.response_room.is_some()
     }
@@ -137,20 +143,16 @@ impl<'a> CommandWriter<'a> {
     pub(super) fn delete_request(
         &mut self,
         request: &DeleteRangeRequest,
-        later: LaterOps<'_>,
     ) -> Result<DeleteRangeResponse, Fatal> {
         let mut prev_kvs = Vec::new();
         if request.prev_kv {
             let (key, range_end) = (request.key.clone(), request.range_end.clone());
             let range = RangeRequest { key, range_end, ..RangeRequest::default() };
-            prev_kvs = self.range(&range, LaterOps::Any)?.kvs;
+            prev_kvs = self.range(&range)?.kvs;
         }
         let deleted = match &request.range_end[..] {
             [] => i64::from(self.delete(&request.key)),
-            end => match self.defer_range(&request.key, span_end(end), later) {
-                Some(keys) => keys as i64,
-                None => self.delete_range(&request.key, span_end(end)),
-            },
+            end => self.delete_range(&request.key, span_end(end)),
         };
         Ok(DeleteRangeResponse { header: Some(header(self.revision())), deleted, prev_kvs })
     }
@@ -167,14 +169,18 @@ impl<'a> CommandWriter<'a> {
         state.count_version(key.len(), record, put.superseded);
         let previous = put.superseded.and_then(|record| previous(state, key, record, at.main));
         let create = put.generation.created == at.main;
-        state.pending.events.push(ChangeEvent { kind: EventType::Put, kv, previous, create });
+        state.pending.push(ChangeEvent { kind: EventType::Put, kv, previous, create });
     }
 
     fn delete(&mut self, key: &[u8]) -> bool {
         let at = Revision::new(self.revision_before + 1, self.changes);
         let state = self.state();
-        let Some(event) = state.delete(key, at) else { return false };
-        state.pending.events.push(event);
+        let Some((superseded, detached)) = state.index.delete(key, at) else { return false };
+        state.leases.move_key(key, detached, None);
+        state.count_version(key.len(), Record::tombstone(at), Some(superseded));
+        let kv = rows::encode_deleted(key, at.main);
+        let previous = previous(state, key, superseded, at.main);
+        state.pending.push(ChangeEvent { kind: EventType::Delete, kv, previous, create: false });
         self.changes += 1;
         true
     }
@@ -210,20 +216,8 @@ impl<'a> CommandWriter<'a> {
     }
 }
 
-impl State {
-    /// Adds the tombstone of a key, and returns its event. `None` if the key is not live.
-    pub(super) fn delete(&mut self, key: &[u8], at: Revision) -> Option<ChangeEvent> {
-        let (superseded, detached) = self.index.delete(key, at)?;
-        self.leases.move_key(key, detached, None);
-        self.count_version(key.len(), Record::tombstone(at), Some(superseded));
-        let kv = rows::encode_deleted(key, at.main);
-        let previous = previous(self, key, superseded, at.main);
-        Some(ChangeEvent { kind: EventType::Delete, kv, previous, create: false })
-    }
-}
-
 /// Returns the live keys among the first `budget` keys of a range, and the key to continue from.
-pub(super) fn live_keys(
+fn live_keys(
     index: &Index,
     from: &[u8],
     end: Option<&[u8]>,

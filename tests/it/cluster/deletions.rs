@@ -1,4 +1,4 @@
-//! Deletions of many keys, whose tombstones are added while later commands are applied.
+//! Commands with many keys, which are applied on another thread.
 
 use harness::Members;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -131,7 +131,6 @@ async fn later_requests_and_watchers_see_a_large_deletion_whole() {
     }
 }
 
-/// The response to each transaction is completed after later ones were applied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writes_with_long_ranges_see_the_keys_of_their_revision() {
     const WRITERS: usize = 12;

@@ -274,14 +274,12 @@ impl Metrics {
                 self.leases.revoked.add(1);
                 // Each key that is deleted with the lease counts as a deletion, as in etcd.
                 let deleted = applied.events.iter().map(|revision| revision.events.len());
-                let deferred = applied.deferred.iter().map(|deletion| deletion.keys);
-                self.kv.deletes.add(deleted.chain(deferred).sum::<usize>() as u64);
+                self.kv.deletes.add(deleted.sum::<usize>() as u64);
             }
             _ => {}
         }
         let events = applied.events.iter().flat_map(|revision| &revision.events);
-        let deferred = applied.deferred.iter().map(|deletion| deletion.put_bytes);
-        let put_bytes: usize = events.map(ChangeEvent::put_bytes).chain(deferred).sum();
+        let put_bytes: usize = events.map(ChangeEvent::put_bytes).sum();
         self.kv.put_bytes.add(put_bytes as u64);
     }
 

@@ -32,18 +32,17 @@ fn the_events_of_many_watchers_stay_within_the_memory_of_the_lane() {
 }
 
 #[test]
-fn a_request_for_the_progress_waits_for_a_reserved_revision() {
+fn a_request_for_the_progress_waits_for_a_revision_that_is_not_published_yet() {
     World::test(|world| {
         world.put("b");
         let deletion = world.model.apply(&[("b".into(), None)]).unwrap();
-        world.hub.reserve(deletion.main);
         let mut client = client_of_all_keys(world);
         client.progress();
         world.clients.push(client);
         world.settle();
         assert_eq!(world.clients[0].progress_revision, None);
 
-        world.hub.publish_reserved(deletion);
+        world.hub.publish(vec![deletion]);
         world.settle();
         assert_eq!(world.clients[0].progress_revision, Some(3));
     });

@@ -26,7 +26,6 @@ use super::key_list::KeyParts;
 use super::leaf::Leaf;
 use super::rows;
 use super::slot::Slot;
-use super::span::KeySpan;
 use super::state::State;
 use super::store::{Step, Store};
 use super::{check, span_end};
@@ -122,11 +121,6 @@ enum Fetched {
 }
 
 enum Stage {
-    /// A deferred deletion has to be finished before these keys are read.
-    AfterDeletion {
-        key: Vec<u8>,
-        range_end: Vec<u8>,
-    },
     Walk(Walk),
     /// The walk has collected more than [`STEP_CANDIDATES`].
     Walked,
@@ -180,21 +174,11 @@ impl RangeWork {
         }
         let mut work =
             Self::new(RangePlan { bounds, ..RangePlan::new(request, revision, current) });
-        let RangeRequest { key, range_end, .. } = request;
-        match state.is_deleting(KeySpan::of(key, range_end), revision) {
-            true => {
-                work.stage = Stage::AfterDeletion { key: key.clone(), range_end: range_end.clone() }
-            }
-            false => work.begin_walk(state, key, range_end),
+        match &request.range_end[..] {
+            [] => work.collect_key(state, &request.key),
+            end => work.collect_range(state, &request.key, span_end(end)),
         }
         Ok(work)
-    }
-
-    fn begin_walk(&mut self, state: &State, key: &[u8], range_end: &[u8]) {
-        match range_end {
-            [] => self.collect_key(state, key),
-            end => self.collect_range(state, key, span_end(end)),
-        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -221,10 +205,6 @@ impl RangeWork {
         let mut blocked = false;
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Done => return Ok(Some(Step::Done(self.respond()))),
-            Stage::AfterDeletion { key, range_end } => {
-                store.finish_deletion(self.plan.revision);
-                self.begin_walk(&store.state(), &key, &range_end);
-            }
             Stage::Walk(Walk { from, end }) => {
                 if self.needs_larger_buffer() {
                     // Before the lock is taken, because it copies all candidates.
@@ -262,7 +242,7 @@ impl RangeWork {
     /// True if the time of the next step grows with the number of keys.
     fn is_next_step_long(&self) -> bool {
         match self.stage {
-            Stage::AfterDeletion { .. } | Stage::Walked | Stage::Sort => true,
+            Stage::Walked | Stage::Sort => true,
             Stage::Walk(_) => self.needs_larger_buffer(),
             Stage::Done => self.candidates.len() > MOVED_CANDIDATES_MAX,
             Stage::FetchForSort(..) | Stage::Fetch(_) => false,

@@ -16,9 +16,11 @@ use super::{apply_next, refused, run};
 use crate::engine::{
     Blocking, Engine, EngineStats, MemoryEngine, Reader, ValueRead, Visit, WriteBatch,
 };
-use crate::mvcc::blocking::DELETED_KEYS_MAX;
 use crate::mvcc::{HistoryLimits, KeySpan, RowRead, Step, Store, StoreOptions};
 use crate::{Fatal, ReadError, Refusal, Revision};
+
+/// The largest deletion that is applied without a thread of its own.
+const DELETED_KEYS_MAX: usize = 2048;
 
 type Range<'r> = (std::ops::Bound<&'r [u8]>, std::ops::Bound<&'r [u8]>);
 

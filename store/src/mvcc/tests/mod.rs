@@ -4,8 +4,6 @@ mod alarms;
 mod basics;
 mod blocking;
 mod crash;
-mod deferred_ranges;
-mod deletion;
 mod growth;
 mod lengths;
 mod members;
@@ -24,8 +22,8 @@ use proto::internal::{Command, command::Op};
 
 use self::model::{Model, ModelResponse};
 use super::{
-    ApplyInput, ApplyResult, ChangeEvent, DeferredDeletion, HistoryLimits, KeySpan, Lease,
-    Response, RevisionEvents, Step, Store, StoreOptions, StoredRow,
+    ApplyInput, ApplyResult, ChangeEvent, HistoryLimits, KeySpan, Lease, Response, RevisionEvents,
+    Step, Store, StoreOptions, StoredRow,
 };
 use crate::engine::{Blocking, Engine, MemoryEngine};
 use crate::{LogId, ReadError, Refusal};
@@ -38,33 +36,13 @@ pub(super) struct Harness {
     pub(super) log: Vec<Command>,
     /// Events by main revision, as they were published.
     pub(super) published: Vec<Arc<RevisionEvents>>,
-    deferred: Vec<DeferredDeletion>,
 }
 
 impl Harness {
     pub(super) fn new() -> Self {
-        Self::with(StoreOptions::default())
-    }
-
-    /// Creates a store that defers all deletions and ranges that it can.
-    pub(super) fn deferring() -> Self {
-        Self::with(StoreOptions {
-            immediate_deletions_max: 0,
-            immediate_range_steps_max: 0,
-            ..StoreOptions::default()
-        })
-    }
-
-    fn with(options: StoreOptions) -> Self {
         let engine = MemoryEngine::new();
-        let store = Store::open(Arc::new(engine.clone()), options).unwrap();
-        let (log, published, deferred) = Default::default();
-        Self { engine, store, model: Model::new(), log, published, deferred }
-    }
-
-    fn finish_deletions(&mut self) {
-        self.published.extend(self.deferred.drain(..).map(|it| it.finish(&self.store)));
-        self.published.sort_by_key(|events| events.main);
+        let store = Store::open(Arc::new(engine.clone()), StoreOptions::default()).unwrap();
+        Self { engine, store, model: Model::new(), log: Vec::new(), published: Vec::new() }
     }
 
     pub(super) fn apply(&mut self, op: Op) -> Result<Response, Refusal> {
@@ -72,9 +50,7 @@ impl Harness {
         let applied = apply_next(&self.store, &command);
         self.log.push(command);
         self.published.extend(applied.events);
-        self.deferred.extend(applied.deferred);
-        let Some(ranges) = applied.deferred_ranges else { return applied.outcome };
-        applied.outcome.map(|response| ranges.complete(&self.store, response).unwrap().unwrap())
+        applied.outcome
     }
 
     /// Applies a command to the store and the model, and compares the responses.
@@ -151,7 +127,6 @@ impl Harness {
 
     /// Continues with the engine as a crash has left it, and replays the log entries that it lacks.
     pub(super) fn reopen(&mut self, engine: MemoryEngine) {
-        self.finish_deletions();
         self.engine = engine;
         self.store =
             Store::open(Arc::new(self.engine.clone()), self.store.options.clone()).unwrap();
@@ -163,7 +138,6 @@ impl Harness {
 
     /// Compares the whole state with the model.
     pub(super) fn check_all(&mut self) {
-        self.finish_deletions();
         let (store, model) = (&self.store, &self.model);
         assert_eq!((store.revision(), store.compacted()), (model.revision, model.compacted));
         let source = store.snapshot_source();

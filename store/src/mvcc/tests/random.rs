@@ -27,7 +27,6 @@ enum Action {
     Stream(RangeRequest, usize),
     Compact(i64),
     CompactSteps(usize),
-    DeletionStep,
     LeaseKeys(i64),
     Hash(i64),
     Checkpoint,
@@ -185,7 +184,6 @@ fn action() -> impl Strategy<Value = Action> {
         1 => (range(), 1..4000_usize).prop_map(|(range, bytes)| Action::Stream(range, bytes)),
         2 => (-2..6_i64).prop_map(Action::Compact),
         2 => (1..6_usize).prop_map(Action::CompactSteps),
-        2 => Just(Action::DeletionStep),
         1 => lease().prop_map(Action::LeaseKeys),
         1 => (-1..8_i64).prop_map(Action::Hash),
         2 => Just(Action::Checkpoint),
@@ -241,9 +239,6 @@ impl Harness {
                 for _ in 0..*steps {
                     self.store.compact_step().unwrap();
                 }
-            }
-            Action::DeletionStep => {
-                self.store.deletion_step(i64::MAX);
             }
             Action::LeaseKeys(id) => {
                 let expected = self.model.leases.contains_key(id).then(|| self.model.attached(*id));
@@ -342,13 +337,13 @@ proptest! {
 
     /// The deletions follow enough puts to have several keys, and few actions follow each.
     #[test]
-    fn deferred_deletions_change_no_response(
+    fn deletions_of_several_keys_match_the_model(
         rounds in vec((vec(put(), 4..12), deletion(), vec(action(), 1..8)), 1..5),
     ) {
         let mut actions: Vec<Action> = (1..4).map(Action::Grant).collect();
         for (puts, deletion, after) in rounds {
             actions.extend(puts.into_iter().map(Action::Put).chain([deletion]).chain(after));
         }
-        Harness::deferring().run_and_check(&actions);
+        Harness::new().run_and_check(&actions);
     }
 }
