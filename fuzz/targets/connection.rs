@@ -1,5 +1,5 @@
-//! HTTP/2 connections of clients that send anything. The server must answer with whole frames, and
-//! must not panic.
+//! Filter for the bytes of a connection before the HTTP library reads them. It may only change
+//! authorities that are invalid.
 //!
 //! The input is `size of the reads | bytes`.
 #![no_main]
@@ -9,5 +9,13 @@ use server::fuzzing::connection;
 
 fuzz_target!(|input: &[u8]| {
     let Some((piece, sent)) = input.split_first() else { return };
-    connection::serve(sent, usize::from(*piece) * 64);
+    let given = connection::read(sent, usize::from(*piece), false);
+    assert!(given.len() <= sent.len());
+    assert_eq!(
+        given,
+        connection::read(sent, sent.len(), false),
+        "the size of the reads makes no difference"
+    );
+    let polite = connection::read(sent, usize::from(*piece), true);
+    assert!(given.starts_with(&polite), "a limit only ends the connection");
 });

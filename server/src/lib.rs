@@ -76,6 +76,6 @@ pub use telemetry::logging;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing {
     pub use crate::http::gateway::fuzzing as gateway;
-    pub use crate::net::http2::fuzzing as connection;
+    pub use crate::net::connection::fuzzing as connection;
     pub use crate::raft::fuzzing as raft;
 }

@@ -65,9 +65,6 @@ pub const MEMORY_COLLECTION_INTERVAL: Duration = Duration::from_secs(2);
 pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 pub const ALLOCATOR_RELEASE_DELAY: Duration = Duration::from_secs(5);
 
-/// Time for which a connection polls its calls, after which other connections have their turn.
-pub const CONNECTION_TURN: Duration = Duration::from_micros(500);
-
 /// Bytes that a message may have beyond `--max-request-bytes` before it is refused undecoded, as in etcd.
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
 
@@ -130,11 +127,9 @@ pub const APPLY_WAITS_MAX: usize = 30;
 /// "too many requests". Shorter than the time limit of a request.
 pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Time limit for a client to send the bytes that distinguish HTTP/1 from HTTP/2.
+/// Time limit for a client to send the bytes that distinguish HTTP/1 from HTTP/2, and then the headers of
+/// its first HTTP/1 request.
 pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time limit for a client to send the headers of an HTTP/1 request.
-pub const HTTP1_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time limit of a TLS handshake, as in etcd.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -142,8 +137,7 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Means "no time limit" where a duration is required. Adding it to an `Instant` does not overflow.
 pub const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// HTTP/2 flow control: windows of one stream and of one connection, in bytes.
-pub const H2_STREAM_WINDOW: u32 = 1 << 20;
+/// HTTP/2 window of a connection in bytes.
 pub const H2_CONNECTION_WINDOW: u32 = 2 << 20;
 
 /// Total of the connection windows of all clients, because data that no service reads stays in memory
@@ -153,9 +147,6 @@ pub const H2_CONNECTION_WINDOW_MIN: u32 = (64 << 10) - 1;
 
 /// Largest header list that a client may send, in bytes; some tokens have tens of kilobytes.
 pub const H2_HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
-
-/// Read buffer of an HTTP/1 connection in bytes, and so the largest head of a request.
-pub const HTTP1_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes of headers that are not counted. A call keeps its headers in memory until it ends; larger
 /// ones count towards [`INCOMPLETE_REQUEST_BYTES_MAX`].

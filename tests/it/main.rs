@@ -30,6 +30,7 @@ mod misbehaving_clients;
 mod monitor;
 mod pings;
 mod process;
+mod protocol;
 mod quota;
 mod range_stream;
 mod scripts;

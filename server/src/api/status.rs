@@ -220,3 +220,7 @@ pub fn unknown_method(path: &str) -> Status {
         },
     )
 }
+
+pub fn not_post(method: &http::Method) -> Status {
+    Status::internal(format!("a gRPC call needs the method POST, and this has {method}"))
+}

@@ -36,8 +36,7 @@ use crate::join;
 use crate::limits;
 use crate::maintenance::{compaction, events, slow_disk, startup};
 use crate::monitor::{self, Monitor, MonitorState};
-use crate::net::budget;
-use crate::net::connection::{self, AcceptedConnection, ConnectionOptions};
+use crate::net::connection::{self, AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::tls::{Connector, Stream};
 use crate::raft::Identity;
 use crate::raft::peer_pages::ReportSource;
@@ -209,7 +208,6 @@ impl ClientRuntime {
         let tokens = JoinTokens::new(replica.clone(), identity, config.join.pki_dir.clone());
         let devices = Certificates::new(replica.clone(), identity, config.join.pki_dir.clone());
         Services {
-            unary_kv: kv.clone(),
             kv: KvServer::new(KvService(kv))
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(usize::MAX),
@@ -326,22 +324,14 @@ fn spawn_monitor_tasks(monitor: &Monitor, config: &Config, report: &ReportSource
 
 fn connection_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
-        concurrent_streams_max: config.max_concurrent_streams,
-        ping_interval_min: Some(config.grpc_keepalive.min_time),
+        remote: Remote::Client { ping_interval_min: config.grpc_keepalive.min_time },
+        streams_max: config.max_concurrent_streams.min(limits::H2_STREAMS_MAX),
         keepalive_interval: config.grpc_keepalive.interval,
         keepalive_timeout: config.grpc_keepalive.timeout,
-        window_budget: Some(&budget::WINDOWS),
-        data_frame_bytes_max: None,
     }
 }
 
 /// Builds a runtime that runs on the thread that calls `block_on`.
 pub fn runtime() -> std::io::Result<Runtime> {
-    // A task may run for a whole turn of a connection. By default, new requests and results would wait
-    // for up to 61 of these.
-    tokio::runtime::Builder::new_current_thread()
-        .event_interval(12)
-        .global_queue_interval(4)
-        .enable_all()
-        .build()
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }

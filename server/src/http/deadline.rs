@@ -1,10 +1,15 @@
 //! Deadlines that clients set for their calls.
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::HeaderMap;
-use tokio::time::{Instant, timeout_at};
+use hyper::body::Frame;
+use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
+use tonic::body::Body;
 
 use crate::net::page::Answer;
 
@@ -24,6 +29,12 @@ pub fn deadline_of(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
         Some(timeout) => Ok(Instant::now().checked_add(timeout)),
         None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
     }
+}
+
+/// True if a gRPC call has no time left. In the JSON gateway, 0 means no time limit.
+pub fn is_over(headers: &HeaderMap) -> bool {
+    let timeout = headers.get(TIMEOUT_HEADER).and_then(|text| parse_timeout(text.to_str().ok()?));
+    timeout == Some(Duration::ZERO)
 }
 
 /// Returns the error for a call whose deadline has passed.
@@ -51,6 +62,38 @@ pub fn until(deadline: Option<Instant>, call: Answer) -> Answer {
     Box::pin(async move {
         timeout_at(deadline, call).await.unwrap_or_else(|_| Ok(deadline_exceeded().into_http()))
     })
+}
+
+/// Ends a call with a stream of responses at its deadline.
+pub fn stream_until(deadline: Instant, call: Answer) -> Answer {
+    Box::pin(async move {
+        let (response, end) = (until(Some(deadline), call).await?, Box::pin(sleep_until(deadline)));
+        Ok(response.map(|body| Body::new(BodyUntil { body, end })))
+    })
+}
+
+struct BodyUntil {
+    body: Body,
+    end: Pin<Box<Sleep>>,
+}
+
+impl hyper::body::Body for BodyUntil {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match self.end.as_mut().poll(cx) {
+            Poll::Ready(()) => Poll::Ready(Some(Err(deadline_exceeded()))),
+            Poll::Pending => Pin::new(&mut self.body).poll_frame(cx),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
 }
 
 #[cfg(test)]

@@ -6,4 +6,3 @@ pub mod gateway;
 pub mod pages;
 pub mod request_filter;
 pub mod services;
-mod unary;

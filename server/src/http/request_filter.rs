@@ -64,7 +64,7 @@ impl RequestFilter {
 
     /// True if a request has credentials that a browser adds by itself, and is from another origin
     /// that `--cors` does not name.
-    pub fn is_forged(&self, headers: &HeaderMap, info: &ConnectionInfo) -> bool {
+    fn is_forged(&self, headers: &HeaderMap, info: &ConnectionInfo) -> bool {
         (info.certificate.is_some() || has_password(headers))
             && browser::is_cross_origin(headers, info.is_tls)
             && self.named_origin(headers).is_none()

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 
 use crate::api::watch::WatchService;
 use crate::api::{
-    self, Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Kv, Lease, Lock,
+    self, Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Lease, Lock,
     Maintenance, Usage, status,
 };
 use crate::auth::{Client, CommonName};
@@ -36,9 +36,10 @@ use crate::http::deadline::{self, deadline_of};
 use crate::http::pages::{self, Pages};
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted};
-use crate::net::connection::{ConnectionHandler, ConnectionInfo, ServedProtocols};
+use crate::net::connection::{
+    AboveStreamLimit, ConnectionHandler, ConnectionInfo, ServedProtocols,
+};
 use crate::net::gzip;
-use crate::net::http2::{AboveStreamLimit, RequestHead, UnaryCall};
 use crate::net::metered::TrafficMeter;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
@@ -53,8 +54,6 @@ use crate::telemetry::spans::CallSpan;
 #[derive(Clone)]
 pub struct Services {
     pub kv: KvServer<api::KvService>,
-    /// The service of `kv`, for the calls in `unary.rs`.
-    pub unary_kv: Arc<Kv>,
     pub watch: WatchService,
     pub lease: LeaseServer<Lease>,
     pub cluster: ClusterServer<Cluster>,
@@ -94,6 +93,14 @@ impl ConnectionHandler for Services {
         if request.extensions().get::<AboveStreamLimit>().is_some() {
             return error_response(BudgetExhausted.into());
         }
+        if request.method() != http::Method::POST {
+            let mut refusal = status::not_post(request.method()).into_http();
+            *refusal.status_mut() = http::StatusCode::METHOD_NOT_ALLOWED;
+            return Box::pin(ready(Ok(refusal)));
+        }
+        if deadline::is_over(request.headers()) {
+            return error_response(deadline::deadline_exceeded());
+        }
         let mut request = request.map(|body| RequestBody::Incoming(ReceivedBody::new(body)));
         if let Err(exhausted) = count_headers(&mut request) {
             return error_response(exhausted.into());
@@ -105,16 +112,12 @@ impl ConnectionHandler for Services {
         if let Some(address) = info.local_address {
             request.extensions_mut().insert(address);
         }
-        self.call(request)
-    }
-
-    fn serve_unary(
-        &self,
-        head: &RequestHead,
-        body: &[u8],
-        info: &ConnectionInfo,
-    ) -> Option<UnaryCall> {
-        self.begin_unary(head, body, info)
+        let is_stream =
+            Method::of(request.uri().path()).is_some_and(|it| it.kind() != MethodKind::Unary);
+        match is_stream.then(|| deadline_of(request.headers())) {
+            Some(Ok(Some(deadline))) => deadline::stream_until(deadline, self.call(request)),
+            _ => self.call(request),
+        }
     }
 
     fn look_up_device(&self, device: Arc<Device>) -> BoxFuture<'static, ()> {
@@ -274,7 +277,7 @@ impl Services {
     }
 
     /// Refuses calls that this member may not answer.
-    pub(super) fn check(&self, headers: &HeaderMap, path: &str) -> Result<(), Status> {
+    fn check(&self, headers: &HeaderMap, path: &str) -> Result<(), Status> {
         api::check_client_version(headers)?;
         let raft_status = self.replica.status();
         if raft_status.is_learner && !LEARNER_PATHS.contains(&path) {
@@ -333,7 +336,7 @@ const DATA_PATHS: [&str; 7] = [
     "/kvdpb.Usage/",
 ];
 
-pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+fn is_grpc(headers: &HeaderMap) -> bool {
     headers
         .get(http::header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
@@ -341,8 +344,11 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Counts a large request head, such as one with a long token, until its call ends.
 fn count_headers(request: &mut Request<RequestBody>) -> Result<(), BudgetExhausted> {
+    /// Memory of a field in the map, without its name and value.
+    const FIELD_BYTES: usize = 128;
     let fields = request.headers().iter();
-    let bytes: usize = fields.map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let bytes: usize =
+        fields.map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len()).sum();
     if bytes > limits::HEADER_BYTES_UNCOUNTED {
         let mut claim = budget::INCOMPLETE_REQUESTS.claim();
         claim.resize(bytes)?;

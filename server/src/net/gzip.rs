@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use flate2::read::GzDecoder;
+use flate2::read::MultiGzDecoder;
 use http::{HeaderName, Request};
 use hyper::body::{Body, Frame};
 use tonic::Status;
@@ -107,7 +107,7 @@ impl CompressedBody {
         let mut decompressed = Vec::with_capacity(MESSAGE_HEADER_BYTES + 2 * compressed.len());
         decompressed.put_bytes(0, MESSAGE_HEADER_BYTES);
         // One byte more than `max` is enough to detect a message that is too large.
-        let mut decoder = GzDecoder::new(compressed).take(self.max as u64 + 1);
+        let mut decoder = MultiGzDecoder::new(compressed).take(self.max as u64 + 1);
         let failed = |error: io::Error| {
             Status::internal(format!("grpc: failed to decompress the received message: {error}"))
         };

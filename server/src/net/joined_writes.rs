@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::http2::is_only_headers;
+use super::connection::frames::is_only_headers;
 
 pub struct JoinedWrites<S> {
     stream: S,

@@ -17,7 +17,7 @@ use crate::lease::Lessor;
 use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
 use crate::monitor::MonitorState;
-use crate::net::connection::{AcceptedConnection, ConnectionOptions};
+use crate::net::connection::{AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
 use crate::net::tls::{self, Connector};
 use crate::net::{budget, response_buffer};
@@ -475,12 +475,10 @@ fn replica_options(config: &Config) -> ReplicaOptions {
 /// Connection options for members. The options for clients do not apply to them.
 fn peer_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
-        concurrent_streams_max: limits::H2_STREAMS_MAX,
-        ping_interval_min: None,
+        remote: Remote::Member,
+        streams_max: limits::H2_STREAMS_MAX,
         keepalive_interval: Some(limits::PEER_PING_INTERVAL),
         keepalive_timeout: Some(config.peer_timeouts.read.unwrap_or(limits::PEER_PING_TIMEOUT)),
-        window_budget: None,
-        data_frame_bytes_max: Some(limits::PEER_FRAME_BYTES_MAX),
     }
 }
 

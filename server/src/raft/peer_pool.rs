@@ -275,7 +275,7 @@ impl PeerPool {
             .http2_keep_alive_interval(self.timeouts.silence)
             .keep_alive_timeout(self.timeouts.ping_of(kind))
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(limits::H2_STREAM_WINDOW)
+            .initial_stream_window_size(limits::H2_CONNECTION_WINDOW / 2)
             .initial_connection_window_size(limits::H2_CONNECTION_WINDOW)
             .connect_with_connector_lazy(connector);
         PeerChannel::new(channel, abort_handle, self.timeouts.stall, self.moved_to.clone())

@@ -13,22 +13,17 @@ pub struct PendingCall {
     began: Instant,
     /// True if the duration is measured.
     is_timed: bool,
-    code: Option<Code>,
+    is_answered: bool,
 }
 
 impl PendingCall {
     pub fn new(method: Method, is_timed: bool) -> Self {
-        Self { method, began: Instant::now(), is_timed, code: Some(Code::Cancelled) }
-    }
-
-    /// Counts a unary call that has ended.
-    pub fn end(mut self, code: Code) {
-        self.code = Some(code);
+        Self { method, began: Instant::now(), is_timed, is_answered: false }
     }
 
     /// Leaves the counting to [`Method::answered`]. Returns the start of the call if it is timed.
     pub fn into_response(mut self) -> Option<Instant> {
-        self.code = None;
+        self.is_answered = true;
         self.is_timed.then_some(self.began)
     }
 }
@@ -39,8 +34,8 @@ impl Drop for PendingCall {
         if self.method.kind() == proto::MethodKind::Unary {
             slow::log_slow_call(self.method.path(), took);
         }
-        if let Some(code) = self.code {
-            self.method.ended(code, self.is_timed.then_some(took));
+        if !self.is_answered {
+            self.method.ended(Code::Cancelled, self.is_timed.then_some(took));
         }
     }
 }

@@ -32,10 +32,6 @@ use crate::limits;
 /// Not set while tracing is off, which then costs one atomic read for a call.
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
-pub fn are_recorded() -> bool {
-    TRACER.get().is_some()
-}
-
 /// Sends the spans to the collector. Dropping it sends the last ones.
 pub struct Exporter(SdkTracerProvider);
 

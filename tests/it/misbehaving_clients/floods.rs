@@ -152,13 +152,13 @@ async fn watches_with_unread_responses() {
         let mut connection = FlowControlledStream::of(member.connect_http2(NO_ANSWERS));
         connection.read_pending();
         let window = connection.bytes;
-        // Each of the two streams may send half of the window.
-        for number in [1, 3] {
+        // Each of the four streams may send a quarter of the window.
+        for number in [1, 3, 5, 7] {
             assert!(send(
                 &mut connection.stream,
                 &call(number, "/etcdserverpb.Watch/Watch", &fields)
             ));
-            let mut left = window / 2;
+            let mut left = window / 4;
             while left > 0 {
                 let part = left.min(PART);
                 assert!(connection.data(number, &vec![0; part]));

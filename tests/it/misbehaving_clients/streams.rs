@@ -140,3 +140,22 @@ async fn unread_answers_to_pings_and_settings() {
     }
     member.check_recovery("pings and settings").await;
 }
+
+/// Each header is one byte on the wire, and 147 KB in a stream's map together.
+#[tokio::test]
+async fn half_open_streams_with_many_short_headers() {
+    let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
+    let (mut stream, before) = (member.connect_http2(&[]), member.peak_bytes());
+    let head = |number, more: &[u8]| {
+        frame(HEADERS, END_HEADERS, number, &[&open(number)[9..], more].concat())
+    };
+    // The first call puts the header into the table, where 0xbe is its index.
+    assert!(send(&mut stream, &head(1, b"\x40\x01a\0")));
+    for nth in 1..1000 {
+        assert!(send(&mut stream, &head(2 * nth + 1, &[0xbe; 1900])));
+    }
+    read_until(&mut stream, |kind, id| kind == HEADERS && id == 1999);
+    assert!(member.peak_bytes() - before < 64 << 20, "{before} and {}", member.peak_bytes());
+    shut_down(vec![stream]);
+    member.check_recovery("many short headers").await;
+}

@@ -362,3 +362,28 @@ fn sessions_with_client_certificates_are_not_resumed() {
         assert_eq!(stream.conn.handshake_kind(), Some(rustls::HandshakeKind::Full));
     }
 }
+
+/// At the other ports, the fourth ping ends the connection.
+#[test]
+fn pings_are_not_limited_at_a_port_with_tls_and_pages() {
+    use std::io::Read as _;
+
+    use crate::http2::{PING, PREFACE, SETTINGS, frame};
+
+    let server = TlsServer::start(|_, _| Vec::new());
+    let mut config =
+        client_config_builder(&server.ca.cert, rustls::ALL_VERSIONS).with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap());
+    let mut stream =
+        rustls::StreamOwned::new(tls.unwrap(), TcpStream::connect(server.address()).unwrap());
+    stream.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).unwrap();
+    for number in 0..10 {
+        let (mut received, mut byte) = (Vec::new(), [0]);
+        stream.write_all(&frame(PING, 0, 0, &[number; 8])).unwrap();
+        while !received.ends_with(&frame(PING, 1, 0, &[number; 8])) {
+            stream.read_exact(&mut byte).unwrap();
+            received.push(byte[0]);
+        }
+    }
+}

@@ -41,7 +41,7 @@ use crate::http::deadline::{deadline_exceeded, deadline_of};
 use crate::http::services::Services;
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
-use crate::net::http2::AboveStreamLimit;
+use crate::net::connection::AboveStreamLimit;
 use crate::net::page::Answer;
 use crate::net::request_body::{Incoming, ReceivedBody, RequestBody, reserve_request};
 use crate::net::tls::Device;

@@ -1,28 +1,34 @@
 //! Serves the accepted connections of a runtime, and passes their requests to the services.
 
-use std::convert::Infallible;
-use std::future::{pending, poll_fn, ready};
+mod authority;
+mod frame_limits;
+pub(super) mod frames;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod http1;
+mod http2;
+mod rewound;
+mod write_coalescing;
+
+use std::future::{pending, ready};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use http::Request;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
-use tonic::body::Body;
 
+use self::frames::PREFACE;
+pub use self::http2::AboveStreamLimit;
+use self::rewound::Rewound;
 use crate::limits;
-use crate::net::budget::{Budget, BudgetShare};
-use crate::net::http2::{self, PREFACE, RequestHead, UnaryCall};
 use crate::net::metered::{MeteredStream, TrafficMeter};
 use crate::net::page::Answer;
 use crate::net::request_body::Incoming;
-use crate::net::rewound::Rewound;
 use crate::net::tls::{Acceptor, ClientCertificate, Device, Stream};
 use crate::net::write_rate::WriteRate;
 use crate::telemetry::spans::LocalAddress;
@@ -30,17 +36,6 @@ use crate::telemetry::spans::LocalAddress;
 /// Serves the requests of connections.
 pub trait ConnectionHandler: Clone + Send + Unpin + 'static {
     fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer;
-
-    /// Begins a unary gRPC call whose body has arrived completely, at less cost than [`Self::serve`].
-    /// Returns None if that has to serve it.
-    fn serve_unary(
-        &self,
-        _head: &RequestHead,
-        _body: &[u8],
-        _info: &ConnectionInfo,
-    ) -> Option<UnaryCall> {
-        None
-    }
 
     /// Completes when the handler can decide on the requests of a device.
     fn look_up_device(&self, _device: Arc<Device>) -> BoxFuture<'static, ()> {
@@ -108,21 +103,26 @@ pub struct AcceptedConnection {
     pub permit: OwnedSemaphorePermit,
 }
 
-/// Stream limit, keepalive and flow control settings of connections.
+/// Stream limit and keepalive settings of connections.
 #[derive(Clone, Debug)]
 pub struct ConnectionOptions {
-    pub concurrent_streams_max: u32,
-    /// Shortest time between two pings of a client. `None`: no limit.
-    pub ping_interval_min: Option<Duration>,
+    pub remote: Remote,
+    pub streams_max: u32,
     /// Time between two pings of the server. `None`: it sends none.
     pub keepalive_interval: Option<Duration>,
     /// Time limit for the response to a ping of the server. `None`: no limit.
     pub keepalive_timeout: Option<Duration>,
-    /// Budget for the connection windows. `None`: every connection gets the largest window.
-    pub window_budget: Option<&'static Budget>,
-    /// Largest frame with data and without padding. `None`: 16 KiB. HTTP/2 announces one size for all
-    /// frames, but members send no others that are larger, and such frames end the connection.
-    pub data_frame_bytes_max: Option<usize>,
+}
+
+/// The other side of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remote {
+    /// Its streams and windows count towards the budgets.
+    Client {
+        /// Shortest time between two of its pings.
+        ping_interval_min: Duration,
+    },
+    Member,
 }
 
 /// Serves the connections of this runtime until `stop`, then waits for open requests to finish.
@@ -193,16 +193,17 @@ async fn connection<S: ConnectionHandler>(
             services.wait_revoked(device.clone())
         }
     };
+    let is_http2 = first == PREFACE;
+    let stream = Rewound::new(first, stream);
+    // Boxed, so that a connection has the state of one protocol only.
+    let served: BoxFuture<'_, ConnectionResult> = match is_http2 {
+        true => Box::pin(http2::serve(stream, services, info, &options, &mut stop)),
+        false => Box::pin(http1::serve(stream, services, info, &mut stop)),
+    };
     let result = tokio::select! {
         biased;
         () = revoked => Err("its certificate is not valid".into()),
-        result = async {
-            if first == PREFACE {
-                serve_http2(stream, services, info, &options, &mut stop).await
-            } else {
-                serve_http1(Rewound::new(first, stream), services, info, &mut stop).await
-            }
-        } => result,
+        result = served => result,
     };
     if let Err(error) = result {
         log_end(peer, &*error);
@@ -221,77 +222,14 @@ async fn preface(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     Ok(first)
 }
 
+type Socket = Rewound<MeteredStream<Stream>>;
 type ConnectionResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
-
-async fn serve_http2<S: ConnectionHandler>(
-    stream: MeteredStream<Stream>,
-    services: S,
-    info: ConnectionInfo,
-    options: &ConnectionOptions,
-    stop: &mut watch::Receiver<bool>,
-) -> ConnectionResult {
-    let (window, _claimed) = claim_window(options.window_budget);
-    let mut connection = http2::Connection::new(stream, services, info, options, window);
-    Ok(connection.serve(wait_stopped(stop)).await?)
-}
-
-async fn serve_http1<S: ConnectionHandler>(
-    stream: Rewound<MeteredStream<Stream>>,
-    services: S,
-    info: ConnectionInfo,
-    stop: &mut watch::Receiver<bool>,
-) -> ConnectionResult {
-    let mut connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits::HTTP1_HEADER_TIMEOUT)
-        .max_buf_size(limits::HTTP1_BUFFER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), ConnectionService { services, info });
-    let result = tokio::select! {
-        result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => result,
-        () = wait_stopped(stop) => {
-            Pin::new(&mut connection).graceful_shutdown();
-            poll_fn(|cx| connection.poll_without_shutdown(cx)).await
-        }
-    };
-    let mut stream = connection.into_parts().io.into_inner();
-    let closed = async {
-        stream.shutdown().await?;
-        if result.is_err() { read_to_end(&mut stream).await } else { Ok(()) }
-    };
-    let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, closed).await;
-    Ok(result?)
-}
-
-/// Reads until the client closes the connection. Closing it while received bytes are unread would
-/// reset it, and the client might never see the last response.
-pub async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    while stream.read(&mut [0; 4096]).await? > 0 {}
-    Ok(())
-}
 
 /// Converts an IPv4-mapped IPv6 address to IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     match address.ip().to_canonical() {
         ip @ IpAddr::V4(_) => SocketAddr::new(ip, address.port()),
         IpAddr::V6(_) => address,
-    }
-}
-
-/// The services and the HTTP/1 connection that calls them.
-struct ConnectionService<S> {
-    services: S,
-    info: ConnectionInfo,
-}
-
-impl<S: ConnectionHandler> hyper::service::Service<Request<hyper::body::Incoming>>
-    for ConnectionService<S>
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Answer;
-
-    fn call(&self, request: Request<hyper::body::Incoming>) -> Answer {
-        self.services.serve(request.map(Incoming::Http1), &self.info)
     }
 }
 
@@ -303,12 +241,4 @@ pub async fn wait_stopped(stop: &mut watch::Receiver<bool>) {
 
 fn log_end(peer: Option<SocketAddr>, error: &(dyn std::error::Error + 'static)) {
     tracing::debug!(?peer, "connection ended: {error}");
-}
-
-/// Returns the window of a new connection in bytes, and its part of the budget.
-fn claim_window(windows: Option<&'static Budget>) -> (u32, Option<BudgetShare>) {
-    let mut claim = windows.map(Budget::claim);
-    let window = limits::H2_CONNECTION_WINDOW;
-    let has_room = claim.as_mut().is_none_or(|claim| claim.resize(window as usize).is_ok());
-    (if has_room { window } else { limits::H2_CONNECTION_WINDOW_MIN }, claim)
 }

@@ -1,0 +1,61 @@
+//! Serves a connection with HTTP/1.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
+
+use super::{ConnectionHandler, ConnectionInfo, ConnectionResult, Socket, wait_stopped};
+use crate::limits;
+use crate::net::request_body::Incoming;
+
+/// Read buffer in bytes, and so the largest head of a request.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// Only the first request has a time limit. A limit between two requests would close a connection of a
+/// pool while its next POST is under way, and no library repeats a POST.
+pub(super) async fn serve<S: ConnectionHandler>(
+    stream: Socket,
+    services: S,
+    info: ConnectionInfo,
+    stop: &mut watch::Receiver<bool>,
+) -> ConnectionResult {
+    let has_request = &AtomicBool::new(false);
+    let service = service_fn(move |request: http::Request<_>| {
+        has_request.store(true, Relaxed);
+        services.serve(request.map(Incoming::new), &info)
+    });
+    let mut connection = Builder::new()
+        .header_read_timeout(None)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    let no_request = async {
+        tokio::time::sleep(limits::PREFACE_TIMEOUT).await;
+        if has_request.load(Relaxed) {
+            std::future::pending::<()>().await;
+        }
+    };
+    let result = tokio::select! {
+        result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => result,
+        () = no_request => return Err("timed out waiting for the first request".into()),
+        () = wait_stopped(stop) => {
+            Pin::new(&mut connection).graceful_shutdown();
+            poll_fn(|cx| connection.poll_without_shutdown(cx)).await
+        }
+    };
+    let mut stream = connection.into_parts().io.into_inner();
+    let closed = async {
+        stream.shutdown().await?;
+        // Closing the connection while received bytes are unread would reset it, and the client might
+        // never see the last response.
+        while result.is_err() && stream.read(&mut [0; 4096]).await? > 0 {}
+        io::Result::Ok(())
+    };
+    let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, closed).await;
+    Ok(result?)
+}
