@@ -4,6 +4,8 @@
 use harness::Client;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
+use proto::kvdpb::certificates_client::CertificatesClient;
+use proto::kvdpb::{IssueCertificateRequest, ListCertificatesRequest};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
@@ -123,4 +125,31 @@ async fn with_a_prefix() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_options() {
     compare("", (Type::Readwrite, "\0", "\0"), &[STATUS, READ, WRITE, "Compact"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn above_256_certificates_a_new_one_takes_the_place_of_a_revoked_one() {
+    let work_dir = WorkDir::new();
+    let member = work_dir.start("a", "init");
+    // Waits until the member has written its certificates, and serves.
+    member.kvctl("member list");
+    let root = Client::connect(&tunnel(&Device::root(&member), &member).await).await.unwrap();
+    let mut certificates = CertificatesClient::new(root.channel);
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let request = |number: usize| IssueCertificateRequest {
+        name: format!("d{number}"),
+        days: 1,
+        public_key: key.public_key_raw().to_vec(),
+        ..Default::default()
+    };
+    for number in 0..256 {
+        certificates.issue(request(number)).await.unwrap();
+    }
+    let refusal = certificates.issue(request(256)).await.unwrap_err();
+    assert_eq!(refusal.message(), "the cluster has 256 valid certificates; revoke some first");
+    member.kvctl("cert revoke d7");
+    certificates.issue(request(256)).await.unwrap();
+    let listed = certificates.list(ListCertificatesRequest {}).await.unwrap().into_inner();
+    let has = |name: &str| listed.certificates.iter().any(|it| it.name == name);
+    assert_eq!((listed.certificates.len(), has("d7"), has("d256")), (256, false, true));
 }
