@@ -261,8 +261,6 @@ pub const READ_STREAM_PAUSE: Duration = Duration::from_secs(1);
 pub const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which this time limit is checked.
 pub const APPEND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause of a replication stream that asks for purged entries, until it has another request.
-pub const PURGED_READ_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time limit for the response to a vote request, which the voter syncs to disk first. Until then
 /// the candidate requests no votes for another term.

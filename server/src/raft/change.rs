@@ -406,7 +406,7 @@ pub async fn move_leader(
     if to == context.member_id {
         return Ok(());
     }
-    // As soon as a transfer starts, openraft 0.10.0-alpha.37 serves no clients and sends no
+    // As soon as a transfer starts, openraft serves no clients and sends no
     // heartbeats until the other member leads, even if that member has to catch up first.
     let timeout: Duration = 2 * context.election_timeout;
     if !wait_until(raft, timeout, |metrics| is_up_to_date(metrics, context, to)).await {
@@ -447,7 +447,7 @@ async fn transfer(
 ) -> Result<(), AdminError> {
     let stopped = |_| AdminError::Unavailable(Unavailable::Stopped);
     let timeout: Duration = 2 * context.election_timeout;
-    // openraft 0.10.0-alpha.37 serves no clients until `to` leads, even if `to` has just been removed.
+    // openraft serves no clients until `to` leads, even if `to` has just been removed.
     let membership_guard = tokio::time::timeout(timeout, context.membership_lock.lock()).await;
     let membership_guard = membership_guard.map_err(|_| AdminError::TransferTimeout)?;
     let is_voter = read_state(raft, move |state| {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
+use openraft::metrics::RaftServerMetrics;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use openraft::{Config, Raft, RaftState, SnapshotPolicy};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -288,6 +289,11 @@ fn peer_network(start: &Start, context: &RaftContext, pool: &PeerPool) -> PeerNe
     }
 }
 
+/// The metrics that decide which member leads. Others change with each message of the leader.
+fn leadership(metrics: &RaftServerMetrics<Types>) -> impl Copy + PartialEq + use<> {
+    (metrics.vote, metrics.state, metrics.current_leader, *metrics.membership_config.log_id())
+}
+
 async fn shutdown(raft: &RaftNode) -> anyhow::Result<()> {
     logging::expect_consensus_to_stop();
     raft.shutdown().await.context("stopping consensus")
@@ -300,8 +306,7 @@ fn raft_config(start: &Start) -> anyhow::Result<Arc<Config>> {
         heartbeat_interval: start.options.heartbeat_interval.as_millis() as u64,
         // A member campaigns when it has received nothing from a leader for `max` and then for a
         // random time from `min` to `max`: from 1.1 to 1.4 election timeouts, where etcd takes from
-        // 1 to 2. The votes it then asks for have to arrive within `min`, the syncs of the voters'
-        // disks included.
+        // 1 to 2.
         election_timeout_min: election * 4 / 10,
         election_timeout_max: election * 7 / 10,
         max_payload_entries: 4096,
@@ -309,13 +314,9 @@ fn raft_config(start: &Start) -> anyhow::Result<Arc<Config>> {
         // too, and would neither process messages nor vote. A long channel costs little: its
         // messages are small, and entries are read only when they are applied.
         state_machine_channel_size: Some(limits::APPLY_MESSAGES_MAX),
-        // Each apply message ends with a notification. openraft 0.10.0-alpha.37 waits for ever if
-        // this channel is full while it waits for the log.
-        notification_channel_size: Some(4 * limits::APPLY_MESSAGES_MAX),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A leader that restarts may have replicated more entries than its own disk kept, so it
-        // must win a new term.
+        // A leader that restarts campaigns like any other member.
         enable_leader_restore: Some(false),
         // On even without `--pre-vote`, because `Elections` delays campaigns at this step. Without
         // the flag, `network.rs` grants the pre-votes itself.
@@ -359,15 +360,17 @@ impl RaftDriver {
         let liveness = self.context.liveness.clone();
         let mut server_metrics = self.raft.server_metrics();
         let mut tick = tokio::time::interval(inputs.tick_interval);
-        let mut batches = Vec::new();
+        let (mut batches, mut known) = (Vec::new(), None);
         loop {
             tokio::select! {
                 // Poll rare events first, or client requests would starve them.
                 biased;
                 changed = server_metrics.changed() => {
                     changed.context("consensus stopped")?;
-                    server_metrics.borrow_and_update();
-                    self.refresh_leader().await?;
+                    let seen = leadership(&server_metrics.borrow_and_update());
+                    if known.replace(seen) != Some(seen) {
+                        self.refresh_leader().await?;
+                    }
                 }
                 () = liveness.wait_new_leader() => self.refresh_leader().await?,
                 Some(proposal) = retries.recv() => self.proposals.push(proposal),

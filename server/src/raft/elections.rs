@@ -99,8 +99,8 @@ impl Elections {
         }
     }
 
-    /// Without this, openraft campaigns 0.4 to 0.7 election timeouts after a start: it has no lease
-    /// of a leader to wait for.
+    /// Without this, openraft campaigns 0.4 to 0.7 election timeouts after a start, unless the log
+    /// names a leader.
     pub fn delay_first_campaign(&mut self, delay: Duration) {
         self.first_campaign += delay;
     }

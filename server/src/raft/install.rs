@@ -6,12 +6,10 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openraft::alias::{LogIdOf, SnapshotOf, VoteOf};
-use openraft::errors::Fatal as Stopped;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest};
+use openraft::alias::{LogIdOf, VoteOf};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::storage::Snapshot;
 use store::Fatal;
 use store::boot::Installation;
@@ -56,14 +54,11 @@ pub struct Installer {
     raft: RaftNode,
     snapshots: Arc<Snapshots>,
     log: Log,
-    /// Number of snapshots that openraft has without having removed the log entries below them. The
-    /// next installation may begin before openraft has finished the last one.
-    in_openraft: Arc<AtomicUsize>,
 }
 
 impl Installer {
     pub fn new(raft: RaftNode, snapshots: Arc<Snapshots>, log: Log) -> Installer {
-        Installer { raft, snapshots, log, in_openraft: Arc::default() }
+        Installer { raft, snapshots, log }
     }
 
     /// Verifies a received file, calls `on_accepted`, and installs the file. Must be run to its end,
@@ -102,8 +97,8 @@ impl Installer {
         let (prev_log_id, entries, leader_commit) = (Some(last), Vec::new(), None);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
         match self.raft.append_entries(heartbeat).await.map_err(stopped)? {
-            AppendEntriesResponse::HigherVote(own) => return Ok(own),
-            AppendEntriesResponse::Success => {}
+            Err(AppendError::HigherVote(own)) => return Ok(own),
+            Ok(_) => {}
             _ => return Err(Status::unavailable("the log does not have the applied entries yet")),
         }
         // The leader counts every entry up to the snapshot's last one as stored here.
@@ -128,11 +123,7 @@ impl Installer {
             snapshot: SnapshotFile { path: info.path, prepared: state.clone() },
         };
 
-        self.in_openraft.fetch_add(1, Ordering::Relaxed);
-        let response = self.install_in_openraft(vote, snapshot).await;
-        self.in_openraft.fetch_sub(1, Ordering::Relaxed);
-        let response = response.map_err(stopped)?;
-
+        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         if let Some(unused) = state.take() {
             // This member has committed the snapshot's last entry already, or follows another leader.
             let log = self.log.clone();
@@ -146,41 +137,6 @@ impl Installer {
         }
         Ok(response)
     }
-
-    async fn install_in_openraft(
-        &self,
-        vote: VoteOf<Types>,
-        snapshot: SnapshotOf<Types, SnapshotFile>,
-    ) -> Result<SnapshotResponse<Types>, Stopped<Types>> {
-        wait_idle(&self.raft).await?;
-        let response = self.raft.install_full_snapshot(vote, snapshot).await?;
-        wait_idle(&self.raft).await?;
-        Ok(response)
-    }
-
-    /// Removes the commit index from a leader's request while openraft installs a snapshot. The next
-    /// request has it again.
-    ///
-    /// openraft 0.10.0-alpha.37 ends the process if a former leader applies entries above the snapshot
-    /// before it has removed those below, and clients still wait for one of these.
-    pub fn delay_commit(&self, request: &mut AppendEntriesRequest<Types>) {
-        if self.in_openraft.load(Ordering::Relaxed) > 0 {
-            request.leader_commit = None;
-        }
-    }
-}
-
-/// Returns once openraft has executed its pending commands, and the state machine has applied what
-/// was committed. openraft 0.10.0-alpha.37 ends the process if it gets a snapshot while entries are
-/// still to be applied behind a command that waits.
-async fn wait_idle(raft: &RaftNode) -> Result<(), Stopped<Types>> {
-    // A vote for no member, which openraft refuses after it has processed all earlier messages.
-    let last_in_queue = VoteRequest::new(openraft::vote::Vote::new(0, 0), None);
-    raft.pre_vote(last_in_queue).await.map_err(|error| match error.into_fatal() {
-        Some(fatal) => fatal,
-        None => Stopped::Stopped,
-    })?;
-    raft.with_state_machine(|_| Box::pin(async {})).await
 }
 
 /// Runs an operation on the new state's files. If it fails, the member continues with the old

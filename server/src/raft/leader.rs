@@ -1,54 +1,14 @@
-//! Answers the heartbeats of the leader, and detects a leader that is lost, or whose disk is too
-//! slow.
+//! Detects a leader that is lost, or whose disk is too slow.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use store::mutants::{Bug, injected};
 use tokio::sync::Notify;
 
-use super::core::{RaftNode, read_state};
-use super::types::Types;
-
-/// Passes a heartbeat or entries to openraft and returns its answer. A heartbeat that openraft will
-/// accept may be answered earlier than openraft does it, without waiting for this member's disk.
-///
-/// openraft answers a heartbeat only after all that the member received before is synced. On slow
-/// disks, the leader then gets no answers for longer than its lease. It accepts no writes, and
-/// later sends no heartbeats, so another leader is elected, which has the same problem. A heartbeat
-/// has no entries, and its answer says only that the member follows that leader and has the entry
-/// before. Both are known before any sync.
-pub async fn append_entries(
-    raft: &RaftNode,
-    request: AppendEntriesRequest<Types>,
-) -> Result<AppendEntriesResponse<Types>, RaftError<Types>> {
-    if !request.entries.is_empty() {
-        return raft.append_entries(request).await;
-    }
-    let (leader, previous) = (request.vote, request.prev_log_id);
-    // openraft processes these two calls in this order. It answers a refusal at once.
-    let answered = raft.append_entries(request);
-    let follows = read_state(raft, move |state| {
-        let has_previous =
-            |id| state.local_committed() >= Some(&id) || state.log_ids.get(id.index) == Some(id);
-        *state.vote_ref() == leader && previous.is_none_or(has_previous)
-    });
-    tokio::pin!(answered);
-    tokio::select! {
-        biased;
-        answer = &mut answered => return answer,
-        follows = follows => {
-            if follows == Some(true) {
-                return Ok(AppendEntriesResponse::Success);
-            }
-        }
-    }
-    answered.await
-}
+use super::core::RaftNode;
 
 /// Number of election timeouts without answers from a quorum after which a leader withholds its
 /// heartbeats. etcd's leader steps down after one to two.

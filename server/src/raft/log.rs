@@ -184,24 +184,13 @@ impl RaftLogReader<Types> for Log {
         Ok(entries)
     }
 
-    /// Empty if the first entry was purged. openraft 0.10.0-alpha.37 may read for a request that it has
-    /// given up, and would end the leader's process for an error here. It makes a new request, or the
-    /// stream ends because the follower does not advance; in both cases the follower gets a snapshot.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let (first, end) = positions(start..end);
-        match self.read_async(first, end, limits::APPEND_BYTES_MAX).await {
-            // Checked after the read, because the log may be purged during it.
-            Err(error) if first <= self.purged_index() => {
-                tracing::warn!(%error, "no entries are sent to a follower");
-                tokio::time::sleep(limits::PURGED_READ_PAUSE).await;
-                Ok(Vec::new())
-            }
-            read => read,
-        }
+        self.read_async(first, end, limits::APPEND_BYTES_MAX).await
     }
 
     /// Reads lazily, so that the replay of a long log holds one group of entries in memory at a

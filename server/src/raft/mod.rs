@@ -48,7 +48,6 @@ mod read;
 mod replication_stream;
 pub mod requests;
 mod rules;
-mod runtime;
 mod service;
 mod snapshot_transfer;
 mod state_machine;

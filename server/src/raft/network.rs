@@ -12,8 +12,8 @@ use openraft::network::{
     Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use store::LogId;
@@ -31,8 +31,7 @@ use super::peer_pool::{
     CallError, PeerChannelKind, PeerConnection, PeerPool, failed, with_timeout,
 };
 use super::read::confirmation::{Confirmations, RequestStamp};
-use super::replication_stream::{ReplicationStallDetector, count_requests, revocable};
-use super::runtime::OwnDeadline;
+use super::replication_stream::{ReplicationStallDetector, count_requests};
 use super::state_machine::SnapshotFile;
 use super::types::{self, Node, Types};
 use super::{snapshot_transfer, wire};
@@ -151,7 +150,7 @@ impl AnswerReader {
         &mut self,
         answer: Result<proto::peer::ReplicateResponse, tonic::Status>,
         stall_detector: &mut ReplicationStallDetector,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let answer = answer.map_err(|status| {
             let error = failed(&status);
             report_lost_data(self.peer, &error);
@@ -170,7 +169,7 @@ impl AnswerReader {
     }
 }
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 type Replicating<'s> = BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for PeerLink {
@@ -190,9 +189,6 @@ impl RaftNetworkV2<Types> for PeerLink {
         let (peer, acknowledged) = (self.peer, self.connection.acknowledged.clone());
         Box::pin(async move {
             let mut input = input;
-            // After a failure, openraft waits within `input` before the next attempt. If the
-            // connection were made first, it would fail before that wait, and openraft would try
-            // again without a pause for as long as the peer is down.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(tokio_stream::empty()) as Answers<'s>);
             };
@@ -208,9 +204,6 @@ impl RaftNetworkV2<Types> for PeerLink {
             let follower_requests = self.follower_requests.clone();
             let is_idle = move || follower_requests.is_idle(to);
             let input = Box::pin(commit_delay::merge(input, limits::COMMIT_DELAY, is_idle));
-            // The connection may ask for requests after openraft has dropped the answers, and after
-            // the entries for these requests were purged.
-            let (revoker, input) = revocable(input);
             let requests = count_requests(tokio_stream::once(first).chain(input), sent);
             let (acknowledged, confirmations) =
                 (reader.acknowledged.clone(), reader.confirmations.clone());
@@ -224,7 +217,6 @@ impl RaftNetworkV2<Types> for PeerLink {
                 self.peer.send_failures.add(1);
                 to_rpc_error(&error)
             })?;
-            let mut revoker = Some(revoker);
             let check_interval = tokio::time::interval(limits::APPEND_CHECK_INTERVAL);
             let answers = answers.timeout_repeating(check_interval).filter_map(move |answer| {
                 if answer.is_err() {
@@ -235,48 +227,44 @@ impl RaftNetworkV2<Types> for PeerLink {
                     true => Some(Err(to_rpc_error(&CallError::Timeout(limits::APPEND_TIMEOUT)))),
                     false => answer,
                 };
-                match answer {
-                    None | Some(Ok(Ok(_))) => {}
-                    Some(Ok(Err(_))) => drop(revoker.take()),
-                    Some(Err(_)) => {
-                        revoker.take();
-                        // The connection itself may be the cause.
-                        channel.abort();
-                    }
+                if let Some(Err(_)) = answer {
+                    // The connection itself may be the cause.
+                    channel.abort();
                 }
                 answer
             });
+            // openraft reads the answers of a replication that it has closed to their end.
+            let mut has_failed = false;
+            let answers =
+                answers.take_while(move |it| !std::mem::replace(&mut has_failed, it.is_err()));
             Ok(Box::pin(answers) as Answers<'s>)
         })
     }
 
-    /// Sends a heartbeat, with a deadline of its own instead of openraft's.
+    /// Sends a heartbeat.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         if self.liveness.withholds_heartbeats(request.vote.leader_id.term, Instant::now()) {
             let what = AnyError::error("no quorum answers this leader");
             return Err(RPCError::Unreachable(Unreachable::new(&what)));
         }
         let stamp = self.confirmations.stamp(request.vote.leader_id.term);
         let acknowledged = committed(&self.connection.acknowledged, &request);
-        let request = wire::append(self.connection.identity(), &request, acknowledged);
+        let message = wire::append(self.connection.identity(), &request, acknowledged);
         let (began, peer, mut client) = (Instant::now(), self.peer, self.connection.client.clone());
         let timeout = self.connection.channel.stall_timeout().min(limits::APPEND_TIMEOUT);
         // The call continues after the deadline: a late answer still shows that the connection
         // works, and the peer reads the whole request.
         let call = async move {
-            let answer = with_timeout(timeout, client.append(request)).await;
+            let answer = with_timeout(timeout, client.append(message)).await;
             answer.inspect_err(|error| report_lost_data(peer, error))
         };
-        // openraft 0.10.0-alpha.37 cancels a heartbeat after one heartbeat interval, so an idle
-        // leader with slow connections would get no answers from a quorum. Half an election timeout
-        // leaves time for another heartbeat.
+        // openraft has one heartbeat under way. Half an election timeout leaves time for another.
         let deadline = self.connection.channel.stall_timeout() / 6;
-        let call = tokio::time::timeout(deadline, tokio::spawn(call));
-        let answer = match OwnDeadline::new(call).await {
+        let answer = match tokio::time::timeout(deadline, tokio::spawn(call)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(stopped)) => Err(CallError::Failed(stopped.to_string())),
             Err(_) => Err(CallError::Timeout(deadline)),
@@ -294,8 +282,8 @@ impl RaftNetworkV2<Types> for PeerLink {
             peer.round_trips.record(began.elapsed());
             self.incarnations.record_answer(self.connection.to, answer.incarnation, began);
         }
-        let answer = wire::to_appended(answer).map_err(malformed)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        let answer = wire::to_appended(answer, &request).map_err(malformed)?;
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.confirmations.record(self.connection.to, stamp);
         }
         Ok(answer)
@@ -308,7 +296,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let pending_vote = self.elections.begin_vote_request(request.vote.leader_id.term);
         let call = self.vote.client.vote(wire::vote_request(self.vote.identity(), &request));
-        let answer = OwnDeadline::new(with_timeout(limits::VOTE_TIMEOUT, call)).await;
+        let answer = with_timeout(limits::VOTE_TIMEOUT, call).await;
         if answer.is_err() && injected(Bug::CountsAbsentVotes) {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
@@ -336,11 +324,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         if answer.is_err() && injected(Bug::CountsAbsentVotes) {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
-        let mut answer =
+        let answer =
             wire::to_vote_response(answer.map_err(|e| to_rpc_error(&e))?).map_err(malformed)?;
-        // openraft 0.10.0-alpha.37 takes a committed vote in a refusal for that of a running
-        // leader, and waits for that leader.
-        answer.vote.committed = false;
         if answer.vote_granted {
             self.elections.renew_pre_vote(client, message);
         }

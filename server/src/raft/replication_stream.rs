@@ -1,13 +1,10 @@
 //! The stream of requests that replicates the log to a peer: it ends if the peer or the connection
 //! makes no progress.
 
-use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures_util::task::AtomicWaker;
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 
@@ -91,61 +88,9 @@ impl ReplicationStallDetector {
     }
 }
 
-/// Makes a stream that its owner can revoke.
-///
-/// A connection that is blocked by flow control keeps the stream of requests that it has polled,
-/// and with it openraft's log reader. Nothing else could use that reader for as long as the
-/// connection lives.
-pub fn revocable<S>(stream: S) -> (StreamRevoker<S>, RevocableStream<S>) {
-    let shared = Shared { stream: Mutex::new(Some(stream)), reader: AtomicWaker::new() };
-    let shared = Arc::new(shared);
-    (StreamRevoker(shared.clone()), RevocableStream(shared))
-}
-
-/// Revokes the stream when it is dropped. The stream then ends for its reader.
-pub struct StreamRevoker<S>(Arc<Shared<S>>);
-
-/// The reader's end of the stream.
-pub struct RevocableStream<S>(Arc<Shared<S>>);
-
-struct Shared<S> {
-    /// `None` once it was revoked.
-    stream: Mutex<Option<S>>,
-    reader: AtomicWaker,
-}
-
-impl<S> Shared<S> {
-    fn lock(&self) -> MutexGuard<'_, Option<S>> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<S> Drop for StreamRevoker<S> {
-    fn drop(&mut self) {
-        let stream = self.0.lock().take();
-        drop(stream);
-        self.0.reader.wake();
-    }
-}
-
-impl<S: Stream + Unpin> Stream for RevocableStream<S> {
-    type Item = S::Item;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        self.0.reader.register(context.waker());
-        match &mut *self.0.lock() {
-            Some(stream) => Pin::new(stream).poll_next(context),
-            None => Poll::Ready(None),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
-
-    use tokio::sync::mpsc;
-    use tokio_stream::wrappers::UnboundedReceiverStream;
 
     use super::*;
 
@@ -201,25 +146,5 @@ mod tests {
         assert!(is_stalled_after(&mut detector, LATE), "the follower responds, but lags behind");
         detector.answered(9);
         assert!(!is_stalled_after(&mut detector, SOON));
-    }
-
-    #[tokio::test]
-    async fn a_revoked_stream_is_dropped_without_a_poll() {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        let (revoker, mut stream) = revocable(UnboundedReceiverStream::new(receiver));
-        sender.send(1).unwrap();
-        assert_eq!(stream.next().await, Some(1));
-        drop(revoker);
-        assert!(sender.is_closed());
-        assert_eq!(stream.next().await, None);
-    }
-
-    #[tokio::test]
-    async fn revoking_a_stream_wakes_its_reader() {
-        let (revoker, mut stream) = revocable(tokio_stream::pending::<u8>());
-        let reader = tokio::spawn(async move { stream.next().await });
-        tokio::task::yield_now().await;
-        drop(revoker);
-        assert_eq!(reader.await.unwrap(), None);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use proto::peer::snapshot_piece::Piece;
 use proto::peer::{self, peer_server};
 use store::LogId;
@@ -15,11 +15,10 @@ use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::core::{RaftContext, RaftNode};
+use super::core::{RaftContext, RaftNode, read_state};
 use super::forward;
 use super::incarnation::COPIED_DATA_DIR;
 use super::install::Installer;
-use super::leader::append_entries;
 use super::log_check::{Contradiction, LogCheck};
 use super::peer_pool::{LOST_LOG, LocalIdentity, PeerPool, REMOVED};
 use super::read::confirmation::{self, Requester};
@@ -197,9 +196,7 @@ fn requests(
             .log_check
             .append(&message)
             .map_err(|contradiction| service.stop_after_contradiction(from, contradiction))?;
-        let mut request = wire::to_append(message).map_err(malformed)?;
-        service.installer.delay_commit(&mut request);
-        Ok(request)
+        wire::to_append(message).map_err(malformed)
     };
     messages.map_while(move |message| match request(message) {
         Ok(request) => {
@@ -230,7 +227,7 @@ impl peer_server::Peer for PeerService {
         let answers = self.raft.stream_append(requests).map(move |result| {
             unanswered.remove_oldest();
             let result = result.map_err(stopped)?;
-            if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+            if !matches!(result, Err(AppendError::HigherVote(_))) {
                 liveness.record_message(term.load(Ordering::Relaxed));
             }
             Ok(wire::replicated(&result))
@@ -248,11 +245,10 @@ impl peer_server::Peer for PeerService {
         self.log_check
             .append(&message)
             .map_err(|contradiction| self.stop_after_contradiction(from, contradiction))?;
-        let mut request = wire::to_append(message).map_err(malformed)?;
-        self.installer.delay_commit(&mut request);
+        let request = wire::to_append(message).map_err(malformed)?;
         let vote = request.vote;
-        let response = append_entries(&self.raft, request).await.map_err(stopped)?;
-        if !matches!(response, openraft::raft::AppendEntriesResponse::HigherVote(_)) {
+        let response = self.raft.append_entries(request).await.map_err(stopped)?;
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.context.liveness.record_message(vote.leader_id.term);
         }
         let mut response = wire::appended(&response);
@@ -263,8 +259,14 @@ impl peer_server::Peer for PeerService {
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Answer<peer::VoteResponse> {
         let mut message = request.into_inner();
         self.check(message.identity.take())?;
-        let request = wire::to_vote_request(message).map_err(malformed)?;
-        if !request.leadership_transfer {
+        let is_transfer = message.leadership_transfer;
+        let mut request = wire::to_vote_request(message).map_err(malformed)?;
+        if is_transfer {
+            // The message does not name the leader that has asked for it: that of the term before.
+            let own = read_state(&self.raft, |state| *state.vote_ref()).await;
+            request.leadership_transfer_from =
+                own.filter(|own| own.leader_id.term + 1 == request.vote.leader_id.term);
+        } else {
             tokio::time::sleep_until(self.votes_from).await;
         }
         let requested_vote = request.vote;

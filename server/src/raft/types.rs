@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
-use openraft::errors::{ClientWriteError, MembershipError};
+use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::raft::responder::Responder;
@@ -38,9 +38,11 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::vote::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposal, u64, Node>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Node>;
+    type Payload = openraft::EntryPayload<Proposal, Membership>;
     type Entry = openraft::Entry<leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
-    type AsyncRuntime = super::runtime::Runtime;
+    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where
@@ -209,12 +211,15 @@ pub fn membership_message(membership: &Membership) -> internal::Membership {
 
 /// Checks that [`stored_membership`] can convert this message.
 pub fn check_membership(message: &internal::Membership) -> Result<(), String> {
-    membership(message).map(|_| ()).map_err(|error| error.to_string())
+    membership(message).map(drop)
 }
 
 /// # Errors
 /// If a set of voters is empty, or a voter has no node.
-fn membership(message: &internal::Membership) -> Result<Membership, MembershipError<u64>> {
+fn membership(message: &internal::Membership) -> Result<Membership, String> {
+    if message.configs.iter().any(|set| set.ids.is_empty()) {
+        return Err("a set of voters is empty".into());
+    }
     let configs = message.configs.iter().map(|set| set.ids.iter().copied().collect()).collect();
     let nodes: std::collections::BTreeMap<u64, Node> = message
         .nodes
@@ -224,7 +229,7 @@ fn membership(message: &internal::Membership) -> Result<Membership, MembershipEr
             (id, Node { name, peer_urls, to_vote })
         })
         .collect();
-    Membership::new(configs, nodes)
+    Membership::new(configs, nodes).map_err(|error| error.to_string())
 }
 
 pub fn stored_membership(

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use proto::internal;
 use proto::peer::{self, append_response, replicate_response};
@@ -95,54 +95,53 @@ pub fn to_append(message: peer::AppendRequest) -> Result<AppendEntriesRequest<Ty
     })
 }
 
-pub fn appended(response: &AppendEntriesResponse<Types>) -> peer::AppendResponse {
+pub fn appended(result: &AppendResult<Types>) -> peer::AppendResponse {
     use append_response::Result as Message;
-    let result = match response {
-        AppendEntriesResponse::Success => Message::Stored(true),
-        AppendEntriesResponse::PartialSuccess(id) => {
-            Message::Partly(log_id(id.as_ref()).unwrap_or_default())
-        }
-        AppendEntriesResponse::Conflict => Message::Conflict(true),
-        AppendEntriesResponse::HigherVote(higher) => Message::HigherVote(vote(higher)),
+    let result = match result {
+        Ok(_) => Message::Stored(true),
+        Err(AppendError::Conflict { .. }) => Message::Conflict(true),
+        Err(AppendError::HigherVote(higher)) => Message::HigherVote(vote(higher)),
     };
     peer::AppendResponse { result: Some(result), ..Default::default() }
 }
 
 pub fn to_appended(
     message: peer::AppendResponse,
-) -> Result<AppendEntriesResponse<Types>, Malformed> {
+    request: &AppendEntriesRequest<Types>,
+) -> Result<AppendResult<Types>, Malformed> {
     use append_response::Result as Message;
     Ok(match message.result.ok_or("it has no result")? {
-        Message::Stored(_) => AppendEntriesResponse::Success,
-        Message::Partly(id) => AppendEntriesResponse::PartialSuccess(to_log_id(Some(id))),
-        Message::Conflict(_) => AppendEntriesResponse::Conflict,
-        Message::HigherVote(higher) => AppendEntriesResponse::HigherVote(to_vote(&higher)),
+        Message::Stored(_) => {
+            Ok(request.entries.last().map(|it| it.log_id).or(request.prev_log_id))
+        }
+        Message::Partly(id) => Ok(to_log_id(Some(id))),
+        Message::Conflict(_) => Err(conflict(request.prev_log_id)?),
+        Message::HigherVote(higher) => Err(AppendError::HigherVote(to_vote(&higher))),
     })
 }
 
-pub fn replicated(result: &StreamAppendResult<Types>) -> peer::ReplicateResponse {
+fn conflict(at: Option<LogIdOf<Types>>) -> Result<AppendError<Types>, Malformed> {
+    Ok(AppendError::Conflict { log_id: at.ok_or("it has no conflict")?, hint: None })
+}
+
+pub fn replicated(result: &AppendResult<Types>) -> peer::ReplicateResponse {
     use replicate_response::Result as Message;
     let result = match result {
         Ok(matching) => Message::Matching(log_id(matching.as_ref()).unwrap_or_default()),
-        Err(StreamAppendError::Conflict(at)) => {
+        Err(AppendError::Conflict { log_id: at, .. }) => {
             Message::Conflict(log_id(Some(at)).unwrap_or_default())
         }
-        Err(StreamAppendError::HigherVote(higher)) => Message::HigherVote(vote(higher)),
+        Err(AppendError::HigherVote(higher)) => Message::HigherVote(vote(higher)),
     };
     peer::ReplicateResponse { result: Some(result) }
 }
 
-pub fn to_replicated(
-    message: peer::ReplicateResponse,
-) -> Result<StreamAppendResult<Types>, Malformed> {
+pub fn to_replicated(message: peer::ReplicateResponse) -> Result<AppendResult<Types>, Malformed> {
     use replicate_response::Result as Message;
     Ok(match message.result.ok_or("it has no result")? {
         Message::Matching(id) => Ok(to_log_id(Some(id))),
-        Message::Conflict(id) => {
-            let at = to_log_id(Some(id)).ok_or("it has no conflict")?;
-            Err(StreamAppendError::Conflict(at))
-        }
-        Message::HigherVote(higher) => Err(StreamAppendError::HigherVote(to_vote(&higher))),
+        Message::Conflict(id) => Err(conflict(to_log_id(Some(id)))?),
+        Message::HigherVote(higher) => Err(AppendError::HigherVote(to_vote(&higher))),
     })
 }
 
@@ -151,14 +150,12 @@ pub fn vote_request(identity: peer::Identity, request: &VoteRequest<Types>) -> p
         identity: Some(identity),
         vote: Some(vote(&request.vote)),
         last: log_id(request.last_log_id.as_ref()),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
 pub fn to_vote_request(message: peer::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
-    let mut request = VoteRequest::new(required_vote(message.vote)?, to_log_id(message.last));
-    request.leadership_transfer = message.leadership_transfer;
-    Ok(request)
+    Ok(VoteRequest::new(required_vote(message.vote)?, to_log_id(message.last)))
 }
 
 pub fn vote_response(response: &VoteResponse<Types>) -> peer::VoteResponse {
@@ -231,6 +228,11 @@ mod tests {
         types::openraft_log_id(LogId { term, index }).unwrap()
     }
 
+    fn heartbeat() -> AppendEntriesRequest<Types> {
+        let (vote, prev_log_id) = (openraft::vote::Vote::new_committed(2, 7), Some(id(1, 2)));
+        AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None }
+    }
+
     fn command(name: &str) -> Command {
         let attributes = MemberAttributes { name: name.into(), ..Default::default() };
         Command::from(Op::MemberAttributes(attributes))
@@ -295,18 +297,17 @@ mod tests {
         for sent in [
             Ok(None),
             Ok(Some(id(3, 4))),
-            Err(StreamAppendError::Conflict(id(3, 4))),
-            Err(StreamAppendError::HigherVote(openraft::vote::Vote::new(5, 6))),
+            Err(conflict(Some(id(3, 4))).unwrap()),
+            Err(AppendError::HigherVote(openraft::vote::Vote::new(5, 6))),
         ] {
             assert_eq!(to_replicated(replicated(&sent)), Ok(sent));
         }
         for sent in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(Some(id(1, 2))),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(openraft::vote::Vote::new(5, 6)),
+            Ok(Some(id(1, 2))),
+            Err(conflict(Some(id(1, 2))).unwrap()),
+            Err(AppendError::HigherVote(openraft::vote::Vote::new(5, 6))),
         ] {
-            assert_eq!(to_appended(appended(&sent)), Ok(sent));
+            assert_eq!(to_appended(appended(&sent), &heartbeat()), Ok(sent));
         }
         let sent = VoteResponse::new(openraft::vote::Vote::new(5, 6), Some(id(1, 2)), true);
         assert_eq!(to_vote_response(vote_response(&sent)), Ok(sent));
@@ -336,7 +337,7 @@ mod tests {
         let message = peer::AppendRequest { vote, entries, ..Default::default() };
         assert!(to_append(message).is_err());
         assert!(to_replicated(peer::ReplicateResponse::default()).is_err());
-        assert!(to_appended(peer::AppendResponse::default()).is_err());
+        assert!(to_appended(peer::AppendResponse::default(), &heartbeat()).is_err());
         assert!(to_vote_response(peer::VoteResponse::default()).is_err());
     }
 }
