@@ -179,7 +179,6 @@ pub(crate) fn small_limits(target: Target) -> NodeOptions {
         Target::Etcd => options.arg("--snapshot-count=500"),
         Target::Kvd => options
             .arg("--recent-bytes-max=1MiB")
-            .arg("--row-cache-bytes=64KiB")
             .arg("--log-cache-bytes=64KiB")
             .arg("--snapshot-log-bytes=1MiB")
             .arg("--log-retention-bytes=0"),

@@ -37,7 +37,7 @@ async fn everything(node: &Node) -> anyhow::Result<Vec<KeyValue>> {
 
 /// Turns the row cache off, so that rows are read from the engine.
 fn options() -> NodeOptions {
-    NodeOptions::new(Target::Kvd).arg("--row-cache-bytes=0")
+    NodeOptions::new(Target::Kvd)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

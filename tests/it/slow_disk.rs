@@ -30,7 +30,7 @@ fn start(options: NodeOptions) -> Node {
 
 /// Options of a member that makes checkpoints often, and reads older data from the engine.
 fn member_without_caches() -> NodeOptions {
-    let options = NodeOptions::new(Target::Kvd).arg("--row-cache-bytes=0");
+    let options = NodeOptions::new(Target::Kvd);
     options.arg(format!("--recent-bytes-max={RECENT_BYTES}"))
 }
 

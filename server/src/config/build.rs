@@ -139,7 +139,6 @@ fn memory_limits(s: &Settings) -> Result<memory::MemoryLimits, Error> {
         recent_bytes_max: memory_bytes(s, &memory::RECENT_ROWS, 1 << 20)?,
         client_memory_bytes: memory_bytes(s, &memory::CLIENTS, 16 << 20)?,
         max_response_bytes: memory_bytes(s, &memory::RESPONSE, 1 << 20)?,
-        row_cache_bytes: bytes(s, "row-cache-bytes", 0, MEMORY_BYTES_MAX)? as usize,
     })
 }
 

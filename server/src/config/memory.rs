@@ -15,8 +15,6 @@ pub struct MemoryLimits {
     pub client_memory_bytes: usize,
     /// Keys and values of one response.
     pub max_response_bytes: usize,
-    /// Cache for rows read from the engine.
-    pub row_cache_bytes: usize,
 }
 
 /// An option whose default is a part of the memory.

@@ -278,7 +278,6 @@ fn store_options(config: &Config) -> boot::Options {
         store: StoreOptions {
             max_txn_ops: config.max_txn_ops,
             recent_bytes_max: config.memory.recent_bytes_max,
-            cache_bytes: config.memory.row_cache_bytes,
             compaction_batch: config.compaction_batch.unwrap_or(defaults.compaction_batch),
             ..defaults
         },

@@ -71,7 +71,6 @@ impl MemberOptions {
         let memory = config::memory::MemoryLimits {
             recent_bytes_max,
             log_cache_bytes: cache_bytes,
-            row_cache_bytes: cache_bytes,
             ..config.memory
         };
         Config { log_segment_bytes, memory, disk_reserve: Some(0), ..config }

@@ -17,8 +17,7 @@ use crate::engine::Blocking;
 const DELETED_KEYS_MAX: usize = 2048;
 
 impl Store {
-    /// True if [`Store::read`] would wait for the disk. Otherwise the row is in the cache afterwards,
-    /// if it fits.
+    /// True if [`Store::read`] would wait for the disk.
     fn read_would_block(&self, at: Revision) -> bool {
         // A read that fails does not wait.
         self.read_many(&[at], Blocking::Forbidden).is_ok_and(|rows| rows.is_none())
@@ -62,7 +61,7 @@ impl Store {
             }
             at
         };
-        self.cached(at).is_none() && self.read_would_block(at)
+        self.read_would_block(at)
     }
 }
 

@@ -316,9 +316,6 @@ impl Store {
                     EventType::Delete => batch.put(at, true, &rows::tombstone_row(&event.kv)),
                     EventType::Put => batch.put(at, false, &event.kv),
                 });
-                if event.kind == EventType::Put && self.has_cache() {
-                    self.cache().insert(at, event.kv.clone());
-                }
                 if batch.is_full() {
                     self.write_batch(batch.take(), checkpointing)?;
                 }

@@ -9,7 +9,7 @@
 //!        └─► recent (RAM)    rows since the last checkpoint, as events; watchers share them
 //!                │ checkpoint: only rows that no compaction has dropped
 //!                ▼
-//!            engine (disk)   older rows; read through a bounded cache
+//!            engine (disk)   older rows
 //! ```
 //! # Invariants
 //! - One thread applies commands. Until a command is complete, its changes are above the revision

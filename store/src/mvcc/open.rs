@@ -16,7 +16,6 @@ use super::rows::{self, VersionBatch};
 use super::slot::Record;
 use super::state::State;
 use super::state_lock::StateLock;
-use super::store::Cache;
 use super::store::{Store, StoreOptions};
 use crate::engine::{Engine, OpenError, Reader, WriteBatch};
 use crate::mutants::{Bug, injected};
@@ -69,7 +68,6 @@ impl Store {
             compacting: Mutex::new(None),
             state: StateLock::new(state),
             auth: auth::AuthCell::new(auth.auth),
-            cache: Mutex::new(Cache::new(options.cache_bytes)),
             pins: Arc::new(Pins::default()),
             reader,
             engine,

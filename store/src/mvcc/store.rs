@@ -1,6 +1,5 @@
 //! The store: shared by the apply thread, the readers and the maintenance thread.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
 
 use proto::{EncodedKeyValue, internal};
@@ -10,7 +9,6 @@ use super::checkpoint::CheckpointState;
 use super::compact::RunningCompaction;
 use super::compact::{Pin, Pins};
 use super::meta::Member;
-use super::scan::StoredRow;
 use super::slot::Slot;
 use super::state::State;
 use super::state_lock::{StateLock, StateWriteGuard};
@@ -26,8 +24,6 @@ pub struct StoreOptions {
     /// RAM in bytes for rows that no checkpoint has written to the engine. A checkpoint is due when
     /// it is used up.
     pub recent_bytes_max: usize,
-    /// Maximum RAM in bytes for cached rows of the engine.
-    pub cache_bytes: usize,
     /// Bytes that the engine may rewrite before it is maintained, which frees the memory it keeps
     /// for them. It needs more than twice as much memory. The limit grows with the engine.
     pub rewrite_bytes: usize,
@@ -40,7 +36,6 @@ impl Default for StoreOptions {
         Self {
             max_txn_ops: 128,
             recent_bytes_max: 16 << 20,
-            cache_bytes: 0,
             rewrite_bytes: 8 << 20,
             compaction_batch: 1000,
         }
@@ -59,7 +54,6 @@ pub struct Store {
     pub(super) compacting: Mutex<Option<RunningCompaction>>,
     pub(super) state: StateLock,
     pub(super) auth: auth::AuthCell,
-    pub(super) cache: Mutex<Cache>,
     pub(super) pins: Arc<Pins>,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) reader: Box<dyn Reader>,
@@ -93,12 +87,6 @@ pub struct Sizes {
     pub keys: u64,
     /// RAM of rows that are not in the engine, including those that a checkpoint is writing.
     pub recent_bytes: u64,
-    /// RAM of cached rows.
-    pub cache_bytes: u64,
-    /// Reads of rows that were cached, and (`cache_misses`) of rows that came from the engine,
-    /// since the start.
-    pub cache_hits: u64,
-    pub cache_misses: u64,
 }
 
 impl Store {
@@ -133,16 +121,11 @@ impl Store {
         // Tools that raise the revision of a snapshot add a row with an empty key. It is not a key
         // of a client.
         let empty_keys = u64::from(state.index.find(b"").is_some_and(Slot::is_live));
-        let cache = self.cache();
-        let (cache_hits, cache_misses) = cache.hits_and_misses();
         Sizes {
             live_bytes: state.live_bytes,
             history_bytes: state.history_bytes,
             keys: state.index.live() - empty_keys,
             recent_bytes: (state.recent_bytes() + frozen) as u64,
-            cache_bytes: cache.bytes() as u64,
-            cache_hits,
-            cache_misses,
         }
     }
 
@@ -186,13 +169,10 @@ impl Store {
                 return Ok(RowRead::Absent);
             }
         }
-        if let Some(row) = self.cached(at) {
-            return Ok(RowRead::Found(row));
-        }
         match self.reader.get_values(&[at], blocking)? {
             ValueRead::Found(mut rows) => {
                 let row = rows::decode_value_row(at, rows.pop().expect("one row was read"));
-                Ok(RowRead::Found(self.add_to_cache(row)))
+                Ok(RowRead::Found(row.kv))
             }
             ValueRead::Missing(_) if at.main > self.compacted() => Err(missing_row_error(at)),
             ValueRead::Missing(_) => Ok(RowRead::Absent),
@@ -213,16 +193,6 @@ impl Store {
         self.apply_position.lock().expect("a panic ends the process")
     }
 
-    pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().expect("no code panics while it holds this lock")
-    }
-
-    /// False by default: reading a row that the kernel has in memory takes about as long as finding
-    /// it in the cache.
-    pub(super) fn has_cache(&self) -> bool {
-        self.options.cache_bytes > 0
-    }
-
     pub(super) fn pin(&self, revision: i64) -> Pin {
         self.pins.pin(revision)
     }
@@ -230,7 +200,7 @@ impl Store {
     /// Reads a row from the engine.
     pub(super) fn read(&self, at: Revision) -> Result<EncodedKeyValue, Fatal> {
         let row = rows::read_version(&*self.reader, at)?.ok_or_else(|| missing_row_error(at))?;
-        Ok(self.add_to_cache(row))
+        Ok(row.kv)
     }
 
     /// Reads rows from the engine. `None` if that would wait for the disk and `blocking` forbids it.
@@ -240,20 +210,7 @@ impl Store {
         blocking: Blocking,
     ) -> Result<Option<Vec<EncodedKeyValue>>, Fatal> {
         let rows = rows::read_versions(&*self.reader, revisions, blocking)?;
-        Ok(rows.map(|rows| rows.map(|row| self.add_to_cache(row)).collect()))
-    }
-
-    fn add_to_cache(&self, row: StoredRow) -> EncodedKeyValue {
-        if self.has_cache() {
-            let mut cache = self.cache();
-            cache.count_miss();
-            cache.insert(row.at, row.kv.clone());
-        }
-        row.kv
-    }
-
-    pub(super) fn cached(&self, at: Revision) -> Option<EncodedKeyValue> {
-        self.has_cache().then(|| self.cache().get(at))?
+        Ok(rows.map(|rows| rows.map(|row| row.kv).collect()))
     }
 
     /// The live version of a key at the current revision, for the apply thread.
@@ -269,10 +226,7 @@ impl Store {
             }
             at
         };
-        match self.cached(at) {
-            Some(row) => Ok(Some(row)),
-            None => self.read(at).map(Some),
-        }
+        self.read(at).map(Some)
     }
 }
 
@@ -287,104 +241,4 @@ pub enum RowRead {
 
 pub(super) fn missing_row_error(at: Revision) -> Fatal {
     Fatal::Engine(format!("the row of revision {at} is missing"))
-}
-
-/// Approximate RAM of an entry beyond the bytes of its row.
-const ENTRY_BYTES: usize = 160;
-
-/// A bounded cache of rows read from the engine. Rows never change, so nothing is invalidated.
-///
-/// The cache has two generations. A hit moves a row into the young one. When that reaches half of
-/// the limit, the old generation is dropped, and the young one becomes the old one.
-#[derive(Debug)]
-pub(super) struct Cache {
-    bytes_max: usize,
-    young: Rows,
-    old: Rows,
-    hits: u64,
-    misses: u64,
-}
-
-#[derive(Debug, Default)]
-struct Rows {
-    rows: BTreeMap<Revision, EncodedKeyValue>,
-    bytes: usize,
-}
-
-impl Cache {
-    pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, young: Rows::default(), old: Rows::default(), hits: 0, misses: 0 }
-    }
-
-    fn bytes(&self) -> usize {
-        self.young.bytes + self.old.bytes
-    }
-
-    /// Numbers of rows that were found in the cache, and of rows that had to be read from the
-    /// engine.
-    fn hits_and_misses(&self) -> (u64, u64) {
-        (self.hits, self.misses)
-    }
-
-    fn get(&mut self, at: Revision) -> Option<EncodedKeyValue> {
-        let row = self.find(at);
-        self.hits += u64::from(row.is_some());
-        row
-    }
-
-    /// Counts a row that had to be read from the engine.
-    fn count_miss(&mut self) {
-        self.misses += 1;
-    }
-
-    fn find(&mut self, at: Revision) -> Option<EncodedKeyValue> {
-        if let Some(row) = self.young.rows.get(&at) {
-            return Some(row.clone());
-        }
-        let row = self.old.rows.remove(&at)?;
-        self.old.bytes -= bytes_of(&row);
-        self.insert(at, row.clone());
-        Some(row)
-    }
-
-    pub(super) fn insert(&mut self, at: Revision, row: EncodedKeyValue) {
-        let bytes = bytes_of(&row);
-        if bytes > self.bytes_max / 4 {
-            return;
-        }
-        if self.young.bytes + bytes > self.bytes_max / 2 {
-            self.old = std::mem::take(&mut self.young);
-        }
-        if let Some(replaced) = self.young.rows.insert(at, row) {
-            self.young.bytes -= bytes_of(&replaced);
-        }
-        self.young.bytes += bytes;
-    }
-}
-
-fn bytes_of(row: &EncodedKeyValue) -> usize {
-    row.as_bytes().len() + ENTRY_BYTES
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::mvcc::slot::Generation;
-
-    #[test]
-    fn the_cache_is_bounded_and_keeps_used_rows() {
-        let mut cache = Cache::new(64 << 10);
-        let row = rows::encode(b"key", Generation::default(), 1, &[0; 500], 0);
-        let hot = Revision::new(1, 0);
-        cache.insert(hot, row.clone());
-        for main in 2..2_000 {
-            cache.insert(Revision::new(main, 0), row.clone());
-            assert!(cache.get(hot).is_some());
-            assert!(cache.bytes() <= 64 << 10);
-        }
-        assert_eq!(cache.hits_and_misses(), (1_998, 0));
-        assert!(cache.get(Revision::new(2, 0)).is_none());
-        cache.count_miss();
-        assert_eq!(cache.hits_and_misses(), (1_998, 1));
-    }
 }

@@ -27,12 +27,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "Memory for changes that are not in the storage engine yet; a checkpoint frees it. The \
          default is at most 1/64 of the memory.",
     ),
-    option(
-        "row-cache-bytes",
-        Bytes,
-        "0",
-        "Memory for rows read from disk, besides the kernel's page cache.",
-    ),
+    option("row-cache-bytes", Bytes, "0", "Memory for rows read from disk.")
+        .accepted("the kernel's page cache keeps the rows that were read"),
     option(
         "log-cache-bytes",
         Bytes,

@@ -394,13 +394,10 @@ impl RangeWork {
                     let head = rows::encode(candidate.key(), generation, at.main, b"", 0);
                     self.bytes += candidate.load(head, RowPart::Whole);
                 }
-                None => match store.cached(at) {
-                    Some(row) => self.bytes += candidate.load(row, part),
-                    None => {
-                        bytes += candidate.bytes_of(RowPart::Whole);
-                        wanted.push(at);
-                    }
-                },
+                None => {
+                    bytes += candidate.bytes_of(RowPart::Whole);
+                    wanted.push(at);
+                }
             }
         }
         if wanted.is_empty() {

@@ -80,7 +80,7 @@ impl Reader for ColdEngine {
 /// A store with many keys in the engine only, and one in RAM.
 fn cold_store() -> (Arc<Store>, ColdEngine) {
     let engine = ColdEngine::default();
-    let options = StoreOptions { cache_bytes: 0, ..StoreOptions::default() };
+    let options = StoreOptions::default();
     let store = Store::open(Arc::new(engine.clone()), options).unwrap();
     for number in 0..100 {
         apply_next(&store, &put(&format!("cold{number:02}"), false));

@@ -36,7 +36,7 @@ fn put(number: usize, byte: u8) -> PutRequest {
 /// version.
 fn filled_store() -> (Arc<Store>, ColdEngine) {
     let engine = ColdEngine::default();
-    let options = StoreOptions { cache_bytes: 0, ..StoreOptions::default() };
+    let options = StoreOptions::default();
     let store = Store::open(Arc::new(engine.clone()), options).unwrap();
     for put in (0..KEYS).map(|number| put(number, b'a')).chain([put(KEYS - 1, b'b')]) {
         apply_next(&store, &Command::from(Op::Put(put)));

@@ -198,7 +198,7 @@ impl MemberMetrics {
                 sizes.history_bytes,
             ),
             ("kvd_recent_bytes", "Bytes of rows that wait for a checkpoint.", sizes.recent_bytes),
-            ("kvd_row_cache_bytes", "Bytes in the row cache.", sizes.cache_bytes),
+            ("kvd_row_cache_bytes", "Always 0: kvd has no row cache.", 0),
             (
                 "kvd_engine_dirty_bytes",
                 "Bytes that the storage engine has not flushed.",
@@ -212,11 +212,8 @@ impl MemberMetrics {
         ] {
             text.gauge(name, help, value);
         }
-        for (name, help, value) in [
-            ("kvd_row_cache_hits_total", "Row cache hits.", sizes.cache_hits),
-            ("kvd_row_cache_misses_total", "Row cache misses.", sizes.cache_misses),
-        ] {
-            text.count(name, help, value);
+        for name in ["kvd_row_cache_hits_total", "kvd_row_cache_misses_total"] {
+            text.count(name, "Always 0: kvd has no row cache.", 0_u64);
         }
         let revision = store.revision();
         text.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", revision);
