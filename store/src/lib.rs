@@ -10,7 +10,6 @@ pub mod disk;
 pub mod error;
 pub mod key_order;
 pub mod mutants;
-pub mod prefetch;
 mod revision;
 
 pub mod cluster;

@@ -14,7 +14,6 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use store::mutants::{Bug, injected};
-use store::prefetch::prefetch_start;
 use store::wal::Wal;
 use store::{Fatal, LogId};
 use tokio::sync::oneshot;
@@ -94,7 +93,6 @@ impl Log {
     /// Reads the entries `first..end`, counted from 1: at least one, and then up to `bytes_max`.
     fn read(&self, first: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let entries = self.wal.read(first, end, bytes_max).map_err(to_io)?;
-        entries.iter().for_each(|(_, payload)| prefetch_start(payload));
         let mut decoded = Vec::with_capacity(entries.len());
         for (id, payload) in entries {
             decoded.push(entry(id, payload)?);

@@ -20,7 +20,7 @@ use tokio_stream::StreamExt;
 use super::forward::ForwardedProposals;
 use super::install::{PreparedInstallation, PreparedState};
 use super::log::Log;
-use super::types::{self, Entry, Outcome, Proposal, Types};
+use super::types::{self, Outcome, Proposal, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
 use crate::limits;
@@ -81,42 +81,11 @@ impl Recipient {
     }
 }
 
-/// A committed entry, and the receiver of its result.
-struct Committed {
-    entry: Entry,
-    /// The decoded proposal, if the entry has one.
-    command: Option<Command>,
-    responder: Option<ApplyResponder<Types>>,
-}
-
-/// Number and size in bytes of the entries that are decoded together. They fit into the processor's
-/// cache, with their parts of the index.
-const GROUP_ENTRIES_MAX: usize = 32;
-const GROUP_BYTES_MAX: usize = 32 << 10;
-
-/// Fills `group` with the next entries. It stays empty at the end of the stream.
-async fn next_group(
-    entries: &mut (impl Stream<Item = io::Result<EntryResponder<Types>>> + Unpin),
-    group: &mut Vec<Committed>,
-) -> io::Result<()> {
-    let mut bytes = 0;
-    while group.len() < GROUP_ENTRIES_MAX && bytes < GROUP_BYTES_MAX {
-        let Some((entry, responder)) = entries.try_next().await? else { break };
-        if let EntryPayload::Normal(proposal) = &entry.payload {
-            proposal.prefetch();
-            bytes += proposal.command_len();
-        }
-        group.push(Committed { entry, command: None, responder });
-    }
-    for Committed { entry, command, .. } in group {
-        let EntryPayload::Normal(proposal) = &entry.payload else { continue };
-        *command = Some(proposal.command().map_err(|error| {
-            let id = types::log_id(&entry.log_id);
-            let what = format!("log entry {id} is not a command: {error}");
-            io::Error::new(io::ErrorKind::InvalidData, what)
-        })?);
-    }
-    Ok(())
+fn decode(id: LogId, proposal: &Proposal) -> io::Result<Command> {
+    proposal.command().map_err(|error| {
+        let what = format!("log entry {id} is not a command: {error}");
+        io::Error::new(io::ErrorKind::InvalidData, what)
+    })
 }
 
 impl StateMachine {
@@ -136,7 +105,7 @@ impl StateMachine {
     async fn apply_entry(
         &mut self,
         store: &Arc<Store>,
-        Committed { entry, command, responder }: Committed,
+        (entry, responder): EntryResponder<Types>,
         batch: &mut ApplyBatch,
     ) -> io::Result<()> {
         let id = types::log_id(&entry.log_id);
@@ -145,21 +114,21 @@ impl StateMachine {
             EntryPayload::Normal(proposal) => Some(proposal),
             _ => None,
         };
-        let applied = match (command, &entry.payload) {
-            (Some(command), _) => {
+        let applied = match &entry.payload {
+            EntryPayload::Normal(proposal) => {
                 // The leader has a responder for a forwarded proposal too, but not its client.
-                let has_client = match proposal.and_then(Proposal::origin) {
+                let has_client = match proposal.origin() {
                     Some((origin, number)) => self.forwarded.has_waiter(origin, number),
                     None => responder.is_some(),
                 };
                 let response_bytes_max = has_client.then(response_buffer::bytes_max);
-                self.apply_command(store, id, command, response_bytes_max).await?
+                self.apply_command(store, id, decode(id, proposal)?, response_bytes_max).await?
             }
-            (None, EntryPayload::Membership(membership)) => {
+            EntryPayload::Membership(membership) => {
                 let membership = types::membership_message(membership);
                 store.apply(id, ApplyInput::Membership(&membership)).map_err(io::Error::other)?
             }
-            (None, _) => store.apply(id, ApplyInput::Blank).map_err(io::Error::other)?,
+            EntryPayload::Blank => store.apply(id, ApplyInput::Blank).map_err(io::Error::other)?,
         };
         if let Some(observer) = observer::get() {
             observer.applied(id, proposal.map_or(&[], Proposal::command_bytes), &applied, store);
@@ -247,18 +216,10 @@ impl RaftStateMachine<Types> for StateMachine {
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         let (store, mut batch) = (self.store_handle.load(), ApplyBatch::default());
-        let mut group = Vec::new();
-        loop {
-            next_group(&mut entries, &mut group).await?;
-            if group.is_empty() {
-                break;
-            }
-            store.prefetch(group.iter().filter_map(|it| it.command.as_ref()));
-            for committed in group.drain(..) {
-                self.apply_entry(&store, committed, &mut batch).await?;
-                if batch.is_full() {
-                    self.finish_batch(std::mem::take(&mut batch)).await?;
-                }
+        while let Some(committed) = entries.try_next().await? {
+            self.apply_entry(&store, committed, &mut batch).await?;
+            if batch.is_full() {
+                self.finish_batch(std::mem::take(&mut batch)).await?;
             }
         }
         self.finish_batch(batch).await?;

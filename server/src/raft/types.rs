@@ -137,11 +137,6 @@ impl Proposal {
         self.command_bytes().len()
     }
 
-    /// Begins to load the bytes into the processor's cache.
-    pub fn prefetch(&self) {
-        store::prefetch::prefetch(&self.0[..]);
-    }
-
     pub fn command(&self) -> Result<internal::Command, prost::DecodeError> {
         // From a slice, prost would copy each key and value twice.
         internal::Command::decode(self.0.slice_ref(self.command_bytes()))

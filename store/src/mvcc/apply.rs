@@ -6,8 +6,8 @@ use std::sync::Arc;
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::{
     AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse, RequestOp,
-    ResponseHeader, ResponseOp, TxnResponse, request_op, response_op,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
+    ResponseHeader, ResponseOp, TxnResponse, response_op,
 };
 use proto::internal::{self, command::Op};
 
@@ -16,7 +16,6 @@ use super::auth::Need;
 use super::check;
 use super::leases::Lease;
 use super::members;
-use super::range::STEP_KEYS;
 use super::recent::RevisionEvents;
 use super::records;
 use super::store::Store;
@@ -98,22 +97,6 @@ pub(super) struct ApplyPosition {
 }
 
 impl Store {
-    /// Loads the parts of the index that these commands will change into the processor's cache. That
-    /// takes less time for many commands together than for one after another.
-    pub fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c internal::Command>) {
-        let mut keys: Vec<&[u8]> = Vec::new();
-        for command in commands {
-            match &command.op {
-                Some(Op::Put(put)) => keys.push(&put.key),
-                Some(Op::Txn(txn)) => keys.extend(txn.success.iter().filter_map(key_of_put)),
-                _ => {}
-            }
-        }
-        if keys.len() > 1 {
-            self.state().index.prefetch(&keys[..keys.len().min(STEP_KEYS)]);
-        }
-    }
-
     /// Applies the entry that follows the last one applied. Called by one thread.
     ///
     /// # Errors
@@ -153,13 +136,6 @@ impl Store {
         let events = write.finish(id);
         *position = ApplyPosition { applied: id, revision };
         Ok(ApplyResult { outcome, has_all_rows, events })
-    }
-}
-
-fn key_of_put(op: &RequestOp) -> Option<&[u8]> {
-    match &op.request {
-        Some(request_op::Request::RequestPut(put)) => Some(&put.key),
-        _ => None,
     }
 }
 

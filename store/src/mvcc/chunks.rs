@@ -60,10 +60,6 @@ impl<T> Chunks<T> {
         self.get(0)
     }
 
-    pub(super) fn back(&self) -> Option<&T> {
-        self.get(self.len().checked_sub(1)?)
-    }
-
     pub(super) fn push(&mut self, entry: T) {
         if self.tail.len() == self.tail.capacity() {
             let more = if self.full.is_none() { self.tail.len().max(1) } else { CHUNK };

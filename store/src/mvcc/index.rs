@@ -12,7 +12,6 @@ use super::leaves::{LeafPlace, Leaves};
 use super::slot::{CompactedSlot, Generation, Record, Slot};
 use crate::Revision;
 use crate::mutants::{Bug, injected};
-use crate::prefetch::prefetch;
 
 /// Leaves with fewer keys than this are merged with the next one after a compaction.
 const LEAF_SLOTS_MIN: usize = 32;
@@ -64,19 +63,6 @@ impl Index {
     pub(super) fn find(&self, key: &[u8]) -> Option<&Slot> {
         let leaf = &self.leaves[self.leaves.place_of(key)];
         leaf.find(key).ok().map(|position| leaf.slot(position))
-    }
-
-    /// Loads what puts of these keys read. Each step is done for all keys before the next one, which
-    /// needs its memory, so that the processor waits once for a step and not once for each key.
-    pub(super) fn prefetch(&self, keys: &[&[u8]]) {
-        let leaves: Vec<&Leaf> =
-            keys.iter().map(|key| &self.leaves[self.leaves.place_of(key)]).collect();
-        leaves.iter().for_each(|leaf| prefetch(*leaf));
-        leaves.iter().for_each(|leaf| leaf.prefetch_keys());
-        let slots: Vec<&Slot> =
-            leaves.iter().zip(keys).filter_map(|(leaf, key)| leaf.prefetch_slots(key)).collect();
-        slots.iter().for_each(|slot| slot.prefetch_older());
-        slots.iter().for_each(|slot| slot.prefetch_older_end());
     }
 
     /// Records a put of `key`, attached to `lease`.

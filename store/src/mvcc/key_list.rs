@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use std::hint::select_unpredictable;
 
 use crate::key_order::{digit, digit_in, may_continue};
-use crate::prefetch::prefetch;
 
 /// Keys for which a full list makes room.
 pub(super) const GROWTH: usize = 16;
@@ -68,11 +67,6 @@ impl KeyList {
 
     fn suffix(&self, position: usize) -> &[u8] {
         &self.bytes[self.start(position)..self.ends[position] as usize]
-    }
-
-    pub(super) fn prefetch(&self) {
-        prefetch(&self.ends[..]);
-        prefetch(&self.bytes[..]);
     }
 
     /// Returns the position of `key`, or as the error the position at which to insert it.

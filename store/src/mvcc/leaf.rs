@@ -2,7 +2,6 @@
 
 use super::key_list::{GROWTH, KeyList, KeyParts};
 use super::slot::Slot;
-use crate::prefetch::prefetch;
 
 pub(super) const LEAF_SLOTS_MAX: usize = 128;
 
@@ -61,22 +60,7 @@ impl Leaf {
 
     /// Returns the position of `key`, or as the error the position at which to insert it.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        self.prefetch_keys();
         self.keys.find(key)
-    }
-
-    pub(super) fn prefetch_keys(&self) {
-        self.keys.prefetch();
-    }
-
-    /// Begins to load the slots that a put of `key` changes or moves. Returns that of the key.
-    pub(super) fn prefetch_slots(&self, key: &[u8]) -> Option<&Slot> {
-        let found = self.keys.find(key);
-        prefetch(match found {
-            Ok(position) => &self.slots[position..=position],
-            Err(position) => &self.slots[position..],
-        });
-        found.ok().map(|position| &self.slots[position])
     }
 
     /// Inserts a new key at the position that [`Leaf::find`] returned.

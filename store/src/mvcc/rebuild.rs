@@ -15,13 +15,10 @@ use super::state::State;
 use super::store::missing_row_error;
 use crate::engine::Reader;
 use crate::key_order::sorted_positions;
-use crate::prefetch::{prefetch, prefetch_start};
 use crate::{Fatal, Revision};
 
 /// RAM of a portion. There are three at a time. The tests have few keys, and need several as well.
 const PORTION_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
-/// Distance at which the keys of a portion are loaded before they are copied in sorted order.
-const PREFETCH_VERSIONS: usize = 8;
 
 /// Fills the index. Returns the dropped rows that no checkpoint has removed yet.
 pub(super) fn rebuild_index(
@@ -103,14 +100,7 @@ impl Portion {
     fn take_sorted(&mut self) -> Self {
         let keys = Vec::with_capacity(self.keys.len());
         let mut sorted = Self { keys, versions: Vec::with_capacity(self.versions.len()) };
-        let order: Vec<usize> = sorted_positions(self.versions.len(), |it| self.key(it)).collect();
-        for (rank, &position) in order.iter().enumerate() {
-            if let Some(&later) = order.get(rank + 2 * PREFETCH_VERSIONS) {
-                prefetch(&self.versions[later]);
-            }
-            if let Some(&later) = order.get(rank + PREFETCH_VERSIONS) {
-                prefetch_start(self.key(later));
-            }
+        for position in sorted_positions(self.versions.len(), |it| self.key(it)) {
             sorted.push(self.key(position), self.versions[position].1);
         }
         self.keys.clear();

@@ -12,7 +12,6 @@ use smallvec::SmallVec;
 use super::chunks::Chunks;
 use crate::Revision;
 use crate::key_order::key_in;
-use crate::prefetch::{prefetch, prefetch_start};
 
 /// Approximate RAM of a row beyond its encoded bytes: the event, counters, rounding by the allocator.
 const EVENT_BYTES: usize = 208;
@@ -20,8 +19,6 @@ const EVENT_BYTES: usize = 208;
 const REVISION_BYTES: usize = 64;
 /// Number of events above which a revision is large. Only deletions have so many.
 const LARGE_REVISION_EVENTS: usize = 8192;
-/// Distance in revisions at which a pass over all rows loads their events, and at half of it the rows.
-const PREFETCH_REVISIONS: usize = 16;
 
 /// All changes of one revision.
 #[derive(Debug)]
@@ -121,20 +118,9 @@ impl RecentRows {
         self.entries.iter_from(position).filter_map(|entry| entry.events.as_ref())
     }
 
-    /// All revisions that still have rows, for a caller that reads the beginning of each row.
+    /// All revisions that still have rows.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<RevisionEvents>> {
-        self.entries.iter().enumerate().filter_map(|(position, entry)| {
-            self.prefetch_after(position);
-            entry.events.as_ref()
-        })
-    }
-
-    fn prefetch_after(&self, position: usize) {
-        let later = |distance| self.entries.get(position + distance)?.events.as_deref();
-        later(PREFETCH_REVISIONS).into_iter().for_each(prefetch);
-        if let Some(event) = later(PREFETCH_REVISIONS / 2).and_then(|it| it.events.first()) {
-            prefetch_start(event.kv.as_bytes());
-        }
+        self.entries.iter().filter_map(|entry| entry.events.as_ref())
     }
 
     /// True if no compaction has dropped a row of this revision.
@@ -166,15 +152,6 @@ impl RecentRows {
             self.first += 1;
         }
         events
-    }
-}
-
-impl Drop for RecentRows {
-    /// The allocator writes to the beginning of each row that it frees.
-    fn drop(&mut self) {
-        while self.entries.pop_front().is_some() {
-            self.prefetch_after(0);
-        }
     }
 }
 

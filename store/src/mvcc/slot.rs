@@ -5,7 +5,6 @@ use super::chunks::Chunks;
 use super::leases::LeaseHandle;
 use crate::Revision;
 use crate::mutants::{Bug, injected};
-use crate::prefetch::prefetch;
 
 /// Bytes that a row counts in addition to its key and value, in all sizes that the store reports.
 pub(super) const ROW_OVERHEAD: u64 = 24;
@@ -136,15 +135,6 @@ impl Slot {
         self.newest = record;
         self.generation = generation;
         self.lease = lease;
-    }
-
-    pub(super) fn prefetch_older(&self) {
-        self.older.as_deref().into_iter().for_each(prefetch);
-    }
-
-    /// Begins to load the place to which [`Slot::append`] moves the newest record.
-    pub(super) fn prefetch_older_end(&self) {
-        self.older.iter().filter_map(|older| older.records.back()).for_each(prefetch);
     }
 
     pub(super) fn is_live(&self) -> bool {

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::mutants::{Bug, injected};
-use crate::prefetch::prefetch;
 use crate::{Fatal, LogId};
 
 use super::index::{IndexPoint, PointSampler};
@@ -23,8 +22,6 @@ const USED_BEFORE_NEXT: u32 = 16;
 const LARGE_GROUP_BYTES: u64 = 64 << 10;
 /// Maximum size of the buffer. A larger group is written in pieces.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
-/// Distance at which entries are loaded before they are encoded. Another thread has written them.
-const PREFETCH_ENTRIES: usize = 2;
 
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
@@ -131,10 +128,7 @@ impl Writer {
     fn encode(&mut self, op: &WriteOp) -> Result<(), Fatal> {
         match op {
             WriteOp::Entries(entries, _) => {
-                for (position, (id, payload)) in entries.iter().enumerate() {
-                    if let Some((_, later)) = entries.get(position + PREFETCH_ENTRIES) {
-                        prefetch(&later[..]);
-                    }
+                for (id, payload) in entries {
                     self.entry(*id, payload)?;
                 }
             }

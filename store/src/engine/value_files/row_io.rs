@@ -9,7 +9,6 @@ use crate::Revision;
 use crate::disk::{DiskFile, UNSYNCED_BYTES_MAX, read_full_at, write_all_at};
 use crate::engine::Blocking;
 use crate::key_order::{key_in, sorted_positions};
-use crate::prefetch::prefetch;
 
 /// Length of the CRC-32 at the end of each row.
 pub(super) const CRC_BYTES: usize = 4;
@@ -18,9 +17,6 @@ pub(super) const CRC_BYTES: usize = 4;
 const GAP_BYTES_MAX: u32 = 4096;
 /// Bytes of a read or write after which no further row is added. They fit into a processor's cache.
 const CALL_BYTES: u32 = 256 << 10;
-/// Distance at which rows are loaded before they are written. In the order of their keys, they are in
-/// random places of the memory.
-const PREFETCH_ROWS: usize = 4;
 
 /// The place of a row with its CRC. The row can be read even if its file is removed meanwhile.
 pub(super) struct RowPlace {
@@ -39,12 +35,9 @@ pub(super) fn write_rows(
 ) -> io::Result<Vec<u32>> {
     // The row of a tombstone has no key at its beginning. No range reads it.
     let keys: Vec<&[u8]> = bodies.iter().map(|(_, body)| key_in(body)).collect();
-    let order: Vec<usize> = sorted_positions(keys.len(), |position| keys[position]).collect();
+    let order = sorted_positions(keys.len(), |position| keys[position]);
     let (mut starts, mut buffer) = (vec![0; bodies.len()], Vec::new());
-    for (rank, &position) in order.iter().enumerate() {
-        let later = |distance| order.get(rank + distance).map(|position| &bodies[*position]);
-        later(2 * PREFETCH_ROWS).into_iter().for_each(prefetch);
-        later(PREFETCH_ROWS).into_iter().for_each(|(_, body)| prefetch(&body[..]));
+    for position in order {
         if buffer.len() >= CALL_BYTES as usize {
             start = write(file, &buffer, start)?;
             buffer.clear();
