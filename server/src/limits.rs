@@ -137,8 +137,8 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Means "no time limit" where a duration is required. Adding it to an `Instant` does not overflow.
 pub const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// HTTP/2 window of a connection in bytes.
-pub const H2_CONNECTION_WINDOW: u32 = 2 << 20;
+/// Bytes that a client may send on a stream before the service reads them.
+pub const H2_STREAM_WINDOW: u32 = 64 << 10;
 
 /// Total of the connection windows of all clients, because data that no service reads stays in memory
 /// up to the window. Connections beyond the total get the smallest window that HTTP/2 allows.

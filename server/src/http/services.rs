@@ -40,9 +40,10 @@ use crate::net::connection::{
     AboveStreamLimit, ConnectionHandler, ConnectionInfo, ServedProtocols,
 };
 use crate::net::gzip;
+use crate::net::incoming::Incoming;
 use crate::net::metered::TrafficMeter;
 use crate::net::page::Answer;
-use crate::net::request_body::{Incoming, ReceivedBody, RequestBody};
+use crate::net::request_body::{ReceivedBody, RequestBody};
 use crate::net::response_buffer;
 use crate::net::tls::Device;
 use crate::replica::Replica;

@@ -16,12 +16,8 @@ pub static RESPONSES: Budget = Budget::new(limits::RESPONSE_BYTES_MAX);
 pub static WRITE_RESPONSES: Budget = Budget::new(limits::WRITE_RESPONSES_BYTES_MAX);
 /// Bytes of responses that connections hold and have not written yet.
 pub static IN_FLIGHT_RESPONSES: Budget = Budget::new(limits::SENDING_BYTES_MAX);
-/// Open streams of clients.
-pub static STREAMS: Budget = Budget::new(limits::STREAMS_MAX);
 /// Bytes of the buffers that streams read their messages into.
 pub static READ_BUFFERS: Budget = Budget::new(limits::READ_BUFFERS_BYTES_MAX);
-/// Bytes of the HTTP/2 connection windows of clients.
-pub static WINDOWS: Budget = Budget::new(limits::H2_WINDOWS_BYTES_MAX);
 /// Bytes of watchers and their keys.
 pub static WATCHERS: Budget = Budget::new(limits::WATCHER_BYTES_MAX);
 
@@ -36,7 +32,6 @@ pub fn set_client_memory(bytes: usize) {
         &WRITE_RESPONSES,
         &IN_FLIGHT_RESPONSES,
         &READ_BUFFERS,
-        &WINDOWS,
         &WATCHERS,
     ] {
         budget.max.store(limits::part_of_client_memory(budget.default, bytes), Relaxed);
@@ -79,18 +74,8 @@ impl Budget {
         Budget { used: AtomicUsize::new(0), max: AtomicUsize::new(max), default: max }
     }
 
-    /// True if more than the budget is in use.
-    pub fn is_exceeded(&self) -> bool {
-        self.used.load(Relaxed) > self.max.load(Relaxed)
-    }
-
     pub fn max(&self) -> usize {
         self.max.load(Relaxed)
-    }
-
-    /// True if more than twice the budget is in use, so that refusing calls was not enough.
-    pub fn is_far_exceeded(&self) -> bool {
-        self.used.load(Relaxed) > self.max.load(Relaxed).saturating_mul(2)
     }
 
     /// Returns an empty part of the budget.

@@ -5,6 +5,7 @@ pub mod budget;
 pub mod connection;
 pub mod gzip;
 pub mod http_client;
+pub mod incoming;
 pub mod joined_writes;
 pub mod listen;
 pub mod listeners;

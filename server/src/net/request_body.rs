@@ -13,61 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use crate::net::gzip::CompressedBody;
+use crate::net::incoming::Incoming;
 use crate::telemetry::metrics::{MessageScanner, Method};
-
-/// Body of a request as a connection delivers it.
-pub struct Incoming {
-    /// None only while this is dropped.
-    body: Option<hyper::body::Incoming>,
-    unread: Option<oneshot::Sender<hyper::body::Incoming>>,
-}
-
-impl Incoming {
-    pub fn new(body: hyper::body::Incoming) -> Self {
-        Self { body: Some(body), unread: None }
-    }
-
-    /// If the body has a known length, also returns a channel that gets what the service leaves unread.
-    pub fn with_unread_rest(
-        body: hyper::body::Incoming,
-    ) -> (Self, Option<oneshot::Receiver<hyper::body::Incoming>>) {
-        let has_length = body.size_hint().exact().is_some_and(|bytes| bytes > 0);
-        let (unread, rest) = has_length.then(oneshot::channel).unzip();
-        (Self { body: Some(body), unread }, rest)
-    }
-}
-
-impl Drop for Incoming {
-    fn drop(&mut self) {
-        if let Some((unread, body)) = self.unread.take().zip(self.body.take()) {
-            // The response may have begun already.
-            let _ = unread.send(body);
-        }
-    }
-}
-
-impl Body for Incoming {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
-    }
-}
 
 /// One type for both sources, so that the services are compiled for one type only.
 pub enum RequestBody {

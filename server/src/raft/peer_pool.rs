@@ -34,6 +34,9 @@ use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 use panics::lock;
 
+/// HTTP/2 window for the responses of another member, in bytes.
+const RESPONSE_WINDOW: u32 = 2 << 20;
+
 /// Number of election timeouts for which the calls on a connection may wait without an answer to
 /// any of them, before it is aborted.
 const STALL_ELECTION_TIMEOUTS: u32 = 3;
@@ -275,8 +278,8 @@ impl PeerPool {
             .http2_keep_alive_interval(self.timeouts.silence)
             .keep_alive_timeout(self.timeouts.ping_of(kind))
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(limits::H2_CONNECTION_WINDOW / 2)
-            .initial_connection_window_size(limits::H2_CONNECTION_WINDOW)
+            .initial_stream_window_size(RESPONSE_WINDOW / 2)
+            .initial_connection_window_size(RESPONSE_WINDOW)
             .connect_with_connector_lazy(connector);
         PeerChannel::new(channel, abort_handle, self.timeouts.stall, self.moved_to.clone())
     }

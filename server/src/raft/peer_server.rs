@@ -18,9 +18,9 @@ use crate::net::browser;
 use crate::net::connection::{
     self, AcceptedConnection, ConnectionHandler, ConnectionInfo, ConnectionOptions,
 };
+use crate::net::incoming::Incoming;
 use crate::net::metered::TrafficMeter;
 use crate::net::page::{Answer, page};
-use crate::net::request_body::Incoming;
 use crate::raft::peer_pages::PeerPages;
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;

@@ -13,6 +13,7 @@ use crate::http2::{DATA, PING, SETTINGS, call, field, frame};
 const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
+const STREAM_WINDOW: usize = 64 << 10;
 const VALUE_BYTES: usize = 1_400_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,8 +139,7 @@ async fn incomplete_messages() {
 }
 
 /// A watch reads requests only as fast as its client reads responses. These clients read nothing,
-/// so their requests wait in the flow-control windows. A single client may send 2 MiB ahead; all
-/// together would send 2.4 GB.
+/// so their requests wait in the flow-control windows.
 #[tokio::test]
 async fn watches_with_unread_responses() {
     const CONNECTIONS: usize = 1200;
@@ -151,21 +151,19 @@ async fn watches_with_unread_responses() {
     for _ in 0..CONNECTIONS {
         let mut connection = FlowControlledStream::of(member.connect_http2(NO_ANSWERS));
         connection.read_pending();
-        let window = connection.bytes;
-        // Each of the four streams may send a quarter of the window.
         for number in [1, 3, 5, 7] {
             assert!(send(
                 &mut connection.stream,
                 &call(number, "/etcdserverpb.Watch/Watch", &fields)
             ));
-            let mut left = window / 4;
+            let mut left = STREAM_WINDOW;
             while left > 0 {
                 let part = left.min(PART);
                 assert!(connection.data(number, &vec![0; part]));
                 left -= part;
             }
         }
-        sent += window;
+        sent += 4 * STREAM_WINDOW;
         connections.push(connection.stream);
     }
     println!("{CONNECTIONS} clients sent {} MB ahead", sent >> 20);

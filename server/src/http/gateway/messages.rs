@@ -10,8 +10,9 @@ use tonic::Status;
 
 use super::{json, read_piece};
 use crate::limits;
+use crate::net::incoming::Incoming;
 use crate::net::messages::{MESSAGE_HEADER_BYTES, put_header};
-use crate::net::request_body::{Incoming, ReceivedBody};
+use crate::net::request_body::ReceivedBody;
 
 /// Message types of a call.
 pub struct GatewayCall {

@@ -42,8 +42,9 @@ use crate::http::services::Services;
 use crate::limits;
 use crate::net::budget::{self, BudgetExhausted, BudgetShare};
 use crate::net::connection::AboveStreamLimit;
+use crate::net::incoming::Incoming;
 use crate::net::page::Answer;
-use crate::net::request_body::{Incoming, ReceivedBody, RequestBody, reserve_request};
+use crate::net::request_body::{ReceivedBody, RequestBody, reserve_request};
 use crate::net::tls::Device;
 use crate::net::write_rate::WriteRate;
 

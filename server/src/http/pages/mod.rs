@@ -34,8 +34,9 @@ use crate::http::request_filter::RequestFilter;
 use crate::http::services::Services;
 use crate::monitor::Monitor;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
+use crate::net::incoming::Incoming;
 use crate::net::page::{Answer, NOT_FOUND, page};
-use crate::net::request_body::{Incoming, RequestBody};
+use crate::net::request_body::RequestBody;
 use crate::telemetry::metrics::METRICS;
 use metrics::MemberMetrics;
 

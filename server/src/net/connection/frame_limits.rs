@@ -13,16 +13,23 @@
 use std::collections::HashSet;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::net::budget::{self, BudgetShare};
-
 use super::frames::{
     ACK, DATA, END_STREAM, FrameHeader, FrameScanner, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
 };
+use crate::limits::STREAMS_MAX;
+
+/// Open streams of all clients.
+static STREAMS: AtomicUsize = AtomicUsize::new(0);
+
+pub fn is_above_stream_limit() -> bool {
+    STREAMS.load(Relaxed) > STREAMS_MAX
+}
 
 const STRIKES_MAX: u8 = 2;
 /// Minimum interval between two pings on a connection without an open stream.
@@ -45,7 +52,7 @@ pub struct FrameLimits {
 /// frame is cut off.
 pub struct LimitedFrames<S> {
     stream: S,
-    /// None: the connection is not HTTP/2, or has no limits.
+    /// None: the connection has no limits.
     activity: Option<Box<ConnectionActivity>>,
 }
 
@@ -65,8 +72,8 @@ struct ConnectionActivity {
     last_stream_id: u32,
     open: HashSet<u32>,
     streams_max: usize,
-    /// Share of the budget for streams, equal to the number of open ones.
-    streams: BudgetShare,
+    /// What this connection has added to [`STREAMS`].
+    counted_streams: usize,
     pings: PingCounter,
     state: Phase,
     /// Reason in the GOAWAY frame.
@@ -91,22 +98,18 @@ impl ConnectionActivity {
             last_stream_id: 0,
             open: HashSet::new(),
             streams_max: limits.streams_max,
-            streams: budget::STREAMS.claim(),
+            counted_streams: 0,
             pings: PingCounter::new(limits.ping_interval_min),
             state: Phase::Active,
             goaway_reason: TOO_MANY_PINGS,
         }
     }
 
-    /// Processes bytes from the client. Returns false if the connection is not HTTP/2.
-    fn read(&mut self, mut bytes: &[u8]) -> bool {
-        let expected = &PREFACE[self.preface..];
-        let count = expected.len().min(bytes.len());
-        if bytes[..count] != expected[..count] {
-            return false;
-        }
-        self.preface += count;
-        bytes = &bytes[count..];
+    /// Processes bytes from the client.
+    fn read(&mut self, mut bytes: &[u8]) {
+        let skipped = bytes.len().min(PREFACE.len() - self.preface);
+        self.preface += skipped;
+        bytes = &bytes[skipped..];
         while let Some(FrameHeader { kind, flags, stream, .. }) = self.reads.next_header(&mut bytes)
         {
             match kind {
@@ -127,16 +130,19 @@ impl ConnectionActivity {
             }
         }
         self.count();
-        true
     }
 
     /// Updates the number of open streams on all connections. Calls above the limit are refused; a
     /// client that opens a stream while there are more than twice as many is disconnected.
     fn count(&mut self) {
         let open = self.open.len().min(self.streams_max);
-        let more = open > self.streams.size();
-        self.streams.force_resize(open);
-        if more && budget::STREAMS.is_far_exceeded() && self.state == Phase::Active {
+        let before = std::mem::replace(&mut self.counted_streams, open);
+        if open < before {
+            STREAMS.fetch_sub(before - open, Relaxed);
+        } else if open > before
+            && STREAMS.fetch_add(open - before, Relaxed) + open - before > 2 * STREAMS_MAX
+            && self.state == Phase::Active
+        {
             self.state = Phase::ClosingAfterPoll;
             self.goaway_reason = TOO_MANY_STREAMS;
         }
@@ -166,6 +172,12 @@ impl ConnectionActivity {
             self.goaway_reason,
         ]
         .concat()
+    }
+}
+
+impl Drop for ConnectionActivity {
+    fn drop(&mut self) {
+        STREAMS.fetch_sub(self.counted_streams, Relaxed);
     }
 }
 
@@ -229,9 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for LimitedFrames<S> {
         }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
-        if !observed.read(&buffer.filled()[before..]) {
-            this.activity = None;
-        }
+        observed.read(&buffer.filled()[before..]);
         Poll::Ready(Ok(()))
     }
 }
@@ -322,7 +332,7 @@ mod tests {
     #[test]
     fn streams_count_as_open_until_they_end() {
         let mut observed = ConnectionActivity::new(LIMITS);
-        assert!(observed.read(PREFACE));
+        observed.read(PREFACE);
         let frames = [
             frame(HEADERS, 4, 1, b"one"),
             frame(DATA, END_STREAM, 1, b"all"),
@@ -332,7 +342,7 @@ mod tests {
             frame(HEADERS, END_STREAM, 3, b""),
         ];
         for byte in frames.concat() {
-            assert!(observed.read(&[byte]));
+            observed.read(&[byte]);
         }
         assert_eq!((observed.open.len(), observed.last_stream_id), (3, 5));
         observed.written(&frame(RST_STREAM, 0, 3, b"code"));
@@ -357,13 +367,5 @@ mod tests {
         assert!(observed.state == Phase::Active);
         observed.read(&frame(PING, 0, 0, b"8 bytes.").repeat(4));
         assert!(observed.state == Phase::ClosingAfterPoll);
-    }
-
-    #[test]
-    fn connections_without_http2_are_not_parsed() {
-        assert!(!ConnectionActivity::new(LIMITS).read(b"GET / HTTP/1.1"));
-        let mut observed = ConnectionActivity::new(LIMITS);
-        assert!(observed.read(b"PRI * HTTP"));
-        assert!(!observed.read(b"/1.1"));
     }
 }

@@ -10,9 +10,9 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
-use super::{ConnectionHandler, ConnectionInfo, ConnectionResult, Socket, wait_stopped};
+use super::handler::{ConnectionHandler, ConnectionInfo, ConnectionResult, Socket, wait_stopped};
 use crate::limits;
-use crate::net::request_body::Incoming;
+use crate::net::incoming::Incoming;
 
 /// Read buffer in bytes, and so the largest head of a request.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -28,7 +28,7 @@ pub(super) async fn serve<S: ConnectionHandler>(
     let has_request = &AtomicBool::new(false);
     let service = service_fn(move |request: http::Request<_>| {
         has_request.store(true, Relaxed);
-        services.serve(request.map(Incoming::new), &info)
+        services.serve(request.map(Incoming::Http1), &info)
     });
     let mut connection = Builder::new()
         .header_read_timeout(None)

@@ -1,40 +1,42 @@
-//! Serves a connection with HTTP/2. hyper speaks the protocol, and each request is a task.
+//! Serves a connection with HTTP/2. h2 speaks the protocol.
 //!
 //! ```text
-//! socket ◀─▶ write_coalescing ◀─▶ frame_limits ◀─▶ authority ◀─▶ hyper ◀─▶ services
+//! socket ◀─▶ write_coalescing ◀─▶ frame_limits ◀─▶ authority ◀─▶ h2 ◀─▶ services
 //! ```
+//! The task of the connection runs its calls, too. hyper would spawn a task for each, which costs a small
+//! read more than a fifth of its CPU time.
 
-use std::convert::Infallible;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::task::Poll;
 
 use bytes::Bytes;
-use http::header::HOST;
-use http::{HeaderValue, Request, Response};
-use hyper::body::{Body as _, Frame, SizeHint};
-use hyper::server::conn::http2::Builder;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use h2::server::{Builder, Connection};
+use h2::{Ping, PingPong};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
-use tonic::Code;
-use tonic::body::Body;
+use tokio::task::unconstrained;
+use tokio::time::{sleep, timeout};
 
 use super::authority::AuthorityRewriter;
 use super::frame_limits::{FrameLimits, LimitedFrames};
-use super::write_coalescing::coalesce_writes;
-use super::{
+use super::handler::{
     ConnectionHandler, ConnectionInfo, ConnectionOptions, ConnectionResult, Remote,
     ServedProtocols, Socket, wait_stopped,
 };
-use crate::limits::{self, H2_CONNECTION_WINDOW as WINDOW, H2_CONNECTION_WINDOW_MIN as WINDOW_MIN};
-use crate::net::budget;
-use crate::net::request_body::Incoming;
+use super::http2_call::call;
+use super::write_coalescing::coalesce_writes;
+use crate::limits;
 
-/// Extension of a request whose stream was opened above [`limits::STREAMS_MAX`]. The services refuse
-/// such calls. They still serve pages, so that health checks work.
-#[derive(Clone, Copy)]
-pub struct AboveStreamLimit;
+/// Smallest window of a connection. h2 derives from it how many small frames it buffers.
+const CONNECTION_WINDOW_MIN: usize = 2 << 20;
+const CONNECTION_WINDOW_MAX: usize = 1 << 30;
+/// Window of a stream of another member.
+const MEMBER_STREAM_WINDOW: u32 = 1 << 20;
+/// Bytes that h2 takes from the response to a client before it has written those before.
+const SEND_BUFFER_BYTES: usize = 16 << 10;
 
 pub(super) async fn serve<S: ConnectionHandler>(
     stream: Socket,
@@ -43,50 +45,91 @@ pub(super) async fn serve<S: ConnectionHandler>(
     options: &ConnectionOptions,
     stop: &mut watch::Receiver<bool>,
 ) -> ConnectionResult {
-    let mut window = budget::WINDOWS.claim();
-    let has_window = options.remote == Remote::Member || window.resize(WINDOW as usize).is_ok();
-    let builder = builder(options, if has_window { WINDOW } else { WINDOW_MIN });
     let (stream, gathered) = coalesce_writes(stream);
-    let stream = LimitedFrames::new(stream, frame_limits(options, &info));
-    let stream = TokioIo::new(AuthorityRewriter::new(stream));
-    let counts_streams = options.remote != Remote::Member;
-    let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
-        if counts_streams && budget::STREAMS.is_exceeded() {
-            request.extensions_mut().insert(AboveStreamLimit);
-        }
-        answer(&services, request, &info)
-    });
-    let mut connection = pin!(builder.serve_connection(stream, service));
-    let result = tokio::select! {
-        result = gathered.drive(connection.as_mut()) => result,
-        () = wait_stopped(stop) => {
-            connection.as_mut().graceful_shutdown();
-            gathered.drive(connection).await
+    let stream = AuthorityRewriter::new(LimitedFrames::new(stream, frame_limits(options, &info)));
+    let served = async {
+        let mut connection = builder(options).handshake(stream).await?;
+        let pings = connection.ping_pong().expect("it is taken once");
+        tokio::select! {
+            biased;
+            ended = serve_calls(connection, &services, &info, options, stop) => Ok(ended?),
+            silent = keep_alive(pings, options, || gathered.reads()) => silent,
         }
     };
-    let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, gathered.linger_close()).await;
+    let result = gathered.drive(pin!(served)).await;
+    let _ = timeout(limits::LINGER_TIMEOUT, gathered.linger_close()).await;
     result
 }
 
-fn builder(options: &ConnectionOptions, window: u32) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+async fn serve_calls<S: ConnectionHandler>(
+    mut connection: Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+    services: &S,
+    info: &ConnectionInfo,
+    options: &ConnectionOptions,
+    stop: &mut watch::Receiver<bool>,
+) -> Result<(), h2::Error> {
+    let (mut calls, mut window) = (FuturesUnordered::new(), CONNECTION_WINDOW_MIN);
+    let mut stopped = pin!(wait_stopped(stop).fuse());
+    poll_fn(|cx| {
+        if stopped.poll_unpin(cx).is_ready() {
+            connection.graceful_shutdown();
+        }
+        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+            let Some((request, responder)) = accepted.transpose()? else {
+                return Poll::Ready(Ok(()));
+            };
+            // tokio's budget is for the socket, whose reads would leave none to the calls.
+            calls.push(unconstrained(call(services, request, responder, info, options.remote)));
+        }
+        while let Poll::Ready(Some(_)) = calls.poll_next_unpin(cx) {}
+        // Streams whose data is not read, such as those that wait for memory, must not block the others.
+        let needed = (calls.len() + 1).next_power_of_two() * stream_window(options) as usize;
+        if needed.min(CONNECTION_WINDOW_MAX) > window {
+            window = needed.min(CONNECTION_WINDOW_MAX);
+            connection.set_target_window_size(window as u32);
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+/// Pings the other side after an interval without reads. Returns an error if the response is late.
+async fn keep_alive(
+    mut pings: PingPong,
+    options: &ConnectionOptions,
+    reads: impl Fn() -> u64,
+) -> ConnectionResult {
+    let Some(interval) = options.keepalive_interval else { return pending().await };
+    loop {
+        let before = reads();
+        sleep(interval).await;
+        if reads() == before {
+            let time_limit = options.keepalive_timeout.unwrap_or(limits::FOREVER);
+            let answered = timeout(time_limit, pings.ping(Ping::opaque())).await;
+            answered.map_err(|_| "timed out waiting for the response to a ping")??;
+        }
+    }
+}
+
+fn stream_window(options: &ConnectionOptions) -> u32 {
+    match options.remote {
+        Remote::Client { .. } => limits::H2_STREAM_WINDOW,
+        Remote::Member => MEMBER_STREAM_WINDOW,
+    }
+}
+
+fn builder(options: &ConnectionOptions) -> Builder {
+    let mut builder = Builder::new();
     builder
-        .timer(TokioTimer::new())
-        .initial_connection_window_size(window)
+        .initial_connection_window_size(CONNECTION_WINDOW_MIN as u32)
+        .initial_window_size(stream_window(options))
         .max_concurrent_streams(options.streams_max)
         // A client may cancel all its calls at once, and the default would end its connection for that.
         .max_pending_accept_reset_streams(options.streams_max as usize)
-        .max_header_list_size(limits::H2_HEADER_LIST_BYTES_MAX)
-        .keep_alive_interval(options.keepalive_interval)
-        .keep_alive_timeout(options.keepalive_timeout.unwrap_or(limits::FOREVER));
+        .max_header_list_size(limits::H2_HEADER_LIST_BYTES_MAX);
     match options.remote {
-        // Three streams whose data is not read leave a part of the window to the others.
-        Remote::Client { .. } => builder
-            .initial_stream_window_size(window / 4)
-            .max_send_buf_size(limits::RESPONSE_CHUNK_BYTES),
-        Remote::Member => builder
-            .initial_stream_window_size(window / 2)
-            .max_frame_size(limits::PEER_FRAME_BYTES_MAX as u32),
+        Remote::Client { .. } => builder.max_send_buffer_size(SEND_BUFFER_BYTES),
+        Remote::Member => builder.max_frame_size(limits::PEER_FRAME_BYTES_MAX as u32),
     };
     builder
 }
@@ -100,57 +143,4 @@ fn frame_limits(options: &ConnectionOptions, info: &ConnectionInfo) -> Option<Fr
         ping_interval_min: (!is_exempt).then_some(ping_interval_min),
         streams_max: options.streams_max as usize,
     })
-}
-
-fn answer<S: ConnectionHandler>(
-    services: &S,
-    request: Request<hyper::body::Incoming>,
-    info: &ConnectionInfo,
-) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<S> {
-    let (mut head, body) = request.into_parts();
-    if let Some(Ok(host)) = head.uri.authority().map(|it| HeaderValue::from_str(it.as_str())) {
-        head.headers.insert(HOST, host);
-    }
-    let (body, unread) = Incoming::with_unread_rest(body);
-    let answer = services.serve(Request::from_parts(head, body), info);
-    async move {
-        let response = answer.await?;
-        // hyper resets a stream whose request is not read to its end, and curl then drops the response.
-        if let Some(Ok(mut rest)) = unread.map(|mut unread| unread.try_recv()) {
-            let end = async {
-                while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut rest).poll_frame(cx)).await {}
-            };
-            let _ = Box::pin(tokio::time::timeout(limits::LINGER_TIMEOUT, end)).await;
-        }
-        Ok(response.map(ResponseBody))
-    }
-}
-
-/// Turns the error of a body into the code of a reset, because it may come within a message, where
-/// clients accept no status.
-struct ResponseBody(Body);
-
-impl hyper::body::Body for ResponseBody {
-    type Data = Bytes;
-    type Error = h2::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        Pin::new(&mut self.0).poll_frame(cx).map_err(|status| match status.code() {
-            // gRPC clients report the first as the same code. After the last, etcd's resume a watch.
-            Code::ResourceExhausted => h2::Reason::ENHANCE_YOUR_CALM.into(),
-            Code::DeadlineExceeded => h2::Reason::CANCEL.into(),
-            _ => h2::Reason::INTERNAL_ERROR.into(),
-        })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
-    }
 }

@@ -5,95 +5,36 @@ mod frame_limits;
 pub(super) mod frames;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod handler;
 mod http1;
 mod http2;
+mod http2_call;
 mod rewound;
 mod write_coalescing;
 
-use std::future::{pending, ready};
+use std::future::pending;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http::Request;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
 use self::frames::PREFACE;
-pub use self::http2::AboveStreamLimit;
+use self::handler::ConnectionResult;
+pub use self::handler::{
+    ConnectionHandler, ConnectionInfo, ConnectionOptions, ListenerConfig, Remote, ServedProtocols,
+    wait_stopped,
+};
+pub use self::http2_call::AboveStreamLimit;
 use self::rewound::Rewound;
 use crate::limits;
-use crate::net::metered::{MeteredStream, TrafficMeter};
-use crate::net::page::Answer;
-use crate::net::request_body::Incoming;
-use crate::net::tls::{Acceptor, ClientCertificate, Device, Stream};
+use crate::net::metered::MeteredStream;
+use crate::net::tls::Stream;
 use crate::net::write_rate::WriteRate;
 use crate::telemetry::spans::LocalAddress;
-
-/// Serves the requests of connections.
-pub trait ConnectionHandler: Clone + Send + Unpin + 'static {
-    fn serve(&self, request: Request<Incoming>, info: &ConnectionInfo) -> Answer;
-
-    /// Completes when the handler can decide on the requests of a device.
-    fn look_up_device(&self, _device: Arc<Device>) -> BoxFuture<'static, ()> {
-        Box::pin(ready(()))
-    }
-
-    /// Completes when the connection of a device has to be closed: at once, unless the handler serves
-    /// devices.
-    fn wait_revoked(&self, _device: Arc<Device>) -> BoxFuture<'static, ()> {
-        Box::pin(ready(()))
-    }
-
-    /// Returns the traffic meter of a new connection.
-    fn meter() -> TrafficMeter;
-}
-
-/// Properties of the connection that a request came from.
-#[derive(Clone)]
-pub struct ConnectionInfo {
-    pub listener_config: Arc<ListenerConfig>,
-    /// A listener with TLS may accept plain connections, too.
-    pub is_tls: bool,
-    /// Certificate that the client presented.
-    pub certificate: Option<ClientCertificate>,
-    /// Counts the bytes of the connection.
-    pub meter: TrafficMeter,
-    pub writes: WriteRate,
-    /// Address of this member. None unless spans are recorded.
-    pub local_address: Option<LocalAddress>,
-}
-
-impl ConnectionInfo {
-    /// Set if the client's certificate is that of a device.
-    pub fn device(&self) -> Option<&Arc<Device>> {
-        self.certificate.as_ref()?.device.as_ref()
-    }
-}
-
-/// Protocols and TLS settings of a listener.
-pub struct ListenerConfig {
-    pub protocols: ServedProtocols,
-    pub tls: Option<Arc<Acceptor>>,
-    /// With TLS: plain connections are accepted as well.
-    pub allows_plaintext: bool,
-}
-
-/// Protocols and pages that a listener serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServedProtocols {
-    /// All protocols and pages of the port's service.
-    All,
-    /// For clients: gRPC only, because the HTTP pages have their own listeners.
-    Grpc,
-    /// For clients: HTTP pages and the JSON gateway, no gRPC.
-    Http,
-    /// Metrics and health only.
-    Metrics,
-}
 
 /// An accepted connection on its way to a runtime.
 pub struct AcceptedConnection {
@@ -101,28 +42,6 @@ pub struct AcceptedConnection {
     pub listener: Arc<ListenerConfig>,
     /// Counts the connection towards the limit of open connections.
     pub permit: OwnedSemaphorePermit,
-}
-
-/// Stream limit and keepalive settings of connections.
-#[derive(Clone, Debug)]
-pub struct ConnectionOptions {
-    pub remote: Remote,
-    pub streams_max: u32,
-    /// Time between two pings of the server. `None`: it sends none.
-    pub keepalive_interval: Option<Duration>,
-    /// Time limit for the response to a ping of the server. `None`: no limit.
-    pub keepalive_timeout: Option<Duration>,
-}
-
-/// The other side of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remote {
-    /// Its streams and windows count towards the budgets.
-    Client {
-        /// Shortest time between two of its pings.
-        ping_interval_min: Duration,
-    },
-    Member,
 }
 
 /// Serves the connections of this runtime until `stop`, then waits for open requests to finish.
@@ -222,21 +141,12 @@ async fn preface(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     Ok(first)
 }
 
-type Socket = Rewound<MeteredStream<Stream>>;
-type ConnectionResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
-
 /// Converts an IPv4-mapped IPv6 address to IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     match address.ip().to_canonical() {
         ip @ IpAddr::V4(_) => SocketAddr::new(ip, address.port()),
         IpAddr::V6(_) => address,
     }
-}
-
-/// Returns when the server stops, or at once if it has stopped.
-pub async fn wait_stopped(stop: &mut watch::Receiver<bool>) {
-    // A dropped sender means that the server stops, too.
-    let _ = stop.wait_for(|stop| *stop).await;
 }
 
 fn log_end(peer: Option<SocketAddr>, error: &(dyn std::error::Error + 'static)) {

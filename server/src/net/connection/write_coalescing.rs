@@ -4,7 +4,6 @@
 //! The HTTP/2 library writes each response separately. With many clients on a connection, these
 //! system calls were half of the work of a read. One poll usually answers several requests.
 
-use std::error::Error;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
@@ -14,24 +13,18 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::ConnectionResult;
-use crate::net::budget::{self, BudgetShare};
+use super::handler::ConnectionResult;
 use panics::lock;
 
 /// Size of the buffer, in bytes, at which it is written before the end of the poll.
 const POLL_BYTES_MAX: usize = 64 << 10;
-/// The same limit while [`budget::IN_FLIGHT_RESPONSES`] is exceeded, because many clients do not
-/// read their responses. It limits the memory for each connection.
-const OVERLOAD_BYTES_MAX: usize = 8 << 10;
 /// Capacity in bytes above which an empty buffer is freed.
 const IDLE_CAPACITY_MAX: usize = 16 << 10;
 
 /// Returns a stream for the connection, and the handle with which the connection's task writes the
 /// buffer to the socket.
 pub fn coalesce_writes<S>(stream: S) -> (WriteCoalescer<S>, CoalescedWrites<S>) {
-    let claim = budget::IN_FLIGHT_RESPONSES.claim();
-    let shared =
-        Arc::new(Mutex::new(Shared { stream, buffer: BytesMut::new(), budget_share: claim }));
+    let shared = Arc::new(Mutex::new(Shared { stream, buffer: BytesMut::new(), reads: 0 }));
     (WriteCoalescer(shared.clone()), CoalescedWrites(shared))
 }
 
@@ -44,21 +37,25 @@ pub struct CoalescedWrites<S>(Arc<Mutex<Shared<S>>>);
 struct Shared<S> {
     stream: S,
     buffer: BytesMut,
-    /// Counts the buffer while the socket does not accept it.
-    budget_share: BudgetShare,
+    /// Number of reads that have completed.
+    reads: u64,
 }
 
 impl<S: AsyncWrite + Unpin> CoalescedWrites<S> {
+    pub fn reads(&self) -> u64 {
+        lock(&self.0).reads
+    }
+
     /// Polls a connection to its end, and writes the buffer to the socket after each poll.
-    pub async fn drive<E: Error + Send + Sync + 'static>(
+    pub async fn drive(
         &self,
-        mut connection: Pin<&mut impl Future<Output = Result<(), E>>>,
+        mut connection: Pin<&mut impl Future<Output = ConnectionResult>>,
     ) -> ConnectionResult {
         poll_fn(|cx| {
             let ended = connection.as_mut().poll(cx);
             let written = lock(&self.0).poll_write_out(cx);
             match (ended, written) {
-                (Poll::Ready(result), _) => Poll::Ready(result.map_err(Into::into)),
+                (Poll::Ready(result), _) => Poll::Ready(result),
                 (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
                 (Poll::Pending, _) => Poll::Pending,
             }
@@ -97,19 +94,11 @@ impl<S: AsyncWrite + Unpin> Shared<S> {
     /// Writes the buffer to the socket. Ready when the buffer is empty.
     fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.buffer.has_remaining() {
-            let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, &self.buffer)
-            else {
-                self.budget_share.force_resize(self.buffer.capacity());
-                return Poll::Pending;
-            };
-            let written = written?;
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.buffer.advance(written);
-        }
-        if self.budget_share.size() > 0 {
-            self.budget_share.force_resize(0);
         }
         if self.buffer.capacity() > IDLE_CAPACITY_MAX {
             self.buffer = BytesMut::new();
@@ -125,7 +114,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteCoalescer<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).stream).poll_read(cx, buffer)
+        let mut shared = lock(&self.0);
+        let read = ready!(Pin::new(&mut shared.stream).poll_read(cx, buffer));
+        shared.reads += 1;
+        Poll::Ready(read)
     }
 }
 
@@ -136,13 +128,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteCoalescer<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut shared = lock(&self.0);
-        let few = shared.buffer.len() + bytes.len() <= OVERLOAD_BYTES_MAX;
-        let is_overloaded = !few && budget::IN_FLIGHT_RESPONSES.is_exceeded();
-        let bytes_max = if is_overloaded { OVERLOAD_BYTES_MAX } else { POLL_BYTES_MAX };
-        if shared.buffer.len() >= bytes_max {
+        if shared.buffer.len() >= POLL_BYTES_MAX {
             ready!(shared.poll_write_out(cx))?;
         }
-        let taken = bytes.len().min(bytes_max);
+        let taken = bytes.len().min(POLL_BYTES_MAX);
         shared.buffer.extend_from_slice(&bytes[..taken]);
         Poll::Ready(Ok(taken))
     }
@@ -179,7 +168,7 @@ mod tests {
             stream.read_exact(&mut answer).await?;
             assert_eq!(&answer, b"ok");
             stream.write_all(&vec![7; 1 << 20]).await?;
-            stream.shutdown().await
+            Ok(stream.shutdown().await?)
         });
         let reader = async {
             let mut first = [0; 7];
@@ -199,28 +188,11 @@ mod tests {
     async fn a_stalled_peer_blocks_the_writer() {
         let (far, near) = duplex(1 << 10);
         let (mut stream, gathered) = coalesce_writes(near);
-        let connection = std::pin::pin!(async move { stream.write_all(&[1; 1 << 20]).await });
+        let connection = std::pin::pin!(async move { Ok(stream.write_all(&[1; 1 << 20]).await?) });
         let mut written = std::pin::pin!(gathered.drive(connection));
         let pending = poll_fn(|cx| Poll::Ready(written.as_mut().poll(cx).is_pending())).await;
         assert!(pending);
         assert!(lock(&gathered.0).buffer.len() <= 2 * POLL_BYTES_MAX);
-        let counted = lock(&gathered.0).budget_share.size();
-        assert!(counted >= lock(&gathered.0).buffer.len() && counted > 0);
-        drop(far);
-        assert!(written.await.is_err());
-    }
-
-    #[tokio::test]
-    async fn write_buffers_are_smaller_under_overload() {
-        let mut crowd = budget::IN_FLIGHT_RESPONSES.claim();
-        crowd.force_resize(crate::limits::SENDING_BYTES_MAX + 1);
-        let (far, near) = duplex(1 << 10);
-        let (mut stream, gathered) = coalesce_writes(near);
-        let connection = std::pin::pin!(async move { stream.write_all(&[1; 1 << 20]).await });
-        let mut written = std::pin::pin!(gathered.drive(connection));
-        let pending = poll_fn(|cx| Poll::Ready(written.as_mut().poll(cx).is_pending())).await;
-        assert!(pending);
-        assert!(lock(&gathered.0).buffer.len() <= 2 * OVERLOAD_BYTES_MAX);
         drop(far);
         assert!(written.await.is_err());
     }
