@@ -106,9 +106,6 @@ pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without progress while the engine opens, after which it counts as damaged.
 pub const ENGINE_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Growth of the log from which on writes are a burst. A control plane without changes writes far less.
-pub const BURST_BYTES_PER_SECOND: u64 = 256 << 10;
-
 /// Time without a checkpoint after which an engine that was kept open for the next one is closed.
 pub const ENGINE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -3,12 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use harness::http::HttpRequest;
 use harness::{Client, Cluster, Members, Node, NodeOptions, Target, etcd_is_required, go_binary};
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 /// A metric of a page, with all its series.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -368,25 +366,6 @@ fn commands_and_deletions_are_counted_as_in_etcd() {
 fn send_put(endpoint: &str) {
     let put = HttpRequest::post(endpoint, "/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#).send();
     assert_eq!(put.unwrap().status, 200);
-}
-
-#[tokio::test]
-async fn no_rows_wait_for_a_checkpoint_after_a_burst() {
-    let node = Node::start(NodeOptions::new(Target::Kvd).arg("--recent-bytes-max=1MiB")).unwrap();
-    let mut client = Client::connect(&node.endpoint()).await.unwrap();
-    let put = |bytes| {
-        let put = PutRequest { key: "k".into(), value: vec![1; bytes], ..Default::default() };
-        vec![RequestOp { request: Some(Request::RequestPut(put)) }]
-    };
-    // The log has both branches, so this request is a burst whose rows need no checkpoint yet.
-    let txn = TxnRequest { success: put(100), failure: put(1400 << 10), ..Default::default() };
-    client.kv.txn(txn).await.unwrap();
-    let deadline = Instant::now() + harness::WAIT_TIMEOUT;
-    let metrics = || HttpRequest::get(&node.endpoint(), "/metrics").send().unwrap().text().unwrap();
-    while !metrics().contains("\nkvd_recent_bytes 0\n") {
-        assert!(Instant::now() < deadline, "the rows are still in memory");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }
 
 /// Without a quorum, clients usually give up before the member does.

@@ -110,8 +110,7 @@ async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
             assert!(Instant::now() < deadline, "no checkpoint is made\n{}", node.log_tail());
         }
         if checkpoints(&node) > before {
-            // The checkpoint had fewer syncs. That may also be the one at the end of a burst of
-            // writes, which has no rows or has begun before this round.
+            // The checkpoint had fewer syncs. That may also be one that has begun before this round.
             missed += 1;
             if stalled >= SYNCS_OF_A_CHECKPOINT_MIN || missed == OTHER_CHECKPOINTS_MAX {
                 break;

@@ -1,6 +1,5 @@
 //! Background work of a member: checkpoints, snapshots, compactions, and log lines about the cluster.
 
-mod burst;
 pub mod compaction;
 pub mod events;
 pub mod slow_disk;

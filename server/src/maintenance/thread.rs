@@ -12,7 +12,6 @@ use store::Fatal;
 use store::wal::Wal;
 use tokio::sync::watch;
 
-use super::burst::BurstDetector;
 use crate::allocator::release_free_memory;
 use crate::config::{LogGrowth, Retention};
 use crate::limits;
@@ -21,13 +20,11 @@ use crate::storage::maintenance_waker::MaintenanceSignals;
 use crate::storage::snapshots::Snapshots;
 use crate::storage::space::{DiskLevel, checkpoint_bytes};
 use crate::telemetry::metrics::METRICS;
-use crate::watch::Hub;
 
 pub struct MaintenanceThread {
     pub wal: Wal,
     pub shared: Arc<ReplicaContext>,
     pub snapshots: Arc<Snapshots>,
-    pub hub: Arc<Hub>,
     /// Returns the free bytes that only the log may use, for a disk of the given size.
     pub disk_reserve: Box<dyn Fn(u64) -> u64 + Send>,
     pub retention: Retention,
@@ -58,10 +55,6 @@ impl MaintenanceThread {
         };
         let (mut pause, mut last_checkpoint) = (limits::MAINTENANCE_INTERVAL, Instant::now());
         let (mut next_batch, mut last_release) = (Instant::now(), Instant::now());
-        // A smaller burst gets no checkpoint of its own, so their number doubles at most.
-        let burst_bytes_min = self.shared.options.recent_bytes_max as u64;
-        let mut burst =
-            BurstDetector::new(burst_bytes_min, self.wal.bytes_written(), Instant::now());
         let mut auth = self.store().auth();
         self.check_disk_space();
         while signals.wait(pause) {
@@ -73,11 +66,7 @@ impl MaintenanceThread {
             pause = self.compact(&mut next_batch)?.min(limits::MAINTENANCE_INTERVAL);
             // Read once, so that the checkpoint covers what this round purges.
             let purgeable = self.purgeable_index();
-            let has_burst_ended = burst.has_ended(self.wal.bytes_written(), Instant::now());
-            if has_burst_ended {
-                self.hub.release_old_revisions();
-            }
-            if (has_burst_ended || self.is_checkpoint_due(purgeable)) && self.checkpoint()? {
+            if self.is_checkpoint_due(purgeable) && self.checkpoint()? {
                 last_checkpoint = Instant::now();
             } else {
                 self.free_unused_space()?;

@@ -238,7 +238,7 @@ impl Member {
             replay_end: self.wal.committed_index(),
             lease_requests: lease_requests.0.clone(),
         });
-        let maintenance = self.maintenance_thread(config, shared.clone(), hub.clone());
+        let maintenance = self.maintenance_thread(config, shared.clone());
         let compacted = maintenance.compacted.subscribe();
         let start = raft::Start {
             me: self.local_identity(),
@@ -376,14 +376,12 @@ impl Member {
         &self,
         config: &Config,
         shared: Arc<ReplicaContext>,
-        hub: Arc<Hub>,
     ) -> MaintenanceThread {
         let owned_config = config.clone();
         MaintenanceThread {
             wal: self.wal.clone(),
             shared,
             snapshots: self.snapshots.clone(),
-            hub,
             disk_reserve: Box::new(move |disk_bytes| owned_config.disk_reserve_bytes(disk_bytes)),
             retention: config.retention.clone(),
             compaction_pause: config.compaction_pause,

@@ -176,14 +176,6 @@ impl Hub {
         drop(displaced);
     }
 
-    /// Frees most of the ring, unless a lagging watcher may still read it.
-    pub fn release_old_revisions(&self) {
-        if self.stats().lagging == 0 {
-            let displaced = self.ring().shrink(self.limits.ring_bytes / 32);
-            drop(displaced);
-        }
-    }
-
     fn wake_lanes(&self) {
         for signal in self.signals.read().expect("no panic under the lock").iter() {
             if signal.listening.load(Ordering::SeqCst) {
