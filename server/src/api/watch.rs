@@ -6,7 +6,6 @@ use std::task::{Context, Poll, ready};
 use std::vec;
 
 use prost::Message;
-use prost::encoding::message;
 use proto::codec::SizedCodec;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -39,9 +38,6 @@ pub type PermissionCheck =
     Arc<dyn Fn(&Client, &WatchCreateRequest) -> Option<PermissionFuture> + Send + Sync>;
 
 type PermissionFuture = Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send>>;
-
-/// The number of the field `events` in `WatchResponse`.
-const WATCH_EVENTS: u32 = 11;
 
 /// Requests of one stream that are handled before other tasks of the runtime run.
 const REQUESTS_MAX: usize = 64;
@@ -228,7 +224,7 @@ impl Fragments {
         let mut part = WatchResponse { fragment: true, ..self.template.clone() };
         let mut bytes = part.encoded_len();
         let fitting = self.events.as_slice().iter().take_while(|event| {
-            bytes += message::encoded_len(WATCH_EVENTS, *event);
+            bytes += watch::event_bytes(event);
             bytes < bytes_max
         });
         let count = fitting.count().max(1);

@@ -534,6 +534,7 @@ fn watch_limits(config: &Config) -> crate::watch::Limits {
         progress_interval: config.watch_progress_notify_interval,
         // The ring shares most of its events with the rows that wait for a checkpoint.
         ring_bytes: config.memory.recent_bytes_max / 2,
+        held_ring_bytes: config.memory.client_memory_bytes / 4,
         previous_bytes: config.memory.max_response_bytes,
         lane_bytes,
         ..defaults

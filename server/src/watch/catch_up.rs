@@ -16,8 +16,9 @@ use store::mvcc::{HistoryLimits, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Refusal};
 use tokio::task::JoinError;
 
-use super::hub::{Hub, Limits, Run};
+use super::hub::{Hub, Limits};
 use super::lane::{Lane, LaneState};
+use super::ring::{Hold, Run};
 use super::stream::Outgoing;
 use super::watcher::{Batch, Position, WatchOptions, Watcher, read_previous};
 use crate::limits;
@@ -52,8 +53,9 @@ impl Lane {
         let (key, read) = {
             let mut state = self.state();
             let Some((key, next)) = state.next_lagging(stream) else { return Step::Idle };
-            let Watcher { options, batch, follows_ring, .. } = &state.watchers[key];
-            let (options, follows_ring, room) = (options.clone(), *follows_ring, state.room(batch));
+            let Watcher { options, batch, hold, .. } = &state.watchers[key];
+            let follows_ring = hold.as_ref().is_some_and(Hold::is_in_ring);
+            let (options, room) = (options.clone(), state.room(batch));
             (key, StepRead { next, options, follows_ring, room, blocking: Blocking::Forbidden })
         };
         match read.run(&self.hub) {
@@ -248,7 +250,7 @@ impl StepRead {
     }
 }
 
-/// Returns the next runs of the ring as [`Ring::since`](super::hub::Ring::since), and the newest published
+/// Returns the next runs of the ring as [`Ring::since`](super::ring::Ring::since), and the newest published
 /// revision.
 fn runs_since(hub: &Hub, revision: i64) -> (Option<Vec<(usize, Run)>>, i64) {
     let ring = hub.ring();
@@ -333,6 +335,9 @@ impl LaneState {
         assert!(result.next > *next || caught_up, "a step through history goes forward");
         *next = result.next;
         *after = 0;
+        if let Some(hold) = &mut watcher.hold {
+            hold.move_to(result.next);
+        }
         let (id, stream, fragment) = (watcher.id, watcher.stream, watcher.options.fragment);
         let lagging = &mut self.streams[stream].lagging;
         if caught_up {

@@ -1,17 +1,17 @@
 //! Passes revisions from the raft thread to the lanes: the ring, and a notification for each lane.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use proto::mvccpb::Event;
 use store::engine::Blocking;
-use store::mvcc::{ChangeEvent, History, HistoryLimits, KeySpan, RevisionEvents, RowRead};
+use store::mvcc::{History, HistoryLimits, KeySpan, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Revision};
 use tokio::sync::Notify;
 
 use super::lane::Lane;
+use super::ring::{Ring, run_bytes};
 use crate::blocking_threads::BlockingThreads;
 use crate::limits;
 use crate::storage::store_handle::StoreHandle;
@@ -21,6 +21,10 @@ use crate::storage::store_handle::StoreHandle;
 pub struct Limits {
     /// Bytes of recent revisions kept in memory, so that watchers need not read the store for them.
     pub ring_bytes: usize,
+    /// The same while a watcher that was current needs them. The largest run does not count.
+    pub held_ring_bytes: usize,
+    /// Bytes of events above which a response is split between two revisions.
+    pub response_bytes: usize,
     /// Events in the ring that a step examines for a watcher with few changed keys. If there are more, the
     /// store finds its events by the index.
     pub ring_scan_events: usize,
@@ -30,9 +34,7 @@ pub struct Limits {
     pub queue_bytes: usize,
     /// Revisions in one response of a watcher that catches up, as in etcd.
     pub batch_revisions: usize,
-    /// Bytes in one response of a watcher that catches up. One revision may exceed it. The default
-    /// leaves space for a revision of the largest request that is accepted by default, within the
-    /// 4 MiB that most clients accept.
+    /// Bytes that a watcher collects for a response while it catches up. One revision may exceed it.
     pub batch_bytes: usize,
     /// Bytes of the previous values of one revision, for one watcher. Above it the watcher is canceled.
     pub previous_bytes: usize,
@@ -54,6 +56,9 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             ring_bytes: 8 << 20,
+            held_ring_bytes: 128 << 20,
+            // gRPC libraries refuse more than 4 MiB by default.
+            response_bytes: (4 << 20) - 128,
             ring_scan_events: 256,
             queue_responses: 128,
             queue_bytes: 256 << 10,
@@ -110,7 +115,7 @@ pub struct Hub {
     pub(super) history_threads: BlockingThreads,
     /// Held by the one of these threads that reads more previous values than a lane may hold.
     pub(super) large_read: Mutex<()>,
-    ring: Mutex<Ring>,
+    pub(super) ring: Arc<Mutex<Ring>>,
     signals: RwLock<Vec<Arc<LaneSignal>>>,
     closed: AtomicBool,
     on_fatal: Box<dyn Fn(Fatal) + Send + Sync>,
@@ -137,7 +142,8 @@ impl Hub {
         limits: Limits,
         on_fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     ) -> Arc<Self> {
-        let ring = Mutex::new(Ring::new(source.revision(), limits.ring_bytes));
+        let ring = Ring::new(source.revision(), limits.ring_bytes, limits.held_ring_bytes);
+        let ring = Arc::new(Mutex::new(ring));
         let (large_read, signals, closed) = Default::default();
         let [ring_threads, history_threads] =
             [limits::WATCH_DISK_READS_MAX; 2].map(BlockingThreads::new);
@@ -274,163 +280,5 @@ impl HistorySource for StoreHandle {
 
     fn row(&self, at: Revision, blocking: Blocking) -> Result<RowRead, Fatal> {
         self.load().row(at, blocking)
-    }
-}
-
-/// Consecutive revisions that were applied together. Never empty.
-pub(super) type Run = Arc<Vec<Arc<RevisionEvents>>>;
-
-/// Overhead of a run in the ring, in bytes: pointers and allocations.
-const RUN_BYTES: usize = 64;
-const REVISION_BYTES: usize = 64;
-
-/// The newest revisions, kept in memory for the watchers that follow them.
-///
-/// Runs are kept as they were published, so that publishing and reading move one pointer for each
-/// run however many revisions it has.
-pub(super) struct Ring {
-    runs: VecDeque<(usize, Run)>,
-    bytes: usize,
-    bytes_max: usize,
-    /// The newest published revision.
-    last: i64,
-}
-
-impl Ring {
-    fn new(last: i64, bytes_max: usize) -> Self {
-        Self { runs: VecDeque::new(), bytes: 0, bytes_max, last }
-    }
-
-    pub(super) fn last(&self) -> i64 {
-        self.last
-    }
-
-    /// Adds the run after the last one. Returns the runs that it displaced, so that the caller can
-    /// drop them without the lock.
-    fn push(&mut self, bytes: usize, run: Run) -> Vec<(usize, Run)> {
-        let consecutive = run.windows(2).all(|pair| pair[1].main == pair[0].main + 1);
-        assert!(consecutive && first(&run) == self.last + 1, "revisions are published in order");
-        self.last = run.last().expect("a run is never empty").main;
-        self.runs.push_back((bytes, run));
-        self.bytes += bytes;
-        self.shrink(self.bytes_max)
-    }
-
-    /// Removes and returns the oldest runs, until the others have `bytes_max` at most.
-    fn shrink(&mut self, bytes_max: usize) -> Vec<(usize, Run)> {
-        let mut displaced = Vec::new();
-        while self.bytes > bytes_max
-            && let Some(oldest) = self.runs.pop_front()
-        {
-            self.bytes -= oldest.0;
-            displaced.push(oldest);
-        }
-        displaced
-    }
-
-    /// Removes and returns all runs. History continues after `last`, and what is before it is in
-    /// the store.
-    fn restart(&mut self, last: i64) -> VecDeque<(usize, Run)> {
-        self.last = last;
-        self.bytes = 0;
-        std::mem::take(&mut self.runs)
-    }
-
-    /// Returns the runs from the one with `revision` on, at most `runs_max`. `None` if the ring
-    /// does not reach back that far; empty if `revision` is later than the last one.
-    pub(super) fn since(&self, revision: i64, runs_max: usize) -> Option<Vec<(usize, Run)>> {
-        if revision > self.last {
-            return Some(Vec::new());
-        }
-        let (_, oldest) = self.runs.front()?;
-        if revision < first(oldest) {
-            return None;
-        }
-        let at = self.runs.partition_point(|(_, run)| first(run) <= revision) - 1;
-        Some(self.runs.iter().skip(at).take(runs_max).cloned().collect())
-    }
-}
-
-/// Size of a run in the ring, in bytes.
-fn run_bytes(run: &[Arc<RevisionEvents>]) -> usize {
-    let events = run.iter().flat_map(|revision| &revision.events);
-    RUN_BYTES + run.len() * REVISION_BYTES + events.map(event_bytes).sum::<usize>()
-}
-
-/// Size of an event in memory, in bytes.
-fn event_bytes(event: &ChangeEvent) -> usize {
-    size_of::<ChangeEvent>() + event.kv.as_bytes().len()
-}
-
-fn first(run: &Run) -> i64 {
-    run.first().expect("a run is never empty").main
-}
-
-#[cfg(test)]
-mod tests {
-    //! The ring holds the newest runs, whole, within its bytes.
-
-    use super::*;
-
-    fn run(revisions: std::ops::RangeInclusive<i64>) -> Run {
-        let revision = |main| Arc::new(RevisionEvents { main, events: Default::default() });
-        Arc::new(revisions.map(revision).collect())
-    }
-
-    fn push(ring: &mut Ring, run: Run) -> usize {
-        ring.push(run_bytes(&run), run).len()
-    }
-
-    /// The revisions that the ring returns from `revision` on.
-    fn from(ring: &Ring, revision: i64) -> Option<Vec<i64>> {
-        let runs = ring.since(revision, usize::MAX)?;
-        Some(runs.iter().flat_map(|(_, run)| run.iter()).map(|revision| revision.main).collect())
-    }
-
-    #[test]
-    fn the_ring_returns_all_runs_since_a_revision() {
-        let mut ring = Ring::new(4, usize::MAX);
-        assert_eq!(from(&ring, 5), Some(vec![]));
-        assert_eq!(from(&ring, 4), None);
-        push(&mut ring, run(5..=7));
-        push(&mut ring, run(8..=8));
-        push(&mut ring, run(9..=10));
-        assert_eq!(ring.last(), 10);
-        assert_eq!(from(&ring, 4), None);
-        assert_eq!(from(&ring, 5), Some(vec![5, 6, 7, 8, 9, 10]));
-        assert_eq!(from(&ring, 6), from(&ring, 5));
-        assert_eq!(from(&ring, 8), Some(vec![8, 9, 10]));
-        assert_eq!(from(&ring, 11), Some(vec![]));
-        assert_eq!(ring.since(6, 2).unwrap().len(), 2);
-    }
-
-    #[test]
-    fn the_ring_drops_its_oldest_runs() {
-        let bytes = run_bytes(&run(2..=3));
-        let mut ring = Ring::new(1, 2 * bytes);
-        assert_eq!(push(&mut ring, run(2..=3)), 0);
-        assert_eq!(push(&mut ring, run(4..=5)), 0);
-        assert_eq!(push(&mut ring, run(6..=7)), 1);
-        assert_eq!(from(&ring, 3), None);
-        assert_eq!(from(&ring, 4), Some(vec![4, 5, 6, 7]));
-        // A run that is larger than the ring displaces all others and itself.
-        assert_eq!(push(&mut ring, run(8..=20)), 3);
-        assert_eq!((from(&ring, 20), from(&ring, 21)), (None, Some(vec![])));
-    }
-
-    #[test]
-    fn the_ring_restarts_after_a_jump_of_the_revision() {
-        let mut ring = Ring::new(1, usize::MAX);
-        push(&mut ring, run(2..=3));
-        assert_eq!(ring.restart(10).len(), 1);
-        assert_eq!((from(&ring, 3), from(&ring, 10), from(&ring, 11)), (None, None, Some(vec![])));
-        push(&mut ring, run(11..=11));
-        assert_eq!(from(&ring, 11), Some(vec![11]));
-    }
-
-    #[test]
-    #[should_panic(expected = "revisions are published in order")]
-    fn a_gap_between_revisions_causes_a_panic() {
-        push(&mut Ring::new(1, usize::MAX), run(3..=3));
     }
 }

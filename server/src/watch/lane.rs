@@ -13,8 +13,9 @@ use store::Fatal;
 use store::engine::Blocking;
 use store::mvcc::RowRead;
 
-use super::hub::{HistorySource, Hub, LaneSignal, Run};
+use super::hub::{HistorySource, Hub, LaneSignal};
 use super::index::Index;
+use super::ring::{Hold, Run};
 use super::stream::{Outgoing, Stream, Subscription};
 use super::watcher::{Position, Watcher, read_previous};
 
@@ -35,6 +36,8 @@ pub(super) struct LaneState {
     /// Revision up to which every synced watcher's events are in its stream's queue. It does not
     /// change while there is no synced watcher.
     pub(super) cursor: i64,
+    /// Holds the ring after the cursor, while there is a synced watcher.
+    hold: Option<Hold>,
     pub(super) watchers: Slab<Watcher>,
     pub(super) streams: Slab<Stream>,
     /// Bytes in the queues of all streams, of responses that were taken from them and are not yet sent,
@@ -54,6 +57,7 @@ impl Lane {
             signal: signal.clone(),
             index: Index::default(),
             cursor: 0,
+            hold: None,
             watchers: Slab::new(),
             streams: Slab::new(),
             held_bytes: 0,
@@ -127,6 +131,9 @@ impl LaneState {
                 self.streams[stream].wake();
             }
         }
+        if let Some(hold) = &mut self.hold {
+            hold.move_to(self.cursor + 1);
+        }
         self.cursor < last
     }
 
@@ -183,7 +190,7 @@ impl LaneState {
                 stream.lagging.push_back(key);
                 stream.wake();
                 watcher.position = Position::Lagging { next: batch.first, after };
-                watcher.follows_ring = batch.is_abandoned;
+                watcher.hold = Some(Hold::at(&self.hub.ring, batch.first));
                 self.index.remove(&watcher.options.span, key);
                 self.signal.lagging.fetch_add(1, Ordering::Relaxed);
                 continue;
@@ -216,13 +223,13 @@ impl LaneState {
         if self.index.is_empty() {
             // Order matters: runs that are published after the ring is read here notify the lane.
             self.signal.listening.store(true, Ordering::SeqCst);
-            self.cursor = self.hub.ring().last();
+            self.cursor = self.hold.insert(Hold::at_end(&self.hub.ring)).revision() - 1;
         }
         let watcher = &mut self.watchers[key];
         let stream = &mut self.streams[watcher.stream];
         if next > self.cursor {
             watcher.position = Position::Synced { from: next };
-            watcher.follows_ring = false;
+            watcher.hold = None;
             self.index.insert(&watcher.options.span, key);
         } else {
             watcher.position = Position::Lagging { next, after: stream.mark() };
@@ -270,7 +277,8 @@ impl LaneState {
         self.held_bytes -= self.streams[stream].sent();
     }
 
-    fn update_listening(&self) {
+    fn update_listening(&mut self) {
+        self.hold.take_if(|_| self.index.is_empty());
         self.signal.listening.store(!self.index.is_empty(), Ordering::SeqCst);
     }
 

@@ -20,6 +20,7 @@
 //! - A watcher's events reach its stream in revision order, each once: a lagging watcher resumes at
 //!   exactly the first revision that did not fit into the queue, and only when everything queued
 //!   for it before has been taken.
+//! - A response with more than one revision has less than 4 MiB.
 //! - The events of a revision are in one response. Only for a watcher that accepts fragments, the
 //!   gRPC service may split it, just before it is sent.
 //! - A progress response with revision R is behind all events up to R in the stream's queue.
@@ -31,6 +32,7 @@ mod catch_up;
 mod hub;
 mod index;
 mod lane;
+mod ring;
 mod stream;
 mod watcher;
 
@@ -41,5 +43,5 @@ pub(crate) mod tests;
 pub use hub::{HistorySource, Stats};
 pub use hub::{Hub, Limits};
 pub use lane::Lane;
-pub use stream::{Outgoing, Subscription};
+pub use stream::{Outgoing, Subscription, event_bytes};
 pub use watcher::{TOO_MANY_REQUESTS, bytes_of};

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use prost::encoding::message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use proto::mvccpb::Event;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::catch_up::{DiskStep, Step};
@@ -28,6 +30,8 @@ pub struct Subscription {
     ticks: Option<Ticks>,
     /// The step of a lagging watcher that waits for the disk. The other lagging watchers wait for it.
     disk_step: Option<DiskStep>,
+    /// The later revisions of a response that was too large.
+    rest: Option<Outgoing>,
     /// When the last response was returned, and its number of events. Until the next one is polled,
     /// it waits for the connection.
     sending: Option<(std::time::Instant, usize)>,
@@ -40,7 +44,7 @@ struct Ticks {
 
 impl Subscription {
     pub(super) fn new(lane: Arc<Lane>, stream: usize) -> Self {
-        Self { lane, stream, ticks: None, disk_step: None, sending: None }
+        Self { lane, stream, ticks: None, disk_step: None, rest: None, sending: None }
     }
 
     /// True if requests should be taken from the client. False while it leaves responses unread.
@@ -71,11 +75,16 @@ impl Subscription {
         if let Some((since, events)) = self.sending.take() {
             METRICS.watches.sent(events, since.elapsed());
         }
-        let response = self.poll_next(context);
-        if let Poll::Ready(Some(outgoing)) = &response {
-            self.sending = Some((std::time::Instant::now(), outgoing.response.events.len()));
-        }
-        response
+        let mut outgoing = match self.rest.take() {
+            Some(rest) => rest,
+            None => match ready!(self.poll_next(context)) {
+                Some(outgoing) => outgoing,
+                None => return Poll::Ready(None),
+            },
+        };
+        self.rest = outgoing.split_off(self.lane.hub.limits.response_bytes);
+        self.sending = Some((std::time::Instant::now(), outgoing.response.events.len()));
+        Poll::Ready(Some(outgoing))
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Outgoing>> {
@@ -180,6 +189,41 @@ impl Outgoing {
         let response = WatchResponse { header, watch_id, events, ..Default::default() };
         Self { response, fragment, bytes: RESPONSE_BYTES + batch.bytes }
     }
+
+    /// Keeps the revisions that fit into `bytes_max`, at least one, and returns the others.
+    fn split_off(&mut self, bytes_max: usize) -> Option<Self> {
+        if self.bytes <= bytes_max {
+            return None;
+        }
+        let (events, mut bytes) = (&mut self.response.events, 0);
+        let beyond = events.iter().find(|event| {
+            bytes += event_bytes(event);
+            bytes > bytes_max
+        });
+        let kept_upto = (revision_of(beyond?) - 1).max(revision_of(&events[0]));
+        let later = events.split_off(events.partition_point(|it| revision_of(it) <= kept_upto));
+        if later.is_empty() {
+            return None;
+        }
+        let revision = revision_of(events.last()?);
+        let header =
+            self.response.header.replace(ResponseHeader { revision, ..Default::default() });
+        let watch_id = self.response.watch_id;
+        let response = WatchResponse { header, watch_id, events: later, ..Default::default() };
+        Some(Self { response, ..*self })
+    }
+}
+
+/// Bytes that an event takes in a response.
+pub fn event_bytes(event: &Event) -> usize {
+    /// The number of the field `events` in `WatchResponse`.
+    const EVENTS: u32 = 11;
+    message::encoded_len(EVENTS, event)
+}
+
+fn revision_of(event: &Event) -> i64 {
+    let kv = event.kv.as_ref().and_then(|kv| kv.parse().ok());
+    kv.expect("the store has encoded it").mod_revision
 }
 
 /// One stream: its watchers, and the queue of responses its reader has not taken yet.

@@ -18,6 +18,7 @@ use store::mvcc::{ChangeEvent, RowRead};
 use super::hub::HistorySource;
 use super::index::Span;
 use super::lane::LaneState;
+use super::ring::Hold;
 use super::stream::{Outgoing, Stream};
 use crate::limits;
 use crate::net::budget::{self, BudgetShare};
@@ -71,7 +72,7 @@ impl LaneState {
             options: Arc::new(options),
             position: Position::Synced { from: 0 },
             batch: Batch::default(),
-            follows_ring: false,
+            hold: None,
             had_events: false,
             reservation: claim,
         });
@@ -256,9 +257,9 @@ pub(super) struct Watcher {
     pub(super) options: Arc<WatchOptions>,
     pub(super) position: Position,
     pub(super) batch: Batch,
-    /// True if it lags because its batch was abandoned. It is treated as a synced watcher as far
-    /// as possible: it reads the ring even below a compaction, and does not wait behind reads of history.
-    pub(super) follows_ring: bool,
+    /// Set if it lags and was synced before. It reads the ring even below a compaction, and does not wait
+    /// behind reads of history for that.
+    pub(super) hold: Option<Hold>,
     /// True if it was sent events since the last progress tick.
     pub(super) had_events: bool,
     /// Memory reservation of the watcher.

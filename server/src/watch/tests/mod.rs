@@ -34,6 +34,8 @@ use crate::watch::{HistorySource, Hub, Lane, Limits, Stats, Subscription};
 /// Small enough that queues fill, the ring displaces runs, and catching up takes several batches.
 const LIMITS: Limits = Limits {
     ring_bytes: 2500,
+    held_ring_bytes: 4000,
+    response_bytes: 500,
     ring_scan_events: 4,
     queue_responses: 3,
     queue_bytes: 2000,
@@ -515,6 +517,11 @@ impl Expected {
         let mod_revision = |event: &Event| event.kv.as_ref().unwrap().parse().unwrap().mod_revision;
         let last = mod_revision(events.last().unwrap());
         assert!(last <= revision && revision <= model.revision());
+        let bytes: usize = events.iter().map(crate::watch::event_bytes).sum();
+        assert!(
+            bytes <= LIMITS.response_bytes || mod_revision(&events[0]) == last,
+            "{bytes} bytes"
+        );
         // All events of the last revision must be there too: a revision is never split.
         let wanted = self.wanted(model, last);
         assert_eq!(events.len(), wanted.len(), "{self:?} got {events:?}, not {wanted:?}");
@@ -605,6 +612,23 @@ fn a_compaction_does_not_cancel_a_watcher_that_waits_for_a_previous_value() {
         world.clients.push(client);
         world.settle();
         assert_eq!(world.clients[0].watchers.get(&0).map(|watcher| watcher.next), Some(7));
+    });
+}
+
+#[test]
+fn a_compaction_does_not_cancel_a_watcher_that_was_current() {
+    World::test(|world| {
+        let mut client = Client::new(&world.lane);
+        client.create(&world.model, WatchCreateRequest { key: "a".into(), ..Default::default() });
+        client.read(&world.model, usize::MAX);
+        // The first revision alone is larger than the ring, and the others fill the queue.
+        let value = "v".repeat(2 * LIMITS.ring_bytes);
+        world.run(Op::Apply(vec![vec![("a".into(), Some(value))]]));
+        (0..2 * LIMITS.queue_responses).for_each(|_| world.put("a"));
+        world.model.compact(world.model.revision());
+        world.clients.push(client);
+        world.finish();
+        assert_eq!(world.clients[0].watchers.len(), 1);
     });
 }
 
