@@ -2,21 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of entries that are read from the log at a time to apply them.
-pub const APPLY_BYTES_MAX: usize = 1 << 20;
-
 /// Messages about committed entries that may wait for the state machine, of about 100 bytes each.
 pub const APPLY_MESSAGES_MAX: u64 = 1 << 16;
-
-/// Bytes of entries in one message to a follower. On a slow link, several messages fit between two
-/// heartbeats. A single entry may be larger.
-pub const APPEND_BYTES_MAX: usize = 512 << 10;
-
-/// Bytes of the messages of a leader that wait for a follower's disk. openraft limits only their number.
-pub const UNANSWERED_APPEND_BYTES_MAX: u32 = 32 << 20;
-
-/// Bytes of entries in a message from which on a follower keeps them in the buffer that received them.
-pub const APPEND_BYTES_SHARED_MIN: usize = 32 << 10;
 
 /// Largest HTTP/2 frame with data between members, and their write buffer for TLS. Each frame is a
 /// system call.
@@ -217,8 +204,6 @@ pub const ENDED_WATCHER_BYTES: usize = 64;
 /// Snapshots that clients may read at the same time.
 pub const SNAPSHOT_READERS_MAX: usize = 16;
 
-/// Size of the data up to which a client gets its snapshot from a file.
-pub const SNAPSHOT_FILE_FOR_CLIENT_BYTES_MAX: u64 = 64 << 20;
 /// Time for which a compaction waits for a client that gets its snapshot from the store, and the
 /// interval at which that is checked.
 pub const SNAPSHOT_READER_GRACE: Duration = Duration::from_secs(5);
@@ -243,9 +228,6 @@ pub const SNAPSHOT_RETRY_DOUBLINGS: u32 = 6;
 /// Largest message that a member accepts from another: a batch of entries, or one entry with the
 /// largest request that can be configured.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
-
-/// Bytes of proposals that a member forwards to the leader in one message.
-pub const FORWARD_BYTES_MAX: usize = 1 << 20;
 
 /// Time for which a commit index may wait for the next entries. The timer may fire 1 ms late.
 pub const COMMIT_DELAY: Duration = Duration::from_millis(1);
@@ -359,9 +341,6 @@ pub const TOKEN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Keepalive requests of one stream that may wait for their responses.
 pub const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
-/// Largest message that the JSON gateway converts as a whole. Larger ones are converted in parts, on another
-/// thread.
-pub const JSON_WHOLE_BYTES_MAX: usize = 64 << 10;
 /// Larger messages that are converted at the same time. More wait.
 pub const JSON_CONVERSIONS_MAX: usize = 2;
 

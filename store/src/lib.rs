@@ -14,6 +14,7 @@ mod revision;
 
 pub mod cluster;
 pub mod datadir;
+mod thresholds;
 pub mod wal;
 
 pub mod engine;
@@ -27,3 +28,4 @@ pub mod boot;
 
 pub use error::{Fatal, ReadError, Refusal};
 pub use revision::{LogId, Revision};
+pub use thresholds::{Thresholds, thresholds};

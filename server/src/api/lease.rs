@@ -13,6 +13,7 @@ use proto::etcdserverpb::{
 use proto::internal::command::Op;
 use store::Refusal;
 use store::mvcc::{Need, Response as StoreResponse};
+use store::thresholds;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,9 +27,6 @@ use crate::limits;
 use crate::net::budget::{self, BudgetShare};
 use crate::net::response_buffer;
 use crate::replica::{LeaseQuery, Replica};
-
-/// Keys of a lease that are copied while the store's lock is held once.
-const STEP_KEYS: usize = 4096;
 
 #[derive(Clone)]
 pub struct Lease {
@@ -247,7 +245,9 @@ impl Lease {
         let (authorizer, mut attached, mut from) =
             (self.replica.authorizer(), Vec::new(), Vec::new());
         let mut bytes = 0;
-        while let Some(keys) = self.replica.store().lease_keys_from(id, &from, STEP_KEYS) {
+        while let Some(keys) =
+            self.replica.store().lease_keys_from(id, &from, thresholds().lease_step_keys)
+        {
             bytes += size_of_val(&keys[..]) + keys.iter().map(Vec::len).sum::<usize>();
             response_buffer::reserve(claim, bytes)?;
             // More keys may have been attached after the first check, so the returned ones are checked.
@@ -256,7 +256,8 @@ impl Lease {
                 let needs: Vec<_> = keys.iter().map(|key| Need::Read { key, end: b"" }).collect();
                 authorizer.recheck(authorizer.authorize(client, &needs).await?)?;
             }
-            let next = keys.get(STEP_KEYS - 1).map(|last| [last, &[0][..]].concat());
+            let next =
+                keys.get(thresholds().lease_step_keys - 1).map(|last| [last, &[0][..]].concat());
             attached.extend(keys);
             match next {
                 Some(next) => from = next,

@@ -15,6 +15,7 @@ use store::Fatal;
 use store::disk::SyncingWriter;
 use store::mvcc::Store;
 use store::snapshot::SnapshotStream;
+use store::thresholds;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tonic::Status;
@@ -49,7 +50,7 @@ impl SnapshotData {
         store_handle: Arc<StoreHandle>,
     ) -> Result<Self, Status> {
         let store = store_handle.load();
-        if store.used_bytes() > limits::SNAPSHOT_FILE_FOR_CLIENT_BYTES_MAX
+        if store.used_bytes() > thresholds().snapshot_file_bytes as u64
             && let Ok(_permit) = STORE_READERS.try_acquire()
         {
             let reader =

@@ -2,6 +2,7 @@
 //! stay in memory until they are synced.
 
 use std::sync::Arc;
+use store::thresholds;
 
 use futures_util::{Stream, StreamExt as _};
 use openraft::EntryPayload;
@@ -9,7 +10,6 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::types::Types;
-use crate::limits::UNANSWERED_APPEND_BYTES_MAX;
 
 /// The messages without an answer, oldest first. Dropping it ends the limit.
 pub struct Unanswered(mpsc::UnboundedReceiver<OwnedSemaphorePermit>);
@@ -25,10 +25,10 @@ impl Unanswered {
 pub fn limit(
     messages: impl Stream<Item = AppendEntriesRequest<Types>> + Send,
 ) -> (impl Stream<Item = AppendEntriesRequest<Types>> + Send, Unanswered) {
-    let window = Arc::new(Semaphore::new(UNANSWERED_APPEND_BYTES_MAX as usize));
+    let window = Arc::new(Semaphore::new(thresholds().unanswered_append_bytes));
     let (permit_tx, permits) = mpsc::unbounded_channel();
     let limited = messages.then(move |message| {
-        let bytes = command_bytes(&message).min(UNANSWERED_APPEND_BYTES_MAX as usize);
+        let bytes = command_bytes(&message).min(thresholds().unanswered_append_bytes);
         let (permit, permit_tx) =
             (window.clone().acquire_many_owned(bytes as u32), permit_tx.clone());
         async move {

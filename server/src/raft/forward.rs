@@ -19,6 +19,7 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use proto::peer::refused_proposal::Reason;
 use proto::peer::{ProposeRequest, ProposeResponse, RefusedProposal};
 use store::mutants::{Bug, injected};
+use store::thresholds;
 use tokio::sync::mpsc;
 
 use super::admission::ForwardedReservation;
@@ -26,7 +27,6 @@ use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{CallError, PeerChannelKind, PeerPool, with_timeout};
 use super::types::{Proposal, ProposalCallback, ProposalResponder, Types};
 use crate::consensus::{RaftStatus, Unavailable};
-use crate::limits;
 use crate::raft::requests::ProposalWaiter;
 
 /// Proposals that this member has forwarded to a leader, by their numbers.
@@ -132,7 +132,7 @@ pub fn send(
         batch.bytes += payload.len();
         batch.numbers.push(number);
         batch.payloads.push(payload);
-        if batch.bytes >= limits::FORWARD_BYTES_MAX {
+        if batch.bytes >= thresholds().forward_bytes {
             batches.push(std::mem::take(&mut batch));
         }
     }

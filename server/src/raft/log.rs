@@ -14,12 +14,12 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use store::mutants::{Bug, injected};
+use store::thresholds;
 use store::wal::Wal;
 use store::{Fatal, LogId};
 use tokio::sync::oneshot;
 
 use super::types::{self, Entry, Types};
-use crate::limits;
 
 /// Handle for reading and writing the log, as cheap to clone as the log itself.
 #[derive(Clone)]
@@ -188,7 +188,7 @@ impl RaftLogReader<Types> for Log {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let (first, end) = positions(start..end);
-        self.read_async(first, end, limits::APPEND_BYTES_MAX).await
+        self.read_async(first, end, thresholds().append_bytes).await
     }
 
     /// Reads lazily, so that the replay of a long log holds one group of entries in memory at a
@@ -206,7 +206,7 @@ impl RaftLogReader<Types> for Log {
             if first >= end {
                 return Ok(None);
             }
-            let group = log.read_async(first, end, limits::APPLY_BYTES_MAX).await?;
+            let group = log.read_async(first, end, thresholds().apply_read_bytes).await?;
             let rest = (log, Ok((first + group.len() as u64, end)));
             let has_entries = !group.is_empty();
             io::Result::Ok(has_entries.then(|| (stream::iter(group).map(Ok), rest)))

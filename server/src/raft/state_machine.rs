@@ -14,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader as _, RaftSnapshotBuild
 use proto::internal::Command;
 use store::mutants::{Bug, injected};
 use store::mvcc::{ApplyInput, ApplyResult, RevisionEvents, Store};
+use store::thresholds;
 use store::{Fatal, LogId};
 use tokio_stream::StreamExt;
 
@@ -184,20 +185,12 @@ struct ApplyBatch {
 
 impl ApplyBatch {
     fn is_full(&self) -> bool {
-        self.answers.len() >= BATCH_ENTRIES_MAX
-            || self.events.len() >= BATCH_ENTRIES_MAX
-            || self.written_bytes + self.answer_bytes >= BATCH_BYTES_MAX
-            || self.changes >= CHANGES_PER_TURN
+        self.answers.len() >= thresholds().apply_batch_entries
+            || self.events.len() >= thresholds().apply_batch_entries
+            || self.written_bytes + self.answer_bytes >= thresholds().apply_batch_bytes
+            || self.changes >= thresholds().changes_per_turn
     }
 }
-
-/// Number and size in bytes of the committed entries that are applied before their
-/// events are published and their proposals answered.
-const BATCH_ENTRIES_MAX: usize = 512;
-const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Keys that are put or deleted before the other tasks of the raft thread run. A small command may
-/// delete thousands, and the leader has to send heartbeats.
-const CHANGES_PER_TURN: usize = 4096;
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
@@ -300,10 +293,10 @@ impl StateMachine {
     async fn finish_batch(&mut self, batch: ApplyBatch) -> io::Result<()> {
         self.written_bytes += batch.written_bytes;
         self.changes += batch.changes;
-        let ends_turn = self.changes >= CHANGES_PER_TURN;
+        let ends_turn = self.changes >= thresholds().changes_per_turn;
         let should_check_backlog = ends_turn
-            || batch.events.len() >= BATCH_ENTRIES_MAX
-            || self.written_bytes >= BATCH_BYTES_MAX;
+            || batch.events.len() >= thresholds().apply_batch_entries
+            || self.written_bytes >= thresholds().apply_batch_bytes;
         self.publish_results(batch);
         if ends_turn {
             self.changes = 0;

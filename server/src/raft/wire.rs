@@ -10,9 +10,9 @@ use openraft::raft::{
 use proto::internal;
 use proto::peer::{self, append_response, replicate_response};
 use store::LogId;
+use store::thresholds;
 
 use super::types::{self, Entry, Types};
-use crate::limits;
 
 /// Description of what a message lacks, or has and should not.
 pub type Malformed = String;
@@ -53,7 +53,7 @@ fn entry(entry: &Entry) -> peer::Entry {
 /// buffer in memory. They share one allocation: the log drops them in their order.
 fn to_entries(messages: Vec<peer::Entry>) -> Result<Vec<Entry>, Malformed> {
     let bytes: usize = messages.iter().map(|message| message.payload.len()).sum();
-    let mut copy = (bytes < limits::APPEND_BYTES_SHARED_MIN).then(|| {
+    let mut copy = (bytes < thresholds().shared_append_bytes).then(|| {
         let payloads: Vec<&[u8]> = messages.iter().map(|message| &message.payload[..]).collect();
         Bytes::from(payloads.concat())
     });
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn only_small_messages_are_copied() {
-        for (bytes, is_copied) in [(100, true), (limits::APPEND_BYTES_SHARED_MIN, false)] {
+        for (bytes, is_copied) in [(100, true), (thresholds().shared_append_bytes, false)] {
             let proposal = Proposal::new(&command(&"x".repeat(bytes)));
             let payload = types::encode_payload(&EntryPayload::Normal(proposal));
             let entry = |index| peer::Entry { term: 1, index, payload: payload.clone() };

@@ -54,21 +54,21 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        let thresholds = store::thresholds();
         Self {
             ring_bytes: 8 << 20,
             held_ring_bytes: 128 << 20,
-            // gRPC libraries refuse more than 4 MiB by default.
-            response_bytes: (4 << 20) - 128,
-            ring_scan_events: 256,
-            queue_responses: 128,
-            queue_bytes: 256 << 10,
-            batch_revisions: 1000,
-            batch_bytes: 5 << 19,
+            response_bytes: thresholds.watch_response_bytes,
+            ring_scan_events: thresholds.ring_scan_events,
+            queue_responses: thresholds.watch_queue_responses,
+            queue_bytes: thresholds.watch_queue_bytes,
+            batch_revisions: thresholds.watch_batch_revisions,
+            batch_bytes: thresholds.watch_batch_bytes,
             previous_bytes: 256 << 20,
-            lane_bytes: 32 << 20,
-            crowded_bytes: 32 << 10,
-            step_revisions: 250,
-            step_bytes: 128 << 10,
+            lane_bytes: thresholds.watch_lane_bytes,
+            crowded_bytes: thresholds.watch_crowded_bytes,
+            step_revisions: thresholds.watch_step_revisions,
+            step_bytes: thresholds.watch_step_bytes,
             progress_interval: Duration::from_secs(600),
         }
     }

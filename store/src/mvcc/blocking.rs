@@ -12,9 +12,7 @@ use super::store::Store;
 use super::{compare, span_end};
 use crate::Revision;
 use crate::engine::Blocking;
-
-/// Keys that a command deletes within a few milliseconds.
-const DELETED_KEYS_MAX: usize = 2048;
+use crate::thresholds;
 
 impl Store {
     /// True if [`Store::read`] would wait for the disk.
@@ -30,16 +28,17 @@ impl Store {
         let keys = match &command.op {
             Some(Op::Put(request)) => keys_of_put(request),
             Some(Op::DeleteRange(request)) => {
-                match keys_of_delete(&self.state(), request, DELETED_KEYS_MAX) {
+                match keys_of_delete(&self.state(), request, thresholds().inline_deleted_keys) {
                     Some(keys) => keys,
                     None => return true,
                 }
             }
             Some(Op::LeaseRevoke(request)) => {
-                return self.state().leases.key_count(request.id) > DELETED_KEYS_MAX;
+                return self.state().leases.key_count(request.id)
+                    > thresholds().inline_deleted_keys;
             }
             Some(Op::Txn(request)) => {
-                let keys_max = DELETED_KEYS_MAX / ranges_in(request).max(1);
+                let keys_max = thresholds().inline_deleted_keys / ranges_in(request).max(1);
                 let Some(keys) = keys_of_txn(&self.state(), request, keys_max) else { return true };
                 keys
             }

@@ -13,10 +13,10 @@ use prost::Message;
 use super::compact::Pin;
 use super::index::IndexVisitor;
 use super::key_list::KeyParts;
-use super::range::STEP_KEYS;
 use super::scan::{Scan, StoredRow};
 use super::slot::Slot;
 use super::store::{Step, Store};
+use crate::thresholds;
 use crate::{Fatal, ReadError, Refusal, Revision};
 
 pub(super) const HASHES_KEPT: usize = 10;
@@ -223,8 +223,12 @@ impl HashWork {
         match &mut self.stage {
             Stage::Live(from) => {
                 let present_keys = self.present_keys;
-                let mut live =
-                    PresentKeySearch { revision, present_keys, found: false, budget: STEP_KEYS };
+                let mut live = PresentKeySearch {
+                    revision,
+                    present_keys,
+                    found: false,
+                    budget: thresholds().step_keys,
+                };
                 let next = store.state().index.walk(from, None, &mut live);
                 match next {
                     Some(next) if !live.found => *from = next,

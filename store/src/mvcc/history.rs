@@ -16,12 +16,11 @@ use super::state::State;
 use super::store::Store;
 use super::{rows, scan};
 use crate::engine::{Blocking, StepLimit};
+use crate::thresholds;
 use crate::{Fatal, ReadError, Refusal, Revision};
 
 /// Maximum number of steps in one call.
 const STEPS_MAX: usize = 3;
-/// Number of revisions in RAM, or of rows, that are examined while the lock is held once.
-const STEP_REVISIONS: usize = 512;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryLimits {
@@ -118,7 +117,7 @@ impl Store {
         span: KeySpan<'_>,
         blocking: Blocking,
     ) -> Result<Option<HistoryStep>, Fatal> {
-        let count = remaining.revisions.min(STEP_REVISIONS);
+        let count = remaining.revisions.min(thresholds().history_step_revisions);
         let state = self.state();
         let below_ram = state.revision_below_ram();
         if from > below_ram {
@@ -174,7 +173,7 @@ impl Store {
         let mut rows = rows.into_iter();
         while rows.len() > 0 {
             let state = self.state();
-            for row in rows.by_ref().take(STEP_REVISIONS) {
+            for row in rows.by_ref().take(thresholds().history_step_revisions) {
                 let slot = state.index.find(row.key()).filter(|slot| slot.contains(row.at));
                 let Some(slot) = slot else { continue };
                 let main = row.at.main;
@@ -206,7 +205,7 @@ fn from_ram(state: &State, from: i64, count: usize, span: KeySpan<'_>) -> Histor
         return (revisions.map(|records| events_in_ram(state, records)).collect(), end);
     }
     let mut revisions = state.events_from(from).take_while(|it| it.main < end);
-    let examined = revisions.by_ref().take(STEP_REVISIONS);
+    let examined = revisions.by_ref().take(thresholds().history_step_revisions);
     // The caller searches a large revision, without the lock.
     let wanted =
         examined.filter(|it| it.is_large() || it.events.iter().any(|it| span.contains(it.key())));

@@ -12,13 +12,12 @@ use smallvec::SmallVec;
 use super::chunks::Chunks;
 use crate::Revision;
 use crate::key_order::key_in;
+use crate::thresholds;
 
 /// Approximate RAM of a row beyond its encoded bytes: the event, counters, rounding by the allocator.
 const EVENT_BYTES: usize = 208;
 /// The same for a revision.
 const REVISION_BYTES: usize = 64;
-/// Number of events above which a revision is large. Only deletions have so many.
-const LARGE_REVISION_EVENTS: usize = 8192;
 
 /// All changes of one revision.
 #[derive(Debug)]
@@ -31,7 +30,7 @@ pub struct RevisionEvents {
 impl RevisionEvents {
     /// True if a pass over the events takes too long for a thread that serves clients.
     pub fn is_large(&self) -> bool {
-        self.events.len() > LARGE_REVISION_EVENTS
+        self.events.len() > thresholds().inline_events
     }
 }
 

@@ -7,11 +7,7 @@ use super::key_list::KeyParts;
 use super::leaf::Leaf;
 use super::slot::{Record, Slot};
 use super::span_end;
-
-/// Maximum number of keys of a span that are examined for one change, and for many. The tests have
-/// few keys, and need spans with more than this as well.
-const KEYS_FOR_ONE_MAX: usize = if cfg!(test) { 2 } else { 256 };
-const KEYS_FOR_MANY_MAX: usize = if cfg!(test) { 3 } else { 8192 };
+use crate::thresholds;
 
 /// One key, or a range of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +41,7 @@ impl<'a> KeySpan<'a> {
     /// there is none. `None` if the span has too many keys to examine.
     pub(super) fn next_change(&self, index: &Index, from: i64) -> Option<i64> {
         let mut next = i64::MAX;
-        self.visit_changed(index, from, KEYS_FOR_ONE_MAX, |_, slot| {
+        self.visit_changed(index, from, thresholds().indexed_keys_for_one, |_, slot| {
             next = slot.records_from(from).next().map_or(next, |record| next.min(record.main));
         })?;
         Some(next)
@@ -61,19 +57,24 @@ impl<'a> KeySpan<'a> {
     ) -> Option<Changes> {
         let mut changes = Changes { records: Vec::new(), end: range.end, longest_key: 0 };
         let mut kept = count;
-        self.visit_changed(index, range.start, KEYS_FOR_MANY_MAX, |key_bytes, slot| {
-            for record in slot.records_from(range.start) {
-                if record.main >= changes.end {
-                    break;
+        self.visit_changed(
+            index,
+            range.start,
+            thresholds().indexed_keys_for_many,
+            |key_bytes, slot| {
+                for record in slot.records_from(range.start) {
+                    if record.main >= changes.end {
+                        break;
+                    }
+                    changes.records.push(*record);
+                    changes.longest_key = changes.longest_key.max(key_bytes);
+                    if changes.records.len() / 2 > kept {
+                        changes.keep_first(count);
+                        kept = changes.records.len();
+                    }
                 }
-                changes.records.push(*record);
-                changes.longest_key = changes.longest_key.max(key_bytes);
-                if changes.records.len() / 2 > kept {
-                    changes.keep_first(count);
-                    kept = changes.records.len();
-                }
-            }
-        })?;
+            },
+        )?;
         changes.keep_first(count);
         changes.records.sort_unstable_by_key(Record::revision);
         Some(changes)

@@ -7,13 +7,14 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::index::IndexVisitor;
 use super::key_list::KeyParts;
-use super::range::{ChunkBounds, RangeWork, STEP_CANDIDATES};
+use super::range::{ChunkBounds, RangeWork};
 use super::slot::Slot;
 use super::span::KeySpan;
 use super::store::{Step, Store};
 use super::write::header;
 use super::{check, rows};
 use crate::engine::Blocking;
+use crate::thresholds;
 use crate::{ReadError, Refusal};
 
 const FIRST_CHUNK_KEYS: i64 = 10;
@@ -72,8 +73,12 @@ impl RangeStream {
             KeySpan::Key(_) => Some(&single_key_end[..]),
             KeySpan::Range { end, .. } => end,
         };
-        let mut size =
-            RangeSize { request: rest, keys_left: self.left(), budget: STEP_CANDIDATES, bytes: 0 };
+        let mut size = RangeSize {
+            request: rest,
+            keys_left: self.left(),
+            budget: thresholds().inline_candidates,
+            bytes: 0,
+        };
         let stopped_at = self.store.state().index.walk(&rest.key, end, &mut size);
         if stopped_at.is_none() || size.keys_left == 0 { size.bytes.min(bytes) } else { bytes }
     }
@@ -173,7 +178,7 @@ impl RangeStream {
         let size: usize = kvs.iter().map(|kv| kv.as_bytes().len()).sum();
         if size < bytes / 2 {
             // A chunk collects one key more than it has.
-            self.chunk_keys = (self.chunk_keys * 2).min(STEP_CANDIDATES as i64 - 1);
+            self.chunk_keys = (self.chunk_keys * 2).min(thresholds().inline_candidates as i64 - 1);
         } else if size > bytes * 2 {
             self.chunk_keys = (self.chunk_keys / 2).max(1);
         }

@@ -20,10 +20,10 @@ use super::compact::Pin;
 use super::index::{IndexVisitor, LeafAction};
 use super::key_list::KeyParts;
 use super::leaf::Leaf;
-use super::range::STEP_KEYS;
 use super::slot::Slot;
 use super::span_end;
 use super::store::{Step, Store};
+use crate::thresholds;
 
 /// Maximum number of levels and keys in a response, and of the bytes that the name of each adds to
 /// the prefix.
@@ -63,7 +63,7 @@ impl Store {
 impl UsageRead {
     /// Does a bounded step of work. Callers yield between two calls.
     pub fn step(&mut self) -> Step<PrefixesResponse> {
-        self.walk.budget = STEP_KEYS;
+        self.walk.budget = thresholds().step_keys;
         let end = span_end(&self.end);
         let next = self.store.state().index.walk(&self.next, end, &mut self.walk);
         match next {

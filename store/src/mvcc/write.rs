@@ -14,7 +14,7 @@ use super::apply::row_bytes;
 use super::index::{Index, IndexVisitor};
 use super::key_list::KeyParts;
 use super::leases::LeaseHandle;
-use super::range::{RangeWork, STEP_KEYS};
+use super::range::RangeWork;
 use super::recent::{ChangeEvent, RevisionEvents};
 use super::slot::{Record, Slot};
 use super::state::State;
@@ -22,6 +22,7 @@ use super::state_lock::StateWriteGuard;
 use super::store::{Step, Store};
 use super::{rows, span_end};
 use crate::mutants::{Bug, injected};
+use crate::thresholds;
 use crate::{Fatal, LogId, Refusal, Revision};
 
 /// A command that is being applied. Takes the lock of the state when needed, and releases it
@@ -188,11 +189,11 @@ impl<'a> CommandWriter<'a> {
     /// Deletes the keys of a lease in key order.
     pub(super) fn delete_attached(&mut self, lease: LeaseHandle) {
         loop {
-            let keys = self.state().leases.first_keys(lease, STEP_KEYS);
+            let keys = self.state().leases.first_keys(lease, thresholds().step_keys);
             for key in &keys {
                 assert!(self.delete(key), "only live keys are attached");
             }
-            if keys.len() < STEP_KEYS {
+            if keys.len() < thresholds().step_keys {
                 return;
             }
             self.pause();
@@ -204,7 +205,7 @@ impl<'a> CommandWriter<'a> {
         let mut from = Some(key.to_vec());
         while let Some(key) = from {
             let keys;
-            (keys, from) = live_keys(&self.state().index, &key, end, STEP_KEYS);
+            (keys, from) = live_keys(&self.state().index, &key, end, thresholds().step_keys);
             for key in keys.into_iter().skip(injected(Bug::DeletesOneTooFew).into()) {
                 deleted += i64::from(self.delete(&key));
             }

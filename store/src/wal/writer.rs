@@ -14,12 +14,10 @@ use super::record::{HEADER, Record, SEAL, State};
 use super::sector::{LastSector, PAYLOAD, SECTOR, SectorBuffer};
 use super::segment::{Fill, SIZE_UNIT, Segment};
 use super::shared::{LogFailure, Shared, WriteOp};
+use crate::thresholds;
 
 /// The next segment is made once a 16th of the current one is used.
 const USED_BEFORE_NEXT: u32 = 16;
-/// Mean size of the groups in a segment from which on new segments are not filled with zeroes: that
-/// would write more than the metadata of their few syncs, which is about 16 KiB each.
-const LARGE_GROUP_BYTES: u64 = 64 << 10;
 /// Maximum size of the buffer. A larger group is written in pieces.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
@@ -197,7 +195,7 @@ impl Writer {
         self.sync()?;
         let bytes = self.sector_buffer.position() - std::mem::take(&mut self.segment_start);
         let groups = std::mem::take(&mut self.segment_groups).max(1);
-        let is_bulk = u64::from(bytes) / groups >= LARGE_GROUP_BYTES;
+        let is_bulk = u64::from(bytes) / groups >= thresholds().large_log_write_bytes as u64;
         self.shared.pool.finish_roll_over(if is_bulk { Fill::Allocated } else { Fill::InSteps });
         self.segment.file.finish_sectors();
         self.segment = next;

@@ -3,8 +3,7 @@
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions};
-
-use crate::limits;
+use store::thresholds;
 
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
@@ -14,7 +13,7 @@ pub fn write(
     message: &[u8],
     json: &mut Vec<u8>,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    if message.len() <= limits::JSON_WHOLE_BYTES_MAX {
+    if message.len() <= thresholds().inline_json_bytes {
         let message = DynamicMessage::decode(kind.clone(), message)?;
         message
             .serialize_with_options(&mut serde_json::Serializer::new(json), &SERIALIZE_OPTIONS)?;
@@ -140,7 +139,7 @@ mod tests {
             ("/etcdserverpb.KV/Range", range(200).encode_to_vec()),
             ("/etcdserverpb.KV/Txn", txn.encode_to_vec()),
         ] {
-            assert!(message.len() > 2 * limits::JSON_WHOLE_BYTES_MAX);
+            assert!(message.len() > 2 * thresholds().inline_json_bytes);
             let kind = &call(path).unwrap().response;
             let mut json = Vec::new();
             write(kind, &message, &mut json).unwrap();

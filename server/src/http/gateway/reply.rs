@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use store::thresholds;
 
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
@@ -146,7 +147,7 @@ impl ResponseMessages {
                     // Copied, because a slice would keep all received bytes in memory.
                     self.bytes = BytesMut::from(&self.bytes[..]);
                 }
-                if message.len() <= limits::JSON_WHOLE_BYTES_MAX {
+                if message.len() <= thresholds().inline_json_bytes {
                     return Poll::Ready(Some(convert(&self.call, message)));
                 }
                 self.conversion = Some(Conversion::begin(self.call.clone(), message));

@@ -31,22 +31,13 @@ use super::store::{Step, Store};
 use super::{check, span_end};
 use crate::engine::Blocking;
 use crate::mutants::{Bug, injected};
+use crate::thresholds;
 use crate::{Fatal, ReadError, Refusal};
 
-/// Keys and leaves visited while the lock is held once.
-pub(super) const STEP_KEYS: usize = 512;
-/// Maximum number of rows that one step reads from the engine, and of their bytes. The last row may
-/// exceed the bytes.
-const STEP_FETCHES: usize = 1024;
-const STEP_FETCH_BYTES: usize = 1 << 20;
-/// Bytes of keys and values that one step adds to a range that drops candidates. The last key may exceed
-/// them. The tests have few keys, and need several steps as well.
-const STEP_PRUNED_BYTES: usize = if cfg!(test) { 4 } else { 256 << 10 };
-/// Maximum number of candidates that are filtered and sorted while the lock is held, or on a thread
-/// that must not block.
-pub(super) const STEP_CANDIDATES: usize = 4096;
-/// The same for candidates that are only moved, to a larger buffer or to the response.
-pub(super) const MOVED_CANDIDATES_MAX: usize = 4 * STEP_CANDIDATES;
+/// Candidates that a thread that must not block may move, to a larger buffer or to the response.
+pub(super) fn moved_candidates_max() -> usize {
+    4 * thresholds().inline_candidates
+}
 
 /// A range in progress; see [`Store::range`].
 pub struct RangeRead {
@@ -122,11 +113,11 @@ enum Fetched {
 
 enum Stage {
     Walk(Walk),
-    /// The walk has collected more than [`STEP_CANDIDATES`].
+    /// The walk has collected more than `inline_candidates`.
     Walked,
     /// Reads the rows that filtering and sorting need, from this position on.
     FetchForSort(usize, RowPart),
-    /// Filters and sorts more than [`STEP_CANDIDATES`].
+    /// Filters and sorts more than `inline_candidates`.
     Sort,
     /// Reads the rows of the response, from this position on.
     Fetch(usize),
@@ -208,7 +199,7 @@ impl RangeWork {
             Stage::Walk(Walk { from, end }) => {
                 if self.needs_larger_buffer() {
                     // Before the lock is taken, because it copies all candidates.
-                    self.candidates.reserve(STEP_KEYS);
+                    self.candidates.reserve(thresholds().step_keys);
                 }
                 self.collect_range(&store.state(), &from, end.as_deref())
             }
@@ -244,7 +235,7 @@ impl RangeWork {
         match self.stage {
             Stage::Walked | Stage::Sort => true,
             Stage::Walk(_) => self.needs_larger_buffer(),
-            Stage::Done => self.candidates.len() > MOVED_CANDIDATES_MAX,
+            Stage::Done => self.candidates.len() > moved_candidates_max(),
             Stage::FetchForSort(..) | Stage::Fetch(_) => false,
         }
     }
@@ -252,8 +243,8 @@ impl RangeWork {
     /// True if there are many candidates, and those of the next step may not fit behind them.
     fn needs_larger_buffer(&self) -> bool {
         let count = self.candidates.len();
-        let next_count = self.plan.candidates_max.min(count + STEP_KEYS);
-        count > MOVED_CANDIDATES_MAX && next_count > self.candidates.capacity()
+        let next_count = self.plan.candidates_max.min(count + thresholds().step_keys);
+        count > moved_candidates_max() && next_count > self.candidates.capacity()
     }
 
     fn collect_key(&mut self, state: &State, key: &[u8]) {
@@ -273,7 +264,8 @@ impl RangeWork {
     }
 
     fn collect_range(&mut self, state: &State, from: &[u8], end: Option<&[u8]>) {
-        let mut collector = CandidateCollector { work: self, state, budget: STEP_KEYS, bytes: 0 };
+        let mut collector =
+            CandidateCollector { work: self, state, budget: thresholds().step_keys, bytes: 0 };
         let rest = state.index.walk(from, end, &mut collector).filter(|_| !self.has_all_it_needs());
         match rest.map(|from| Walk { from, end: end.map(<[u8]>::to_vec) }) {
             Some(rest) if self.candidates.len() < self.prune_at => self.stage = Stage::Walk(rest),
@@ -290,7 +282,7 @@ impl RangeWork {
     }
 
     fn has_many_candidates(&self) -> bool {
-        self.candidates.len() > STEP_CANDIDATES
+        self.candidates.len() > thresholds().inline_candidates
     }
 
     /// Called with the lock held, when the walk has ended or is paused.
@@ -382,7 +374,7 @@ impl RangeWork {
             if !candidate.lacks(part) {
                 continue;
             }
-            if rows == STEP_FETCHES || bytes >= STEP_FETCH_BYTES {
+            if rows == thresholds().step_rows || bytes >= thresholds().step_row_bytes {
                 fetched = Fetched::Until(position);
                 break;
             }
@@ -463,7 +455,10 @@ impl<'s> IndexVisitor<'s> for CandidateCollector<'_, 's> {
     }
 
     fn slot(&mut self, key: KeyParts<'s>, slot: &'s Slot) -> ControlFlow<()> {
-        if self.budget == 0 || self.bytes >= STEP_PRUNED_BYTES || self.work.has_all_it_needs() {
+        if self.budget == 0
+            || self.bytes >= thresholds().step_pruned_bytes
+            || self.work.has_all_it_needs()
+        {
             return ControlFlow::Break(());
         }
         self.budget -= 1;

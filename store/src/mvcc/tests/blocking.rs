@@ -17,10 +17,8 @@ use crate::engine::{
     Blocking, Engine, EngineStats, MemoryEngine, Reader, ValueRead, Visit, WriteBatch,
 };
 use crate::mvcc::{HistoryLimits, KeySpan, RowRead, Step, Store, StoreOptions};
+use crate::thresholds;
 use crate::{Fatal, ReadError, Refusal, Revision};
-
-/// The largest deletion that is applied without a thread of its own.
-const DELETED_KEYS_MAX: usize = 2048;
 
 type Range<'r> = (std::ops::Bound<&'r [u8]>, std::ops::Bound<&'r [u8]>);
 
@@ -252,12 +250,12 @@ fn commands_that_delete_many_keys_are_recognized() {
         Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }),
     ]
     .map(Command::from);
-    (0..DELETED_KEYS_MAX).for_each(add);
+    (0..thresholds().inline_deleted_keys).for_each(add);
     assert!(commands.iter().all(|command| !store.apply_would_block(command)));
     let count = RangeRequest { count_only: true, ..range_of("m", "n") };
     let success = vec![RequestOp { request: Some(Request::RequestRange(count)) }; 2];
     let two_ranges = Command::from(Op::Txn(TxnRequest { success, ..Default::default() }));
     assert!(store.apply_would_block(&two_ranges), "the ranges of a transaction share the limit");
-    add(DELETED_KEYS_MAX);
+    add(thresholds().inline_deleted_keys);
     assert!(commands.iter().all(|command| store.apply_would_block(command)));
 }

@@ -14,11 +14,12 @@ use proto::internal::{Command, command::Op};
 use super::apply_next;
 use super::blocking::{ColdEngine, compare, range_of, read_in_turns};
 use crate::LogId;
-use crate::mvcc::range::{MOVED_CANDIDATES_MAX, STEP_CANDIDATES};
+use crate::mvcc::range::moved_candidates_max;
 use crate::mvcc::stream::ROW_OVERHEAD_BYTES;
 use crate::mvcc::{ApplyInput, ApplyResult, RangeRead, Response, Step, Store, StoreOptions};
+use crate::thresholds;
 
-const KEYS: usize = STEP_CANDIDATES + 100;
+const KEYS: usize = thresholds().inline_candidates + 100;
 const VALUE_BYTES: usize = 2000;
 const ALL_BYTES: usize = KEYS * VALUE_BYTES;
 /// The last revision at which each key has its first version.
@@ -249,7 +250,7 @@ fn a_streamed_range_knows_the_size_of_its_chunks() {
 #[test]
 fn a_step_that_must_not_block_moves_few_candidates() {
     let store = Store::open(Arc::new(ColdEngine::default()), StoreOptions::default()).unwrap();
-    let keys = 3 * MOVED_CANDIDATES_MAX;
+    let keys = 3 * moved_candidates_max();
     for number in 0..keys {
         apply(&store, Op::Put(PutRequest { key: key(number).into(), ..Default::default() }), None);
     }
