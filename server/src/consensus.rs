@@ -18,8 +18,6 @@ pub enum Unavailable {
     Timeout,
     /// There was no leader until the timeout, so it was never proposed: nothing has happened.
     NeverProposed,
-    /// The command was applied, but its response was large, and there was no memory for it.
-    AnswerDropped,
     /// The command was applied, but its response is above `--max-response-bytes`.
     AnswerTooLarge,
 }

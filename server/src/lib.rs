@@ -55,6 +55,8 @@ mod telemetry;
 
 pub mod config;
 
+mod memory;
+
 mod allocator;
 mod blocking_threads;
 mod consensus;

@@ -12,38 +12,12 @@ pub const PEER_FRAME_BYTES_MAX: usize = 256 << 10;
 /// Read buffer below TLS of a connection of another member. Without it, TLS reads 4 KiB at a time.
 pub const PEER_READ_BYTES: usize = 64 << 10;
 
-/// Bytes of proposals that wait for a result. Above it, connections that write much get "too many
-/// requests". Others have a quarter more.
-pub const PROPOSAL_BYTES_MAX: usize = 64 << 20;
-
-/// Bytes of forwarded proposals that wait for a result at the leader, in multiples of its own limit.
-/// Two followers at their limits stay below it.
-pub const FORWARDED_PROPOSALS_FACTOR: usize = 3;
-/// For messages of up to this size the factor is one higher, so that they are not refused because of
-/// bulk writers.
-pub const SMALL_FORWARD_BYTES_MAX: usize = 64 << 10;
-
 /// Rows that wait in memory for a checkpoint, in percent of the configured limit. Above the first
-/// value, a compaction pauses for the checkpoint. Above the second, the proposals of connections
-/// that write much are delayed. Above the third, all proposals and apply wait for it.
+/// value, a compaction pauses for the checkpoint. Above the second, large proposals wait for
+/// it, and above the third, small ones and apply do.
 pub const RECENT_PERCENT_OVERDUE: usize = 150;
-pub const RECENT_PERCENT_BULK: usize = 300;
+pub const RECENT_PERCENT_LARGE: usize = 300;
 pub const RECENT_PERCENT_MAX: usize = 500;
-
-/// Rate above which a connection writes much, and the memory of a row beyond its key and value, which
-/// counts towards it. An API server of a small cluster writes a few kilobytes a second.
-pub const BULK_BYTES_PER_SECOND: usize = 256 << 10;
-pub const ROW_OVERHEAD_BYTES: usize = 256;
-
-/// If more bytes of proposals have no result, those of such connections pass a queue. It lets as many bytes
-/// through at a time. Less would leave the disk and the network idle between two syncs.
-pub const BULK_WINDOW_BYTES: usize = 4 << 20;
-/// Time in that queue after which the client gets "too many requests".
-pub const BULK_QUEUE_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// Rate of all these connections together while they are delayed, and the longest delay.
-pub const DELAYED_BYTES_PER_SECOND: usize = 1 << 20;
-pub const BULK_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// Interval at which each runtime collects the memory that other threads have freed.
 pub const MEMORY_COLLECTION_INTERVAL: Duration = Duration::from_secs(2);
@@ -107,10 +81,6 @@ pub const DEFRAGMENT_WAIT_MAX: Duration = Duration::from_secs(60);
 pub const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 pub const APPLY_WAITS_MAX: usize = 30;
 
-/// Time limit for a proposal to wait for a checkpoint before it enters the log. Then the client gets
-/// "too many requests". Shorter than the time limit of a request.
-pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(5);
-
 /// Time limit for a client to send the bytes that distinguish HTTP/1 from HTTP/2, and then the headers of
 /// its first HTTP/1 request.
 pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -124,17 +94,8 @@ pub const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Bytes that a client may send on a stream before the service reads them.
 pub const H2_STREAM_WINDOW: u32 = 64 << 10;
 
-/// Total of the connection windows of all clients, because data that no service reads stays in memory
-/// up to the window. Connections beyond the total get the smallest window that HTTP/2 allows.
-pub const H2_WINDOWS_BYTES_MAX: usize = 64 << 20;
-pub const H2_CONNECTION_WINDOW_MIN: u32 = (64 << 10) - 1;
-
 /// Largest header list that a client may send, in bytes; some tokens have tens of kilobytes.
 pub const H2_HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
-
-/// Bytes of headers that are not counted. A call keeps its headers in memory until it ends; larger
-/// ones count towards [`INCOMPLETE_REQUEST_BYTES_MAX`].
-pub const HEADER_BYTES_UNCOUNTED: usize = 8 << 10;
 
 /// Open streams of a client on one connection, even if `--max-concurrent-streams` allows more.
 pub const H2_STREAMS_MAX: u32 = 8 << 10;
@@ -160,42 +121,13 @@ pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// File descriptors reserved for the log, the engine, snapshots, other members and monitoring.
 pub const FILES_RESERVED: u64 = 512;
 
-/// Total bytes of incomplete messages on all connections, and the bytes of each message that are not
-/// counted, because the number of calls limits them. Above the total, clients get "too many requests".
-pub const INCOMPLETE_REQUEST_BYTES_MAX: usize = 64 << 20;
-pub const INCOMPLETE_REQUEST_BYTES_UNCOUNTED: usize = 4 << 10;
-/// Messages up to this size are refused only at a quarter above that total.
-pub const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
-
-/// Total bytes of the buffers that streams read their messages into, and the bytes of each buffer that
-/// are not counted, because every stream has them. A buffer stays as large as its largest message.
-pub const READ_BUFFERS_BYTES_MAX: usize = 32 << 20;
-pub const READ_BUFFER_BYTES_UNCOUNTED: usize = 8 << 10;
-
-/// Time limit for receiving one message. Each message of a stream has its own.
+/// Time limit for receiving one message, the wait for its memory included. Each message of a stream has its own.
 pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Total bytes of responses that wait to be sent, and the size of the pieces that connections get.
-/// Above the total, clients get "too many requests". A single response may be larger than the total.
-pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
-pub const RESPONSE_CHUNK_BYTES: usize = 16 << 10;
+/// Time limit of a call that waits for the memory of its response, unless the client has set a shorter one.
+pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Further bytes for the responses to writes, and the size up to which one may use them. A write has been
-/// applied, so it cannot wait for memory and begin again as a read does.
-pub const WRITE_RESPONSES_BYTES_MAX: usize = 16 << 20;
-pub const SMALL_WRITE_RESPONSE_BYTES_MAX: usize = 2 << 20;
-
-/// Time for which a read waits if responses leave no memory for its own, and how often it checks that.
-/// After it, the client gets "too many requests".
-pub const RESPONSE_MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
-pub const BUDGET_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Total bytes of responses that connections hold, above which their write buffers are smaller.
-pub const SENDING_BYTES_MAX: usize = 32 << 20;
-
-/// Total memory of all watchers, and the memory of one watcher without its keys (780 bytes were
-/// measured). A Kubernetes control plane has fewer than 20,000 watchers, with keys of up to 200 bytes.
-pub const WATCHER_BYTES_MAX: usize = 128 << 20;
+/// Memory of one watcher without its keys; 780 bytes were measured.
 pub const WATCHER_BYTES: usize = 1 << 10;
 
 /// Memory of a watcher that a compaction has canceled, until its client cancels it, too.
@@ -209,9 +141,8 @@ pub const SNAPSHOT_READERS_MAX: usize = 16;
 pub const SNAPSHOT_READER_GRACE: Duration = Duration::from_secs(5);
 pub const SNAPSHOT_READER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time without reads after which a client can lose the rest of its response, if others need the
-/// memory.
-pub const STALLED_READER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which a client that neither sends nor reads loses its call, if others wait for its memory.
+pub const STALLED_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Silence on an accepted connection before the kernel sends a probe, and the time between probes, as in
 /// etcd.
@@ -290,6 +221,8 @@ pub const HEALTH_LINE_INTERVAL: Duration = Duration::from_secs(600);
 /// Shortest time between two log lines about a slow disk.
 pub const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Interval at which a write at the quota is checked again.
+pub const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval at which a member checks how much of the quota is used.
 pub const QUOTA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest time for which a write at the quota waits for a compaction to remove old versions, and for the
@@ -343,35 +276,6 @@ pub const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
 /// Larger messages that are converted at the same time. More wait.
 pub const JSON_CONVERSIONS_MAX: usize = 2;
-
-/// Messages of a stream that the JSON gateway reads before the call takes them.
-pub const GATEWAY_MESSAGES_AHEAD: usize = 4;
-
-/// The totals above, without [`WRITE_RESPONSES_BYTES_MAX`]. With another `--client-memory-bytes`, all of
-/// them change in proportion.
-pub const CLIENT_BUDGETS_BYTES: usize = INCOMPLETE_REQUEST_BYTES_MAX
-    + SENDING_BYTES_MAX
-    + READ_BUFFERS_BYTES_MAX
-    + RESPONSE_BYTES_MAX
-    + WATCHER_BYTES_MAX
-    + PROPOSAL_BYTES_MAX
-    + H2_WINDOWS_BYTES_MAX;
-
-/// Memory that clients can make a member hold beyond its data: the totals, and what each stream and
-/// each connection takes uncounted. `tests/it/misbehaving_clients` measures a member under attack.
-pub const CLIENT_BYTES_MAX: usize = CLIENT_BUDGETS_BYTES
-    + WRITE_RESPONSES_BYTES_MAX
-    + INCOMPLETE_REQUEST_BYTES_MAX / 4
-    + 2 * STREAMS_MAX * STREAM_BYTES
-    + CONNECTIONS_MAX * CONNECTION_BYTES;
-const STREAM_BYTES: usize = 8 << 10;
-const CONNECTION_BYTES: usize = (20 << 10) + H2_CONNECTION_WINDOW_MIN as usize;
-const _: () = assert!(CLIENT_BYTES_MAX <= 2048 << 20);
-
-/// Returns the part of a budget if clients may occupy `client_memory` bytes in all.
-pub fn part_of_client_memory(budget: usize, client_memory: usize) -> usize {
-    (budget as u128 * client_memory as u128 / CLIENT_BUDGETS_BYTES as u128) as usize
-}
 
 /// Connections of `kvd join` that a member serves at the same time, and that may wait for that.
 pub const JOIN_CONNECTIONS_MAX: usize = 16;

@@ -72,6 +72,25 @@ thresholds! {
     /// Bytes of proposals that a member forwards to the leader in one message.
     forward_bytes: MIB, 1..=KIB;
 
+    /// Largest proposal that does not wait behind larger ones.
+    small_proposal_bytes: 16 * KIB, 16..=256;
+    /// Bytes of the larger proposals that have no result yet, and the same for the small ones. Less would
+    /// leave the disk and the network idle between two syncs.
+    proposal_window_bytes: 4 * MIB, 512..=8 * KIB;
+
+    // Memory of clients.
+
+    /// Largest message that takes no memory from a budget, because the number of calls limits these.
+    uncounted_bytes: 16 * KIB, 16..=256;
+    /// The budgets for requests and for responses, if clients have 512 MiB in all.
+    request_budget_bytes: 128 * MIB, 256..=8 * KIB;
+    response_budget_bytes: 256 * MIB, 256..=8 * KIB;
+    /// Largest request, and largest response, that does not wait behind larger ones.
+    small_request_bytes: 128 * KIB, 64..=KIB;
+    small_response_bytes: 2 * MIB, 64..=KIB;
+    /// Bytes of a response that a connection gets at a time.
+    response_piece_bytes: 16 * KIB, 256..=2 * KIB;
+
     // The API.
 
     /// Largest message that the JSON gateway converts on the thread of its connection.

@@ -34,6 +34,7 @@ mod protocol;
 mod quota;
 mod range_stream;
 mod scripts;
+mod short_memory;
 mod slow;
 mod slow_disk;
 mod snapshot;

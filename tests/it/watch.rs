@@ -61,18 +61,6 @@ async fn put(client: &mut Client, key: &str, value: Vec<u8>) -> Result<Change, S
     Ok(change(header.revision, key.as_bytes(), &value))
 }
 
-/// Repeats a put that is refused before it is proposed, as it is while checkpoints lag.
-async fn put_when_admitted(client: &mut Client, key: &str, value: &[u8]) -> Result<Change, Status> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let result = put(client, key, value.to_vec()).await;
-        let is_refused = |status: &Status| status.message() == "etcdserver: too many requests";
-        if !result.as_ref().is_err_and(is_refused) || Instant::now() >= deadline {
-            return result;
-        }
-    }
-}
-
 fn watcher_of(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
     let (key, range_end) = (key.into(), range_end.into());
     WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
@@ -187,7 +175,7 @@ impl Load {
             value.resize(if large { BULK_BYTES } else { 64 }, b'.');
             let folder = if large { "bulk" } else { "w" };
             let key = format!("{folder}/{writer}/{}", number % 16);
-            match put_when_admitted(&mut client, &key, &value).await {
+            match put(&mut client, &key, value.clone()).await {
                 Ok(change) => written.push(change),
                 Err(status) if bulk => panic!("{status}"),
                 Err(_) => break,
@@ -270,7 +258,7 @@ async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
     load.stop.store(true, Ordering::Relaxed);
     let mut written = all(writers).await;
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
-    written.push(put_when_admitted(&mut client, END_KEY, &[]).await.unwrap());
+    written.push(put(&mut client, END_KEY, Vec::new()).await.unwrap());
 
     let revisions: Vec<i64> = written.iter().map(|change| change.0).collect();
     assert!(revisions.iter().copied().eq(2..2 + written.len() as i64), "each put has one revision");

@@ -10,37 +10,21 @@ use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use proto::internal::{Command, command::Op};
+use proto::internal::command::Op;
 use store::ReadError;
 use store::mvcc::{self, Need, RangeRead, Response as StoreResponse, Step, TxnRead, check};
 use tokio_stream::Stream;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::{Identity, authorize_proposal, disk, status, wrong_response};
 use crate::auth::{AuthorizedAt, Client};
-use crate::net::budget::BudgetShare;
-use crate::net::read_memory::{READS, ReadMemory};
-use crate::net::response_buffer;
-use crate::net::write_rate::WriteRate;
+use crate::memory::{Reservation, responses};
 use crate::replica::Replica;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::slow;
 
 /// A response with its memory reservation.
-pub type KvResult<T> = Result<(T, BudgetShare), Status>;
-
-/// The client of a call that may write, and the writes of its connection.
-pub struct Writer {
-    pub client: Client,
-    pub writes: WriteRate,
-}
-
-impl Writer {
-    pub fn of<T>(request: &Request<T>) -> Self {
-        let writes = request.extensions().get().cloned().unwrap_or_default();
-        Self { client: Client::of(request), writes }
-    }
-}
+pub type KvResult<T> = Result<(T, Reservation), Status>;
 
 pub struct Kv {
     replica: Replica,
@@ -72,47 +56,47 @@ impl Kv {
         let began = Instant::now();
         let read = self.read_range(client, range).await;
         METRICS.requests.ranges[usize::from(read.is_ok())].record(began.elapsed());
-        let (mut response, claim) = read?;
+        let (mut response, memory) = read?;
         self.identity.complete(&self.replica, &mut response.header);
-        Ok((response, claim))
+        Ok((response, memory))
     }
 
-    pub async fn serve_put(&self, writer: &Writer, put: PutRequest) -> KvResult<PutResponse> {
+    pub async fn serve_put(&self, client: &Client, put: PutRequest) -> KvResult<PutResponse> {
         check::put(&put).map_err(status::refused)?;
-        let (result, claim) = self.propose(writer, Op::Put(put)).await?;
+        let (result, memory) = self.propose(client, Op::Put(put)).await?;
         let StoreResponse::Put(mut response) = result else { wrong_response() };
         self.identity.complete(&self.replica, &mut response.header);
-        Ok((response, claim))
+        Ok((response, memory))
     }
 
     pub async fn serve_delete(
         &self,
-        writer: &Writer,
+        client: &Client,
         delete: DeleteRangeRequest,
     ) -> KvResult<DeleteRangeResponse> {
         check::delete_range(&delete).map_err(status::refused)?;
-        let (result, claim) = self.propose(writer, Op::DeleteRange(delete)).await?;
+        let (result, memory) = self.propose(client, Op::DeleteRange(delete)).await?;
         let StoreResponse::DeleteRange(mut response) = result else { wrong_response() };
         self.identity.complete(&self.replica, &mut response.header);
-        Ok((response, claim))
+        Ok((response, memory))
     }
 
-    pub async fn serve_txn(&self, writer: &Writer, txn: TxnRequest) -> KvResult<TxnResponse> {
+    pub async fn serve_txn(&self, client: &Client, txn: TxnRequest) -> KvResult<TxnResponse> {
         check::txn(&txn, self.max_txn_ops).map_err(status::refused)?;
-        let (mut response, claim) = match check::is_read_only(&txn) {
+        let (mut response, memory) = match check::is_read_only(&txn) {
             true => {
                 let began = Instant::now();
-                let read = self.read_txn(&writer.client, &txn).await;
+                let read = self.read_txn(client, &txn).await;
                 METRICS.requests.reads[usize::from(read.is_ok())].record(began.elapsed());
                 read?
             }
-            false => match self.propose(writer, Op::Txn(txn)).await? {
-                (StoreResponse::Txn(response), claim) => (response, claim),
+            false => match self.propose(client, Op::Txn(txn)).await? {
+                (StoreResponse::Txn(response), memory) => (response, memory),
                 _ => wrong_response(),
             },
         };
         self.identity.complete(&self.replica, &mut response.header);
-        Ok((response, claim))
+        Ok((response, memory))
     }
 
     pub async fn serve_range_stream(
@@ -124,27 +108,32 @@ impl Kv {
         check::range_stream(range).map_err(Status::unimplemented)?;
         if range.sort_target != SortTarget::Key as i32 && !range.count_only {
             // Without a sort order the range is ascending, as in Range.
-            let (mut response, claim) = self.read_range(client, range).await?;
+            let (mut response, memory) = self.read_range(client, range).await?;
             self.identity.complete(&self.replica, &mut response.header);
             let pieces = split_range(response, self.request_bytes_max);
-            return Ok((Box::pin(tokio_stream::iter(pieces.map(Ok))), claim));
+            return Ok((Box::pin(tokio_stream::iter(pieces.map(Ok))), memory));
         }
         self.barrier(range.serializable).await?;
-        let mut memory = READS.begin();
-        loop {
-            match self.try_begin_chunks(client, range, &mut memory).await {
-                Ok(chunks) => return Ok((Box::pin(chunks), memory.finish())),
-                Err(error) => memory.wait_for_retry(error).await?,
-            }
-        }
+        // The memory of one chunk is reserved until the stream ends, because tonic keeps its buffer.
+        let chunk_bytes = self.request_bytes_max.min(responses::bytes_max());
+        let all_bytes = self.replica.store().range_response_bytes(range);
+        let memory =
+            responses::for_read(Some(all_bytes.unwrap_or(chunk_bytes).min(chunk_bytes))).await?;
+        let authorized_at =
+            self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
+        let read = self.replica.store().range_stream(range).map_err(status::refused)?;
+        let (replica, identity) = (self.replica.clone(), self.identity);
+        let (read, waiting) = (Some(read), None);
+        let chunks = RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity };
+        Ok((Box::pin(chunks), memory))
     }
 
     pub async fn serve_compaction(
         &self,
-        writer: &Writer,
+        client: &Client,
         compaction: CompactionRequest,
     ) -> Result<CompactionResponse, Status> {
-        let result = self.propose(writer, Op::Compaction(compaction)).await;
+        let result = self.propose(client, Op::Compaction(compaction)).await;
         // Also if it was refused because another compaction came first, as in etcd.
         if compaction.physical && compaction.revision <= self.replica.store().compacted() {
             self.replica.wait_compacted(compaction.revision).await.map_err(status::unavailable)?;
@@ -154,12 +143,14 @@ impl Kv {
         Ok(response)
     }
 
-    async fn propose(&self, writer: &Writer, op: Op) -> KvResult<StoreResponse> {
-        let caller = authorize_proposal(&self.replica, &writer.client, &op).await?;
-        let command = Command { caller, ..Command::from(op) };
-        let completion = self.replica.propose_counted(command, &writer.writes).await;
-        let completion = completion.map_err(status::unavailable)?;
-        Ok((completion.outcome.map_err(status::refused)?, completion.reservation))
+    async fn propose(&self, client: &Client, op: Op) -> KvResult<StoreResponse> {
+        let caller = authorize_proposal(&self.replica, client, &op).await?;
+        let expected_bytes = self.replica.store().command_response_bytes(&op);
+        let memory = responses::for_write(expected_bytes).await?;
+        let applied = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
+        let response = applied.map_err(status::refused)?;
+        responses::settle(&memory, response.held_bytes()).await;
+        Ok((response, memory))
     }
 
     async fn barrier(&self, serializable: bool) -> Result<(), Status> {
@@ -186,26 +177,11 @@ impl Kv {
         client: &Client,
         range: &RangeRequest,
     ) -> KvResult<RangeResponse> {
-        let mut memory = READS.begin();
-        loop {
-            match self.try_read_range(client, range, &mut memory).await {
-                Ok(response) => return Ok((response, memory.finish())),
-                Err(error) => memory.wait_for_retry(error).await?,
-            }
-        }
-    }
-
-    async fn try_read_range(
-        &self,
-        client: &Client,
-        range: &RangeRequest,
-        memory: &mut ReadMemory,
-    ) -> Result<RangeResponse, Status> {
         let authorized_at =
             self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
+        let memory = responses::for_read(self.replica.store().range_response_bytes(range)).await?;
         let mut read = self.replica.store().range(range).map_err(status::refused)?;
         loop {
-            // Memory for partial results is reserved before other tasks run.
             let step = match read.try_step().map_err(status::read_failed)? {
                 Some(step) => step,
                 None => {
@@ -216,53 +192,29 @@ impl Kv {
             };
             match step {
                 Step::Done(response) => {
-                    memory.reserve(response.encoded_len())?;
+                    let bytes = response.encoded_len();
+                    responses::grow(&memory, bytes).await?;
+                    responses::settle(&memory, bytes).await;
                     self.replica.authorizer().recheck(authorized_at)?;
-                    return Ok(response);
+                    return Ok((response, memory));
                 }
-                Step::More => memory.reserve(read.held_bytes())?,
+                // This includes the rows that the next steps read.
+                Step::More => responses::grow(&memory, read.held_bytes()).await?,
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Begins a streamed range, and reserves the memory of one chunk until its end. So a stream that
-    /// makes progress does not fail for lack of memory.
-    async fn try_begin_chunks(
-        &self,
-        client: &Client,
-        range: &RangeRequest,
-        memory: &mut ReadMemory,
-    ) -> Result<RangeChunks, Status> {
-        let authorized_at =
-            self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
-        let read = self.replica.store().range_stream(range).map_err(status::refused)?;
-        let chunk_bytes = self.request_bytes_max.min(response_buffer::bytes_max());
-        memory.reserve(read.largest_chunk_bytes(chunk_bytes))?;
-        let (replica, identity) = (self.replica.clone(), self.identity);
-        let (read, waiting) = (Some(read), None);
-        Ok(RangeChunks { read, waiting, chunk_bytes, authorized_at, replica, identity })
-    }
-
     async fn read_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         self.barrier(check::is_serializable(txn)).await?;
-        let mut memory = READS.begin();
-        loop {
-            match Box::pin(self.try_read_txn(client, txn, &mut memory)).await {
-                Ok(response) => return Ok((response, memory.finish())),
-                Err(error) => memory.wait_for_retry(error).await?,
-            }
-        }
+        // Boxed, so that the futures of writes are small.
+        Box::pin(self.read_local_txn(client, txn)).await
     }
 
-    async fn try_read_txn(
-        &self,
-        client: &Client,
-        txn: &TxnRequest,
-        memory: &mut ReadMemory,
-    ) -> Result<TxnResponse, Status> {
+    async fn read_local_txn(&self, client: &Client, txn: &TxnRequest) -> KvResult<TxnResponse> {
         let authorized_at =
             self.replica.authorizer().authorize_read(client, &Need::of_txn(txn)).await?;
+        let memory = responses::for_read(self.replica.store().txn_response_bytes(txn)).await?;
         let mut read = self.replica.store().read_txn(txn).map_err(status::refused)?;
         loop {
             let step = match read.try_step().map_err(status::read_failed)? {
@@ -273,11 +225,12 @@ impl Kv {
                     step
                 }
             };
-            memory.reserve(read.held_bytes())?;
+            responses::grow(&memory, read.held_bytes()).await?;
             match step {
                 Step::Done(response) => {
+                    responses::settle(&memory, read.held_bytes()).await;
                     self.replica.authorizer().recheck(authorized_at)?;
-                    return Ok(response);
+                    return Ok((response, memory));
                 }
                 Step::More => tokio::task::yield_now().await,
             }

@@ -8,10 +8,9 @@ use proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::kv::{Kv, RangeStream, Writer};
+use super::kv::{Kv, RangeStream};
 use crate::auth::Client;
-use crate::net::budget::BudgetShare;
-use crate::net::response_buffer;
+use crate::memory::{Reservation, responses};
 
 pub struct KvService(pub Arc<Kv>);
 
@@ -31,34 +30,33 @@ impl kv_server::Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeStream>, Status> {
         let client = Client::of(&request);
-        let (chunks, claim) = self.0.serve_range_stream(&client, request.get_ref()).await?;
-        Ok(response_buffer::with_reservation(chunks, claim))
+        self.0.serve_range_stream(&client, request.get_ref()).await.map(respond)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.0.serve_put(&Writer::of(&request), request.into_inner()).await.map(respond)
+        self.0.serve_put(&Client::of(&request), request.into_inner()).await.map(respond)
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.0.serve_delete(&Writer::of(&request), request.into_inner()).await.map(respond)
+        self.0.serve_delete(&Client::of(&request), request.into_inner()).await.map(respond)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.0.serve_txn(&Writer::of(&request), request.into_inner()).await.map(respond)
+        self.0.serve_txn(&Client::of(&request), request.into_inner()).await.map(respond)
     }
 
     async fn compact(
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let writer = Writer::of(&request);
-        self.0.serve_compaction(&writer, request.into_inner()).await.map(Response::new)
+        let client = Client::of(&request);
+        self.0.serve_compaction(&client, request.into_inner()).await.map(Response::new)
     }
 }
 
-fn respond<T>((response, claim): (T, BudgetShare)) -> Response<T> {
-    response_buffer::with_encoded_copy(response, claim)
+fn respond<T>((response, memory): (T, Reservation)) -> Response<T> {
+    responses::with_reservation(response, memory)
 }

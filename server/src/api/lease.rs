@@ -24,8 +24,7 @@ use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::lease::{LeaseRequest, LeaseTtl};
 use crate::limits;
-use crate::net::budget::{self, BudgetShare};
-use crate::net::response_buffer;
+use crate::memory::{RESPONSES, Reservation, counted, responses};
 use crate::replica::{LeaseQuery, Replica};
 
 #[derive(Clone)]
@@ -102,8 +101,7 @@ impl lease_server::Lease for Lease {
         let op = Op::LeaseRevoke(request.into_inner());
         let caller = authorize_proposal(&self.replica, &client, &op).await?;
         let revoked = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
-        let StoreResponse::LeaseRevoke(mut response) = revoked.outcome.map_err(status::refused)?
-        else {
+        let StoreResponse::LeaseRevoke(mut response) = revoked.map_err(status::refused)? else {
             wrong_response()
         };
         self.identity.complete(&self.replica, &mut response.header);
@@ -148,11 +146,11 @@ impl lease_server::Lease for Lease {
         let mut query = self.replica.query_lease(LeaseRequest::TimeToLive(id));
         let mut lease_ttl =
             self.replica.lease_response(&mut query).await.map_err(status::unavailable)?;
-        let (mut attached, mut claim) = (Vec::new(), budget::RESPONSES.claim());
+        let (mut attached, memory) = (Vec::new(), RESPONSES.reservation());
         if keys && lease_ttl.ttl.is_some() {
             self.replica.read_barrier().await.map_err(status::unavailable)?;
             // The lease may have expired meanwhile.
-            match self.attached_keys(&client, id, &mut claim).await? {
+            match self.attached_keys(&client, id, &memory).await? {
                 Some(keys) => attached = keys,
                 None => lease_ttl = LeaseTtl::default(),
             }
@@ -161,7 +159,7 @@ impl lease_server::Lease for Lease {
         let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
         let (ttl, granted_ttl) = (lease_ttl.ttl.unwrap_or(-1), lease_ttl.granted);
         let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: attached };
-        Ok(response_buffer::with_reservation(response, claim))
+        Ok(responses::with_reservation(response, memory))
     }
 
     async fn lease_leases(
@@ -177,7 +175,7 @@ impl lease_server::Lease for Lease {
         authorizer.recheck(authorized_at)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
         let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
-        response_buffer::reserve_encoded(LeaseLeasesResponse { header, leases })
+        responses::complete(LeaseLeasesResponse { header, leases }).await
     }
 }
 
@@ -240,7 +238,7 @@ impl Lease {
         &self,
         client: &Client,
         id: i64,
-        claim: &mut BudgetShare,
+        memory: &Reservation,
     ) -> Result<Option<Vec<Vec<u8>>>, Status> {
         let (authorizer, mut attached, mut from) =
             (self.replica.authorizer(), Vec::new(), Vec::new());
@@ -248,8 +246,15 @@ impl Lease {
         while let Some(keys) =
             self.replica.store().lease_keys_from(id, &from, thresholds().lease_step_keys)
         {
-            bytes += size_of_val(&keys[..]) + keys.iter().map(Vec::len).sum::<usize>();
-            response_buffer::reserve(claim, bytes)?;
+            let step_bytes = size_of_val(&keys[..]) + keys.iter().map(Vec::len).sum::<usize>();
+            if memory.try_grow(counted(bytes + step_bytes)).is_err() {
+                // The keys are copied again after the wait, and take no memory meanwhile.
+                drop(keys);
+                responses::grow(memory, bytes + step_bytes).await?;
+                continue;
+            }
+            bytes += step_bytes;
+            responses::grow(memory, bytes).await?;
             // More keys may have been attached after the first check, so the returned ones are checked.
             // As in etcd, root needs no current token.
             if authorizer.check_root(client).await.is_err() {

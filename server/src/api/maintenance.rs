@@ -17,13 +17,15 @@ use proto::etcdserverpb::{
 use proto::internal::{self, command::Op};
 use store::mvcc::{HashKvRead, HashRead, Response as StoreResponse, Store};
 use store::wal::Wal;
+use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::snapshot::{SnapshotData, SnapshotSender};
 use super::{Identity, disk, status, wrong_response};
 use crate::auth::Client;
-use crate::net::budget;
+use crate::limits;
+use crate::memory::TooManyRequests;
 use crate::raft::requests::Admin;
 use crate::replica::Replica;
 use crate::storage::defragment::{DefragmentError, Defragmenter};
@@ -192,18 +194,18 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         _request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let mut claim = budget::SNAPSHOTS.claim();
-        claim.resize(1)?;
+        static READERS: Semaphore = Semaphore::const_new(limits::SNAPSHOT_READERS_MAX);
+        let permit = READERS.try_acquire().map_err(|_| TooManyRequests)?;
         let (snapshots, store_handle) = (self.snapshots.clone(), self.replica.store_handle());
-        // The thread keeps the claim, because it continues if the client cancels the call.
-        let open = move || SnapshotData::open(snapshots, store_handle).map(|data| (data, claim));
+        // The thread keeps the permit, because it continues if the client cancels the call.
+        let open = move || SnapshotData::open(snapshots, store_handle).map(|data| (data, permit));
         let opened = tokio::task::spawn_blocking(open).await;
-        let (data, claim) = opened.map_err(|error| Status::internal(error.to_string()))??;
+        let (data, permit) = opened.map_err(|error| Status::internal(error.to_string()))??;
         let version = self.replica.versions().cluster();
         let (sender, stream) =
             SnapshotSender::new(version.map_or_else(String::new, |it| it.to_string()));
         tokio::task::spawn_blocking(move || {
-            let _claim = claim;
+            let _permit = permit;
             sender.send(data);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))

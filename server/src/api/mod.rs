@@ -27,7 +27,7 @@ pub use cluster::Cluster;
 pub use concurrency::{Election, LocalClient, Lock};
 pub use health::Health;
 pub use join_tokens::JoinTokens;
-pub use kv::{Kv, KvResult, Writer, run};
+pub use kv::{Kv, KvResult, run};
 pub use kv_service::KvService;
 pub use lease::Lease;
 pub use maintenance::Maintenance;

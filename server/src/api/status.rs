@@ -97,10 +97,6 @@ pub fn unavailable(why: Unavailable) -> Status {
         Unavailable::Stopped => etcd(Code::Unavailable, "server stopped"),
         Unavailable::NeverProposed => Status::deadline_exceeded("context deadline exceeded"),
         Unavailable::Timeout => etcd(Code::Unavailable, "request timed out"),
-        Unavailable::AnswerDropped => etcd(
-            Code::Unavailable,
-            "the request was applied, but too many responses are waiting to be read",
-        ),
         Unavailable::AnswerTooLarge => etcd(
             Code::Unavailable,
             "the request was applied, but its response needs more memory than \

@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Identity, kv};
 use crate::auth::Client;
-use crate::net::response_buffer;
+use crate::memory::responses;
 use crate::replica::Replica;
 
 pub struct Usage {
@@ -37,6 +37,6 @@ impl usage_server::Usage for Usage {
         let mut response = kv::run(|| Ok(read.step())).await?;
         authorizer.recheck(authorized_at)?;
         self.identity.complete(&self.replica, &mut response.header);
-        response_buffer::reserve_encoded(response)
+        responses::complete(response).await
     }
 }

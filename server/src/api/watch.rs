@@ -23,7 +23,7 @@ use super::status;
 use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
-use crate::net::budget::{self, BudgetExhausted, BudgetShare};
+use crate::memory::{Reservation, TooManyRequests, WATCHERS};
 use crate::net::messages;
 use crate::watch::{self, Hub, Lane, Outgoing, Subscription};
 
@@ -106,7 +106,7 @@ struct WatchStream {
     client: Client,
     permission_check: PermissionCheck,
     /// A watcher whose permission is being checked. Later requests wait for it.
-    pending_check: Option<(WatchRequest, PermissionFuture, BudgetShare)>,
+    pending_check: Option<(WatchRequest, PermissionFuture, Reservation)>,
     subscription: Subscription,
     headers: Headers,
     fragment_bytes: usize,
@@ -171,10 +171,10 @@ impl WatchStream {
         };
         let Some(check) = check else { return self.subscription.handle(request) };
         // The pending check has a copy of the keys, so they count twice.
-        let mut claim = budget::WATCHERS.claim();
-        match claim.resize(2 * bytes) {
-            Ok(()) => self.pending_check = Some((request, check, claim)),
-            Err(BudgetExhausted) => self.subscription.refuse(watch::TOO_MANY_REQUESTS),
+        let memory = WATCHERS.reservation();
+        match memory.try_grow(2 * bytes) {
+            Ok(()) => self.pending_check = Some((request, check, memory)),
+            Err(TooManyRequests) => self.subscription.refuse(watch::TOO_MANY_REQUESTS),
         }
     }
 

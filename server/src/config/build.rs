@@ -17,10 +17,8 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// etcd warns above it, because a snapshot then takes long to send.
 const QUOTA_BYTES_RECOMMENDED: u64 = 8 << 30;
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
-/// Half of the memory for proposals, so that more than one request fits. A request of this size,
-/// with its frame, also fits into a message to a peer.
-const REQUEST_BYTES_MAX: i64 = limits::PROPOSAL_BYTES_MAX as i64 / 2;
-const _: () = assert!(limits::PROPOSAL_BYTES_MAX <= limits::PEER_MESSAGE_BYTES_MAX);
+/// A request of this size, with the entries before it, fits into a message to a peer.
+const REQUEST_BYTES_MAX: i64 = limits::PEER_MESSAGE_BYTES_MAX as i64 / 2;
 /// 1 TiB: more than any cache needs, and within the range of `usize` on 64-bit machines.
 const MEMORY_BYTES_MAX: i64 = 1 << 40;
 const PROGRESS_NOTIFY_DEFAULT: Duration = Duration::from_secs(600);

@@ -288,6 +288,7 @@ fn spawn_member_tasks(
         client_urls: config.advertise_client_urls.iter().map(Url::to_string).collect(),
         log: wal.id(),
     };
+    tokio::spawn(crate::memory::keep_evicting_stalled_readers());
     tokio::spawn(events::watch_leader(replica.clone()));
     tokio::spawn(slow_disk::watch_disk(wal.clone()));
     join::warn_of_lost_address(config);

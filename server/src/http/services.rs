@@ -2,11 +2,13 @@
 //!
 //! One port serves gRPC over HTTP/2 and plain HTTP/1. The content type of the request decides.
 
+use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use proto::MethodKind;
 use proto::etcdserverpb::auth_server::AuthServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
@@ -35,7 +37,7 @@ use crate::consensus::Unavailable;
 use crate::http::deadline::{self, deadline_of};
 use crate::http::pages::{self, Pages};
 use crate::limits;
-use crate::net::budget::{self, BudgetExhausted};
+use crate::memory::{self, TooManyRequests};
 use crate::net::connection::{
     AboveStreamLimit, ConnectionHandler, ConnectionInfo, ServedProtocols,
 };
@@ -43,11 +45,10 @@ use crate::net::gzip;
 use crate::net::incoming::Incoming;
 use crate::net::metered::TrafficMeter;
 use crate::net::page::Answer;
-use crate::net::request_body::{ReceivedBody, RequestBody};
-use crate::net::response_buffer;
+use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
 use crate::replica::Replica;
-use crate::telemetry::metrics::{METRICS, Method};
+use crate::telemetry::metrics::{METRICS, MessageScanner, Method};
 use crate::telemetry::pending_call::PendingCall;
 use crate::telemetry::spans::CallSpan;
 
@@ -92,7 +93,7 @@ impl ConnectionHandler for Services {
         }
         info.meter.set_counter(|| &METRICS.clients);
         if request.extensions().get::<AboveStreamLimit>().is_some() {
-            return error_response(BudgetExhausted.into());
+            return error_response(TooManyRequests.into());
         }
         if request.method() != http::Method::POST {
             let mut refusal = status::not_post(request.method()).into_http();
@@ -102,23 +103,16 @@ impl ConnectionHandler for Services {
         if deadline::is_over(request.headers()) {
             return error_response(deadline::deadline_exceeded());
         }
-        let mut request = request.map(|body| RequestBody::Incoming(ReceivedBody::new(body)));
         if let Err(exhausted) = count_headers(&mut request) {
             return error_response(exhausted.into());
         }
         if let Some(name) = self.common_name(info) {
             request.extensions_mut().insert(name);
         }
-        request.extensions_mut().insert(info.writes.clone());
         if let Some(address) = info.local_address {
             request.extensions_mut().insert(address);
         }
-        let is_stream =
-            Method::of(request.uri().path()).is_some_and(|it| it.kind() != MethodKind::Unary);
-        match is_stream.then(|| deadline_of(request.headers())) {
-            Some(Ok(Some(deadline))) => deadline::stream_until(deadline, self.call(request)),
-            _ => self.call(request),
-        }
+        self.call_from_connection(request)
     }
 
     fn look_up_device(&self, device: Arc<Device>) -> BoxFuture<'static, ()> {
@@ -172,11 +166,30 @@ impl Services {
         }
     }
 
-    /// Answers a gRPC call, from a connection or from the gateway.
-    pub fn call(&self, request: Request<RequestBody>) -> Answer {
+    fn call_from_connection(&self, request: Request<Incoming>) -> Answer {
         let Some(method) = Method::of(request.uri().path()) else {
             return error_response(status::unknown_method(request.uri().path()));
         };
+        let memory = RequestMemory::new(method.kind() == MethodKind::BidiStream);
+        let (messages, bytes_max) = (MessageScanner::default(), self.message_bytes_max);
+        let framing = Framing::Grpc { messages, bytes_max };
+        let request = request.map(|body| ReceivedBody::new(body, framing, memory.clone()));
+        let deadline = (method.kind() != MethodKind::Unary).then(|| deadline_of(request.headers()));
+        let call = self.call(method, request.map(RequestBody::Incoming), memory);
+        let call = Box::pin(call.map_ok(move |it| memory::in_pieces(it, method.kind())));
+        match deadline {
+            Some(Ok(Some(deadline))) => deadline::stream_until(deadline, call),
+            _ => call,
+        }
+    }
+
+    /// Answers a gRPC call, from a connection or from the gateway. `memory` is that of its request.
+    pub fn call(
+        &self,
+        method: Method,
+        request: Request<RequestBody>,
+        memory: RequestMemory,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
         method.started(api::client_version(request.headers()));
         let span = CallSpan::start(&request);
         let pending = PendingCall::new(method, self.extensive_metrics);
@@ -184,20 +197,19 @@ impl Services {
             MethodKind::BidiStream => request.map(|body| body.counted(method)),
             _ => request,
         };
-        let response_future = self.dispatch(gzip::decompressed(request, self.message_bytes_max));
-        Box::pin(async move {
+        let request = gzip::decompressed(request, self.message_bytes_max, &memory);
+        let response_future = self.dispatch(request);
+        let memory = (!QUEUE_PATHS.contains(&method.path())).then_some(memory);
+        async move {
             let response = response_future.await?;
+            drop(memory);
             let began = pending.into_response();
-            let response = match method.reserves_memory() {
-                true => response_buffer::in_pieces_if_claimed(response),
-                false => response_buffer::in_pieces(response, method.kind()),
-            };
             let response = method.answered(response, began);
             Ok(match span {
                 Some(span) => span.answered(response, method.kind()),
                 None => response,
             })
-        })
+        }
     }
 
     fn dispatch(&self, request: Request<RequestBody>) -> Answer {
@@ -294,6 +306,9 @@ impl Services {
     }
 }
 
+/// Calls that may wait for ever. They do not keep the memory of their request.
+const QUEUE_PATHS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
+
 /// Calls that a member answers while it replays its log.
 const STATUS_PATHS: [&str; 3] = [
     "/etcdserverpb.Maintenance/Status",
@@ -344,16 +359,16 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Counts a large request head, such as one with a long token, until its call ends.
-fn count_headers(request: &mut Request<RequestBody>) -> Result<(), BudgetExhausted> {
+fn count_headers(request: &mut Request<Incoming>) -> Result<(), TooManyRequests> {
     /// Memory of a field in the map, without its name and value.
     const FIELD_BYTES: usize = 128;
     let fields = request.headers().iter();
     let bytes: usize =
         fields.map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len()).sum();
-    if bytes > limits::HEADER_BYTES_UNCOUNTED {
-        let mut claim = budget::INCOMPLETE_REQUESTS.claim();
-        claim.resize(bytes)?;
-        request.extensions_mut().insert(Arc::new(claim));
+    if memory::counted(bytes) > 0 {
+        let reservation = memory::WATCHERS.reservation();
+        reservation.try_grow(bytes)?;
+        request.extensions_mut().insert(reservation);
     }
     Ok(())
 }

@@ -105,7 +105,7 @@ async fn change_password(replica: &Replica, password: String) -> Result<(), Stri
         let caller = Caller { user: ROOT.to_owned(), auth_revision: auth.revision() };
         let (name, password_hash) = (ROOT.to_owned(), password_hash.clone());
         let op = Op::UserChangePassword(NewPassword { name, password_hash });
-        match replica.propose_as(Some(caller), op).await.map(|completion| completion.outcome) {
+        match replica.propose_as(Some(caller), op).await {
             Ok(Ok(_)) => return Ok(()),
             // Users or roles have changed meanwhile.
             Ok(Err(Refusal::OldAuthRevision)) => {}

@@ -14,48 +14,50 @@ use http::{HeaderName, Request};
 use hyper::body::{Body, Frame};
 use tonic::Status;
 
-use crate::limits;
-use crate::net::budget::{self, BudgetShare};
 use crate::net::messages::MESSAGE_HEADER_BYTES;
-use crate::net::request_body::RequestBody;
+use crate::net::request_body::{RequestBody, RequestMemory};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// Returns the request with decompressed messages, of at most `max` bytes each.
-pub fn decompressed(mut request: Request<RequestBody>, max: usize) -> Request<RequestBody> {
+pub fn decompressed(
+    mut request: Request<RequestBody>,
+    max: usize,
+    memory: &RequestMemory,
+) -> Request<RequestBody> {
     if request.headers().get(ENCODING).is_none_or(|encoding| encoding != "gzip") {
         return request;
     }
     request.headers_mut().remove(ENCODING);
     request.map(|body| {
-        let buffer = budget::READ_BUFFERS.claim();
-        RequestBody::Compressed(Box::new(CompressedBody {
-            body,
-            bytes: BytesMut::new(),
-            buffer,
-            max,
-        }))
+        let body = CompressedBody { body, bytes: BytesMut::new(), memory: memory.clone(), max };
+        RequestBody::Converted(tonic::body::Body::new(body))
     })
 }
 
 /// A body whose messages may be compressed.
-pub struct CompressedBody {
+struct CompressedBody {
     body: RequestBody,
     /// Received bytes of an incomplete message.
     bytes: BytesMut,
-    /// Budget for the stream's buffer, which is as large as the largest message so far.
-    buffer: BudgetShare,
+    memory: RequestMemory,
     max: usize,
 }
 
-impl CompressedBody {
-    pub fn poll_frame(
-        &mut self,
+impl Body for CompressedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
-            if let Some(message) = self.next().transpose() {
-                return Poll::Ready(Some(message.map(Frame::data)));
+            if let Some((message, sent_bytes)) = self.next()? {
+                // The message is decompressed again after a wait, and takes no memory meanwhile.
+                ready!(self.memory.poll_reserve(cx, message.len()))?;
+                self.bytes.advance(sent_bytes);
+                return Poll::Ready(Some(Ok(Frame::data(message))));
             }
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => frame,
@@ -72,12 +74,15 @@ impl CompressedBody {
         }
     }
 
-    pub fn is_end_stream(&self) -> bool {
+    fn is_end_stream(&self) -> bool {
         self.bytes.is_empty() && self.body.is_end_stream()
     }
+}
 
-    /// Returns the next message if it is complete, with the header of an uncompressed one.
-    fn next(&mut self) -> Result<Option<Bytes>, Status> {
+impl CompressedBody {
+    /// Returns the next message if it is complete, with the header of an uncompressed one, and the number of
+    /// bytes that it has in `bytes`.
+    fn next(&self) -> Result<Option<(Bytes, usize)>, Status> {
         let Some((header, _)) = self.bytes.split_first_chunk::<MESSAGE_HEADER_BYTES>() else {
             return Ok(None);
         };
@@ -88,19 +93,12 @@ impl CompressedBody {
             let text = format!("grpc: received message larger than max ({length} vs. {max})");
             return Err(Status::resource_exhausted(text));
         }
-        if self.bytes.len() < MESSAGE_HEADER_BYTES + length {
-            return Ok(None);
-        }
-        let mut message = self.bytes.split_to(MESSAGE_HEADER_BYTES + length);
-        if is_compressed == 0 {
-            return Ok(Some(message.freeze()));
-        }
-        message.advance(MESSAGE_HEADER_BYTES);
-        let decompressed = self.decompress_message(&message)?;
-        if decompressed.len() > limits::READ_BUFFER_BYTES_UNCOUNTED.max(self.buffer.size()) {
-            self.buffer.resize(decompressed.len())?;
-        }
-        Ok(Some(decompressed))
+        let Some(sent) = self.bytes.get(..MESSAGE_HEADER_BYTES + length) else { return Ok(None) };
+        let message = match is_compressed {
+            0 => Bytes::copy_from_slice(sent),
+            _ => self.decompress_message(&sent[MESSAGE_HEADER_BYTES..])?,
+        };
+        Ok(Some((message, sent.len())))
     }
 
     fn decompress_message(&self, compressed: &[u8]) -> Result<Bytes, Status> {
@@ -150,7 +148,7 @@ mod tests {
     fn read(bytes: Vec<u8>, max: usize) -> Result<Vec<u8>, String> {
         let mut request = Request::new(RequestBody::Whole(Some(bytes.into())));
         request.headers_mut().insert(ENCODING, "gzip".parse().unwrap());
-        let mut request = decompressed(request, max);
+        let mut request = decompressed(request, max, &RequestMemory::new(false));
         assert!(request.headers().is_empty());
         let mut all = Vec::new();
         let mut cx = Context::from_waker(Waker::noop());

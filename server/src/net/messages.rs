@@ -13,6 +13,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
+use crate::memory::responses::ReservedMessages;
+
 /// Length of the header of a gRPC message: one byte for the compression flag, four for the length.
 pub const MESSAGE_HEADER_BYTES: usize = 5;
 
@@ -33,10 +35,13 @@ pub fn encode(message: &impl Message) -> Vec<u8> {
 
 /// Returns a response with these messages. tonic's encoder keeps a buffer as large as the largest
 /// message until the stream ends, and a watch stream lives for days.
-pub fn response<M: Message>(
+pub fn response<M: Message + Unpin + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
 ) -> Response<Body> {
+    let messages = ReservedMessages::new(messages);
+    let memory = messages.memory.clone();
     let mut response = Response::new(Body::new(EncodedMessages(Some(messages))));
+    response.extensions_mut().insert(memory);
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }

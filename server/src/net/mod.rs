@@ -1,7 +1,6 @@
 //! Connections: sockets, TLS, and HTTP/2 bodies with their memory limits.
 
 pub mod browser;
-pub mod budget;
 pub mod connection;
 pub mod gzip;
 pub mod http_client;
@@ -13,8 +12,5 @@ pub mod messages;
 pub mod metered;
 pub mod page;
 pub mod peer_request;
-pub mod read_memory;
 pub mod request_body;
-pub mod response_buffer;
 pub mod tls;
-pub mod write_rate;

@@ -1,11 +1,7 @@
-//! Bodies of requests to a service: from a connection, or made by the JSON gateway. Incomplete messages
-//! count towards a budget and have a time limit.
+//! Bodies of requests to a service: from a connection, or made by the JSON gateway.
 //!
-//! A client may send the beginning of a message on each of its streams, and nothing more. The bytes
-//! beyond [`limits::INCOMPLETE_REQUEST_BYTES_UNCOUNTED`] of each message count towards
-//! [`budget::INCOMPLETE_REQUESTS`], and the call fails if the rest does not arrive within
-//! [`limits::MESSAGE_TIMEOUT`]. In a gRPC stream each message has that time. The buffer that a stream
-//! reads its messages into counts towards [`budget::READ_BUFFERS`] while the stream is open.
+//! A service gets the bytes of a message only when there is memory for all of it. Until then the client can
+//! send no more than the window of its stream.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,40 +10,31 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use tokio::sync::mpsc;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
 use crate::limits;
-use crate::net::budget::{self, BudgetExhausted, BudgetShare};
-use crate::net::gzip::CompressedBody;
+use crate::memory::{REQUESTS, Reservation, TooManyRequests, WATCHERS, counted};
 use crate::net::incoming::Incoming;
 use crate::telemetry::metrics::{MessageScanner, Method};
 
-/// One type for both sources, so that the services are compiled for one type only.
+type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
+
+/// One type for all sources, so that the services are compiled for one type only.
 pub enum RequestBody {
     Incoming(ReceivedBody),
     /// The whole body in one buffer.
     Whole(Option<Bytes>),
-    /// Messages of a stream, and the budget of the buffer that they are read into.
-    Messages(mpsc::Receiver<Result<Bytes, Status>>, BudgetShare),
+    Messages(mpsc::Receiver<Result<Bytes, Status>>),
     /// A stream whose messages are counted.
     Counted(Box<(RequestBody, Method, MessageScanner)>),
-    /// Messages that may be compressed.
-    Compressed(Box<CompressedBody>),
+    Converted(tonic::body::Body),
 }
 
 impl RequestBody {
-    pub fn pieces(pieces: mpsc::Receiver<Result<Bytes, Status>>) -> RequestBody {
-        RequestBody::Messages(pieces, budget::READ_BUFFERS.claim())
-    }
-
     /// Counts the messages of a streaming request.
     pub fn counted(self, method: Method) -> RequestBody {
-        let body = match self {
-            RequestBody::Incoming(received) => RequestBody::Incoming(received.stream()),
-            body => body,
-        };
-        RequestBody::Counted(Box::new((body, method, MessageScanner::default())))
+        RequestBody::Counted(Box::new((self, method, MessageScanner::default())))
     }
 }
 
@@ -55,25 +42,12 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         match self.get_mut() {
             RequestBody::Incoming(body) => body.poll_frame(cx),
             RequestBody::Whole(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            RequestBody::Messages(pieces, buffer) => {
-                let Some(piece) = ready!(pieces.poll_recv(cx)) else { return Poll::Ready(None) };
-                let piece = piece?;
-                let bytes = piece.len();
-                if bytes > limits::READ_BUFFER_BYTES_UNCOUNTED.max(buffer.size())
-                    && let Err(exhausted) = buffer.resize(bytes)
-                {
-                    return Poll::Ready(Some(Err(exhausted.into())));
-                }
-                Poll::Ready(Some(Ok(Frame::data(piece))))
-            }
-            RequestBody::Compressed(compressed) => compressed.poll_frame(cx),
+            RequestBody::Messages(messages) => messages.poll_recv(cx).map_ok(Frame::data),
+            RequestBody::Converted(body) => Pin::new(body).poll_frame(cx),
             RequestBody::Counted(counted) => {
                 let (body, method, messages) = &mut **counted;
                 let polled = Pin::new(body).poll_frame(cx);
@@ -89,163 +63,160 @@ impl Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            RequestBody::Incoming(body) => body.is_end_stream(),
+            RequestBody::Incoming(body) => body.held.is_none() && body.body.is_end_stream(),
             RequestBody::Whole(bytes) => bytes.is_none(),
-            RequestBody::Messages(..) => false,
+            RequestBody::Messages(_) => false,
             RequestBody::Counted(counted) => counted.0.is_end_stream(),
-            RequestBody::Compressed(compressed) => compressed.is_end_stream(),
+            RequestBody::Converted(body) => body.is_end_stream(),
         }
     }
+}
+
+/// The memory for the messages of a call. Clones share it.
+#[derive(Clone)]
+pub struct RequestMemory {
+    pub reservation: Reservation,
+    /// A stream keeps a buffer as large as its largest message, and may never end.
+    is_stream: bool,
+}
+
+impl RequestMemory {
+    pub fn new(is_stream: bool) -> Self {
+        let budget = if is_stream { &WATCHERS } else { &REQUESTS };
+        Self { reservation: budget.reservation(), is_stream }
+    }
+
+    /// Ready when there is memory for a message of this size.
+    pub fn poll_reserve(&self, cx: &mut Context<'_>, bytes: usize) -> Poll<Result<(), Status>> {
+        match counted(bytes) {
+            0 => Poll::Ready(Ok(())),
+            bytes if self.is_stream => Poll::Ready(Ok(self.reservation.try_grow(bytes)?)),
+            bytes => self.reservation.poll_grow(cx, bytes).map(Ok),
+        }
+    }
+}
+
+/// How the size of a message is known before all of it has arrived.
+pub enum Framing {
+    /// From its header. The service refuses a message above `bytes_max` at once.
+    Grpc { messages: MessageScanner, bytes_max: usize },
+    /// From `Content-Length`, or 0. The reader calls [`ReceivedBody::message_ended`].
+    Json { announced_bytes: usize },
 }
 
 /// A request's body from a connection.
 pub struct ReceivedBody<B = Incoming> {
     body: B,
-    /// For a stream: the position within its messages, because there is no time limit between two
-    /// messages, and the budget of the buffer that they are read into, which never shrinks.
-    messages: Option<(MessageScanner, BudgetShare)>,
+    framing: Framing,
+    memory: RequestMemory,
     /// Received bytes of the incomplete message.
     unfinished: usize,
-    /// Length in the header of a unary gRPC message. 0 for other bodies.
-    announced: usize,
-    claim: BudgetShare,
-    /// Time limit, and the deadline for the rest of the current message. The deadline is set only
-    /// while a reader waits for it.
-    timeout: Duration,
-    deadline: Option<Pin<Box<Sleep>>>,
-    /// True if a reader waits between two messages, where there is no deadline.
-    is_between_messages: bool,
+    /// Data that waits for memory, and the size of its message.
+    held: Option<(Bytes, usize)>,
+    /// Time limit of each message.
+    pub timeout: Duration,
+    /// Set once a reader has waited for the current message.
+    wait: Option<Wait>,
+}
+
+struct Wait {
+    deadline: Instant,
+    next_check: Pin<Box<Sleep>>,
+    /// True if data has been passed on since the last check.
+    has_advanced: bool,
 }
 
 impl<B> ReceivedBody<B>
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin,
 {
-    pub fn new(body: B) -> ReceivedBody<B> {
-        ReceivedBody::within(body, limits::MESSAGE_TIMEOUT)
+    pub fn new(body: B, framing: Framing, memory: RequestMemory) -> Self {
+        let timeout = limits::MESSAGE_TIMEOUT;
+        Self { body, framing, memory, unfinished: 0, held: None, timeout, wait: None }
     }
 
-    pub fn within(body: B, timeout: Duration) -> ReceivedBody<B> {
-        let (messages, deadline) = Default::default();
-        let claim = budget::INCOMPLETE_REQUESTS.claim();
-        ReceivedBody {
-            body,
-            messages,
-            unfinished: 0,
-            announced: 0,
-            claim,
-            timeout,
-            deadline,
-            is_between_messages: false,
-        }
-    }
-
-    /// Converts the body for a method that takes a stream of messages.
-    pub fn stream(mut self) -> ReceivedBody<B> {
-        self.messages = Some((MessageScanner::default(), budget::READ_BUFFERS.claim()));
-        self
-    }
-
-    /// Called by a reader that finds the ends of messages itself: one is complete, and `begun` bytes of the
-    /// next have arrived. The next message has its own deadline, which is not set before its first byte.
+    /// A message is complete, and `begun` bytes of the next have arrived. That has its own time limit.
     pub fn message_ended(&mut self, begun: usize) {
-        self.unfinished = begun;
-        self.is_between_messages = begun == 0;
-        self.deadline = None;
-        // A budget share can always shrink.
-        let _ = self.claim.resize(begun.saturating_sub(limits::INCOMPLETE_REQUEST_BYTES_UNCOUNTED));
+        (self.unfinished, self.wait) = (begun, None);
     }
 
-    pub fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    pub fn poll_frame(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        match Pin::new(&mut self.body).poll_frame(cx) {
-            Poll::Pending => self.poll_deadline(cx),
-            Poll::Ready(None) => Poll::Ready(None),
-            Poll::Ready(Some(Err(error))) => {
-                Poll::Ready(Some(Err(Status::from_error(error.into()))))
-            }
-            Poll::Ready(Some(Ok(frame))) => {
-                let counted = frame.data_ref().map_or(Ok(()), |data| self.count_data(data));
-                Poll::Ready(Some(counted.map(|()| frame)))
-            }
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+        match self.poll_data(cx) {
+            Poll::Pending => self.poll_time_limit(cx).map(|status| Some(Err(status))),
+            ready => ready,
         }
     }
 
-    fn count_data(&mut self, data: &Bytes) -> Result<(), Status> {
-        self.is_between_messages = false;
-        if self.unfinished == 0 && self.messages.is_none() {
-            self.announced = announced_bytes(data);
-        }
-        self.unfinished = match &mut self.messages {
-            None => self.unfinished + data.len(),
-            Some((messages, buffer)) => {
-                messages.scan(data);
-                let unfinished = messages.unfinished();
-                if unfinished < self.unfinished + data.len() {
-                    // A message is complete, so the next one has its own deadline.
-                    self.deadline = None;
-                }
-                let bytes = unfinished.max(data.len());
-                if bytes > limits::READ_BUFFER_BYTES_UNCOUNTED.max(buffer.size()) {
-                    buffer.resize(bytes)?;
-                }
-                unfinished
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Polled {
+        let message_bytes = match self.held {
+            Some((_, bytes)) => bytes,
+            None => {
+                let polled = Pin::new(&mut self.body).poll_frame(cx);
+                let frame = ready!(polled.map_err(|error| Status::from_error(error.into()))?);
+                let Some(Ok(data)) = frame.map(Frame::into_data) else { return Poll::Ready(None) };
+                let bytes = self.add(&data);
+                self.held.insert((data, bytes)).1
             }
         };
-        let counted = self.unfinished.saturating_sub(limits::INCOMPLETE_REQUEST_BYTES_UNCOUNTED);
-        if counted != self.claim.size() {
-            reserve_request(&mut self.claim, counted, self.unfinished.max(self.announced))?;
+        ready!(self.memory.poll_reserve(cx, message_bytes))?;
+        if let Some(wait) = &mut self.wait {
+            wait.has_advanced = true;
         }
-        Ok(())
+        Poll::Ready(self.held.take().map(|(data, _)| Ok(Frame::data(data))))
     }
 
-    fn poll_deadline(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.is_between_messages || self.messages.is_some() && self.unfinished == 0 {
-            return Poll::Pending;
-        }
-        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(self.timeout)));
-        match deadline.as_mut().poll(cx) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(()) => {
-                let late = "etcdserver: timed out reading the request";
-                Poll::Ready(Some(Err(Status::deadline_exceeded(late))))
+    /// Counts received bytes. Returns the memory that their message needs.
+    fn add(&mut self, data: &Bytes) -> usize {
+        self.unfinished += data.len();
+        match &mut self.framing {
+            Framing::Json { announced_bytes } => self.unfinished.max(*announced_bytes),
+            Framing::Grpc { messages, bytes_max } => {
+                messages.scan(data);
+                let (length, begun) = (messages.length(), messages.unfinished());
+                let bytes = if length <= *bytes_max { length.max(data.len()) } else { 0 };
+                if begun < self.unfinished {
+                    self.message_ended(begun);
+                }
+                bytes
             }
         }
     }
-}
 
-/// Reserves `bytes` of [`budget::INCOMPLETE_REQUESTS`] for a message of at least `message_bytes`.
-pub fn reserve_request(
-    claim: &mut BudgetShare,
-    bytes: usize,
-    message_bytes: usize,
-) -> Result<(), BudgetExhausted> {
-    match message_bytes {
-        0..=limits::SMALL_REQUEST_BYTES_MAX => claim.resize_small(bytes),
-        _ => claim.resize(bytes),
-    }
-}
-
-/// Returns the length in a gRPC header at the start of a body. JSON does not begin with such a flag.
-fn announced_bytes(start: &[u8]) -> usize {
-    match *start {
-        [0 | 1, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
-        _ => 0,
+    /// Ready when the message is late, or its client has stalled while others wait for its memory.
+    fn poll_time_limit(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        if self.memory.is_stream && self.unfinished == 0 {
+            return Poll::Pending;
+        }
+        let next_check =
+            |deadline: Instant| deadline.min(Instant::now() + limits::STALLED_CLIENT_TIMEOUT);
+        let wait = self.wait.get_or_insert_with(|| {
+            let deadline = Instant::now() + self.timeout;
+            let next_check = Box::pin(sleep_until(next_check(deadline)));
+            Wait { deadline, next_check, has_advanced: false }
+        });
+        loop {
+            ready!(wait.next_check.as_mut().poll(cx));
+            let is_late = Instant::now() >= wait.deadline;
+            let is_stalled = !std::mem::take(&mut wait.has_advanced);
+            if self.held.is_some() {
+                if is_late {
+                    return Poll::Ready(TooManyRequests.into());
+                }
+            } else if is_late || is_stalled && self.memory.reservation.delays_others() {
+                return Poll::Ready(Status::deadline_exceeded(
+                    "etcdserver: timed out reading the request",
+                ));
+            }
+            wait.next_check.as_mut().reset(next_check(wait.deadline));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -276,23 +247,38 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_small_messages_exceed_the_budget() {
-        static BUDGET: budget::Budget = budget::Budget::new(1 << 20);
-        let mut others = BUDGET.claim();
-        others.force_resize(1 << 20);
-        for (length, is_admitted) in [(20_000_u32, true), (1_000_000, false)] {
-            let body = RequestBody::Whole(None);
-            let mut body = ReceivedBody { claim: BUDGET.claim(), ..ReceivedBody::new(body) };
-            let start = [&[0][..], &length.to_be_bytes(), &[7; 16_000]].concat();
-            assert_eq!(body.count_data(&start.into()).is_ok(), is_admitted, "{length}");
-        }
+    fn grpc() -> Framing {
+        Framing::Grpc { messages: MessageScanner::default(), bytes_max: 2 << 20 }
+    }
+
+    #[tokio::test]
+    async fn a_message_waits_for_memory_until_its_time_limit() {
+        static BUDGET: crate::memory::Budget = crate::memory::Budget::new();
+        BUDGET.set_sizes(0, 0, 1 << 20);
+        let others = BUDGET.reservation();
+        others.resize(1 << 20);
+        let body = |length: u32| {
+            let start = [&[0][..], &length.to_be_bytes(), &[7; 100]].concat();
+            let memory = RequestMemory { reservation: BUDGET.reservation(), is_stream: false };
+            let body = ReceivedBody::new(RequestBody::Whole(Some(start.into())), grpc(), memory);
+            ReceivedBody { timeout: Duration::ZERO, ..body }
+        };
+        let is_read = async |mut body: ReceivedBody<_>| {
+            let frame = poll_fn(|cx| body.poll_frame(cx)).await.unwrap();
+            frame.map(drop).map_err(|status| status.code())
+        };
+        assert_eq!(is_read(body(1000)).await, Ok(()));
+        assert_eq!(is_read(body(3 << 20)).await, Ok(()), "the service refuses it");
+        assert_eq!(is_read(body(1 << 20)).await, Err(tonic::Code::ResourceExhausted));
+        drop(others);
+        assert_eq!(is_read(body(1 << 20)).await, Ok(()));
     }
 
     #[tokio::test]
     async fn a_slow_message_of_a_stream_exceeds_its_deadline() {
         let slow = SlowMessage { sent: 0, next: Box::pin(sleep(Duration::ZERO)) };
-        let mut body = ReceivedBody::within(slow, Duration::from_millis(50)).stream();
+        let mut body = ReceivedBody::new(slow, grpc(), RequestMemory::new(true));
+        body.timeout = Duration::from_millis(50);
         let error = loop {
             match poll_fn(|cx| body.poll_frame(cx)).await {
                 Some(Ok(_)) => {}

@@ -16,11 +16,11 @@ use crate::http::client_runtime::{ClientRuntime, MemberTasks, runtime};
 use crate::lease::Lessor;
 use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
+use crate::memory;
 use crate::monitor::MonitorState;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
 use crate::net::tls::{self, Connector};
-use crate::net::{budget, response_buffer};
 use crate::process::bootstrap::{self, PeerTransport};
 use crate::process::member::Member;
 use crate::process::peer_search::PeerSearch;
@@ -219,8 +219,8 @@ impl Member {
         let lessor = Arc::new(Lessor::new(self.store_handle.clone()));
         let lease_requests = mpsc::unbounded_channel();
         let admission = Arc::new(admission(config, &self.store_handle));
-        budget::set_client_memory(config.memory.client_memory_bytes);
-        response_buffer::set_bytes_max(config.memory.max_response_bytes);
+        memory::divide(config.memory.client_memory_bytes);
+        memory::responses::set_bytes_max(config.memory.max_response_bytes);
         let shared = Arc::new(ReplicaContext {
             member_id: self.identity.member_id,
             quota: Quota::new(config.quota_backend_bytes, config.strict_etcd_quota),
@@ -420,17 +420,12 @@ fn spawn_raft(
 }
 
 fn admission(config: &Config, store_handle: &Arc<StoreHandle>) -> AdmissionControl {
-    let part = limits::part_of_client_memory(
-        limits::PROPOSAL_BYTES_MAX,
-        config.memory.client_memory_bytes,
-    );
-    // A few of the largest requests always have room.
-    let proposal_bytes_max = part.max(2 * config.max_request_bytes);
+    let (store_handle, recent_bytes_max) = (store_handle.clone(), config.memory.recent_bytes_max);
     AdmissionControl::new(
-        store_handle.clone(),
+        store_handle,
         config.max_request_bytes,
-        proposal_bytes_max,
-        config.memory.recent_bytes_max,
+        recent_bytes_max,
+        request_timeout(config),
     )
 }
 
@@ -528,13 +523,12 @@ impl MemberParts {
 
 fn watch_limits(config: &Config) -> crate::watch::Limits {
     let defaults = crate::watch::Limits::default();
-    let lane_bytes =
-        limits::part_of_client_memory(defaults.lane_bytes, config.memory.client_memory_bytes);
+    let lane_bytes = memory::scaled(defaults.lane_bytes, config.memory.client_memory_bytes);
     crate::watch::Limits {
         progress_interval: config.watch_progress_notify_interval,
         // The ring shares most of its events with the rows that wait for a checkpoint.
         ring_bytes: config.memory.recent_bytes_max / 2,
-        held_ring_bytes: config.memory.client_memory_bytes / 4,
+        held_ring_bytes: memory::watcher_bytes(config.memory.client_memory_bytes),
         previous_bytes: config.memory.max_response_bytes,
         lane_bytes,
         ..defaults

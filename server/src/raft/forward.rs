@@ -16,17 +16,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::Fatal;
 use openraft::vote::leader_id_std::CommittedLeaderId;
+use proto::internal::Command;
 use proto::peer::refused_proposal::Reason;
-use proto::peer::{ProposeRequest, ProposeResponse, RefusedProposal};
+use proto::peer::{ProposeRequest, ProposeResponse};
 use store::mutants::{Bug, injected};
 use store::thresholds;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::admission::ForwardedReservation;
+use super::admission;
 use super::core::{RaftContext, RaftNode};
 use super::peer_pool::{CallError, PeerChannelKind, PeerPool, with_timeout};
-use super::types::{Proposal, ProposalCallback, ProposalResponder, Types};
+use super::types::{
+    ForwardingMember, Proposal, ProposalCallback, ProposalResponder, RefusalSender, Types, refused,
+};
 use crate::consensus::{RaftStatus, Unavailable};
+use crate::memory::Reservation;
 use crate::raft::requests::ProposalWaiter;
 
 /// Proposals that this member has forwarded to a leader, by their numbers.
@@ -93,16 +98,6 @@ impl ForwardedProposals {
         self.lock().values_mut().for_each(|sent| sent.term = None);
     }
 
-    /// Called for proposals that may be lost, so that later ones do not wait for their timeout.
-    fn leave_bulk_window(&self, numbers: &[u64]) {
-        let mut waiting = self.lock();
-        for number in numbers {
-            if let Some(sent) = waiting.get_mut(number) {
-                sent.waiter.reservation.leave_bulk_window();
-            }
-        }
-    }
-
     /// Drops proposals whose callers have stopped waiting.
     pub fn sweep(&self) {
         self.lock().retain(|_, sent| sent.waiter.is_waiting());
@@ -127,6 +122,7 @@ pub fn send(
     let mut batch = Batch::default();
     let mut batches = Vec::new();
     for (proposal, waiter) in proposals {
+        batch.window_places.push(waiter.window_place.clone());
         let number = forwarded.add(proposal.clone(), waiter, term);
         let payload = proposal.forwarded(forwarded.origin, number);
         batch.bytes += payload.len();
@@ -139,7 +135,7 @@ pub fn send(
     if !batch.numbers.is_empty() {
         batches.push(batch);
     }
-    for Batch { numbers, payloads, .. } in batches {
+    for Batch { numbers, payloads, window_places, .. } in batches {
         let mut connection = pool.to(leader, PeerChannelKind::Request);
         let (forwarded, retry_tx) = (forwarded.clone(), retry_tx.clone());
         tokio::spawn(async move {
@@ -156,7 +152,8 @@ pub fn send(
                 // They may be in the log. The entries that are applied next will show it.
                 Err(error) => {
                     tracing::debug!(%error, "cannot send proposals to the leader");
-                    forwarded.leave_bulk_window(&numbers);
+                    // Later proposals must not wait for the time limit of these.
+                    window_places.iter().for_each(|place| place.resize(0));
                     return;
                 }
             };
@@ -180,6 +177,8 @@ struct Batch {
     bytes: usize,
     numbers: Vec<u64>,
     payloads: Vec<Bytes>,
+    /// Held until the leader responds, even if the clients give up. That limits what waits at the leader.
+    window_places: Vec<Reservation>,
 }
 
 /// Error of [`accept`]. Proposals before the one that failed may already be in the log.
@@ -194,65 +193,36 @@ pub async fn accept(
     raft: &RaftNode,
     context: &RaftContext,
     request: ProposeRequest,
-    refusal_tx: mpsc::UnboundedSender<RefusedProposal>,
+    refusal_tx: RefusalSender,
 ) -> Result<(), AcceptError> {
-    let status = context.status();
-    let leads = status.leader == context.member_id && status.term == request.term;
-    let bytes = request.proposals.iter().map(Bytes::len).sum();
-    let Some(_reservation) = context.admission.claim_forwarded(bytes) else {
-        let reason = if leads { Reason::TooManyRequests } else { Reason::NotLeader };
-        for position in 0..request.proposals.len() as u32 {
-            // The receiver is gone if the other member has stopped waiting.
-            let _ = refusal_tx.send(refused(position, reason));
-        }
-        return Ok(());
-    };
-    let message = Arc::new(ForwardedMessage { refusal_tx, _reservation });
-    if leads {
-        // Once for all proposals. If it was not enough, each is refused below.
-        let _ = context.admission.wait_for_checkpoint().await;
-    }
-    for (position, payload) in (0..).zip(request.proposals) {
+    let (arrived, mut proposals) =
+        (Instant::now(), (0..).zip(request.proposals).collect::<Vec<_>>());
+    proposals.sort_by_key(|(_, payload)| !admission::is_small(payload.len()));
+    for (position, payload) in proposals {
+        let sender = ForwardingMember { position, refusal_tx: refusal_tx.clone() };
         // Copied, because any part of the message would keep its whole buffer in memory.
         let proposal = Proposal::decode(Bytes::copy_from_slice(&payload));
         let proposal =
             proposal.map_err(|_| AcceptError::Malformed("a proposal is not a command"))?;
         // Every member must be able to decode each log entry, or none of them can continue.
-        if proposal.command().is_err() {
+        let Ok(Command { op: Some(op), .. }) = proposal.command() else {
             return Err(AcceptError::Malformed("a proposal's command is malformed"));
-        }
-        let reason = match context.admission.accept(&proposal) {
-            _ if !leads => Reason::NotLeader,
-            Err(Unavailable::NoSpace) => Reason::NoSpace,
-            Err(_) => Reason::TooManyRequests,
-            Ok(()) => {
-                let callback = ProposalCallback::Peer { position, message: message.clone() };
-                let write = raft.write(proposal).with_leader(CommittedLeaderId::new(request.term));
-                write
-                    .responder(ProposalResponder::new(callback))
-                    .await
-                    .map_err(AcceptError::Stopped)?;
-                continue;
-            }
         };
-        message.refuse(position, reason);
+        let status = context.status();
+        if status.leader != context.member_id || status.term != request.term {
+            sender.refuse(Reason::NotLeader);
+            continue;
+        }
+        match context.admission.admit(&op, proposal.command_len(), arrived).await {
+            Err(Unavailable::NoSpace) => sender.refuse(Reason::NoSpace),
+            Err(_) => sender.refuse(Reason::TooManyRequests),
+            Ok(_window_place) => {
+                let responder =
+                    ProposalResponder::new(ProposalCallback::Peer { sender, _window_place });
+                let write = raft.write(proposal).with_leader(CommittedLeaderId::new(request.term));
+                write.responder(responder).await.map_err(AcceptError::Stopped)?;
+            }
+        }
     }
     Ok(())
-}
-
-/// A message from another member with proposals that have no result yet.
-pub struct ForwardedMessage {
-    refusal_tx: mpsc::UnboundedSender<RefusedProposal>,
-    _reservation: ForwardedReservation,
-}
-
-impl ForwardedMessage {
-    pub fn refuse(&self, position: u32, reason: Reason) {
-        // The receiver is gone if the other member has stopped waiting.
-        let _ = self.refusal_tx.send(refused(position, reason));
-    }
-}
-
-fn refused(position: u32, reason: Reason) -> RefusedProposal {
-    RefusedProposal { position, reason: reason.into() }
 }

@@ -15,8 +15,7 @@ use super::answer_group::AnswerSender;
 use super::change::{Change, ChangeError};
 use super::types::{Outcome, Proposal};
 use crate::consensus::Unavailable;
-use crate::net::budget;
-use crate::net::response_buffer;
+use crate::memory::Reservation;
 
 /// Requests of a gRPC runtime to the raft thread, made in one turn.
 #[derive(Default)]
@@ -50,11 +49,7 @@ pub enum AdminError {
 }
 
 /// Result of applying a command.
-pub struct Completion {
-    pub outcome: Result<Response, Refusal>,
-    /// Memory reservation of the response, to be held until it is sent.
-    pub reservation: budget::BudgetShare,
-}
+pub type Completion = Result<Response, Refusal>;
 
 /// Result of a proposal, or the reason why there is none.
 pub type Answer = Result<Completion, Unavailable>;
@@ -64,17 +59,18 @@ pub struct ProposalWaiter {
     pub completion_queues: Arc<CompletionQueues>,
     pub runtime: usize,
     pub answer: AnswerSender<Completion>,
-    /// Memory reservation of the proposal. It holds as long as this exists, even if the caller has
-    /// stopped waiting.
-    pub reservation: admission::ProposalReservation,
+    /// These last as long as the proposal waits for its result, even if the caller has given up.
+    pub _pending: admission::PendingProposal,
+    pub window_place: Reservation,
 }
 
 impl ProposalWaiter {
     /// Queues the state machine's result until the batch is applied.
     pub fn applied(self, outcome: Outcome) {
-        let Self { completion_queues, runtime, answer, reservation } = self;
-        drop(reservation);
-        let outcome = reserve_response(outcome);
+        let Self { completion_queues, runtime, answer, window_place, .. } = self;
+        // A call that has forwarded it to a leader that is lost may still share the place.
+        window_place.resize(0);
+        let outcome = outcome.0.ok_or(Unavailable::AnswerTooLarge);
         lock(&completion_queues.queues[runtime].pending).push((answer, outcome));
     }
 
@@ -87,16 +83,6 @@ impl ProposalWaiter {
     pub fn failed(self, why: Unavailable) {
         self.answer.send(Err(why));
     }
-}
-
-/// Reserves memory for a result. If there is none, the result is dropped, although the command was
-/// applied.
-fn reserve_response(outcome: Outcome) -> Answer {
-    let bytes = outcome.held_bytes();
-    let outcome = outcome.0.ok_or(Unavailable::AnswerTooLarge)?;
-    let reservation =
-        response_buffer::reserve_for_write(bytes).map_err(|_| Unavailable::AnswerDropped)?;
-    Ok(Completion { outcome, reservation })
 }
 
 type Pending = Vec<(AnswerSender<Completion>, Answer)>;

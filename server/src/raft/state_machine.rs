@@ -25,7 +25,7 @@ use super::types::{self, Outcome, Proposal, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
 use crate::limits;
-use crate::net::response_buffer;
+use crate::memory::responses;
 use crate::observer;
 use crate::raft::requests::{CompletionQueues, ProposalWaiter};
 use crate::storage::maintenance_waker::MaintenanceWaker;
@@ -122,7 +122,7 @@ impl StateMachine {
                     Some((origin, number)) => self.forwarded.has_waiter(origin, number),
                     None => responder.is_some(),
                 };
-                let response_bytes_max = has_client.then(response_buffer::bytes_max);
+                let response_bytes_max = has_client.then(responses::bytes_max);
                 self.apply_command(store, id, decode(id, proposal)?, response_bytes_max).await?
             }
             EntryPayload::Membership(membership) => {

@@ -4,7 +4,6 @@
 //! folder counts from 1, as etcd does, with 0 for "nothing yet".
 
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
@@ -15,14 +14,15 @@ use openraft::raft::responder::Responder;
 use openraft::{RaftTypeConfig, vote::leader_id_std};
 use prost::Message;
 use proto::internal;
+use proto::peer::RefusedProposal;
 use proto::peer::refused_proposal::Reason;
 use store::LogId;
 use store::entry::{BLANK, COMMAND, COMMAND_HEAD, FORWARDED, FORWARDED_HEAD, MEMBERSHIP};
 use store::mvcc::Response;
 use tokio::sync::{mpsc, oneshot};
 
-use super::forward::ForwardedMessage;
 use crate::consensus::Unavailable;
+use crate::memory::Reservation;
 use crate::raft::requests::ProposalWaiter;
 use crate::storage::snapshots::SnapshotInfo;
 
@@ -290,10 +290,29 @@ pub enum ProposalCallback {
     },
     /// Another member, which is notified of a refusal only. It gets the result of an accepted
     /// proposal by applying the entry.
-    Peer { position: u32, message: Arc<ForwardedMessage> },
+    Peer { sender: ForwardingMember, _window_place: Reservation },
     /// The lease task of this leader. It receives true if the proposal was applied. A refused
     /// proposal is not tried again.
     Lessor(oneshot::Sender<bool>),
+}
+
+pub type RefusalSender = mpsc::UnboundedSender<RefusedProposal>;
+
+/// The member that has forwarded a proposal, and the position of that in its message.
+pub struct ForwardingMember {
+    pub position: u32,
+    pub refusal_tx: RefusalSender,
+}
+
+impl ForwardingMember {
+    pub fn refuse(self, reason: Reason) {
+        // The receiver is gone if the other member has stopped waiting.
+        let _ = self.refusal_tx.send(refused(self.position, reason));
+    }
+}
+
+pub fn refused(position: u32, reason: Reason) -> RefusedProposal {
+    RefusedProposal { position, reason: reason.into() }
 }
 
 /// Responder for openraft, which is generic over the result that a responder receives. The function
@@ -319,9 +338,7 @@ impl<T: Send + 'static> Responder<Types, T> for ProposalResponder<T> {
 fn deliver(callback: ProposalCallback, result: ClientWriteResult<Types>) {
     let refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
     match callback {
-        ProposalCallback::Peer { position, message } if refused => {
-            message.refuse(position, Reason::NotLeader)
-        }
+        ProposalCallback::Peer { sender, .. } if refused => sender.refuse(Reason::NotLeader),
         ProposalCallback::Client { waiter, proposal, retry_tx } if refused => {
             drop(retry_tx.send((proposal, waiter)))
         }

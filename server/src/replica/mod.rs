@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use proto::etcdserverpb::AlarmType;
 use proto::internal::{Caller, Command, command};
 use store::mvcc::{Response, Store};
@@ -23,7 +24,6 @@ use crate::consensus::RaftStatus;
 use crate::consensus::Unavailable;
 use crate::lease::{self, Lessor};
 use crate::limits;
-use crate::net::write_rate::WriteRate;
 use crate::raft::ReachablePeers;
 use crate::raft::admission::AdmissionControl;
 use crate::raft::requests::{
@@ -207,56 +207,44 @@ impl Replica {
         &self,
         op: command::Op,
     ) -> Result<Result<Response, store::Refusal>, Unavailable> {
-        self.propose_as(None, op).await.map(|completion| completion.outcome)
+        self.propose_as(None, op).await
     }
 
-    /// Replicates a command of a client.
+    /// Replicates a command of a client. The rare waits are boxed, because thousands of these futures
+    /// exist at a time.
     pub async fn propose_as(
         &self,
         caller: Option<Caller>,
         op: command::Op,
     ) -> Result<Completion, Unavailable> {
-        self.propose_counted(Command { caller, ..Command::from(op) }, &WriteRate::default()).await
-    }
-
-    /// Replicates a command that counts towards the writes of its connection. The rare waits are
-    /// boxed, because thousands of these futures exist at a time.
-    pub async fn propose_counted(
-        &self,
-        command: Command,
-        writes: &WriteRate,
-    ) -> Result<Completion, Unavailable> {
         let ReplicaContext { admission, quota, completion_queues, .. } = &*self.shared;
+        let command = Command { caller, ..Command::from(op) };
         let op = command.op.as_ref().expect("a proposed command has an operation");
-        let store = self.store();
-        let mut decision = quota.check(&store, admission.waiting_bytes(), op);
-        let is_delayed = admission.is_delaying(&store);
-        drop(store);
+        let mut decision = quota.check(&self.store(), admission.waiting_bytes(), op);
         if matches!(decision, QuotaDecision::Full(_)) {
             decision = Box::pin(self.check_quota_again(op)).await?;
         }
-        let durations = METRICS.requests.of(op);
-        let proposal = Proposal::new(&command);
-        let mut reservation = admission.claim(&proposal, op, writes, is_delayed)?;
-        drop(command);
+        let (durations, bytes) = (METRICS.requests.of(op), command.encoded_len());
+        let _pending = admission.begin(bytes)?;
         // As in etcd, a command that is too large gets that error first, even while there is an
         // alarm.
         if decision == QuotaDecision::Refused {
             return Err(Unavailable::NoSpace);
         }
-        if is_delayed || reservation.is_bulk() {
-            let delayed = Box::pin(admission.delay(&mut reservation)).await;
-            delayed.map_err(|why| match self.status().leader {
-                0 => Unavailable::NeverProposed,
-                _ => why,
-            })?;
-        }
+        let admitted = admission.admit(op, bytes, tokio::time::Instant::now()).await;
+        let window_place = admitted.map_err(|why| match (why, self.status().leader) {
+            (Unavailable::TooManyRequests, 0) => Unavailable::NeverProposed,
+            _ => why,
+        })?;
+        let proposal = Proposal::new(&command);
+        drop(command);
 
         let (begun, before) = (Instant::now(), self.status());
         let answer_rx = self.batcher.add(|turn| {
             let (answer, answer_rx) = turn.proposal_answers.channel();
             let (completion_queues, runtime) = (completion_queues.clone(), self.batcher.runtime);
-            let waiter = ProposalWaiter { completion_queues, runtime, answer, reservation };
+            let waiter =
+                ProposalWaiter { completion_queues, runtime, answer, _pending, window_place };
             turn.requests.proposals.push((proposal, waiter));
             answer_rx
         });
@@ -291,7 +279,7 @@ impl Replica {
             if tokio::time::Instant::now() >= deadline {
                 return Err(Unavailable::TooManyRequests);
             }
-            tokio::time::sleep(limits::BUDGET_CHECK_INTERVAL).await;
+            tokio::time::sleep(limits::QUOTA_RETRY_INTERVAL).await;
         };
         let store = self.store();
         // Another compaction may have been applied meanwhile.

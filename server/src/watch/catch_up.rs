@@ -378,9 +378,8 @@ impl LaneState {
     /// Cancels a watcher that cannot get the revisions before `compact_revision`. The revision in the
     /// header is 0, as in etcd.
     fn cancel_compacted(&mut self, key: usize, compact_revision: i64, reason: String) -> Outgoing {
-        let mut watcher = self.remove_watcher(key);
-        // A smaller reservation always succeeds.
-        let _ = watcher.reservation.resize(limits::ENDED_WATCHER_BYTES);
+        let watcher = self.remove_watcher(key);
+        watcher.reservation.resize(limits::ENDED_WATCHER_BYTES);
         self.streams[watcher.stream].compacted.insert(watcher.id, watcher.reservation);
         let response = WatchResponse {
             watch_id: watcher.id,

@@ -16,7 +16,7 @@ use super::catch_up::{DiskStep, Step};
 use super::hub::Limits;
 use super::lane::Lane;
 use super::watcher::Batch;
-use crate::net::budget::BudgetShare;
+use crate::memory::Reservation;
 use crate::telemetry::metrics::METRICS;
 
 /// Steps of catching up in a row before other tasks of the runtime can run.
@@ -233,7 +233,7 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, usize>,
     /// Watch IDs of watchers that a compaction canceled. As in etcd, they stay in use until the
     /// client cancels them too. Client libraries do that, and get an answer.
-    pub(super) compacted: BTreeMap<i64, BudgetShare>,
+    pub(super) compacted: BTreeMap<i64, Reservation>,
     /// Next watch ID to try when the client lets the server choose.
     pub(super) next_id: i64,
     /// Lagging watchers, in the order in which they continue.

@@ -21,7 +21,7 @@ use super::lane::LaneState;
 use super::ring::Hold;
 use super::stream::{Outgoing, Stream};
 use crate::limits;
-use crate::net::budget::{self, BudgetShare};
+use crate::memory::{Reservation, WATCHERS};
 
 /// Watch ID for no watcher, in answers to refused requests, and for all watchers of a stream.
 const NO_WATCHER: i64 = -1;
@@ -51,8 +51,8 @@ impl LaneState {
         // At least the newest revision that this member has returned to a client.
         let current = self.hub.source.revision();
         let (start, wanted_id) = (request.start_revision, request.watch_id);
-        let mut claim = budget::WATCHERS.claim();
-        let room = claim.resize(bytes_of(&request));
+        let reservation = WATCHERS.reservation();
+        let room = reservation.try_grow(bytes_of(&request));
         let created = match WatchOptions::new(request) {
             _ if start < 0 => Err(NEGATIVE_START),
             None => Err(EMPTY_RANGE),
@@ -74,7 +74,7 @@ impl LaneState {
             batch: Batch::default(),
             hold: None,
             had_events: false,
-            reservation: claim,
+            reservation,
         });
         self.streams[stream].watchers.insert(id, key);
         self.signal.watchers.fetch_add(1, Ordering::Relaxed);
@@ -263,7 +263,7 @@ pub(super) struct Watcher {
     /// True if it was sent events since the last progress tick.
     pub(super) had_events: bool,
     /// Memory reservation of the watcher.
-    pub(super) reservation: BudgetShare,
+    pub(super) reservation: Reservation,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

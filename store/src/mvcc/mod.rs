@@ -53,6 +53,7 @@ mod write;
 
 mod range;
 mod read_txn;
+mod response_size;
 mod stream;
 
 mod hash;

@@ -1,15 +1,10 @@
 //! Ranges in chunks of adaptive size, for clients that list more than fits into one message.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::index::IndexVisitor;
-use super::key_list::KeyParts;
 use super::range::{ChunkBounds, RangeWork};
-use super::slot::Slot;
-use super::span::KeySpan;
 use super::store::{Step, Store};
 use super::write::header;
 use super::{check, rows};
@@ -18,8 +13,6 @@ use crate::thresholds;
 use crate::{ReadError, Refusal};
 
 const FIRST_CHUNK_KEYS: i64 = 10;
-/// Bytes of an encoded row besides its key and value, at most: tags, lengths, revisions and lease.
-pub(super) const ROW_OVERHEAD_BYTES: usize = 64;
 
 /// A streamed range; see [`Store::range_stream`].
 pub struct RangeStream {
@@ -64,25 +57,6 @@ impl Store {
 }
 
 impl RangeStream {
-    /// Approximate size of the largest chunk, if chunks are to have `bytes`. Called before the first
-    /// step.
-    pub fn largest_chunk_bytes(&self, bytes: usize) -> usize {
-        let Some(rest) = self.rest.as_ref().filter(|rest| !rest.count_only) else { return 0 };
-        let single_key_end = [&rest.key[..], &[0]].concat();
-        let end = match KeySpan::of(&rest.key, &rest.range_end) {
-            KeySpan::Key(_) => Some(&single_key_end[..]),
-            KeySpan::Range { end, .. } => end,
-        };
-        let mut size = RangeSize {
-            request: rest,
-            keys_left: self.left(),
-            budget: thresholds().inline_candidates,
-            bytes: 0,
-        };
-        let stopped_at = self.store.state().index.walk(&rest.key, end, &mut size);
-        if stopped_at.is_none() || size.keys_left == 0 { size.bytes.min(bytes) } else { bytes }
-    }
-
     /// Does a bounded step of the next chunk, which has about `bytes` bytes. `None` after the last
     /// chunk. Only the last one has a header and a count, and `more` if the limit ended the range.
     /// Callers yield between two calls.
@@ -184,31 +158,5 @@ impl RangeStream {
         }
         self.rest = Some(request);
         RangeResponse { header: None, more: false, count: 0, ..response }
-    }
-}
-
-/// Adds up the keys and values of a range during a walk.
-struct RangeSize<'r> {
-    request: &'r RangeRequest,
-    keys_left: i64,
-    /// Number of slots that may still be visited.
-    budget: usize,
-    bytes: usize,
-}
-
-impl<'s> IndexVisitor<'s> for RangeSize<'_> {
-    fn slot(&mut self, key: KeyParts<'s>, slot: &'s Slot) -> ControlFlow<()> {
-        if self.budget == 0 || self.keys_left == 0 {
-            return ControlFlow::Break(());
-        }
-        self.budget -= 1;
-        if let Some((record, _)) = slot.at(self.request.revision).filter(|it| !it.0.is_tombstone())
-        {
-            self.keys_left -= 1;
-            self.bytes += ROW_OVERHEAD_BYTES
-                + key.len()
-                + if self.request.keys_only { 0 } else { record.value_bytes() };
-        }
-        ControlFlow::Continue(())
     }
 }

@@ -1,7 +1,5 @@
 //! Requests that are refused before they are appended to the log, at any member.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::request_op::Request as Op;
@@ -69,9 +67,8 @@ async fn abandoned_writes_release_their_memory() {
         let mut client = client.clone();
         writes.spawn(async move { client.kv.put(request).await.unwrap_err() });
     }
-    // These are more writes than may wait at the same time.
-    let answers = writes.join_all().await;
-    assert!(answers.iter().any(|status| status.message() == "etcdserver: too many requests"));
+    // These are more writes than may be in the log without a result.
+    writes.join_all().await;
     others.iter().for_each(|other| cluster.spawn(*other).unwrap());
     cluster.leader().await.unwrap();
     let taken = async || client.clone().kv.put(large(WRITES)).await.ok();
@@ -85,28 +82,26 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
     if Target::from_env().unwrap() == Target::Etcd || !can_slow_disks() {
         return;
     }
-    // The limit for proposals is 4 MiB.
-    let cluster = start_stable(three_members().arg("--client-memory-bytes=32MiB"));
+    let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let first = cluster.wait_status(leader).await.unwrap().raft_index;
     let client = cluster.client(followers[0]).await.unwrap();
     let hung = followers.map(|it| FaultyDisk::of(cluster.node(it), DiskFault::Hangs).unwrap());
-    // On a busy machine, a write with a short time limit ends before it reaches the leader.
-    let attempts = AtomicU64::new(1);
-    let is_refused = async || {
-        let value = vec![1; 1 << 20];
-        let mut request = Request::new(PutRequest { key: "a".into(), value, ..Default::default() });
-        request.set_timeout(Duration::from_millis(300 * attempts.fetch_add(1, Ordering::Relaxed)));
-        let status = client.clone().kv.put(request).await.unwrap_err();
-        let written = cluster.wait_status(leader).await.unwrap().raft_index - first;
-        assert!(written <= 16, "the leader has written {written} entries");
-        (status.message() == "etcdserver: too many requests").then_some(())
-    };
-    cluster.wait("a write is refused", is_refused).await.unwrap();
-    let mut small = Request::new(PutRequest { key: "b".into(), ..Default::default() });
-    small.set_timeout(Duration::from_millis(300));
-    assert_ne!(client.clone().kv.put(small).await.unwrap_err().code(), Code::ResourceExhausted);
+    let mut writes = JoinSet::new();
+    for _ in 0..20 {
+        let mut client = client.clone();
+        let put = PutRequest { key: "a".into(), value: vec![1; 1 << 20], ..Default::default() };
+        writes.spawn(async move { client.kv.put(put).await.unwrap_err() });
+    }
+    let answers = writes.join_all().await;
+    assert!(answers.iter().any(|status| status.message() == "etcdserver: too many requests"));
+    let written = async || cluster.wait_status(leader).await.unwrap().raft_index - first;
+    assert_eq!(written().await, 3, "the window of 4 MiB has room for these");
+    let mut small = client.clone();
+    tokio::spawn(async move { put_once(&mut small, "b", "").await });
+    let is_written = async || (written().await == 4).then_some(());
+    cluster.wait("a small write passes the large ones", is_written).await.unwrap();
     drop(hung);
     put(&cluster, followers[0], "a", "1").await;
 }

@@ -8,7 +8,7 @@ use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request
 use tokio::task::JoinSet;
 
 use super::{AttackedMember, send, shut_down};
-use crate::http2::{DATA, PING, SETTINGS, call, field, frame};
+use crate::http2::{DATA, HEADERS, PING, SETTINGS, call, field, frame};
 
 const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
@@ -136,6 +136,24 @@ async fn incomplete_messages() {
     member.check_serves_others().await;
     shut_down(connections);
     member.check_recovery("unfinished messages").await;
+}
+
+/// The member has memory for four such messages.
+#[tokio::test]
+async fn a_client_that_stops_sending_loses_its_memory_to_one_that_waits() {
+    let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
+    let start = [&[0][..], &u32::try_from(VALUE_BYTES).unwrap().to_be_bytes()].concat();
+    let fields = [&field(0, 1, "a")[..], GRPC].concat();
+    let mut stalled = FlowControlledStream::of(member.connect_http2(&[]));
+    for number in [1, 3, 5, 7] {
+        assert!(send(&mut stalled.stream, &call(number, "/etcdserverpb.KV/Put", &fields)));
+        assert!(stalled.data(number, &start));
+    }
+    stalled.read_pending();
+    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
+    let put = PutRequest { key: "k".into(), value: vec![7; VALUE_BYTES], ..Default::default() };
+    client.kv.put(put).await.unwrap();
+    while stalled.receive().expect("a stalled call gets its error") != HEADERS {}
 }
 
 /// A watch reads requests only as fast as its client reads responses. These clients read nothing,

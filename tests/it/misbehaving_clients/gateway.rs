@@ -187,9 +187,8 @@ async fn unread_watches() {
     }
     let value = vec![b'v'; 5 << 18];
     client.kv.put(PutRequest { key: "a".into(), value, ..Default::default() }).await.unwrap();
-    for (stream, sent) in watches.iter().zip(&mut sent) {
-        wait_sent(stream, sent, WINDOW_BYTES.into());
-    }
+    // The others get their turn when these are evicted.
+    wait_sent(&watches[0], &mut sent[0], WINDOW_BYTES.into());
     member.check_serves_others().await;
     shut_down(watches);
     member.check_recovery("gateway watches unread").await;

@@ -22,8 +22,7 @@ use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 use crate::http2::{GOAWAY, PREFACE, SETTINGS, frame};
 
-/// Limits the resident memory of a member in these tests. None of them uses all that
-/// `CLIENT_BYTES_MAX` of `server/src/limits.rs` permits. Without limits they would use gigabytes.
+/// Limits the resident memory of a member in these tests. Without the budgets they would use gigabytes.
 const RSS_BYTES_MAX: u64 = 896 << 20;
 
 /// Time limit of every wait.

@@ -20,6 +20,8 @@ const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 const WINDOW_UPDATE: u8 = 8;
 const VALUE_BYTES: usize = 1 << 20;
 const VALUES: usize = 40;
+/// There is memory for four responses with all values.
+const STREAMS_WITH_MEMORY: [u32; 4] = [1, 3, 5, 7];
 
 /// Encodes SETTINGS_INITIAL_WINDOW_SIZE, the window of each stream.
 fn window(bytes: u32) -> Vec<u8> {
@@ -110,14 +112,23 @@ async fn unread_ranges() {
     let calls = [
         ("/etcdserverpb.KV/Range", 100, range.encode_to_vec()),
         ("/etcdserverpb.KV/Txn", 100, txn.encode_to_vec()),
-        // These also write, so they run one after the other, and delay the writes of other clients.
         ("/etcdserverpb.KV/Txn", 30, writing.encode_to_vec()),
     ];
     for window_bytes in [0, 1, 100_000] {
         for (path, count, message) in &calls {
-            let streams = send_unread(&member, window_bytes, *count, path, message);
-            member.check_serves_others().await;
-            reads_everything(&mut client).await;
+            // These have all memory. One client waits for it, and then the many others.
+            let _first = begin_unread_ranges(&member, &STREAMS_WITH_MEMORY);
+            let mut kv = client.kv.clone();
+            let everything = RangeRequest { serializable: true, ..everything() };
+            let one_value = RangeRequest { key: "value 0".into(), ..Default::default() };
+            let others = async {
+                assert_eq!(client.kv.range(one_value).await.unwrap().get_ref().count, 1);
+                let streams = send_unread(&member, window_bytes, *count, path, message);
+                member.check_serves_others().await;
+                streams
+            };
+            let (all, streams) = tokio::join!(biased; kv.range(everything), others);
+            assert_eq!(all.unwrap().get_ref().kvs.len(), VALUES);
             shut_down(streams);
         }
     }
@@ -127,13 +138,11 @@ async fn unread_ranges() {
 #[tokio::test]
 async fn a_dropped_response_ends_with_resource_exhausted() {
     const ENHANCE_YOUR_CALM: [u8; 4] = [0, 0, 0, 11];
-    /// There is memory for three responses.
-    const STREAMS: [u32; 4] = [1, 3, 5, 7];
     let member = AttackedMember::start(&[]);
     let mut client = fill(&member).await;
-    let mut http2 = begin_unread_ranges(&member, &STREAMS);
+    let mut http2 = begin_unread_ranges(&member, &STREAMS_WITH_MEMORY);
     reads_everything(&mut client).await;
-    for stream in [0].into_iter().chain(STREAMS) {
+    for stream in [0].into_iter().chain(STREAMS_WITH_MEMORY) {
         http2.send(&frame(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
     }
     let reset = std::iter::repeat_with(|| http2.receive()).find(|it| it.kind == RST_STREAM);
@@ -220,16 +229,7 @@ async fn unread_leases() {
         shut_down(streams);
     }
     let mut client = client.lease.max_decoding_message_size(usize::MAX);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let response = loop {
-        match client.lease_time_to_live(request).await {
-            Ok(response) => break response.into_inner(),
-            // The memory of the closed streams may not be released yet.
-            Err(status) => assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}"),
-        }
-        assert!(Instant::now() < deadline, "the request is still refused");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let response = client.lease_time_to_live(request).await.unwrap().into_inner();
     assert_eq!(response.keys.len(), KEYS);
     member.check_recovery("leases unread").await;
 }
@@ -249,18 +249,13 @@ async fn unread_range_streams() {
     member.check_recovery("range streams unread").await;
 }
 
-/// The budget has room for five chunks. Each stream waits for one, and then gets all of its keys.
+/// The budget has room for two chunks. Each stream waits for one, and then gets all of its keys.
 #[tokio::test]
 async fn range_streams_that_have_begun_are_completed() {
     let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
     fill(&member).await;
     let read = async |mut client: Client| {
-        let mut chunks = loop {
-            match client.kv.range_stream(everything()).await {
-                Ok(chunks) => break chunks.into_inner(),
-                Err(status) => assert_eq!(status.message(), "etcdserver: too many requests"),
-            }
-        };
+        let mut chunks = client.kv.range_stream(everything()).await.unwrap().into_inner();
         let mut keys = 0;
         while let Some(chunk) = chunks.message().await.unwrap() {
             keys += chunk.range_response.unwrap().kvs.len();
@@ -374,8 +369,7 @@ async fn an_idle_member_releases_memory() {
     };
     let read = (0..8).map(|_| tokio::spawn(read())).collect::<Vec<_>>();
     for read in read {
-        // Some of the concurrent reads may be refused.
-        let _ = read.await.unwrap();
+        read.await.unwrap().unwrap();
     }
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while status_line(&member.node, "RssAnon:") > before + SPARE_KIB {

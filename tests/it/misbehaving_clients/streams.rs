@@ -59,11 +59,11 @@ async fn half_open_streams() {
     member.check_recovery("half-open streams").await;
 }
 
-/// Calls with long headers and without an end. The memory of the headers is limited to 64 MiB.
+/// Calls with long headers and without an end. The memory of the headers is limited to 128 MiB.
 #[tokio::test]
 async fn half_open_streams_with_long_headers() {
     const HEAD_BYTES: usize = 60_000;
-    const STREAMS: u32 = 1_500;
+    const STREAMS: u32 = 2_500;
     let member = AttackedMember::start(&[]);
     let mut stream = member.connect_http2(&[]);
     // Name `x`, and the length of its value: 127, and the rest in groups of seven bits.
@@ -90,7 +90,7 @@ async fn half_open_streams_with_long_headers() {
         }
         kind == HEADERS && id == last
     });
-    assert!(refused.get() > Some(2 * 1000), "{refused:?} is the first refused stream");
+    assert!(refused.get() > Some(2 * 2000), "{refused:?} is the first refused stream");
     shut_down(vec![stream]);
     member.check_recovery("long heads").await;
 }

@@ -12,10 +12,10 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
 use super::super::watch::{Headers, WatchService};
-use super::super::{Kv, KvResult, Lease, Writer, status};
+use super::super::{Kv, KvResult, Lease, status};
+use crate::auth::Client;
 use crate::consensus::Unavailable;
-use crate::net::budget::BudgetExhausted;
-use crate::net::write_rate::WriteRate;
+use crate::memory::TooManyRequests;
 use crate::watch::{Subscription, TOO_MANY_REQUESTS};
 
 /// TTL in seconds of a lease that is granted because the client has none, as in etcd. It is never renewed.
@@ -44,32 +44,25 @@ impl LocalClient {
         (Self { metadata, extensions, ..self.clone() }, message)
     }
 
-    /// Returns a client whose writes do not wait in the queue of bulk writers.
-    pub(super) fn without_write_rate(&self) -> Self {
-        let mut client = self.clone();
-        client.extensions.remove::<WriteRate>();
-        client
-    }
-
     fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
-    fn writer(&self) -> Writer {
-        Writer::of(&self.request(()))
+    fn client(&self) -> Client {
+        Client::of(&self.request(()))
     }
 
     pub(super) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        response_of(self.kv.serve_txn(&self.writer(), txn).await)
+        response_of(self.kv.serve_txn(&self.client(), txn).await)
     }
 
     pub(super) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        response_of(self.kv.serve_range(&self.writer().client, &range).await)
+        response_of(self.kv.serve_range(&self.client(), &range).await)
     }
 
     pub(super) async fn delete(&self, key: Vec<u8>) -> Result<DeleteRangeResponse, Status> {
         let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        response_of(self.kv.serve_delete(&self.writer(), request).await)
+        response_of(self.kv.serve_delete(&self.client(), request).await)
     }
 
     /// Returns the client's lease, or grants a new one if it has none.
@@ -111,7 +104,7 @@ impl LocalWatch {
             };
             let response = outgoing.response;
             if response.canceled && response.cancel_reason == TOO_MANY_REQUESTS {
-                return Err(without_code(BudgetExhausted.into()));
+                return Err(without_code(TooManyRequests.into()));
             }
             if response.canceled {
                 return Err(without_code(status::refused(store::Refusal::Compacted)));

@@ -33,6 +33,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::memory::responses::{self, ReservedMessages};
 use local_client::LocalWatch;
 use queue::WaiterKeyGuard;
 
@@ -184,7 +185,7 @@ impl election_server::Election for Election {
         let mut range = client.range(queue::oldest(&queue::prefix(&name))).await?;
         match range.kvs.pop() {
             None => Err(Status::unknown("election: no leader")),
-            kv => Ok(Response::new(LeaderResponse { header: range.header, kv })),
+            kv => responses::complete(LeaderResponse { header: range.header, kv }).await,
         }
     }
 
@@ -196,7 +197,7 @@ impl election_server::Election for Election {
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderStream>, Status> {
         let (client, LeaderRequest { name }) = self.client.for_request(request);
-        let (sender, responses) = mpsc::channel(1);
+        let (sender, leaders) = mpsc::channel(1);
         let mut stop = self.stop.clone();
         tokio::spawn(async move {
             let prefix = queue::prefix(&name);
@@ -208,7 +209,11 @@ impl election_server::Election for Election {
                 _ = stop.wait_for(|stop| *stop) => {}
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
+        let leaders = ReservedMessages::new(ReceiverStream::new(leaders));
+        let memory = leaders.memory.clone();
+        let mut response = Response::<LeaderStream>::new(Box::pin(leaders));
+        response.extensions_mut().insert(memory);
+        Ok(response)
     }
 
     async fn resign(

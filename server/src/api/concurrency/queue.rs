@@ -159,8 +159,6 @@ impl Drop for WaiterKeyGuard {
 }
 
 async fn leave(client: &LocalClient, key: &[u8], created: Option<i64>) {
-    // A late deletion would remove the key of a repeated call.
-    let client = client.without_write_rate();
     let deleted = match created {
         None => client.delete(key.to_vec()).await.map(drop),
         Some(revision) => client.txn(delete_if_created_at(key, revision)).await.map(drop),

@@ -1,9 +1,8 @@
 //! Functions for fuzzing the conversion of bodies by the gateway.
 
-use bytes::BytesMut;
 use prost_reflect::MessageDescriptor;
 
-use super::messages::{JsonValueScanner, first, framed, take_frame, to_json};
+use super::messages::{JsonValueScanner, first, framed, take_message, to_json};
 use super::{ROUTES, find_route};
 
 /// Returns all paths of the gateway.
@@ -29,8 +28,8 @@ pub fn request(path: &str, body: &[u8], piece: usize) {
 
 fn message(bytes: &[u8], kind: &MessageDescriptor) -> Result<Option<usize>, tonic::Status> {
     let Some((message, length)) = first(bytes, kind)? else { return Ok(None) };
-    let mut frames = BytesMut::from(&framed(&message)[..]);
-    assert_eq!(take_frame(&mut frames), Some(message.clone()), "a frame holds its message");
+    let mut frames = framed(&message);
+    assert_eq!(take_message(&mut frames), Some(message.clone()), "a frame holds its message");
     let json = to_json(kind, &message)?;
     let (decoded, decoded_length) = first(&json, kind)?.unwrap_or_default();
     assert_eq!((decoded, decoded_length), (message, json.len()), "what was written is read");

@@ -9,7 +9,6 @@ use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageD
 use tonic::Status;
 
 use super::{json, read_piece};
-use crate::limits;
 use crate::net::incoming::Incoming;
 use crate::net::messages::{MESSAGE_HEADER_BYTES, put_header};
 use crate::net::request_body::ReceivedBody;
@@ -50,16 +49,16 @@ pub fn framed(message: &Bytes) -> Bytes {
     frame.into()
 }
 
-/// Takes the first message out of a response's bytes, if it is complete.
-pub fn take_frame(bytes: &mut BytesMut) -> Option<Bytes> {
-    let length = u32::from_be_bytes(bytes.get(1..MESSAGE_HEADER_BYTES)?.try_into().ok()?) as usize;
-    if let missing @ 1.. = (MESSAGE_HEADER_BYTES + length).saturating_sub(bytes.len()) {
-        // A buffer that grows would be copied several times. The last piece may have more messages.
-        bytes.reserve(missing + limits::RESPONSE_CHUNK_BYTES);
-        return None;
+/// Takes the first message out of a frame of a response, which has whole messages.
+pub fn take_message(frame: &mut Bytes) -> Option<Bytes> {
+    let length = u32::from_be_bytes(frame.get(1..MESSAGE_HEADER_BYTES)?.try_into().ok()?) as usize;
+    frame.advance(MESSAGE_HEADER_BYTES);
+    let message = frame.split_to(length);
+    if frame.is_empty() {
+        // It would keep the message in memory.
+        *frame = Bytes::new();
     }
-    bytes.advance(MESSAGE_HEADER_BYTES);
-    Some(bytes.split_to(length).freeze())
+    Some(message)
 }
 
 /// Returns a message as JSON.
@@ -205,7 +204,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::net::request_body::RequestBody;
+    use crate::net::request_body::{Framing, RequestBody, RequestMemory};
 
     /// Returns a stream that has sent this, with a time limit of zero for each message.
     async fn stream(
@@ -213,7 +212,9 @@ mod tests {
     ) -> (JsonValues<RequestBody>, mpsc::Sender<Result<Bytes, Status>>) {
         let (sender, pieces) = mpsc::channel(1);
         sender.send(Ok(sent.into())).await.unwrap();
-        let body = ReceivedBody::within(RequestBody::pieces(pieces), Duration::ZERO);
+        let (framing, memory) = (Framing::Json { announced_bytes: 0 }, RequestMemory::new(true));
+        let mut body = ReceivedBody::new(RequestBody::Messages(pieces), framing, memory);
+        body.timeout = Duration::ZERO;
         (JsonValues::new(body, 1 << 20, true), sender)
     }
 

@@ -28,7 +28,7 @@ mod reply;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, TE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use hyper::body::Body;
@@ -39,14 +39,13 @@ use tonic::{Code, Status};
 use self::messages::{GatewayCall, JsonValues, call, framed};
 use crate::http::deadline::{deadline_exceeded, deadline_of};
 use crate::http::services::Services;
-use crate::limits;
-use crate::net::budget::{self, BudgetExhausted, BudgetShare};
+use crate::memory::{self, TooManyRequests};
 use crate::net::connection::AboveStreamLimit;
 use crate::net::incoming::Incoming;
 use crate::net::page::Answer;
-use crate::net::request_body::{ReceivedBody, RequestBody, reserve_request};
+use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
-use crate::net::write_rate::WriteRate;
+use crate::telemetry::metrics;
 
 /// Marks calls from the gateway, so that the certificate of the connection does not authenticate
 /// them, as in etcd.
@@ -72,7 +71,7 @@ pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
         return Box::pin(std::future::ready(Ok(response)));
     }
     if request.extensions().get::<AboveStreamLimit>().is_some() {
-        return refused(BudgetExhausted.into());
+        return refused(TooManyRequests.into());
     }
     let deadline = match deadline_of(request.headers()) {
         Ok(deadline) => deadline,
@@ -104,30 +103,32 @@ async fn call_service(
     request: Request<Incoming>,
 ) -> Result<http::Response<tonic::body::Body>, Status> {
     let (parts, body) = request.into_parts();
-    let body = ReceivedBody::new(body);
-    let mut values = JsonValues::new(body, services.message_bytes_max, call.is_client_streaming);
+    let (memory, bytes_max) =
+        (RequestMemory::new(call.is_client_streaming), services.message_bytes_max);
+    let length = parts.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
+    let announced_bytes = length.filter(|_| !call.is_client_streaming).unwrap_or(0).min(bytes_max);
+    let body = ReceivedBody::new(body, Framing::Json { announced_bytes }, memory.clone());
+    let mut values = JsonValues::new(body, bytes_max, call.is_client_streaming);
     let body = if call.is_client_streaming {
-        let (sender, pieces) = mpsc::channel(limits::GATEWAY_MESSAGES_AHEAD);
+        let (sender, messages) = mpsc::channel(1);
         tokio::spawn(forward_messages(values, call, sender));
-        RequestBody::pieces(pieces)
+        RequestBody::Messages(messages)
     } else {
         let message = values.next(&call.request).await?.unwrap_or_default();
+        drop(values);
+        memory.reservation.resize(memory::counted(message.len()));
         RequestBody::Whole(Some(framed(&message)))
     };
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(path);
     *request.headers_mut() = metadata(&parts.headers);
-    request
-        .extensions_mut()
-        .insert(parts.extensions.get::<WriteRate>().cloned().unwrap_or_default());
     if let Some(device) = parts.extensions.get::<Arc<Device>>() {
         request.extensions_mut().insert(device.clone());
     }
-    match services.call(request).await {
-        Ok(response) => Ok(response),
-        Err(never) => match never {},
-    }
+    let method = metrics::Method::of(path).expect("each route has a method");
+    let Ok(response) = services.call(method, request, memory).await;
+    Ok(response)
 }
 
 /// Passes on the messages of a stream as they arrive. An invalid message ends the stream, as in etcd.
@@ -140,8 +141,8 @@ async fn forward_messages<B>(
     B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin,
 {
     loop {
-        let message = match count_message(values.next(&call.request).await) {
-            Ok(Some(message)) => message,
+        let message = match values.next(&call.request).await {
+            Ok(Some(message)) => framed(&message),
             Ok(None) => return,
             Err(status)
                 if matches!(status.code(), Code::ResourceExhausted | Code::DeadlineExceeded) =>
@@ -155,26 +156,6 @@ async fn forward_messages<B>(
             return;
         }
     }
-}
-
-/// A message that counts towards a budget until its call has read it.
-struct CountedMessage {
-    message: Bytes,
-    _claim: BudgetShare,
-}
-
-impl AsRef<[u8]> for CountedMessage {
-    fn as_ref(&self) -> &[u8] {
-        &self.message
-    }
-}
-
-fn count_message(message: Result<Option<Bytes>, Status>) -> Result<Option<Bytes>, Status> {
-    let Some(message) = message? else { return Ok(None) };
-    let message = framed(&message);
-    let mut claim = budget::INCOMPLETE_REQUESTS.claim();
-    reserve_request(&mut claim, message.len(), message.len())?;
-    Ok(Some(Bytes::from_owner(CountedMessage { message, _claim: claim })))
 }
 
 /// Returns the metadata of a call: the token, and the headers that have the gateway's prefix for
@@ -305,7 +286,9 @@ mod tests {
     async fn forwarded_codes(sent: &'static str) -> Vec<Code> {
         let (client, pieces) = mpsc::channel(1);
         client.send(Ok(sent.into())).await.unwrap();
-        let body = ReceivedBody::within(RequestBody::pieces(pieces), Duration::ZERO);
+        let (framing, memory) = (Framing::Json { announced_bytes: 0 }, RequestMemory::new(true));
+        let mut body = ReceivedBody::new(RequestBody::Messages(pieces), framing, memory);
+        body.timeout = Duration::ZERO;
         let (sender, mut messages) = mpsc::channel(4);
         let call = call("/etcdserverpb.Lease/LeaseKeepAlive").unwrap();
         forward_messages(JsonValues::new(body, 1 << 20, true), call, sender).await;

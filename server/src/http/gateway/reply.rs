@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use store::thresholds;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::body::{Body as _, Frame};
@@ -14,20 +15,16 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::conversion::{Conversion, convert, line};
-use super::messages::{GatewayCall, take_frame};
+use super::conversion::{Json, convert, convert_apart, line};
+use super::messages::{GatewayCall, take_message};
 use crate::http::deadline::deadline_exceeded;
-use crate::limits;
-use crate::net::budget;
-use crate::net::response_buffer::{self, HoldingBody};
+use crate::memory::{self, Reservation};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-/// Bytes of a message that are collected before other tasks run.
-const TURN_BYTES: usize = 1 << 20;
 
 /// Converts the response of a service. The first message of a stream decides about the HTTP status.
 pub async fn translate(
-    response: Response<Body>,
+    mut response: Response<Body>,
     call: Arc<GatewayCall>,
     deadline: Option<Instant>,
 ) -> Response<Body> {
@@ -36,35 +33,31 @@ pub async fn translate(
     {
         return if call.is_server_streaming { stream_error(&status) } else { error(&status) };
     }
-    let (bytes, conversion, ended) = Default::default();
+    let (frame, conversion, ended) = Default::default();
     let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
-    let mut lines =
-        ResponseMessages { body: response.into_body(), call, bytes, conversion, ended, deadline };
-    let first = std::future::poll_fn(|cx| lines.poll_message(cx)).await;
-    let is_server_streaming = lines.call.is_server_streaming;
-    match first {
-        Some(Ok(json)) if is_server_streaming => {
-            let (body, claim) =
-                (JsonStream { first: Some(json), rest: lines }, budget::RESPONSES.claim());
-            let body = response_buffer::body_in_pieces(body, claim, MethodKind::BidiStream);
-            json_response(StatusCode::OK, body)
+    let memory = response.extensions_mut().remove::<Reservation>();
+    let body = response.into_body();
+    let mut lines = ResponseMessages { body, call, frame, conversion, ended, deadline, memory };
+    let first = std::future::poll_fn(|cx| lines.poll_json(cx)).await;
+    let (is_server_streaming, memory) = (lines.call.is_server_streaming, lines.memory.clone());
+    let in_pieces = |body, kind| {
+        let mut response = json_response(StatusCode::OK, body);
+        if let Some(memory) = memory {
+            response.extensions_mut().insert(memory);
         }
-        Some(Ok(json)) => budgeted_response(json),
+        memory::in_pieces(response, kind)
+    };
+    match first {
+        Some(Ok(json)) if is_server_streaming => in_pieces(
+            Body::new(JsonStream { first: Some(json), rest: lines }),
+            MethodKind::BidiStream,
+        ),
+        Some(Ok(json)) => in_pieces(Body::new(complete_body(json)), MethodKind::Unary),
         Some(Err(status)) if is_server_streaming => stream_error(&status),
         Some(Err(status)) => error(&status),
         None if is_server_streaming => json_response(StatusCode::OK, Body::empty()),
         None => error(&Status::internal("the service did not respond")),
     }
-}
-
-/// Returns a response that counts towards the budget until it is sent, like the response of a gRPC call.
-fn budgeted_response(json: Vec<u8>) -> Response<Body> {
-    let mut claim = budget::RESPONSES.claim();
-    if json.len() > limits::RESPONSE_CHUNK_BYTES {
-        response_buffer::force_grow(&mut claim, json.len());
-    }
-    let body = Body::new(complete_body(json));
-    json_response(StatusCode::OK, response_buffer::body_in_pieces(body, claim, MethodKind::Unary))
 }
 
 /// Returns the response of a failed call.
@@ -118,8 +111,11 @@ fn http_status(code: Code) -> StatusCode {
 struct ResponseMessages {
     body: Body,
     call: Arc<GatewayCall>,
-    bytes: BytesMut,
-    conversion: Option<Conversion>,
+    /// The messages of the last frame that are not converted.
+    frame: Bytes,
+    conversion: Option<BoxFuture<'static, Json>>,
+    /// The reservation of the service, which passes on to the JSON.
+    memory: Option<Reservation>,
     ended: bool,
     /// Deadline of the client.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -127,45 +123,43 @@ struct ResponseMessages {
 
 impl ResponseMessages {
     /// The next message as JSON, or the error that ended the response.
-    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
+    fn poll_json(&mut self, cx: &mut Context<'_>) -> Poll<Option<Json>> {
+        self.poll_message(cx).map_ok(|json| {
+            self.memory.iter().for_each(|memory| memory.resize(memory::counted(json.len())));
+            json
+        })
+    }
+
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Json>> {
         if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
             self.deadline = None;
             self.conversion = None;
-            self.bytes.clear();
+            self.frame = Bytes::new();
             self.ended = true;
             return Poll::Ready(Some(Err(deadline_exceeded())));
         }
-        let turn_end = self.bytes.len() + TURN_BYTES;
         loop {
             if let Some(conversion) = &mut self.conversion {
-                let json = ready!(conversion.poll(cx));
+                let json = ready!(conversion.as_mut().poll(cx));
                 self.conversion = None;
                 return Poll::Ready(Some(json));
             }
-            if let Some(message) = take_frame(&mut self.bytes) {
-                if self.bytes.is_empty() || message.len() > limits::RESPONSE_CHUNK_BYTES {
-                    // Copied, because a slice would keep all received bytes in memory.
-                    self.bytes = BytesMut::from(&self.bytes[..]);
-                }
+            if let Some(message) = take_message(&mut self.frame) {
                 if message.len() <= thresholds().inline_json_bytes {
                     return Poll::Ready(Some(convert(&self.call, message)));
                 }
-                self.conversion = Some(Conversion::begin(self.call.clone(), message));
+                self.conversion = Some(convert_apart(self.call.clone(), message));
                 continue;
             }
             if self.ended {
                 return Poll::Ready(None);
-            }
-            if self.bytes.len() >= turn_end {
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
             }
             let failed = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => None,
                 Some(Err(status)) => Some(status),
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => {
-                        self.bytes.extend_from_slice(&data);
+                        self.frame = data;
                         continue;
                     }
                     Err(frame) => frame
@@ -197,20 +191,9 @@ impl hyper::body::Body for JsonStream {
         let this = self.get_mut();
         let next = match this.first.take() {
             Some(first) => Some(first),
-            None => ready!(this.rest.poll_message(cx))
+            None => ready!(this.rest.poll_json(cx))
                 .map(|json| json.unwrap_or_else(|status| line("error", &error_json(&status)))),
         };
         Poll::Ready(next.map(|line| Ok(Frame::data(line.into()))))
-    }
-}
-
-impl HoldingBody for JsonStream {
-    fn held_bytes(&self) -> usize {
-        let ResponseMessages { bytes, conversion, .. } = &self.rest;
-        bytes.len() + conversion.as_ref().map_or(0, Conversion::message_bytes)
-    }
-
-    fn is_busy(&self) -> bool {
-        self.rest.conversion.as_ref().is_some_and(|conversion| !conversion.is_finished())
     }
 }

@@ -109,8 +109,6 @@ impl Pages {
                 return ready(error(StatusCode::BAD_REQUEST, NO_COMMON_NAME.to_owned()));
             }
             info.meter.set_counter(|| &METRICS.clients);
-            let mut request = request;
-            request.extensions_mut().insert(info.writes.clone());
             return gateway::respond(services.clone(), request);
         }
         if self.profiles

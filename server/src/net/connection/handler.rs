@@ -13,7 +13,6 @@ use crate::net::incoming::Incoming;
 use crate::net::metered::{MeteredStream, TrafficMeter};
 use crate::net::page::Answer;
 use crate::net::tls::{Acceptor, ClientCertificate, Device, Stream};
-use crate::net::write_rate::WriteRate;
 use crate::telemetry::spans::LocalAddress;
 
 /// Serves the requests of connections.
@@ -45,7 +44,6 @@ pub struct ConnectionInfo {
     pub certificate: Option<ClientCertificate>,
     /// Counts the bytes of the connection.
     pub meter: TrafficMeter,
-    pub writes: WriteRate,
     /// Address of this member. None unless spans are recorded.
     pub local_address: Option<LocalAddress>,
 }

@@ -33,7 +33,6 @@ use self::rewound::Rewound;
 use crate::limits;
 use crate::net::metered::MeteredStream;
 use crate::net::tls::Stream;
-use crate::net::write_rate::WriteRate;
 use crate::telemetry::spans::LocalAddress;
 
 /// An accepted connection on its way to a runtime.
@@ -90,14 +89,7 @@ async fn connection<S: ConnectionHandler>(
     };
     let (meter, is_tls) = (S::meter(), !matches!(stream, Stream::Plain(_)));
     let mut stream = MeteredStream::new(stream, meter.clone());
-    let info = ConnectionInfo {
-        listener_config,
-        is_tls,
-        certificate,
-        meter,
-        writes: WriteRate::default(),
-        local_address,
-    };
+    let info = ConnectionInfo { listener_config, is_tls, certificate, meter, local_address };
     let first = match tokio::time::timeout(limits::PREFACE_TIMEOUT, preface(&mut stream)).await {
         Ok(Ok(first)) => first,
         Ok(Err(error)) => return log_end(peer, &error),

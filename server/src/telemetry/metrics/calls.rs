@@ -75,13 +75,6 @@ impl Method {
         METHODS[self.0].kind
     }
 
-    /// True if the method's service reserves memory for each large response. Responses without a
-    /// reservation are then small.
-    pub fn reserves_memory(self) -> bool {
-        let proto::Method { path, kind, .. } = METHODS[self.0];
-        kind == MethodKind::Unary && path.starts_with("/etcdserverpb.KV/")
-    }
-
     /// Counts a call that begins, with the client's API version. A single request message counts as received.
     pub fn started(self, version: Option<&str>) {
         let unary = self.kind() != MethodKind::BidiStream;
@@ -270,6 +263,11 @@ impl MessageScanner {
             }
         }
         count
+    }
+
+    /// Returns the length in the last header.
+    pub fn length(&self) -> usize {
+        self.length
     }
 
     /// Returns the received bytes of the incomplete message, its header included.

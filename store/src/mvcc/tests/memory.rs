@@ -15,11 +15,11 @@ use super::apply_next;
 use super::blocking::{ColdEngine, compare, range_of, read_in_turns};
 use crate::LogId;
 use crate::mvcc::range::moved_candidates_max;
-use crate::mvcc::stream::ROW_OVERHEAD_BYTES;
+use crate::mvcc::response_size::ROW_OVERHEAD_BYTES;
 use crate::mvcc::{ApplyInput, ApplyResult, RangeRead, Response, Step, Store, StoreOptions};
-use crate::thresholds;
+use crate::{Thresholds, thresholds};
 
-const KEYS: usize = thresholds().inline_candidates + 100;
+const KEYS: usize = Thresholds::DEFAULT.inline_candidates + 100;
 const VALUE_BYTES: usize = 2000;
 const ALL_BYTES: usize = KEYS * VALUE_BYTES;
 /// The last revision at which each key has its first version.
@@ -230,21 +230,30 @@ fn the_operations_of_a_transaction_share_the_limit_of_its_response() {
 }
 
 #[test]
-fn a_streamed_range_knows_the_size_of_its_chunks() {
-    const CHUNK_BYTES: usize = 1 << 20;
+fn the_index_gives_the_size_of_a_response() {
     let (store, _) = filled_store();
     let head_bytes = ROW_OVERHEAD_BYTES + key(0).len();
     let row_bytes = head_bytes + VALUE_BYTES;
+    let ten = range_of("k", &key(10));
+    let sort_target = SortTarget::Mod.into();
     for (request, bytes) in [
-        (all(), CHUNK_BYTES),
+        (ten.clone(), 10 * row_bytes),
         (RangeRequest { limit: 3, ..all() }, 3 * row_bytes),
+        (RangeRequest { limit: 3, sort_target, ..all() }, 3 * row_bytes),
         (RangeRequest { count_only: true, ..all() }, 0),
-        (RangeRequest { keys_only: true, ..range_of("k", &key(10)) }, 10 * head_bytes),
+        (RangeRequest { keys_only: true, ..ten.clone() }, 10 * head_bytes),
         (range_of(&key(7), ""), row_bytes),
     ] {
-        let stream = store.range_stream(&request).unwrap();
-        assert_eq!(stream.largest_chunk_bytes(CHUNK_BYTES), bytes, "{request:?}");
+        assert_eq!(store.range_response_bytes(&request), Some(bytes), "{request:?}");
     }
+    let RangeRequest { key, range_end, .. } = ten;
+    let delete = Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: true });
+    let put = Request::RequestPut(PutRequest { prev_kv: true, ..put(20, b'c') });
+    let txn = |success| TxnRequest { success, failure: ops([put.clone()]), ..Default::default() };
+    let bytes = |success| store.command_response_bytes(&Op::Txn(txn(success)));
+    assert_eq!(bytes(Vec::new()), Some(row_bytes));
+    assert_eq!(bytes(ops([delete.clone(), put.clone()])), Some(11 * row_bytes));
+    assert_eq!(bytes(ops(vec![delete; thresholds().inline_candidates])), None);
 }
 
 #[test]
