@@ -160,10 +160,6 @@ pub const SNAPSHOT_RETRY_DOUBLINGS: u32 = 6;
 /// largest request that can be configured.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Time for which a commit index may wait for the next entries. The timer may fire 1 ms late.
-pub const COMMIT_DELAY: Duration = Duration::from_millis(1);
-/// Time after a write or a linearizable read of a follower in which its commit index is not delayed.
-pub const FOLLOWER_IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time after which a stream for ReadIndex rounds that has failed is opened again.
 pub const READ_STREAM_PAUSE: Duration = Duration::from_secs(1);
 

@@ -5,7 +5,6 @@ pub mod connection;
 pub mod gzip;
 pub mod http_client;
 pub mod incoming;
-pub mod joined_writes;
 pub mod listen;
 pub mod listeners;
 pub mod messages;

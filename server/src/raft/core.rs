@@ -12,7 +12,6 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use openraft::{Config, Raft, RaftState, SnapshotPolicy};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::commit_delay::FollowerRequests;
 use super::corruption::{self, CorruptionCheckOptions};
 use super::elections::Elections;
 use super::forward::{self, ForwardedProposals};
@@ -125,7 +124,6 @@ pub struct RaftContext {
     pub incarnations: Arc<Incarnations>,
     pub confirmations: Arc<Confirmations>,
     pub term_requests: Arc<TermRequests>,
-    pub follower_requests: Arc<FollowerRequests>,
     pub admission: Arc<AdmissionControl>,
     pub liveness: Arc<LeaderLiveness>,
     pub elections: Arc<Elections>,
@@ -164,7 +162,6 @@ impl RaftContext {
             incarnations: Arc::default(),
             confirmations,
             term_requests,
-            follower_requests: Arc::default(),
             admission: start.admission.clone(),
             liveness: Arc::new(LeaderLiveness::new(start.options.election_timeout)),
             elections: Arc::new(elections),
@@ -278,7 +275,6 @@ fn peer_network(start: &Start, context: &RaftContext, pool: &PeerPool) -> PeerNe
         liveness: context.liveness.clone(),
         incarnations: context.incarnations.clone(),
         confirmations: context.confirmations.clone(),
-        follower_requests: context.follower_requests.clone(),
         snapshot_provider: SnapshotProvider::new(
             start.snapshots.clone(),
             start.store_handle.clone(),

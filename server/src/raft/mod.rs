@@ -23,7 +23,6 @@ pub mod admission;
 pub mod answer_group;
 mod append_window;
 mod change;
-mod commit_delay;
 mod core;
 mod corruption;
 mod elections;

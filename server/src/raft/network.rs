@@ -21,7 +21,6 @@ use store::mutants::{Bug, injected};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, StreamExt as _};
 
-use super::commit_delay::{self, FollowerRequests};
 use super::elections::Elections;
 use super::incarnation::Incarnations;
 use super::leader::LeaderLiveness;
@@ -46,7 +45,6 @@ pub struct PeerNetwork {
     pub liveness: Arc<LeaderLiveness>,
     pub incarnations: Arc<Incarnations>,
     pub confirmations: Arc<Confirmations>,
-    pub follower_requests: Arc<FollowerRequests>,
     pub snapshot_provider: snapshot_transfer::SnapshotProvider,
     pub log: Log,
     /// Index up to which the log is to be purged.
@@ -67,7 +65,6 @@ impl PeerNetwork {
             liveness: self.liveness.clone(),
             incarnations: self.incarnations.clone(),
             confirmations: self.confirmations.clone(),
-            follower_requests: self.follower_requests.clone(),
             snapshot_provider: self.snapshot_provider.clone(),
             log: self.log.clone(),
             purge: self.purge.clone(),
@@ -87,7 +84,6 @@ pub struct PeerLink {
     liveness: Arc<LeaderLiveness>,
     incarnations: Arc<Incarnations>,
     confirmations: Arc<Confirmations>,
-    follower_requests: Arc<FollowerRequests>,
     snapshot_provider: snapshot_transfer::SnapshotProvider,
     log: Log,
     purge: watch::Receiver<u64>,
@@ -201,9 +197,6 @@ impl RaftNetworkV2<Types> for PeerLink {
                 AnswerReader { term, to, peer, acknowledged, confirmations, unanswered };
             let mut stall_detector =
                 ReplicationStallDetector::new(sent.clone(), start_index, self.purge.clone());
-            let follower_requests = self.follower_requests.clone();
-            let is_idle = move || follower_requests.is_idle(to);
-            let input = Box::pin(commit_delay::merge(input, limits::COMMIT_DELAY, is_idle));
             let requests = count_requests(tokio_stream::once(first).chain(input), sent);
             let (acknowledged, confirmations) =
                 (reader.acknowledged.clone(), reader.confirmations.clone());

@@ -27,7 +27,6 @@ use super::peer_channel::{AbortHandle, PeerChannel};
 use crate::config::PeerTimeouts;
 use crate::config::Url;
 use crate::limits;
-use crate::net::joined_writes::JoinedWrites;
 use crate::net::metered::{MeteredStream, TrafficMeter};
 use crate::net::tls::{Connector, Stream};
 use crate::storage::store_handle::StoreHandle;
@@ -265,7 +264,7 @@ impl PeerPool {
             let (address_book, abort_handle) = (address_book.clone(), connector_abort.clone());
             let was_connected = was_connected.clone();
             async move {
-                let stream = JoinedWrites::new(address_book.connect(id).await?);
+                let stream = address_book.connect(id).await?;
                 was_connected.store(true, Relaxed);
                 io::Result::Ok(TokioIo::new(abort_handle.wrap(stream)))
             }

@@ -161,7 +161,6 @@ impl PeerService {
         if self.context.status().leader != self.me.member_id {
             return None;
         }
-        self.context.follower_requests.record(requester.id);
         confirmation::read_index(&self.raft, &self.context, Some(requester)).await
     }
 
@@ -346,8 +345,7 @@ impl peer_server::Peer for PeerService {
         request: Request<peer::ProposeRequest>,
     ) -> Answer<peer::ProposeResponse> {
         let message = request.into_inner();
-        let from = self.check(message.identity)?;
-        self.context.follower_requests.record(from);
+        self.check(message.identity)?;
         let (refusal_tx, mut refusals) = mpsc::unbounded_channel();
         forward::accept(&self.raft, &self.context, message, refusal_tx).await.map_err(|error| {
             match error {

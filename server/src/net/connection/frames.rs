@@ -41,14 +41,6 @@ impl FrameHeader {
     }
 }
 
-/// True if the bytes are one HEADERS frame.
-pub fn is_only_headers(bytes: &[u8]) -> bool {
-    bytes.split_first_chunk().is_some_and(|(header, payload)| {
-        let header = FrameHeader::decode(*header);
-        header.kind == HEADERS && header.length == payload.len()
-    })
-}
-
 /// Finds the frame headers in one direction of a connection. The bytes may arrive in pieces of any
 /// size.
 #[derive(Debug, Default)]
