@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::endpoint::{Endpoint, TlsFiles};
-use crate::growth::Dimension;
 use crate::rows::Row;
 use crate::scenario::{Kind, Scenario};
 use crate::workload::Order;
@@ -254,6 +253,42 @@ fn parse_rate(text: &str) -> std::result::Result<f64, String> {
     match text.parse() {
         Ok(rate) if (0.01..=1e7).contains(&rate) => Ok(rate),
         _ => Err("calls a second, between 0.01 and 10000000".into()),
+    }
+}
+
+/// The number that grows in a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Dimension {
+    /// 10,000 to 10M keys
+    Keys,
+    /// 10 to 10,000 watchers
+    Watchers,
+    /// 1, 3 and 5 members
+    Members,
+}
+
+impl Dimension {
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Self::Keys => {
+                "One store grows by transactions of many puts, with values of 64 B. Puts and reads \
+                 have 1536 streams,\nand a list has 1000 keys. The compaction follows a put to a \
+                 tenth of the keys."
+            }
+            Self::Watchers => {
+                "Each watcher has its own stream. For CPU per event and RSS all receive every put, \
+                 at 500 puts/s or\n50,000 events/s at most. Watchers of one key, or of a prefix \
+                 with ten, resume 100,000 revisions back."
+            }
+            Self::Members => {
+                "1536 streams at the leader, 10,000 keys with 1 KiB. CPU and RSS are the sums of \
+                 all members."
+            }
+        }
     }
 }
 

@@ -3,59 +3,24 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use clap::ValueEnum;
+use clap::ValueEnum as _;
 use harness::Target;
 
+use crate::cli::{self, Dimension};
 use crate::measure::{Machine, OtherProcesses};
 use crate::rows::RunSize;
 use crate::rows::requests::{at_leader, measure};
 use crate::rows::watchers::{History, WatchedKeys, watched_puts};
 use crate::scenario::{Kind, Scenario};
 use crate::servers::{ServerOptions, ServerProgram, Servers};
-use crate::table::Unit::{Megabytes, Micros, PerSecond, Seconds};
-use crate::table::{Align, Table, Unit, format_figure};
-use crate::{admin, cli, print};
+use crate::table::Unit::{self, Megabytes, Micros, PerSecond, Seconds};
+use crate::table::{Align, Table, format_figure};
+use crate::{admin, print};
 
 const VALUE_BYTES: usize = 64;
 /// Rate of puts beside watchers. It is lower where they would cause more events than this.
 const PUTS_PER_SECOND: f64 = 500.0;
 const EVENTS_PER_SECOND_MAX: f64 = 50_000.0;
-
-/// The number that grows in a table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Dimension {
-    /// 10,000 to 10M keys
-    Keys,
-    /// 10 to 10,000 watchers
-    Watchers,
-    /// 1, 3 and 5 members
-    Members,
-}
-
-impl Dimension {
-    fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
-
-    fn description(self) -> &'static str {
-        match self {
-            Self::Keys => {
-                "One store grows by transactions of many puts, with values of 64 B. Puts and reads \
-                 have 1536 streams,\nand a list has 1000 keys. The compaction follows a put to a \
-                 tenth of the keys."
-            }
-            Self::Watchers => {
-                "Each watcher has its own stream. For CPU per event and RSS all receive every put, \
-                 at 500 puts/s or\n50,000 events/s at most. Watchers of one key, or of a prefix \
-                 with ten, resume 100,000 revisions back."
-            }
-            Self::Members => {
-                "1536 streams at the leader, 10,000 keys with 1 KiB. CPU and RSS are the sums of \
-                 all members."
-            }
-        }
-    }
-}
 
 /// Figures of one size, each with the name of its column.
 type Cells = Vec<(&'static str, f64, Unit)>;

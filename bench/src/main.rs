@@ -7,6 +7,7 @@
 
 mod h2;
 mod load;
+mod stats;
 mod workload;
 
 mod measure;
@@ -33,6 +34,7 @@ use std::fs;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
+use base::panics;
 use clap::Parser;
 
 use cli::{Cli, Command};

@@ -2,11 +2,13 @@
 
 use std::error::Error;
 
+use client::transport;
 use proto::etcdserverpb::ResponseHeader;
 use tonic::{Code, Status};
-pub(crate) use transport::root_cause;
 
 use crate::program;
+
+pub(crate) use client::transport::root_cause;
 
 /// Exit codes with etcdctl's meaning. Success is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

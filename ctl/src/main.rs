@@ -29,13 +29,13 @@ mod survey;
 
 use std::process::ExitCode;
 
+use base::panics;
 use clap::CommandFactory;
 use command_line::flags_behind_command;
 
 use crate::arguments::etcdctl::{self, ParsedLine};
 use crate::arguments::extensions;
-use crate::cmd::completion;
-use crate::cmd::{Cli, help};
+use crate::cmd::{Cli, completion, help};
 use crate::failure::{Exit, Failure};
 
 fn main() -> ExitCode {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
+use base::text::{printable, printable_lines};
 use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use serde_json::Value;
-use text::{printable, printable_lines};
 use time::OffsetDateTime;
 use tonic::Status;
 

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use harness::history::cluster_test::Violation;
 use harness::{ClusterOptions, Node, NodeOptions};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::Runtime;
 
-use crate::crash_test::violation;
 use crate::print::progress;
 use crate::scratch;
 
@@ -74,6 +74,10 @@ fn parse_mb(status: &str, field: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1024 / 1_000_000)
+}
+
+pub(crate) fn violation(message: impl Into<String>) -> anyhow::Error {
+    Violation(vec![message.into()]).into()
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use harness::history::check::{Checker, Summary};
-use harness::history::client_pool::SharedState;
-use harness::history::client_pool::{ClientHistory, ClientPool};
+use harness::history::client_pool::{ClientHistory, ClientPool, SharedState};
 use harness::history::data::{Compaction, Operation, Outcome, Write};
 use harness::history::inspect::inspect;
 use harness::history::wire::{self, Failure};
@@ -20,13 +19,9 @@ use rand::rngs::StdRng;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-use crate::common::{round_rng, runtime};
+use crate::common::{round_rng, runtime, violation};
 
 pub(crate) use harness::history::cluster_test::Violation;
-
-pub(crate) fn violation(message: impl Into<String>) -> anyhow::Error {
-    Violation(vec![message.into()]).into()
-}
 
 /// Returns the violation of a member that does not start again, without its log, which is printed
 /// separately.

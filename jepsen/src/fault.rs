@@ -5,13 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::Args;
 use harness::Target;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde::{Deserialize, Serialize};
-
-use crate::fault_run::FaultKinds;
 
 /// Maximum number of faults in a round.
 const STEPS_MAX: usize = 8;
@@ -325,6 +324,23 @@ pub(crate) fn load_steps(
         Ok(step)
     };
     (1..).zip(text.lines()).map(parse).collect()
+}
+
+#[derive(Args, Debug, Default)]
+pub(crate) struct FaultKinds {
+    /// Kind of fault to leave out, as named in the result; may be repeated
+    #[arg(long, value_name = "KIND")]
+    pub(crate) without: Vec<String>,
+    /// Inject only this kind of fault; may be repeated
+    #[arg(long, value_name = "KIND", conflicts_with = "without")]
+    pub(crate) only: Vec<String>,
+}
+
+impl FaultKinds {
+    pub(crate) fn include(&self, fault: Fault) -> bool {
+        let kind = fault.kind();
+        !self.without.contains(&kind) && (self.only.is_empty() || self.only.contains(&kind))
+    }
 }
 
 #[cfg(test)]

@@ -13,10 +13,10 @@ use harness::history::data;
 use harness::{Cluster, ClusterOptions, Members, Target, enter_namespace};
 use rand::rngs::StdRng;
 
-use crate::common::CommonArgs;
-use crate::crash_test::{small_limits, violation};
+use crate::common::{CommonArgs, violation};
+use crate::crash_test::small_limits;
 use crate::disks::MemberDisks;
-use crate::fault::{Fault, ScheduledFault, draw_steps, load_steps, save_steps};
+use crate::fault::{Fault, FaultKinds, ScheduledFault, draw_steps, load_steps, save_steps};
 use crate::image;
 use crate::nemesis::Nemesis;
 use crate::print::progress;
@@ -62,22 +62,7 @@ pub(crate) struct FaultRun {
     common: CommonArgs,
 }
 
-#[derive(Args, Debug, Default)]
-pub(crate) struct FaultKinds {
-    /// Kind of fault to leave out, as named in the result; may be repeated
-    #[arg(long, value_name = "KIND")]
-    without: Vec<String>,
-    /// Inject only this kind of fault; may be repeated
-    #[arg(long, value_name = "KIND", conflicts_with = "without")]
-    only: Vec<String>,
-}
-
 impl FaultKinds {
-    pub(crate) fn include(&self, fault: Fault) -> bool {
-        let kind = fault.kind();
-        !self.without.contains(&kind) && (self.only.is_empty() || self.only.contains(&kind))
-    }
-
     /// Fails if a kind given with `--only` did not happen, or if too few kinds did: such a run
     /// proves nothing.
     fn expect_kinds(&self, rounds: u64, fault_counts: &FaultCounts) -> Result<()> {

@@ -25,7 +25,12 @@ mod print;
 
 use std::process::ExitCode;
 
+use base::panics;
 use clap::{Parser, Subcommand};
+use kvjepsen::workload::append::AppendWorkload;
+use kvjepsen::workload::auth::AuthWorkload;
+use kvjepsen::workload::kubernetes::KubernetesWorkload;
+use kvjepsen::workload::leases::LockWorkload;
 use tokio::signal::unix::{SignalKind, signal};
 
 use cmd::crash::Crash;
@@ -43,10 +48,6 @@ use cmd::shrink::Shrink;
 use cmd::upgrade::Upgrade;
 use cmd::workload::{WorkloadRun, examples};
 use crash_test::Violation;
-use kvjepsen::workload::append::AppendWorkload;
-use kvjepsen::workload::auth::AuthWorkload;
-use kvjepsen::workload::kubernetes::KubernetesWorkload;
-use kvjepsen::workload::leases::LockWorkload;
 
 /// Inject the faults that kvd (or etcd) must survive, and check the history of the clients
 #[derive(Debug, Parser)]

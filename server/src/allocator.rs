@@ -5,11 +5,16 @@
 //! to 50 ms after a large response, so the maintenance thread does it before the allocator would, on any
 //! thread.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
 
-use crate::limits;
+/// Interval at which each runtime collects the memory that other threads have freed.
+const MEMORY_COLLECTION_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which the maintenance thread returns free memory to the kernel, and the time after which
+/// any thread does so, because that one waits for the disk.
+const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+const ALLOCATOR_RELEASE_DELAY: Duration = Duration::from_secs(5);
 
 /// mimalloc's option `purge_delay`, for which its crate has no constant.
 const PURGE_DELAY: mi_option_t = 15;
@@ -19,7 +24,7 @@ const PR_THP_DISABLE_EXCEPT_ADVISED: libc::c_ulong = 1 << 1;
 /// To be called before other threads exist.
 #[expect(unsafe_code, reason = "a function of the allocator that has no safe name")]
 pub fn configure_allocator() {
-    let delay_ms = limits::ALLOCATOR_RELEASE_DELAY.as_millis() as libc::c_long;
+    let delay_ms = ALLOCATOR_RELEASE_DELAY.as_millis() as libc::c_long;
     // SAFETY: the option exists, and takes any number.
     unsafe { mi_option_set_default(PURGE_DELAY, delay_ms) };
     disable_huge_pages();
@@ -49,7 +54,7 @@ fn collect(releases: bool) {
 
 /// Returns all free memory to the kernel, unless the last time was too recent.
 pub fn release_free_memory(last_release: &mut Instant) {
-    if last_release.elapsed() >= limits::MEMORY_RELEASE_INTERVAL {
+    if last_release.elapsed() >= MEMORY_RELEASE_INTERVAL {
         collect(true);
         *last_release = Instant::now();
     }
@@ -58,7 +63,7 @@ pub fn release_free_memory(last_release: &mut Instant) {
 /// A task for each runtime.
 pub async fn keep_collecting_free_memory() {
     loop {
-        tokio::time::sleep(limits::MEMORY_COLLECTION_INTERVAL).await;
+        tokio::time::sleep(MEMORY_COLLECTION_INTERVAL).await;
         collect(false);
     }
 }

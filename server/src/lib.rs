@@ -3,17 +3,18 @@
 //! The path of a put. Each step is one function:
 //!
 //! ```text
-//!  1 api/kv.rs                  put       checks the request and builds the command
-//!  2 replica/mod.rs             propose   admission control; all requests that are ready in this turn
-//!                                         of the client runtime go to the raft thread as one message
-//!  3 raft/core.rs               propose   `Raft::write`: openraft merges them into one append
-//!  4 raft/log.rs                append    queues the entries as log records for the thread `kvd-log`
-//!  5 store wal/                 write     one write and one fdatasync for all queued records
-//!  6 raft/state_machine.rs      apply     applies the committed entries in order
-//!  7 store mvcc/                apply     next revision, index, encoded KeyValue, event
-//!  8 watch/                     publish   wakes the watch streams, and never blocks apply
-//!  9 raft/requests.rs           flush     returns the results, one message per client runtime
-//! 10 api/kv.rs                  put       header, response
+//!  1 http/router.rs              serve         sends the request to `Services`, which checks it and calls tonic
+//!  2 api/kv.rs                   serve_put     checks the put; `propose` reserves memory for the response
+//!  3 replica/mod.rs              propose_as    quota and admission control; the proposals of one turn of the
+//!                                              client runtime go to the raft thread as one message
+//!  4 raft/driver.rs              propose       `Raft::write`, or forwards them to the leader
+//!  5 raft/log.rs                 append        queues the entries for the thread `kvd-log`
+//!  6 store: wal/writer.rs        run           one write and one fdatasync for all queued entries
+//!  7 raft/state_machine.rs       apply         applies the committed entries in order
+//!  8 store: mvcc/apply/write.rs  put           next revision, index, encoded KeyValue, event
+//!  9 watch/hub.rs                publish       wakes the watch streams, and never blocks apply
+//! 10 raft/proposals/requests.rs  flush         returns the results, one message per client runtime
+//! 11 api/kv.rs                   serve_put     completes the header, and returns the response
 //! ```
 //! A linearizable range waits for a read index (`read_barrier`), then reads the local store.
 //! Checkpoints (`maintenance/thread.rs`) write rows from memory to the engine in the background. Apply
@@ -24,15 +25,15 @@
 #![allow(unreachable_pub)]
 
 // From top to bottom: a module uses only those below it. `tests/it/tidy.rs` checks that.
+mod cli;
+
 mod process;
 
 mod http;
 
 mod api;
 
-mod join;
-
-mod backup;
+mod ops;
 
 mod maintenance;
 
@@ -48,7 +49,6 @@ mod auth;
 
 mod storage;
 
-mod monitor;
 mod net;
 
 mod telemetry;
@@ -67,10 +67,10 @@ mod stop;
 mod remedy;
 mod versions;
 
+pub use crate::cli::config_command::{Report as ConfigReport, run as config_command};
+pub use crate::cli::setup::run as setup_command;
 pub use allocator::configure_allocator;
-pub use process::command::{Report as ConfigReport, run as config_command};
 pub use process::run;
-pub use process::setup::run as setup_command;
 pub use stop::{end_by_signal, exit_code};
 pub use telemetry::logging;
 

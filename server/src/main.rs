@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
+use base::{panics, text};
 use server::config::{self, Config, Startup};
 use server::{ConfigReport, logging};
 

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use text::shell_word;
+use base::text::shell_word;
 
 /// A process has one member, and the errors arise in threads that have no settings.
 static JOINS_BY_TOKEN: AtomicBool = AtomicBool::new(false);

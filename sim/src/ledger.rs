@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use panics::lock;
+use base::panics::lock;
 use server::observer::Observer;
 use store::LogId;
 use store::mvcc::{ApplyResult, Member, Store};

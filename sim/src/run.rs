@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use base::panics;
 use harness::Members;
 use tokio::time::{sleep, timeout};
 
@@ -56,7 +57,8 @@ fn test_process(plan: &Plan, ledger: &Ledger, trace: Trace) -> ! {
     let runtime = runtime.enable_all().on_thread_park(move || parked.on_park()).build();
     let runtime = runtime.expect("a simulated machine has what a runtime needs");
     let nemesis = Nemesis::new(&cluster);
-    let faults = inject_faults(plan, &cluster, &nemesis);
+    // Boxed, because each future that awaits it would have a copy on the stack in a debug build.
+    let faults = Box::pin(inject_faults(plan, &cluster, &nemesis));
     let result = runtime.block_on(async {
         tokio::select! {
             biased;

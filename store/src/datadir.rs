@@ -19,9 +19,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use base::text;
+
+use layout::{Layout, MEMBER};
+
 pub use builder::DataDirBuilder;
 pub use layout::unused_name;
-use layout::{Layout, MEMBER};
 pub use replacement::Replacement;
 
 mod builder;

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use base::text;
 use store::Fatal;
 use store::datadir::DataDirError;
 

@@ -1,13 +1,14 @@
 //! Output formats of the answers, as etcdutl 3.7 writes them.
 
 use std::ffi::OsStr;
-pub(crate) use text::humanize_bytes;
 
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
 use crate::program::ProgramName;
+
+pub(crate) use base::text::humanize_bytes;
 
 /// Lets shells complete the names of the formats, but accepts any name: an unknown one has an exit
 /// code of its own.

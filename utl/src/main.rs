@@ -25,6 +25,7 @@ mod source;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use base::{panics, text};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
 use command_line::{find_command, flags_behind_command};

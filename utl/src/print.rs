@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use base::text::{printable, printable_lines};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
-use text::{printable, printable_lines};
 use time::OffsetDateTime;
 
 use crate::failure::{Exit, Failure};

@@ -20,5 +20,6 @@
 mod engine;
 mod group;
 
+pub(crate) use crate::stats::{GroupStats, Latencies};
 pub(crate) use engine::{Engine, Limit};
-pub(crate) use group::{GroupSpec, GroupStats, Latencies, Pace};
+pub(crate) use group::{GroupSpec, Pace};

@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use base::text::{self, printable};
 use clap::{Args, Subcommand};
 use proto::kvdpb::{BackupTarget, CreateBackupRequest, ForgetBackupsRequest, ListBackupsRequest};
-use text::printable;
 use tonic::{Code, Response, Status};
 
 use crate::failure::{Exit, Failure};

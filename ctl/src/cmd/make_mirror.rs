@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
+use client::transport::TlsOptions;
 use proto::KeyValue;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use proto::mvccpb::event::EventType;
-use transport::TlsOptions;
 
 use super::get::one_of;
 use super::int;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use base::text;
 use clap::{Args, Subcommand};
 use proto::kvdpb::{
     CreateTokenRequest, CreateTokenResponse, JoinToken, ListTokensRequest, RevokeTokenRequest,

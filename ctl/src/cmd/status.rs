@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use base::text::{day, printable};
 use clap::Args;
-use health::{COLUMNS, Finding, Member, MemberAnswer, Severity, State, Survey};
+use client::health::{COLUMNS, Finding, Member, MemberAnswer, Severity, State, Survey};
 use serde::Serialize;
-use text::{day, printable};
 
 use crate::failure::{Exit, Failure};
 use crate::format::columns;

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Read};
 use std::time::{Duration, Instant};
 
+use base::text;
 use clap::Args;
 use proto::kvdpb::PrefixesRequest;
 use proto::kvdpb::prefixes_request::Order;

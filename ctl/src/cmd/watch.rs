@@ -10,6 +10,7 @@ use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
+use base::text;
 use clap::{Args, Parser};
 use proto::etcdserverpb::WatchCreateRequest;
 use proto::mvccpb::Event;

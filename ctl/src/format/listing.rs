@@ -5,6 +5,7 @@
 //! with an object per row, plain numbers, and stable names.
 
 use anstyle::{AnsiColor, Style as Paint};
+use base::text;
 use serde_json::{Map, Value};
 
 use crate::go;

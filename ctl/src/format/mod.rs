@@ -35,8 +35,8 @@ use proto::{KeyValue, etcdserverpb as pb};
 use crate::failure::{Exit, Failure, header};
 use crate::keys::prefix_end;
 
+pub(crate) use base::text::printable;
 pub(crate) use listing::{Cell, Listing, RowStyle, columns, key_in_json};
-pub(crate) use text::printable;
 
 /// Receiver of the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 //! kvctl prints the table of etcdctl up to 3.6, which scripts split at `|`. Called as etcdctl, it
 //! prints that of 3.7.
 
+use base::text;
+
 use crate::failure::Failure;
 use crate::format::{
     Answer, AnswerKind, Format, Reader, Style, hash_cells, member_cells, status_cells,

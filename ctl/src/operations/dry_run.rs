@@ -1,6 +1,7 @@
 //! `--dry-run`: finds out with reads what a command would do. If the server would reject the
 //! command, the error has the same words.
 
+use base::text;
 use proto::etcdserverpb as pb;
 
 use crate::failure::{Exit, Failure};

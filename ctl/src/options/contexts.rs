@@ -9,6 +9,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use base::text;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Exit, Failure, root_cause};

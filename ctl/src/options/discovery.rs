@@ -1,6 +1,6 @@
 //! `--discovery-srv`: finds endpoints by the SRV records of a domain name, as in etcdctl.
 
-use dns::Target;
+use client::dns::{self, Target};
 
 use crate::failure::{Exit, Failure};
 use crate::print;

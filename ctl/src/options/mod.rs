@@ -10,9 +10,9 @@ pub(crate) mod password;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::text::parse_bytes;
 use clap::Args;
-use text::parse_bytes;
-use transport::{Keepalive, TlsOptions};
+use client::transport::{Keepalive, TlsOptions};
 
 use self::discovery::Discovery;
 use crate::arguments::extensions;

@@ -2,6 +2,7 @@
 
 use std::io::BufRead;
 
+use base::text;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use client::transport::Channel;
 use prost::Message;
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -23,7 +24,6 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, GrpcMethod, Request, Status};
 
 use crate::options::{Login, Options};
-use transport::Channel;
 
 type Service = InterceptedService<Channel, AuthInterceptor>;
 

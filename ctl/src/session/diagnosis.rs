@@ -6,17 +6,19 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub(crate) use health::Diagnosis;
+use base::text;
+use client::transport::{self, Address, Certificate, PossibleCause, possible_cause, scheme};
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
-use transport::{Address, Certificate, PossibleCause, possible_cause, scheme};
 
 use crate::failure::{connection_advice, connection_error, root_cause};
 use crate::options::Options;
 use crate::program;
+
+pub(crate) use client::health::Diagnosis;
 
 /// Time limit of a diagnosis after a command has failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,6 +9,7 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use client::transport;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};

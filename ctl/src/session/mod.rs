@@ -6,17 +6,18 @@ mod dial;
 
 use std::time::{Duration, Instant};
 
+use base::text;
+use client::transport;
 use proto::etcdserverpb::{AuthUserGetRequest, MemberListRequest, MemberListResponse};
 use tokio::task::JoinSet;
 use tonic::{Code, Response, Status};
 
 use crate::failure::{Exit, Failure, NO_ANSWER, connection_error, is_unavailable, never_sent};
 use crate::options::Options;
-use crate::print;
-use crate::program;
 use crate::session::connection::needs_no_login;
 use crate::session::diagnosis::Diagnosis;
 use crate::session::dial::DialedEndpoint;
+use crate::{print, program};
 
 pub(crate) use connection::{Connection, is_auth_revision_error, is_token_error};
 pub(crate) use dial::{EndpointError, NoEndpoint};

@@ -14,18 +14,20 @@ mod probe;
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use health::{Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme};
+use client::health::{
+    Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
+};
+use client::transport;
 use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
-
-use probe::{
-    EndpointAnswers, ProbeResult, non_member, position, probe_endpoint, status, unmatched_endpoints,
-};
 
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::session::diagnosis::unix_seconds;
 use crate::session::{CallKind, EndpointError, NoEndpoint, Session, join_ordered};
+use probe::{
+    EndpointAnswers, ProbeResult, non_member, position, probe_endpoint, status, unmatched_endpoints,
+};
 
 /// Collects the data of all members.
 pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure> {

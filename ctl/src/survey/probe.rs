@@ -4,15 +4,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use health::{
+use client::health::{
     ClockOffset, Diagnosis, MemberAnswer, MemberMetrics, UnreachableEndpoint, without_scheme,
 };
+use client::transport::{self, Address, Certificate};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::StatusResponse;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use transport::{Address, Certificate};
 
 use crate::failure::{Failure, connection_error};
 use crate::options::Options;

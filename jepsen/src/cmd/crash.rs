@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use harness::history::check::Summary;
+use harness::history::client_pool::{ClientHistory, ClientPool};
+use harness::history::write_generator::ClientOptions;
 use harness::{ExpectedFiles, Target, check_files, findings};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::process::Signal;
 
-use crate::common::CommonArgs;
+use crate::common::{CommonArgs, violation};
 use crate::crash_test::{
-    CrashPoint, CrashTest, expect_no_panic, expect_running, small_limits, start_failure, violation,
+    CrashPoint, CrashTest, expect_no_panic, expect_running, small_limits, start_failure,
 };
 use crate::damage::{self, DamageReport, FileCorruptor};
 use crate::image;
 use crate::print::progress;
-use harness::history::check::Summary;
-use harness::history::client_pool::{ClientHistory, ClientPool};
-use harness::history::write_generator::ClientOptions;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -14,17 +14,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use harness::{ExpectedFiles, NodeOptions, Target, check_files};
-use rand::Rng;
-use rustix::process::Signal;
-
-use crate::crash_test::{CrashTest, expect_running, small_limits, start_failure, violation};
-use crate::image::{self, Ballast, Image};
-use crate::print::progress;
 use harness::history::check::Summary;
 use harness::history::client_pool::ClientHistory;
 use harness::history::data::{KEY_MAX, Operation, Outcome};
 use harness::history::write_generator::ClientOptions;
+use harness::{ExpectedFiles, NodeOptions, Target, check_files};
+use rand::Rng;
+use rustix::process::Signal;
+
+use crate::common::violation;
+use crate::crash_test::{CrashTest, expect_running, small_limits, start_failure};
+use crate::image::{self, Ballast, Image};
+use crate::print::progress;
 
 const EXAMPLES: &str = "\
 Examples:

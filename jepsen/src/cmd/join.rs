@@ -21,8 +21,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
-use crate::common::{CommonArgs, memory_mb, runtime};
-use crate::crash_test::violation;
+use crate::common::{CommonArgs, memory_mb, runtime, violation};
 use crate::print::progress;
 
 const EXAMPLES: &str = "\

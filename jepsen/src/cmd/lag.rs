@@ -11,8 +11,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::common::{CommonArgs, runtime};
-use crate::crash_test::{Violation, violation};
+use crate::common::{CommonArgs, runtime, violation};
+use crate::crash_test::Violation;
 use crate::print::progress;
 
 const EXAMPLES: &str = "\

@@ -11,16 +11,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use harness::history::wire::Failure;
 use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
-use crate::common::{CommonArgs, memory_mb, runtime};
-use crate::crash_test::violation;
+use crate::common::{CommonArgs, memory_mb, runtime, violation};
 use crate::print::progress;
-use harness::history::wire::Failure;
 
 const EXAMPLES: &str = "\
 Examples:

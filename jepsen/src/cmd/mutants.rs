@@ -10,7 +10,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
-use crate::crash_test::{Violation, violation};
+use crate::common::violation;
+use crate::crash_test::Violation;
 use crate::print::{progress, verdict};
 
 const EXAMPLES: &str = "\

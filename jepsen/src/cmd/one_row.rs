@@ -17,7 +17,7 @@ use clap::Args;
 use harness::{Client, ExpectedFiles, Node, NodeOptions, Target, check_files};
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 
-use crate::crash_test::violation;
+use crate::common::violation;
 use crate::image::{self, Image};
 use crate::print::progress;
 

@@ -32,9 +32,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
-use crate::common::{CommonArgs, runtime};
+use crate::common::{CommonArgs, runtime, violation};
 use crate::crash_test::{
-    CrashPoint, CrashTest, Violation, expect_running, small_limits, start_failure, violation,
+    CrashPoint, CrashTest, Violation, expect_running, small_limits, start_failure,
 };
 use crate::disks::{IMAGE_MIB, MemberDisks, verify_power_cut, wait_stopped};
 use crate::image::{self, Image};

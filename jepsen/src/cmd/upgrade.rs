@@ -16,8 +16,8 @@ use harness::history::write_generator::ClientOptions;
 use harness::{Cluster, ClusterOptions, ExpectedFiles, Members, Target, check_files};
 use rand::seq::SliceRandom;
 
-use crate::common::{CommonArgs, round_rng, runtime};
-use crate::crash_test::{small_limits, violation};
+use crate::common::{CommonArgs, round_rng, runtime, violation};
+use crate::crash_test::small_limits;
 use crate::print::progress;
 
 const EXAMPLES: &str = "\

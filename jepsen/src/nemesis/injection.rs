@@ -19,7 +19,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::{Nemesis, next_member};
-use crate::crash_test::{Violation, violation};
+use crate::common::violation;
+use crate::crash_test::Violation;
 use crate::damage::FileCorruptor;
 use crate::fault::Fault;
 

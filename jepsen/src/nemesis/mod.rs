@@ -19,7 +19,8 @@ use rand::rngs::StdRng;
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::crash_test::{Violation, expect_no_panic, violation};
+use crate::common::violation;
+use crate::crash_test::{Violation, expect_no_panic};
 use crate::damage::{self, FileCorruptor};
 use crate::disks::{self, MemberDisks};
 use crate::fault::{ClusterCapabilities, Fault, ScheduledFault};

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::text;
 use store::Fatal;
 use store::boot::{self, InitProgress, init_from_source};
 use store::cluster::InitialMembers;

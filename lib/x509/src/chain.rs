@@ -1,9 +1,11 @@
 //! Finds a chain from a presented certificate to a trusted one, and judges it. Clients, members and
 //! servers are all judged here, and the trusted certificate like any other of the chain.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::text;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, DistinguishedName, OtherError};
 use x509_parser::parse_x509_certificate;
@@ -11,7 +13,7 @@ use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
 use crate::certificate::Certificate;
-use crate::policies;
+use crate::policies::ANY_POLICY;
 use crate::signature::{self, SignatureError};
 
 /// Maximum number of issuers that one search tries, as in Go. Certificates that name each other as
@@ -116,7 +118,7 @@ impl ChainCheck<'_> {
         if !self.is_for_usage(leaf) {
             return Err(CertificateError::InvalidPurpose);
         }
-        if !policies::are_valid(chain) {
+        if !are_policies_valid(chain) {
             let reason = format!("the certificate {leaf} lacks a policy that its CA requires");
             return Err(refusal(format!("{reason}; issue one with a policy of that CA")));
         }
@@ -252,4 +254,28 @@ impl<'a> Search<'a> {
         self.tried += 1;
         self.tried <= ISSUERS_TRIED_MAX && !chain.iter().any(is_same)
     }
+}
+
+/// True unless the chain lacks a policy that it needs. It begins with the presented certificate and
+/// ends with the trusted one, whose policies do not count.
+fn are_policies_valid(chain: &[&Certificate<'_>]) -> bool {
+    let [leaf, intermediates @ .., _] = chain else { return true };
+    let mut expected = HashSet::from([ANY_POLICY]);
+    let [mut until_required, mut until_no_mappings, mut until_no_any] = [u32::MAX; 3];
+    for authority in intermediates.iter().rev() {
+        let (policies, is_self_issued) = (&authority.policies, authority.is_self_issued());
+        let valid = policies.continued(&expected, until_no_any > 0 || is_self_issued);
+        let Some(below) = policies.mapped(&valid, until_no_mappings > 0) else { return false };
+        expected = below;
+        for (counter, limit) in [
+            (&mut until_required, policies.require_after),
+            (&mut until_no_mappings, policies.forbid_mappings_after),
+            (&mut until_no_any, policies.forbid_any_after),
+        ] {
+            let counted = counter.saturating_sub(u32::from(!is_self_issued));
+            *counter = counted.min(limit.unwrap_or(u32::MAX));
+        }
+    }
+    let is_required = until_required <= 1 || leaf.policies.require_after == Some(0);
+    !is_required || !leaf.policies.continued(&expected, until_no_any > 0).is_empty()
 }

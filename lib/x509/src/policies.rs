@@ -3,10 +3,8 @@
 
 use std::collections::HashSet;
 
-use crate::certificate::Certificate;
-
 /// The identifier 2.5.29.32.0.
-const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
+pub(crate) const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
 
 /// What the extensions of one certificate say about policies. The numbers count the certificates that
 /// may follow before a rule applies.
@@ -22,7 +20,11 @@ pub(crate) struct Policies {
 
 impl Policies {
     /// Returns the policies of this certificate that continue one of its issuer.
-    fn continued<'a>(&'a self, above: &HashSet<&'a [u8]>, allows_any: bool) -> HashSet<&'a [u8]> {
+    pub(crate) fn continued<'a>(
+        &'a self,
+        above: &HashSet<&'a [u8]>,
+        allows_any: bool,
+    ) -> HashSet<&'a [u8]> {
         let own = self.own.iter().map(Vec::as_slice);
         let is_expected = |policy: &&[u8]| above.contains(policy) || above.contains(ANY_POLICY);
         let mut valid: HashSet<_> =
@@ -34,7 +36,7 @@ impl Policies {
     }
 
     /// Returns the policies that the next certificate can continue. None if a mapping is invalid.
-    fn mapped<'a>(
+    pub(crate) fn mapped<'a>(
         &'a self,
         valid: &HashSet<&'a [u8]>,
         allows_mappings: bool,
@@ -51,28 +53,4 @@ impl Policies {
         }
         Some(below)
     }
-}
-
-/// True unless the chain lacks a policy that it needs. It begins with the presented certificate and
-/// ends with the trusted one, whose policies do not count.
-pub(crate) fn are_valid(chain: &[&Certificate<'_>]) -> bool {
-    let [leaf, intermediates @ .., _] = chain else { return true };
-    let mut expected = HashSet::from([ANY_POLICY]);
-    let [mut until_required, mut until_no_mappings, mut until_no_any] = [u32::MAX; 3];
-    for authority in intermediates.iter().rev() {
-        let (policies, is_self_issued) = (&authority.policies, authority.is_self_issued());
-        let valid = policies.continued(&expected, until_no_any > 0 || is_self_issued);
-        let Some(below) = policies.mapped(&valid, until_no_mappings > 0) else { return false };
-        expected = below;
-        for (counter, limit) in [
-            (&mut until_required, policies.require_after),
-            (&mut until_no_mappings, policies.forbid_mappings_after),
-            (&mut until_no_any, policies.forbid_any_after),
-        ] {
-            let counted = counter.saturating_sub(u32::from(!is_self_issued));
-            *counter = counted.min(limit.unwrap_or(u32::MAX));
-        }
-    }
-    let is_required = until_required <= 1 || leaf.policies.require_after == Some(0);
-    !is_required || !leaf.policies.continued(&expected, until_no_any > 0).is_empty()
 }

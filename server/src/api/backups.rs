@@ -1,16 +1,16 @@
 //! `kvdpb.Backups`: the reports of the members that make backups, and backups on request. The list needs
 //! no other member, because it matters most when the cluster has no quorum.
 
-use proto::kvdpb::backups_server;
+use base::text;
 use proto::kvdpb::{
     BackupFile, BackupTarget, CreateBackupRequest, CreateBackupResponse, ForgetBackupsRequest,
-    ForgetBackupsResponse, ListBackupsRequest, ListBackupsResponse,
+    ForgetBackupsResponse, ListBackupsRequest, ListBackupsResponse, backups_server,
 };
 use tonic::{Request, Response, Status};
 
 use super::{Identity, status};
-use crate::backup::{BackupTask, files, records};
 use crate::limits::BACKUP_TIMEOUT;
+use crate::ops::backup::{BackupTask, files, records};
 use crate::replica::Replica;
 
 pub struct Backups {

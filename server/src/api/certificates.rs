@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::{Identity, disk, status};
 use crate::auth::devices::{DeviceAccess, DeviceRecord, RECORD_PREFIX};
 use crate::limits::{DEVICE_DAYS_MAX, DEVICE_NAME_BYTES_MAX, DEVICE_PREFIX_BYTES_MAX, DEVICES_MAX};
+use crate::net::tls;
 use crate::net::tls::pki::{self, Authority, DeviceKey};
 use crate::replica::Replica;
 use crate::replica::records::{Record, now};
@@ -162,7 +163,7 @@ impl certificates_server::Certificates for Certificates {
         let not_after = SystemTime::UNIX_EPOCH + Duration::from_secs(expires.unsigned_abs());
         let certificate =
             authority.sign_device(&name, &key, not_after).map_err(authority_failed)?;
-        let fingerprint = pki::fingerprint(certificate.der());
+        let fingerprint = tls::fingerprint(certificate.der());
         let record = DeviceRecord { fingerprint, access, prefix, expires, is_revoked: false };
         self.add(&name, &record).await?;
         tracing::info!(name, ?access, days, "issued the certificate of a device");

@@ -2,19 +2,20 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use proto::etcdserverpb::cluster_server;
 use proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader, cluster_server,
 };
-use proto::internal::{MemberUpdate, command::Op};
+use proto::internal::MemberUpdate;
+use proto::internal::command::Op;
 use tonic::{Request, Response, Status};
 
 use super::{Identity, status};
 use crate::config::{Url, ids};
-use crate::raft::requests::Admin;
-use crate::raft::{Change, types::Node};
+use crate::raft::Change;
+use crate::raft::membership::request::Node;
+use crate::raft::proposals::requests::Admin;
 use crate::replica::Replica;
 use crate::stop;
 use crate::telemetry::metrics::METRICS;

@@ -9,11 +9,14 @@ use tonic::Status;
 
 use super::status;
 use crate::blocking_threads::BlockingThreads;
-use crate::limits;
 
-static READS: LazyLock<BlockingThreads> =
-    LazyLock::new(|| BlockingThreads::new(limits::DISK_READS_MAX));
-static SCANS: Semaphore = Semaphore::const_new(limits::HASHES_MAX);
+/// Client reads that wait for the disk at the same time, each on its own thread. More reads wait for these.
+const DISK_READS_MAX: usize = 16;
+/// Hashes of the data that are computed for clients at the same time, with about 10 MiB each. More wait.
+const HASHES_MAX: usize = 2;
+
+static READS: LazyLock<BlockingThreads> = LazyLock::new(|| BlockingThreads::new(DISK_READS_MAX));
+static SCANS: Semaphore = Semaphore::const_new(HASHES_MAX);
 
 /// Runs one step of a read on a thread that may wait for the disk. Returns the read and the result.
 pub async fn step<R, T>(

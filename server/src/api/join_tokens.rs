@@ -3,20 +3,21 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::text;
 use proto::etcdserverpb::ResponseHeader;
-use proto::kvdpb::join_tokens_server;
 use proto::kvdpb::{
     CreateTokenRequest, CreateTokenResponse, ListTokensRequest, ListTokensResponse,
-    RevokeTokenRequest, RevokeTokenResponse,
+    RevokeTokenRequest, RevokeTokenResponse, join_tokens_server,
 };
 use tonic::{Request, Response, Status};
 
 use super::{Identity, disk, status};
 use crate::config::Url;
-use crate::join::token::{self, Token};
-use crate::join::tokens::{self, NewToken, StoredToken};
 use crate::limits::{JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX};
-use crate::net::tls::pki::{Authority, Fingerprint};
+use crate::net::tls::device::Fingerprint;
+use crate::net::tls::pki::Authority;
+use crate::ops::join::token::{self, Token};
+use crate::ops::join::tokens::{self, NewToken, StoredToken};
 use crate::replica::Replica;
 
 const DEFAULT_PORT_SUFFIX: &str = ":2379";

@@ -4,16 +4,14 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::time::Duration;
 
-use proto::etcdserverpb::lease_server;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, lease_server,
 };
 use proto::internal::command::Op;
-use store::Refusal;
 use store::mvcc::{Need, Response as StoreResponse};
-use store::thresholds;
+use store::{Refusal, thresholds};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,9 +21,11 @@ use super::{Identity, authorize_proposal, status, wrong_response};
 use crate::auth::Client;
 use crate::consensus::Unavailable;
 use crate::lease::{LeaseRequest, LeaseTtl};
-use crate::limits;
 use crate::memory::{RESPONSES, Reservation, counted, responses};
 use crate::replica::{LeaseQuery, Replica};
+
+/// Keepalive requests of one stream that may wait for their responses.
+const LEASE_KEEPALIVES_AHEAD: usize = 128;
 
 #[derive(Clone)]
 pub struct Lease {
@@ -207,7 +207,7 @@ impl Lease {
                     }
                 }
                 request = requests.message(),
-                    if open && pending.len() < limits::LEASE_KEEPALIVES_AHEAD => {
+                    if open && pending.len() < LEASE_KEEPALIVES_AHEAD => {
                     match request? {
                         Some(LeaseKeepAliveRequest { id }) => {
                             let keep_alive = self.begin_renewal(client, id).await;

@@ -7,14 +7,14 @@ use std::time::Instant;
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
-use proto::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
     HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    StatusRequest, StatusResponse, maintenance_server,
 };
-use proto::internal::{self, command::Op};
+use proto::internal;
+use proto::internal::command::Op;
 use store::mvcc::{HashKvRead, HashRead, Response as StoreResponse, Store};
 use store::wal::Wal;
 use tokio::sync::Semaphore;
@@ -26,7 +26,7 @@ use super::{Identity, disk, status, wrong_response};
 use crate::auth::Client;
 use crate::limits;
 use crate::memory::TooManyRequests;
-use crate::raft::requests::Admin;
+use crate::raft::proposals::requests::Admin;
 use crate::replica::Replica;
 use crate::storage::defragment::{DefragmentError, Defragmenter};
 use crate::storage::snapshots::Snapshots;

@@ -8,22 +8,25 @@
 use std::io::{self, Read, Seek as _, Write as _};
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::SnapshotResponse;
-use store::Fatal;
 use store::disk::SyncingWriter;
 use store::mvcc::Store;
 use store::snapshot::SnapshotStream;
-use store::thresholds;
+use store::{Fatal, thresholds};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tonic::Status;
 
 use super::status;
-use crate::limits;
 use crate::storage::snapshots::{SnapshotReader, Snapshots, is_out_of_space};
 use crate::storage::store_handle::StoreHandle;
+
+/// Time for which a compaction waits for a client that gets its snapshot from the store, and the
+/// interval at which that is checked.
+const SNAPSHOT_READER_GRACE: Duration = Duration::from_secs(5);
+const SNAPSHOT_READER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Bytes of the image in one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -121,7 +124,7 @@ impl SnapshotSender {
         let messages = self.messages.clone();
         let has_room = tokio::spawn(async move {
             let room = messages.reserve_owned();
-            tokio::time::timeout(limits::SNAPSHOT_READER_CHECK_INTERVAL, room).await.is_ok()
+            tokio::time::timeout(SNAPSHOT_READER_CHECK_INTERVAL, room).await.is_ok()
         });
         Handle::current().block_on(has_room).map_err(|_| disconnected())
     }
@@ -175,7 +178,7 @@ impl StoreReader {
             }
             let is_replaced = || !Arc::ptr_eq(&self.store, &self.store_handle.load());
             if self.deadline.is_none() && (self.store.compacted() > compacted || is_replaced()) {
-                self.deadline = Some(Instant::now() + limits::SNAPSHOT_READER_GRACE);
+                self.deadline = Some(Instant::now() + SNAPSHOT_READER_GRACE);
             }
             if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 let file = self.snapshots.temporary_file(sender.remaining_bytes)?;

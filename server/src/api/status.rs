@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 use crate::auth::{Denied, PasswordError};
 use crate::consensus::Unavailable;
 use crate::raft::ChangeError;
-use crate::raft::requests::AdminError;
+use crate::raft::proposals::requests::AdminError;
 
 /// Returns an etcd error. Their texts all have this prefix.
 fn etcd(code: Code, text: impl std::fmt::Display) -> Status {

@@ -63,7 +63,7 @@ impl WatchService {
         permission_check: PermissionCheck,
         request_bytes_max: usize,
     ) -> Self {
-        let lane = hub.lane();
+        let lane = Lane::new(hub);
         tokio::spawn(lane.clone().run());
         let fragment_bytes = request_bytes_max + REQUEST_OVERHEAD_BYTES;
         Self { lane, headers, leader_lost, permission_check, fragment_bytes }
@@ -71,7 +71,7 @@ impl WatchService {
 
     /// Returns a watch within this process.
     pub fn subscribe(&self) -> Subscription {
-        self.lane.subscribe()
+        Subscription::new(&self.lane)
     }
 
     /// Serves `Watch/Watch`. tonic decodes the requests, and [`messages::response`] says why it does
@@ -87,7 +87,7 @@ impl WatchService {
             pending_check: None,
             requests: Some(requests),
             leader_lost: super::needs_leader(&head.headers).then(|| (self.leader_lost)()),
-            subscription: self.lane.subscribe(),
+            subscription: Subscription::new(&self.lane),
             headers: self.headers.clone(),
             fragment_bytes: self.fragment_bytes,
             fragments: None,

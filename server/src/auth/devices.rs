@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use store::mvcc::{Need, Store, prefix_range};
 
 use crate::net::tls::Device;
-use crate::net::tls::pki::Fingerprint;
+use crate::net::tls::device::Fingerprint;
 
 pub const RECORD_PREFIX: &str = "device/";
 

@@ -1,9 +1,11 @@
 //! Builds the typed `Config` from the text of the settings, and checks the rules between options.
 
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::settings::{Origin, Settings};
+use super::origin::Origin;
+use super::settings::{Settings, bytes, words};
 use super::{
     AutoCompaction, BackupConfig, CampaignOptions, ClusterState, Config, Discovery, Error,
     GrpcKeepalive, HttpConfig, InitialMember, JoinConfig, MonitorConfig, PeerTimeouts, Retention,
@@ -11,7 +13,6 @@ use super::{
 };
 use crate::config::memory;
 use crate::limits;
-use std::net::{IpAddr, Ipv6Addr};
 
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// etcd warns above it, because a snapshot then takes long to send.
@@ -234,14 +235,6 @@ fn positive_integer(s: &Settings, name: &str) -> Result<Option<u64>, Error> {
     Ok(Some(integer(s, name)? as u64).filter(|number| *number > 0))
 }
 
-pub(super) fn bytes(s: &Settings, name: &str, min: i64, max: i64) -> Result<u64, Error> {
-    s.parse(name, |text| match value::bytes(text)? {
-        number if number < min => Err(format!("must be at least {min} bytes, not {text}")),
-        number if number > max => Err(format!("must be at most {max} bytes, not {text}")),
-        number => Ok(number as u64),
-    })
-}
-
 fn http(s: &Settings) -> Result<HttpConfig, Error> {
     let flag = |name| s.parse(name, value::boolean);
     Ok(HttpConfig {
@@ -253,10 +246,6 @@ fn http(s: &Settings) -> Result<HttpConfig, Error> {
         profiles: flag("enable-pprof")? || s.text("log-level") == "debug",
         extensive_metrics: s.text("metrics") == "extensive",
     })
-}
-
-pub fn words(s: &Settings, name: &str) -> Vec<String> {
-    value::list(s.text(name)).map(str::to_owned).collect()
 }
 
 fn keepalive_interval(given: Duration) -> Option<Duration> {

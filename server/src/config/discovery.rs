@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use transport::{Keepalive, TlsOptions};
+use client::transport::{Keepalive, TlsOptions};
 
 use super::settings::Settings;
 use super::{Error, value};

@@ -1,7 +1,8 @@
 //! Environment variables `KVD_<OPTION>` and `ETCD_<OPTION>`. If both are set, `KVD_<OPTION>` wins.
 
 use super::options::{self, OptionSpec};
-use super::settings::{Origin, Settings};
+use super::origin::Origin;
+use super::settings::Settings;
 use super::suggest;
 
 /// Variables that etcd or related tools read, and that have no meaning for kvd.

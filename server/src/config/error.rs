@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::settings::Origin;
+use super::origin::Origin;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {

@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle};
 
 use super::options::{self, Kind, OptionSpec};
-use super::settings::{Origin, Settings};
+use super::origin::Origin;
+use super::settings::Settings;
 use super::{Error, suggest};
 
 /// One key with a value.

@@ -2,7 +2,8 @@
 //! `--x=false`, never `--x false`; the last of several wins, except for `--feature-gates`.
 
 use super::options::{self, Kind, OptionSpec};
-use super::settings::{Origin, Settings};
+use super::origin::Origin;
+use super::settings::Settings;
 use super::{Error, suggest};
 
 pub enum CommandLine {

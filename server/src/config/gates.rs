@@ -23,10 +23,7 @@ const GATES: &[(&str, Effect)] = &[
     ("InitialCorruptCheck", Effect::Used),
     ("LeaseCheckpoint", Effect::None(LEASE_CHECKPOINTS)),
     ("LeaseCheckpointPersist", Effect::None(LEASE_CHECKPOINTS)),
-    (
-        "PriorityRequest",
-        Effect::None("lease revocations always have twice the limit of other requests"),
-    ),
+    ("PriorityRequest", Effect::None("lease revocations never wait behind large writes")),
     ("SetMemberLocalAddr", Effect::Used),
     ("StopGRPCServiceOnDefrag", Effect::Used),
     ("TxnModeWriteWithSharedBuffer", Effect::None(NO_READ_BUFFER)),

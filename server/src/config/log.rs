@@ -55,9 +55,6 @@ pub struct LogRotation {
     pub compress: bool,
 }
 
-/// etcd's default of `--log-rotation-config-json`.
-pub const ROTATION_DEFAULT: &str =
-    r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 const MEGABYTES_DEFAULT: u64 = 100;
 /// All lines go to this file alone if it is among the outputs, as in etcd.
 const DISCARD: &str = "/dev/null";
@@ -172,6 +169,7 @@ fn parse_rotation(text: &str) -> Result<LogRotation, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::options::operations::ROTATION_DEFAULT;
 
     #[test]
     fn log_rotation_options_are_parsed_as_by_lumberjack() {

@@ -39,6 +39,7 @@ mod man;
 pub mod memory;
 mod monitor;
 pub(crate) mod options;
+pub mod origin;
 mod retention;
 mod security;
 pub(crate) mod settings;
@@ -54,16 +55,20 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base::text;
+
+use self::origin::Origin;
+use flags::{CommandLine, Flag};
+use settings::Settings;
+
 pub use auth_token::TokenKind;
 pub use backup::{BackupConfig, BackupsKept, Location, Recipients, S3Options};
 pub use discovery::Discovery;
 pub use error::Error;
-use flags::{CommandLine, Flag};
 pub use join::JoinConfig;
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use monitor::{MonitorConfig, NotifyConfig, NotifyFormat};
 pub use retention::{LogGrowth, Retention};
-use settings::{Origin, Settings};
 pub use store::cluster::{InitialMember, Url, ids};
 
 /// Version of etcd whose behaviour kvd implements. Clients are shown this version unless

@@ -4,8 +4,7 @@
 //! files. They apply in addition if they differ from etcd's defaults, which installers pass to every
 //! member.
 
-use super::build::bytes;
-use super::settings::Settings;
+use super::settings::{Settings, bytes};
 use super::{Error, value};
 
 /// Size of a snapshot file up to which `--snapshot-count` applies however little the log has grown.

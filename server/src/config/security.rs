@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::build::words;
-use super::settings::Settings;
+use super::settings::{Settings, words};
 use super::tls::{self, KeyPair, Version};
 use super::tls_suites::check_suites;
 use super::{Config, Error, Url, value};

@@ -1,58 +1,10 @@
 //! Given values, still as text, each with its origin.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use super::options::{self, OptionSpec, State};
-use super::{Error, gates, value};
-
-/// Place where a value was given. Errors begin with its text.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// The flag as it was typed, `--name`.
-    Flag(String),
-    Variable(String),
-    File {
-        path: String,
-        line: usize,
-        column: usize,
-        key: String,
-    },
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Origin::Flag(flag) => write!(f, "{flag}"),
-            Origin::Variable(name) => write!(f, "{name}"),
-            Origin::File { path, line, column, key } => write!(f, "{path}:{line}:{column}: {key}"),
-        }
-    }
-}
-
-impl Origin {
-    /// Returns the option's name as it was written there.
-    fn spelling(&self) -> &str {
-        match self {
-            Origin::Flag(name) | Origin::Variable(name) => name,
-            Origin::File { key, .. } => key,
-        }
-    }
-
-    /// True if the option was given under its old name, which begins with `experimental-`.
-    fn is_old_name(&self, option: &OptionSpec) -> bool {
-        let spelling = self.spelling().to_ascii_lowercase().replace('_', "-");
-        option.experimental && spelling.contains("experimental-")
-    }
-
-    fn removal_remedy(&self) -> &'static str {
-        match self {
-            Origin::Flag(_) => "leave the flag out",
-            Origin::Variable(_) => "unset the variable",
-            Origin::File { .. } => "remove the key",
-        }
-    }
-}
+use super::options::{self, Kind, OptionSpec, State};
+use super::origin::Origin;
+use super::{Error, InitialMember, gates, value};
 
 #[derive(Clone, Debug)]
 pub struct GivenValue {
@@ -62,7 +14,7 @@ pub struct GivenValue {
 
 impl GivenValue {
     fn is_default(&self, option: &OptionSpec) -> bool {
-        self.text.is_empty() || value::is_equivalent(option.kind, &self.text, option.default)
+        self.text.is_empty() || is_equivalent(option.kind, &self.text, option.default)
     }
 }
 
@@ -100,7 +52,7 @@ impl Settings {
             ("log-level" | "log-format" | "metrics", "") | ("bcrypt-cost", "0") => {
                 option.default.into()
             }
-            _ => value::normalize_choice(option.kind, text),
+            _ => normalize_choice(option.kind, text),
         };
         self.given.insert(option.name, GivenValue { text, origin });
     }
@@ -177,7 +129,7 @@ impl Settings {
     pub fn check(&mut self) -> Result<(), Error> {
         for (name, given) in &self.given {
             let option = options::by_name(name).expect("the names were taken from the table");
-            value::check(option.kind, &given.text)
+            check_value(option.kind, &given.text)
                 .map_err(|why| Error::of_value(&given.origin, why, "see kvd --help"))?;
             if option.needs_value && given.text.trim().is_empty() {
                 return Err(Error::of_value(
@@ -225,5 +177,59 @@ fn conflicting_names<'a>(
         (true, false) => Some((one, other)),
         (false, true) => Some((other, one)),
         _ => None,
+    }
+}
+
+pub(super) fn bytes(s: &Settings, name: &str, min: i64, max: i64) -> Result<u64, Error> {
+    s.parse(name, |text| match value::bytes(text)? {
+        number if number < min => Err(format!("must be at least {min} bytes, not {text}")),
+        number if number > max => Err(format!("must be at most {max} bytes, not {text}")),
+        number => Ok(number as u64),
+    })
+}
+
+pub fn words(s: &Settings, name: &str) -> Vec<String> {
+    value::list(s.text(name)).map(str::to_owned).collect()
+}
+
+/// Checks that an option of this kind can have this value.
+pub fn check_value(kind: Kind, text: &str) -> Result<(), String> {
+    match kind {
+        Kind::Text | Kind::List => Ok(()),
+        Kind::Bool => value::boolean(text).map(drop),
+        Kind::Integer(min, max) => value::integer(text, min, max).map(drop),
+        Kind::Duration => value::duration(text).map(drop),
+        Kind::Milliseconds => value::milliseconds(text).map(drop),
+        Kind::Bytes => value::bytes(text).map(drop),
+        Kind::Urls => value::urls(text).map(drop),
+        Kind::ListenUrls => value::listen_urls(text).map(drop),
+        Kind::Cluster => InitialMember::parse_list(text).map(drop),
+        Kind::Gates => gates::parse(text).map(drop),
+        Kind::Choice(words) => match words.contains(&text) {
+            true => Ok(()),
+            false => {
+                let words: Vec<&str> = words.iter().copied().filter(|w| !w.is_empty()).collect();
+                Err(format!("must be one of {}, not \"{text}\"", words.join(", ")))
+            }
+        },
+    }
+}
+
+/// Returns a choice in the spelling of the table. Upper and lower case do not matter, because etcd
+/// accepts `INFO`, too.
+pub fn normalize_choice(kind: Kind, text: String) -> String {
+    let Kind::Choice(words) = kind else { return text };
+    let known = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim()));
+    known.map_or(text, |word| (*word).to_owned())
+}
+
+/// True if two values of this kind mean the same.
+pub fn is_equivalent(kind: Kind, one: &str, other: &str) -> bool {
+    match kind {
+        Kind::Bool => value::boolean(one) == value::boolean(other),
+        Kind::Integer(min, max) => value::integer(one, min, max) == value::integer(other, min, max),
+        Kind::Duration => value::duration(one) == value::duration(other),
+        Kind::Bytes => value::bytes(one) == value::bytes(other),
+        _ => one.trim() == other.trim(),
     }
 }

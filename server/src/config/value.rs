@@ -3,50 +3,9 @@
 
 use std::time::Duration;
 
-use super::options::Kind;
-use super::{InitialMember, Url, gates};
+use base::text;
 
-/// Checks that an option of this kind can have this value.
-pub fn check(kind: Kind, text: &str) -> Result<(), String> {
-    match kind {
-        Kind::Text | Kind::List => Ok(()),
-        Kind::Bool => boolean(text).map(drop),
-        Kind::Integer(min, max) => integer(text, min, max).map(drop),
-        Kind::Duration => duration(text).map(drop),
-        Kind::Milliseconds => milliseconds(text).map(drop),
-        Kind::Bytes => bytes(text).map(drop),
-        Kind::Urls => urls(text).map(drop),
-        Kind::ListenUrls => listen_urls(text).map(drop),
-        Kind::Cluster => InitialMember::parse_list(text).map(drop),
-        Kind::Gates => gates::parse(text).map(drop),
-        Kind::Choice(words) => match words.contains(&text) {
-            true => Ok(()),
-            false => {
-                let words: Vec<&str> = words.iter().copied().filter(|w| !w.is_empty()).collect();
-                Err(format!("must be one of {}, not \"{text}\"", words.join(", ")))
-            }
-        },
-    }
-}
-
-/// Returns a choice in the spelling of the table. Upper and lower case do not matter, because etcd
-/// accepts `INFO`, too.
-pub fn normalize_choice(kind: Kind, text: String) -> String {
-    let Kind::Choice(words) = kind else { return text };
-    let known = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim()));
-    known.map_or(text, |word| (*word).to_owned())
-}
-
-/// True if two values of this kind mean the same.
-pub fn is_equivalent(kind: Kind, one: &str, other: &str) -> bool {
-    match kind {
-        Kind::Bool => boolean(one) == boolean(other),
-        Kind::Integer(min, max) => integer(one, min, max) == integer(other, min, max),
-        Kind::Duration => duration(one) == duration(other),
-        Kind::Bytes => bytes(one) == bytes(other),
-        _ => one.trim() == other.trim(),
-    }
-}
+use super::Url;
 
 /// Parses a boolean in any form that Go's flags accept.
 pub fn boolean(text: &str) -> Result<bool, String> {

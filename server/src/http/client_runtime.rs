@@ -26,23 +26,23 @@ use crate::api::{
     Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Kv, KvService, Lease,
     LocalClient, Lock, Maintenance, Usage,
 };
-use crate::backup::{self, BackupLock, BackupTask};
 use crate::config::{Config, Url};
 use crate::http::pages::Pages;
 use crate::http::pages::metrics::{self, MemberMetrics};
 use crate::http::request_filter::RequestFilter;
+use crate::http::router::Router;
 use crate::http::services::Services;
-use crate::join;
 use crate::limits;
 use crate::maintenance::{compaction, events, slow_disk, startup};
-use crate::monitor::{self, Monitor, MonitorState};
 use crate::net::connection::{self, AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::tls::{Connector, Stream};
+use crate::ops::backup::{self, BackupLock, BackupTask};
+use crate::ops::join;
+use crate::ops::monitor::{self, Monitor, MonitorState};
 use crate::raft::Identity;
-use crate::raft::peer_pages::ReportSource;
-use crate::raft::requests::CompletionReceiver;
-use crate::replica::quota;
-use crate::replica::{Replica, ReplicaContext};
+use crate::raft::peer::pages::ReportSource;
+use crate::raft::proposals::requests::CompletionReceiver;
+use crate::replica::{Replica, ReplicaContext, quota};
 use crate::storage::defragment::Defragmenter;
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::snapshots::Snapshots;
@@ -98,14 +98,17 @@ impl ClientRuntime {
         let replica = Replica::new(self.shared.clone(), completions, waker, compacted);
         let tasks = self.tasks.take();
         let Self { identity, config, .. } = &self;
-        let pages = self.pages(&replica);
+        let maintenance = Arc::new(self.maintenance(&replica));
+        let pages = self.pages(&replica, maintenance.clone());
         if let Some(tasks) = tasks {
             spawn_monitor_tasks(&pages.monitor, config, &tasks.report);
             spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
             self.spawn_storage_tasks(&replica);
         }
-        let (services, options) = (self.services(replica, pages), connection_options(config));
-        connection::serve(self.connections, services, options, self.stop).await;
+        let router =
+            Router { services: self.services(replica, maintenance), pages: Arc::new(pages) };
+        let options = connection_options(config);
+        connection::serve(self.connections, router, options, self.stop).await;
     }
 
     /// Starts the tasks that make backups, and that defragment at the start, if they are configured.
@@ -128,18 +131,22 @@ impl ClientRuntime {
         })
     }
 
-    fn pages(&self, replica: &Replica) -> Pages {
+    fn maintenance(&self, replica: &Replica) -> Maintenance {
         let (identity, config) = (self.identity, &self.config);
         let quota = config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64);
         let (wal, snapshots) = (self.wal.clone(), self.snapshots.clone());
-        let maintenance = Maintenance::new(
+        Maintenance::new(
             replica.clone(),
             identity,
             wal,
             snapshots,
             self.defragmenter.clone(),
             quota,
-        );
+        )
+    }
+
+    fn pages(&self, replica: &Replica, maintenance: Arc<Maintenance>) -> Pages {
+        let (identity, config) = (self.identity, &self.config);
         let sources = Arc::new(self.member_metrics(replica));
         Pages {
             sources: sources.clone(),
@@ -147,7 +154,7 @@ impl ClientRuntime {
                 state: self.monitor.clone(),
                 replica: replica.clone(),
                 identity,
-                maintenance: Arc::new(maintenance),
+                status: Arc::new(move || maintenance.own_status()),
                 metrics_page: Arc::new(move || metrics::page(&sources)),
             },
             access: RequestFilter {
@@ -183,7 +190,7 @@ impl ClientRuntime {
         }
     }
 
-    fn services(&self, replica: Replica, pages: Pages) -> Services {
+    fn services(&self, replica: Replica, maintenance: Arc<Maintenance>) -> Services {
         let (identity, config) = (self.identity, &self.config);
         let message_bytes_max = config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
         let kv = Kv::new(replica.clone(), identity, config.max_txn_ops, config.max_request_bytes);
@@ -215,7 +222,7 @@ impl ClientRuntime {
             lease: LeaseServer::new(lease).max_decoding_message_size(message_bytes_max),
             cluster: ClusterServer::new(Cluster::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),
-            maintenance: MaintenanceServer::from_arc(pages.monitor.maintenance.clone())
+            maintenance: MaintenanceServer::from_arc(maintenance)
                 .max_decoding_message_size(message_bytes_max),
             auth: AuthServer::new(Auth::new(replica.clone(), identity))
                 .max_decoding_message_size(message_bytes_max),
@@ -233,7 +240,6 @@ impl ClientRuntime {
             certificates: CertificatesServer::new(devices),
             join_tokens: JoinTokensServer::new(tokens),
             replica,
-            pages: Arc::new(pages),
             message_bytes_max,
             client_cert_auth: config.client_tls.client_cert_auth,
             extensive_metrics: config.http.extensive_metrics,
@@ -332,7 +338,8 @@ fn connection_options(config: &Config) -> ConnectionOptions {
     }
 }
 
-/// Builds a runtime that runs on the thread that calls `block_on`.
+/// Builds a runtime that runs on the thread that calls `block_on`. That keeps the normal scheduling policy:
+/// `SCHED_BATCH` saves CPU time, but beside busy processes it makes a put take 13 ms instead of 1.
 pub fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }

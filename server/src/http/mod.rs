@@ -5,4 +5,5 @@ mod deadline;
 pub mod gateway;
 pub mod pages;
 pub mod request_filter;
+mod router;
 pub mod services;

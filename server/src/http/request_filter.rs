@@ -8,9 +8,9 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tonic::body::Body;
 
-use super::pages::error;
 use crate::net::browser;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
+use crate::net::page::error;
 
 const CROSS_ORIGIN: &str = "a web page of another origin has caused this request, and the browser \
     has added its certificate or password; type the address into the browser, or name the page's \

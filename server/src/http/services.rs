@@ -1,13 +1,10 @@
-//! Routes each request to its service.
-//!
-//! One port serves gRPC over HTTP/2 and plain HTTP/1. The content type of the request decides.
+//! The gRPC services, and the checks that each call passes before its service.
 
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;
-use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use proto::MethodKind;
 use proto::etcdserverpb::auth_server::AuthServer;
@@ -35,20 +32,15 @@ use crate::api::{
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
 use crate::http::deadline::{self, deadline_of};
-use crate::http::pages::{self, Pages};
-use crate::limits;
-use crate::memory::{self, TooManyRequests};
-use crate::net::connection::{
-    AboveStreamLimit, ConnectionHandler, ConnectionInfo, ServedProtocols,
-};
+use crate::memory;
+use crate::net::connection::ConnectionInfo;
 use crate::net::gzip;
 use crate::net::incoming::Incoming;
-use crate::net::metered::TrafficMeter;
 use crate::net::page::Answer;
 use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
 use crate::replica::Replica;
-use crate::telemetry::metrics::{METRICS, MessageScanner, Method};
+use crate::telemetry::metrics::{MessageScanner, Method};
 use crate::telemetry::pending_call::PendingCall;
 use crate::telemetry::spans::CallSpan;
 
@@ -69,78 +61,12 @@ pub struct Services {
     pub certificates: CertificatesServer<Certificates>,
     pub join_tokens: JoinTokensServer<JoinTokens>,
     pub replica: Replica,
-    pub pages: Arc<Pages>,
     /// Largest message of a request in bytes.
     pub message_bytes_max: usize,
     /// A client without a token is the user that its certificate names.
     pub client_cert_auth: bool,
     /// True if the duration of every call is measured.
     pub extensive_metrics: bool,
-}
-
-impl ConnectionHandler for Services {
-    fn serve(&self, mut request: Request<Incoming>, info: &ConnectionInfo) -> Answer {
-        if let Some(refused) = self.pages.access.check_origin(&request, info) {
-            return pages::ready(refused);
-        }
-        if let Some(device) = info.device() {
-            request.extensions_mut().insert(device.clone());
-        }
-        let serves_grpc =
-            matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc);
-        if !serves_grpc || !is_grpc(request.headers()) {
-            return self.pages.respond(self, request, info);
-        }
-        info.meter.set_counter(|| &METRICS.clients);
-        if request.extensions().get::<AboveStreamLimit>().is_some() {
-            return error_response(TooManyRequests.into());
-        }
-        if request.method() != http::Method::POST {
-            let mut refusal = status::not_post(request.method()).into_http();
-            *refusal.status_mut() = http::StatusCode::METHOD_NOT_ALLOWED;
-            return Box::pin(ready(Ok(refusal)));
-        }
-        if deadline::is_over(request.headers()) {
-            return error_response(deadline::deadline_exceeded());
-        }
-        if let Err(exhausted) = count_headers(&mut request) {
-            return error_response(exhausted.into());
-        }
-        if let Some(name) = self.common_name(info) {
-            request.extensions_mut().insert(name);
-        }
-        if let Some(address) = info.local_address {
-            request.extensions_mut().insert(address);
-        }
-        self.call_from_connection(request)
-    }
-
-    fn look_up_device(&self, device: Arc<Device>) -> BoxFuture<'static, ()> {
-        let replica = self.replica.clone();
-        Box::pin(async move {
-            if replica.wait_replayed().await
-                && replica.authorizer().device_record(&device).is_none()
-            {
-                // Another member may have issued it a moment ago. Without a leader, it stays unknown.
-                let _ = replica.read_barrier().await;
-            }
-        })
-    }
-
-    fn wait_revoked(&self, device: Arc<Device>) -> BoxFuture<'static, ()> {
-        let replica = self.replica.clone();
-        Box::pin(async move {
-            if !replica.authorizer().is_valid(&device) {
-                tokio::time::sleep(limits::REFUSED_DEVICE_TIMEOUT).await;
-            }
-            replica.authorizer().wait_revoked(&device).await;
-        })
-    }
-
-    /// A connection counts as a client's from its first gRPC call on, not if it only requests pages.
-    fn meter() -> TrafficMeter {
-        TrafficMeter::default()
-    }
 }
 
 impl Services {
@@ -166,7 +92,7 @@ impl Services {
         }
     }
 
-    fn call_from_connection(&self, request: Request<Incoming>) -> Answer {
+    pub(super) fn call_from_connection(&self, request: Request<Incoming>) -> Answer {
         let Some(method) = Method::of(request.uri().path()) else {
             return error_response(status::unknown_method(request.uri().path()));
         };
@@ -352,28 +278,7 @@ const DATA_PATHS: [&str; 7] = [
     "/kvdpb.Usage/",
 ];
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    headers
-        .get(http::header::CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-}
-
-/// Counts a large request head, such as one with a long token, until its call ends.
-fn count_headers(request: &mut Request<Incoming>) -> Result<(), TooManyRequests> {
-    /// Memory of a field in the map, without its name and value.
-    const FIELD_BYTES: usize = 128;
-    let fields = request.headers().iter();
-    let bytes: usize =
-        fields.map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len()).sum();
-    if memory::counted(bytes) > 0 {
-        let reservation = memory::WATCHERS.reservation();
-        reservation.try_grow(bytes)?;
-        request.extensions_mut().insert(reservation);
-    }
-    Ok(())
-}
-
-fn error_response(status: Status) -> Answer {
+pub(super) fn error_response(status: Status) -> Answer {
     Box::pin(ready(Ok(status.into_http())))
 }
 

@@ -6,7 +6,18 @@ use std::time::{Duration, Instant};
 use proto::etcdserverpb::LeaseCheckpoint;
 use store::mvcc::Lease;
 
-use crate::limits;
+/// Interval at which the leader checks for expired leases, the most that one check returns, and the
+/// most that are revoked concurrently, as in etcd: writes of clients are proposed between them.
+pub const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub const EXPIRED_LEASES_MAX: usize = 500;
+pub const LEASE_REVOKES_MAX: usize = 16;
+/// Time after which an expired lease that still exists is revoked again.
+const LEASE_REVOKE_RETRY: Duration = Duration::from_secs(3);
+/// Interval at which the remaining TTL of a long lease is checkpointed in the log, interval at
+/// which the leader checks for such leases, and the most checkpoints in one proposal.
+const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+const LEASE_CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub const LEASE_CHECKPOINTS_MAX: usize = 1000;
 
 /// Deadlines of all leases. Times are milliseconds since `began`; an `Instant` would need twice the
 /// memory.
@@ -195,20 +206,20 @@ impl Deadlines {
         let ended = self.order.range(..=(now_millis, i64::MAX)).map(|(_, id)| *id);
         let waits = |id: &i64| self.revoking.get(id).is_some_and(|retry_at| *retry_at > now_millis);
         let due: Vec<i64> = ended.filter(|id| !waits(id)).take(max).collect();
-        let retry_at = now_millis + limits::LEASE_REVOKE_RETRY.as_millis() as u64;
+        let retry_at = now_millis + LEASE_REVOKE_RETRY.as_millis() as u64;
         self.revoking.extend(due.iter().map(|id| (*id, retry_at)));
         due
     }
 
     /// Returns checkpoints for long leases that were neither renewed nor checkpointed for
-    /// `limits::LEASE_CHECKPOINT_INTERVAL`, so that the next leader does not give them their full
+    /// `LEASE_CHECKPOINT_INTERVAL`, so that the next leader does not give them their full
     /// TTL again. Returns at most `max`.
     pub fn due_checkpoints(&mut self, max: usize, now: Instant) -> Vec<LeaseCheckpoint> {
         let now_millis = self.elapsed_millis(now);
         if now_millis < self.next_checkpoint_check {
             return Vec::new();
         }
-        let interval = limits::LEASE_CHECKPOINT_INTERVAL.as_secs();
+        let interval = LEASE_CHECKPOINT_INTERVAL.as_secs();
         let due = |deadline: &Deadline| {
             let since = u64::from(deadline.since);
             deadline.checkpoint != CheckpointState::Proposed
@@ -225,7 +236,7 @@ impl Deadlines {
         }
         // After a full batch, the next call returns more.
         if checkpoints.len() < max {
-            let pause = limits::LEASE_CHECKPOINT_CHECK_INTERVAL;
+            let pause = LEASE_CHECKPOINT_CHECK_INTERVAL;
             self.next_checkpoint_check = self.elapsed_millis(now + pause);
         }
         checkpoints
@@ -338,9 +349,9 @@ mod tests {
         let leases: Vec<Lease> = (1..=500).map(|id| lease(id, 86_400, 0)).collect();
         let mut deadlines = Deadlines::after_election(&leases, SECOND, start);
         let (mut now, mut ids) = (start, BTreeSet::new());
-        while now < start + 2 * limits::LEASE_CHECKPOINT_INTERVAL {
+        while now < start + 2 * LEASE_CHECKPOINT_INTERVAL {
             ids.extend(deadlines.due_checkpoints(5, now).iter().map(|checkpoint| checkpoint.id));
-            now += limits::LEASE_CHECK_INTERVAL;
+            now += LEASE_CHECK_INTERVAL;
         }
         assert_eq!(ids.len(), leases.len());
     }

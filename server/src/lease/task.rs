@@ -10,16 +10,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
-use proto::internal::{Command, command::Op};
+use proto::internal::Command;
+use proto::internal::command::Op;
 use proto::peer::{LeaseAnswer, LeaseQuestion};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::deadlines::{
+    EXPIRED_LEASES_MAX, LEASE_CHECK_INTERVAL, LEASE_CHECKPOINTS_MAX, LEASE_REVOKES_MAX,
+};
 use super::{LeaseRequest, LeaseTtl, Lessor, PendingLeaseRequest, Renewal};
 use crate::consensus::{RaftStatus, Unavailable};
-use crate::limits;
 use crate::telemetry::metrics::METRICS;
+
+/// Renewals that the lease task takes or answers before the other tasks of the raft thread run.
+const LEASE_REQUESTS_PER_TURN: usize = 1024;
+/// Delay before a lease request that the leader did not answer is sent again, as in etcd.
+const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Consensus as the lease task uses it.
 pub trait LeaseConsensus: Clone + Send + Sync + 'static {
@@ -95,7 +103,7 @@ impl<C: LeaseConsensus> LeaseTask<C> {
         mut batch_done_rx: mpsc::UnboundedReceiver<()>,
     ) {
         let mut status = self.context.status.clone();
-        let mut interval = tokio::time::interval(limits::LEASE_CHECK_INTERVAL);
+        let mut interval = tokio::time::interval(LEASE_CHECK_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.update_role();
         loop {
@@ -125,7 +133,7 @@ impl<C: LeaseConsensus> LeaseTask<C> {
         let others = std::iter::from_fn(|| request_rx.try_recv().ok());
         for (number, call) in (1..).zip([first].into_iter().chain(others)) {
             self.receive(call);
-            if number % limits::LEASE_REQUESTS_PER_TURN == 0 {
+            if number % LEASE_REQUESTS_PER_TURN == 0 {
                 tokio::task::yield_now().await;
             }
         }
@@ -160,12 +168,12 @@ impl<C: LeaseConsensus> LeaseTask<C> {
     fn collect_expired(&mut self) {
         self.waiting.retain(|call| !call.answer.is_closed());
         if self.expired_leases.is_empty()
-            && let Some((term, due)) = self.context.lessor.due(limits::EXPIRED_LEASES_MAX)
+            && let Some((term, due)) = self.context.lessor.due(EXPIRED_LEASES_MAX)
         {
             self.expired_leases.extend(due.into_iter().map(|id| (term, id)));
         }
         if let Some((term, checkpoints)) =
-            self.context.lessor.due_checkpoints(limits::LEASE_CHECKPOINTS_MAX)
+            self.context.lessor.due_checkpoints(LEASE_CHECKPOINTS_MAX)
         {
             let context = self.context.clone();
             tokio::spawn(async move {
@@ -180,7 +188,7 @@ impl<C: LeaseConsensus> LeaseTask<C> {
 
     /// Revokes a few leases at a time, so that clients' writes pass between them.
     fn revoke(&mut self) {
-        while self.revoking.len() < limits::LEASE_REVOKES_MAX
+        while self.revoking.len() < LEASE_REVOKES_MAX
             && let Some((term, id)) = self.expired_leases.pop_front()
         {
             // A client may have revoked the lease meanwhile, and granted another with its ID.
@@ -230,7 +238,7 @@ impl<C: LeaseConsensus> LeaseTask<C> {
                 pending.extend(unanswered(with_checkpoint));
             }
             if !pending.is_empty() {
-                tokio::time::sleep(limits::LEASE_RETRY_INTERVAL).await;
+                tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
                 pending.into_iter().for_each(queue);
             }
         });
@@ -281,7 +289,7 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         let (mut pending, mut with_checkpoint) = (Vec::new(), Vec::new());
         let mut may_answer = is_confirmed();
         for (number, call) in (1..).zip(requests) {
-            if number % limits::LEASE_REQUESTS_PER_TURN == 0 {
+            if number % LEASE_REQUESTS_PER_TURN == 0 {
                 tokio::task::yield_now().await;
                 may_answer = is_confirmed();
             }
@@ -341,7 +349,7 @@ impl<C: LeaseConsensus> LeaseContext<C> {
         let mut pending = Vec::new();
         let answers = answers.into_iter().map(Some).chain(none());
         for (number, (call, answer)) in (1..).zip(requests.drain(..).zip(answers)) {
-            if number % limits::LEASE_REQUESTS_PER_TURN == 0 {
+            if number % LEASE_REQUESTS_PER_TURN == 0 {
                 tokio::task::yield_now().await;
             }
             match answer.filter(|answer| answer.answered) {

@@ -16,8 +16,8 @@ use store::Refusal;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::AutoCompaction;
-use crate::limits;
 use crate::replica::Replica;
+use crate::replica::quota::QUOTA_CHECK_INTERVAL;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Number of revisions recorded per interval.
@@ -133,7 +133,7 @@ pub async fn watch_growth(replica: Replica, quota_bytes: Option<u64>) {
     while replica.read_barrier().await.is_err() {}
     let quota_bytes = quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES).max(1);
     let mut growth = HistoryGrowth::new(Instant::now(), replica.store().compacted());
-    let mut interval = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
+    let mut interval = tokio::time::interval(QUOTA_CHECK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`watch_leader`] | a leader is elected or lost | consensus (`RaftStatus`) |
 //! | [`watch_tables`] | a member is added, promoted, moved or removed; an alarm is raised or ends; authentication is enabled or disabled | replicated tables |
-//! | `raft/probe.rs` | a member is unreachable, or reachable again | the probes of `raft/probe.rs` |
+//! | `raft/peer/probe.rs` | a member is unreachable, or reachable again | the probes of `raft/peer/probe.rs` |
 //! | `maintenance/slow_disk.rs` | the disk is slow | the log's statistics |
 //!
 //! Each compares the state with its last line, and logs the difference. So a state has one line,
@@ -17,8 +17,8 @@ use proto::etcdserverpb::{AlarmMember, AlarmType};
 use store::mvcc::{Member, Store};
 use tokio::time::MissedTickBehavior;
 
+use super::EVENTS_CHECK_INTERVAL;
 use crate::consensus::RaftStatus;
-use crate::limits;
 use crate::replica::Replica;
 use crate::telemetry::event_lines::{LineLimit, hex, title, title_of};
 
@@ -37,7 +37,7 @@ pub async fn watch_leader(replica: Replica) {
             event.log(&members);
         }
         // A change without a line is logged at a later check.
-        match tokio::time::timeout(limits::EVENTS_CHECK_INTERVAL, status_rx.changed()).await {
+        match tokio::time::timeout(EVENTS_CHECK_INTERVAL, status_rx.changed()).await {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(_)) => return,
         }
@@ -119,7 +119,7 @@ pub async fn watch_tables(replica: Replica) {
     let mut logged_switches = replica.authorizer().switches();
     logged.alarms.iter().for_each(|alarm| log_active(alarm, &logged.members));
     let mut limit = LineLimit::new(Instant::now());
-    let mut interval = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
+    let mut interval = tokio::time::interval(EVENTS_CHECK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
@@ -325,7 +325,8 @@ mod tests {
         while leaders.limit.take(start) {}
         let second = RaftStatus { leader: 8, term: 2, leader_lost_at: Some(start), ..first };
         assert_eq!(leaders.check(second, start), None);
-        let event = leaders.check(second, start + limits::EVENT_LINE_INTERVAL);
+        let event =
+            leaders.check(second, start + crate::telemetry::event_lines::EVENT_LINE_INTERVAL);
         assert!(matches!(event, Some(LeaderEvent::Elected { id: 8, .. })), "{event:?}");
     }
 
@@ -340,8 +341,8 @@ mod tests {
             let status = RaftStatus { leader, term: second, ..RaftStatus::default() };
             lines.extend(leaders.check(status, start + Duration::from_secs(second)));
         }
-        let allowed = limits::EVENT_LINES_BURST as usize
-            + (36_000 / limits::EVENT_LINE_INTERVAL.as_secs()) as usize;
+        let allowed = crate::telemetry::event_lines::EVENT_LINES_BURST as usize
+            + (36_000 / crate::telemetry::event_lines::EVENT_LINE_INTERVAL.as_secs()) as usize;
         assert!((10..=allowed).contains(&lines.len()), "{}", lines.len());
     }
 

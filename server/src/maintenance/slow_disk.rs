@@ -5,15 +5,18 @@ use std::time::{Duration, Instant};
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 use tokio::time::MissedTickBehavior;
 
-use crate::limits;
+use super::EVENTS_CHECK_INTERVAL;
+
+/// Shortest time between two log lines about a slow disk.
+const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time in microseconds above which a sync of the log is slow: half of the default election timeout.
 const SLOW_SYNC_US: u64 = 512_000;
 
-/// Logs that the disk is slow, at most once every [`limits::SLOW_DISK_INTERVAL`].
+/// Logs that the disk is slow, at most once every [`SLOW_DISK_INTERVAL`].
 pub async fn watch_disk(wal: Wal) {
     let mut disk = SlowDisk::default();
-    let mut interval = tokio::time::interval(limits::EVENTS_CHECK_INTERVAL);
+    let mut interval = tokio::time::interval(EVENTS_CHECK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
@@ -68,7 +71,7 @@ impl SlowDisk {
         let slow = first_slow..counts.len();
         let syncs = slow.clone().map(new).sum();
         let is_slow = syncs > 0 || waiting > Duration::from_micros(SLOW_SYNC_US);
-        let is_recent = |at: Instant| now - at < limits::SLOW_DISK_INTERVAL;
+        let is_recent = |at: Instant| now - at < SLOW_DISK_INTERVAL;
         if !is_slow || self.logged_at.is_some_and(is_recent) {
             return None;
         }

@@ -6,7 +6,9 @@ use std::io::{ErrorKind, Read};
 use std::path::Path;
 use std::time::Duration;
 
-use proto::internal::{Caller, MemberAttributes, NewPassword, command::Op};
+use base::text;
+use proto::internal::command::Op;
+use proto::internal::{Caller, MemberAttributes, NewPassword};
 use store::Refusal;
 use store::mvcc::ROOT;
 

@@ -14,12 +14,15 @@ use tokio::sync::watch;
 
 use crate::allocator::release_free_memory;
 use crate::config::{LogGrowth, Retention};
-use crate::limits;
+use crate::raft::proposals::admission::RECENT_PERCENT_OVERDUE;
 use crate::replica::ReplicaContext;
-use crate::storage::maintenance_waker::MaintenanceSignals;
-use crate::storage::snapshots::Snapshots;
+use crate::storage::maintenance_waker::{MAINTENANCE_INTERVAL, MaintenanceSignals};
+use crate::storage::snapshots::{SNAPSHOT_RETRY_INTERVAL, Snapshots};
 use crate::storage::space::{DiskLevel, checkpoint_bytes};
 use crate::telemetry::metrics::METRICS;
+
+/// Time without a checkpoint after which an engine that was kept open for the next one is closed.
+const ENGINE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct MaintenanceThread {
     pub wal: Wal,
@@ -53,7 +56,7 @@ impl MaintenanceThread {
             compacted: Some(self.store().compaction_finished()),
             ..Default::default()
         };
-        let (mut pause, mut last_checkpoint) = (limits::MAINTENANCE_INTERVAL, Instant::now());
+        let (mut pause, mut last_checkpoint) = (MAINTENANCE_INTERVAL, Instant::now());
         let (mut next_batch, mut last_release) = (Instant::now(), Instant::now());
         let mut auth = self.store().auth();
         self.check_disk_space();
@@ -63,7 +66,7 @@ impl MaintenanceThread {
             if self.is_short_of_space() {
                 self.snapshots.remove_extra_files(self.store().applied())?;
             }
-            pause = self.compact(&mut next_batch)?.min(limits::MAINTENANCE_INTERVAL);
+            pause = self.compact(&mut next_batch)?.min(MAINTENANCE_INTERVAL);
             // Read once, so that the checkpoint covers what this round purges.
             let purgeable = self.purgeable_index();
             if self.is_checkpoint_due(purgeable) && self.checkpoint()? {
@@ -71,7 +74,7 @@ impl MaintenanceThread {
             } else {
                 self.free_unused_space()?;
             }
-            if last_checkpoint.elapsed() >= limits::ENGINE_IDLE_TIMEOUT {
+            if last_checkpoint.elapsed() >= ENGINE_IDLE_TIMEOUT {
                 self.store().finish_checkpoints()?;
             }
             self.shared.store_handle.on_maintenance_done();
@@ -170,7 +173,7 @@ impl MaintenanceThread {
         }
         let store = self.store();
         // Rows wait for a checkpoint in memory, and writes are refused when there are too many.
-        let overdue = self.shared.options.recent_bytes_max * limits::RECENT_PERCENT_OVERDUE / 100;
+        let overdue = self.shared.options.recent_bytes_max * RECENT_PERCENT_OVERDUE / 100;
         let more = match self.compaction_pause {
             Some(_) => store.compact_step()?,
             None => store.compact(overdue)?,
@@ -223,7 +226,7 @@ impl MaintenanceThread {
                 }
                 schedule.log_bytes = schedule.log_bytes_before;
                 schedule.compacted = None;
-                schedule.not_before = Some(Instant::now() + limits::SNAPSHOT_RETRY_INTERVAL);
+                schedule.not_before = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
             }
         }
         let written = schedule.wal_bytes_before_start + self.wal.bytes_written();

@@ -13,7 +13,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
-use panics::lock;
+use base::panics::lock;
 
 pub struct Budget(Mutex<Pools>);
 

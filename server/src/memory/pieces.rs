@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use base::panics::lock;
 use bytes::{Buf as _, Bytes};
 use http::Response;
 use hyper::body::Frame;
-use panics::lock;
 use proto::MethodKind;
 use store::thresholds;
 use tonic::body::Body;

@@ -1,12 +1,16 @@
 //! The HTTP client for servers outside of the cluster: S3 and webhooks. Its calls block.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::text;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::limits::EXTERNAL_SERVER_TIMEOUT;
 use crate::versions::KVD_VERSION;
+
+/// Time for which a server outside of the cluster may be silent.
+const EXTERNAL_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a client that trusts the authorities of the system, or those in `SSL_CERT_FILE`. A response
 /// with any status is no error, and redirects are not followed.

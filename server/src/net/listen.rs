@@ -14,6 +14,10 @@ use tokio::net::{TcpListener, UnixListener};
 use crate::config::Url;
 use crate::limits;
 
+/// Time that a start waits for a port in use. The port of a killed process is free only shortly
+/// after the process ends.
+const PORT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Maximum number of connections that wait to be accepted. The system may allow fewer.
 const LISTEN_BACKLOG: i32 = 4096;
 
@@ -72,7 +76,7 @@ fn bind_tcp(url: &Url, option: &str, tcp: &TcpOptions) -> anyhow::Result<BoundSo
 /// Listens as Go does: 0.0.0.0 accepts IPv6 connections as well, if the machine has IPv6.
 ///
 /// # Errors
-/// If the address cannot be bound. A port in use is retried for [`limits::PORT_TIMEOUT`].
+/// If the address cannot be bound. A port in use is retried for [`PORT_TIMEOUT`].
 pub fn try_bind_tcp(url: &Url, tcp: &TcpOptions) -> io::Result<std::net::TcpListener> {
     let address = tcp_address(url)?;
     let port = address.port();
@@ -104,9 +108,9 @@ fn tcp_address(url: &Url) -> io::Result<SocketAddr> {
     }
 }
 
-/// Retries for [`limits::PORT_TIMEOUT`] while the port is in use.
+/// Retries for [`PORT_TIMEOUT`] while the port is in use.
 fn retry_while_in_use<T>(bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let until = Instant::now() + limits::PORT_TIMEOUT;
+    let until = Instant::now() + PORT_TIMEOUT;
     loop {
         match bind() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < until => {

@@ -6,12 +6,14 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::config::build;
-use crate::config::{Config, Url};
+use crate::config::{Config, Url, build};
 use crate::limits;
 use crate::net::connection::{AcceptedConnection, ListenerConfig, ServedProtocols, wait_stopped};
 use crate::net::listen::{self, BoundSocket, Listener, TcpOptions};
 use crate::net::tls;
+
+/// File descriptors reserved for the log, the engine, snapshots, other members and monitoring.
+const FILES_RESERVED: u64 = 512;
 
 /// Bound sockets, in the order of the [`distinct_addresses`] in the configuration.
 pub struct BoundListeners {
@@ -155,6 +157,6 @@ pub fn max_client_connections() -> usize {
     // If this fails, the present limit stays.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let left = files.saturating_sub(limits::FILES_RESERVED).max(files / 2);
+    let left = files.saturating_sub(FILES_RESERVED).max(files / 2);
     usize::try_from(left).unwrap_or(usize::MAX).min(limits::CONNECTIONS_MAX)
 }

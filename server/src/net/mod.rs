@@ -13,3 +13,7 @@ pub mod page;
 pub mod peer_request;
 pub mod request_body;
 pub mod tls;
+
+/// Largest HTTP/2 frame with data between members, and their write buffer for TLS. Each frame is a
+/// system call.
+pub const PEER_FRAME_BYTES_MAX: usize = 256 << 10;

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Response, StatusCode};
 use tonic::body::Body;
 
@@ -20,3 +20,16 @@ pub fn page(status: StatusCode, kind: &'static str, body: String) -> Response<Bo
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
+
+pub fn ready(response: Response<Body>) -> Answer {
+    Box::pin(std::future::ready(Ok(response)))
+}
+
+/// Returns an error in the format of Go's HTTP server.
+pub fn error(status: StatusCode, text: String) -> Response<Body> {
+    let mut response = page(status, TEXT, text);
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+pub const TEXT: &str = "text/plain; charset=utf-8";

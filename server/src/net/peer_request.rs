@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use http::header::HOST;
@@ -11,6 +12,11 @@ use hyper_util::rt::TokioIo;
 
 use crate::config::Url;
 use crate::net::tls::Connector;
+
+/// Time limit of a founder for responses of members that may already run, as in etcd.
+pub const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit of a joining member for responses of the cluster.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Largest response that is accepted. The pages of members are much shorter.
 const PAGE_BYTES_MAX: usize = 1 << 20;

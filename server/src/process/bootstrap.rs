@@ -21,16 +21,17 @@ use std::net::{IpAddr, ToSocketAddrs};
 use anyhow::{anyhow, bail, ensure};
 use store::cluster::{InitialMembers, join_urls};
 
-pub use self::copied_data::{check_not_copied, new_peer_urls, reaches_this_process};
 use self::query::{PeerAnswers, query_members};
-pub use self::query::{PeerTransport, members};
 use crate::config::{ClusterState, Config, InitialMember, Url, ids};
-use crate::limits;
+use crate::net::peer_request::{BOOTSTRAP_TIMEOUT, JOIN_TIMEOUT};
 use crate::process::discovery;
 use crate::raft::Identity;
-use crate::raft::peer_pages::ListedMember;
-use crate::raft::types::Node;
+use crate::raft::membership::request::Node;
+use crate::raft::peer::pages::ListedMember;
 use crate::remedy;
+
+pub use self::copied_data::{check_not_copied, new_peer_urls, reaches_this_process};
+pub use self::query::{PeerTransport, members};
 
 /// Identity of a member, and the cluster that it founds, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,14 +91,12 @@ fn first_start(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<
     match config.initial_cluster_state {
         ClusterState::New => {
             let initial = initial_origin(config)?;
-            let responses =
-                query_members(others(config)?, limits::BOOTSTRAP_TIMEOUT, transport, None)?;
+            let responses = query_members(others(config)?, BOOTSTRAP_TIMEOUT, transport, None)?;
             check_unknown(config, initial.identity, &responses)?;
             Ok(initial)
         }
         ClusterState::Existing => {
-            let responses =
-                query_members(required_others(config)?, limits::JOIN_TIMEOUT, transport, None)?;
+            let responses = query_members(required_others(config)?, JOIN_TIMEOUT, transport, None)?;
             Ok(Origin { identity: join(config, &responses)?, founders: None })
         }
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
+use base::text;
 use store::Fatal;
 use store::boot::{self, StatePaths};
 use store::datadir::{DataDir, DataDirError};
@@ -12,15 +13,14 @@ use store::mvcc::{Store, StoreOptions};
 use store::wal::{Recovered, Wal, WalOptions};
 
 use crate::config::{Config, Url};
-use crate::limits;
 use crate::process::bootstrap::{self, Origin, PeerTransport};
 use crate::process::{new_cluster, takeover};
-use crate::raft::Identity;
-use crate::raft::peer_pages::Process;
-use crate::raft::{self, types};
+use crate::raft::membership::request::Node;
+use crate::raft::peer::pages::Process;
+use crate::raft::{self, Identity, types};
 use crate::remedy;
-use crate::stop;
-use crate::stop::PermanentFailure;
+use crate::stop::{self, PermanentFailure};
+use crate::storage::ENGINE_STALL_TIMEOUT;
 use crate::storage::snapshots::Snapshots;
 use crate::storage::space::Space;
 use crate::storage::store_handle::StoreHandle;
@@ -119,7 +119,7 @@ pub struct Member {
     pub incarnation: u64,
     /// Configured peer URLs, if the member table has others, once they may be announced.
     pub announced_urls: raft::MovedTo,
-    pub founders: Option<BTreeMap<u64, types::Node>>,
+    pub founders: Option<BTreeMap<u64, Node>>,
     /// Holds the lock of the directory while the member runs.
     _data_dir: DataDir,
     pub wal: Wal,
@@ -282,6 +282,6 @@ fn store_options(config: &Config) -> boot::Options {
             ..defaults
         },
         engine: Default::default(),
-        stall: limits::ENGINE_STALL_TIMEOUT,
+        stall: ENGINE_STALL_TIMEOUT,
     }
 }

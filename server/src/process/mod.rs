@@ -10,17 +10,15 @@
 //! | `peer_search.rs` | finds the other members after all addresses have changed |
 //! | `discovery` | finds the members of a new cluster by DNS, or in a list of another cluster |
 //! | `systemd.rs` | reports to the service manager, and to its watchdog |
-//! | `setup` | `kvd init`, `kvd join` and `kvd restore` |
-//! | `command` | `kvd config check` and `kvd config show` |
+//! | `rejoin.rs` | has a member replaced that has lost its data |
 
 pub mod bootstrap;
-pub mod command;
 mod discovery;
 pub mod member;
 pub mod new_cluster;
-mod peer_search;
+pub mod peer_search;
+mod rejoin;
 pub mod server;
-pub mod setup;
 pub mod systemd;
 pub mod takeover;
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use anyhow::{Context, anyhow};
+use base::text;
 use prost::Message;
 use proto::internal::{MemberNode, Membership, VoterSet};
 use store::LogId;

@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use base::text;
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use super::bootstrap;
 use crate::config::Url;
-use crate::limits;
+use crate::net::peer_request::JOIN_TIMEOUT;
 use crate::net::tls::Connector;
-use crate::net::tls::pki::replace_file;
+use crate::net::tls::files::replace_file;
 use crate::raft::{FoundPeer, Identity};
 use crate::replica::ReplicaContext;
 
@@ -79,7 +80,7 @@ impl PeerSearch {
 
     async fn member_at(&self, url: &Url) -> Result<u64, String> {
         let query = bootstrap::members(url.clone(), self.connector.clone(), None);
-        let answer = tokio::time::timeout(limits::JOIN_TIMEOUT, query).await;
+        let answer = tokio::time::timeout(JOIN_TIMEOUT, query).await;
         let answer = answer.map_err(|_| "it does not respond".to_owned())?;
         let answer = answer.map_err(|error| text::without_errno(error.root_cause()))?;
         match answer.process {

@@ -14,33 +14,37 @@ use crate::config::{Config, Url};
 use crate::consensus::RaftStatus;
 use crate::http::client_runtime::{ClientRuntime, MemberTasks, runtime};
 use crate::lease::Lessor;
-use crate::limits;
 use crate::maintenance::thread::MaintenanceThread;
-use crate::memory;
-use crate::monitor::MonitorState;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
 use crate::net::tls::{self, Connector};
+use crate::ops::monitor::MonitorState;
 use crate::process::bootstrap::{self, PeerTransport};
 use crate::process::member::Member;
 use crate::process::peer_search::PeerSearch;
-use crate::process::setup::replace_if_data_is_lost;
+use crate::process::rejoin::replace_if_data_is_lost;
 use crate::process::systemd::ServiceManager;
-use crate::raft;
-use crate::raft::Identity;
-use crate::raft::admission::AdmissionControl;
-use crate::raft::peer_pages::{PeerPages, Process, ReportSource};
-use crate::raft::requests::{Admin, CompletionQueues, CompletionReceiver, RequestBatch};
+use crate::raft::peer::pages::{PeerPages, Process, ReportSource};
+use crate::raft::peer::pool::{PEER_PING_INTERVAL, PEER_PING_TIMEOUT};
+use crate::raft::proposals::admission::{AdmissionControl, RECENT_PERCENT_MAX};
+use crate::raft::proposals::requests::{Admin, CompletionQueues, CompletionReceiver, RequestBatch};
+use crate::raft::{self, Identity};
 use crate::replica::quota::Quota;
 use crate::replica::{ReplicaContext, ReplicaOptions};
-use crate::stop;
 use crate::storage::defragment::Defragmenter;
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::store_handle::StoreHandle;
-use crate::telemetry::metrics;
-use crate::telemetry::slow;
 use crate::telemetry::spans::Exporter;
+use crate::telemetry::{metrics, slow};
 use crate::watch::Hub;
+use crate::{limits, memory, stop};
+
+/// Longest time for which a stop waits for the last checkpoint and the file of the wear counter.
+const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Clean shutdown: time limit for the transfer of leadership.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Connections of other members. Each member has a few.
+const PEER_CONNECTIONS_MAX: usize = 256;
 
 /// Runs a member until it is stopped. Every error names what failed, and the process can exit safely.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -88,7 +92,7 @@ impl Member {
         // The next leader must reach this member until the last client has its response.
         let peers = ConnectionDispatcher {
             runtimes: vec![peer_sender],
-            permits: Arc::new(Semaphore::new(limits::PEER_CONNECTIONS_MAX)),
+            permits: Arc::new(Semaphore::new(PEER_CONNECTIONS_MAX)),
             stop: raft_stopping,
         };
         let (done, published) = oneshot::channel();
@@ -175,7 +179,7 @@ impl Member {
             self.wal.clone(),
             parts.waker.clone(),
         );
-        let backup_lock = crate::backup::BackupLock::default();
+        let backup_lock = crate::ops::backup::BackupLock::default();
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();
@@ -295,7 +299,7 @@ impl Member {
         waker: &MaintenanceWaker,
         forwarded: &Arc<raft::ForwardedProposals>,
     ) -> raft::StateMachine {
-        let backlog_bytes_max = config.memory.recent_bytes_max * limits::RECENT_PERCENT_MAX / 100;
+        let backlog_bytes_max = config.memory.recent_bytes_max * RECENT_PERCENT_MAX / 100;
         let half_of_memory =
             usize::try_from(crate::config::memory::available_bytes() / 2).unwrap_or(usize::MAX);
         raft::StateMachine {
@@ -470,8 +474,8 @@ fn peer_options(config: &Config) -> ConnectionOptions {
     ConnectionOptions {
         remote: Remote::Member,
         streams_max: limits::H2_STREAMS_MAX,
-        keepalive_interval: Some(limits::PEER_PING_INTERVAL),
-        keepalive_timeout: Some(config.peer_timeouts.read.unwrap_or(limits::PEER_PING_TIMEOUT)),
+        keepalive_interval: Some(PEER_PING_INTERVAL),
+        keepalive_timeout: Some(config.peer_timeouts.read.unwrap_or(PEER_PING_TIMEOUT)),
     }
 }
 
@@ -481,7 +485,7 @@ async fn transfer_leadership(shared: &ReplicaContext) {
     let admin = vec![(Admin::TransferToAny, sender)];
     // The raft thread may have stopped already.
     let _ = shared.to_raft.send(RequestBatch { admin, ..RequestBatch::default() });
-    match tokio::time::timeout(limits::LEADER_TRANSFER_TIMEOUT, result).await {
+    match tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, result).await {
         Ok(Ok(Ok(()))) => {}
         _ => tracing::warn!(
             "the leadership was not transferred before the shutdown; the other members elect a \
@@ -513,9 +517,9 @@ impl MemberParts {
         let monitor = self.monitor;
         let saving = std::thread::Builder::new().spawn(move || monitor.wear.save());
         let began = Instant::now();
-        wait_bounded(self.maintenance, limits::STOP_WRITES_WAIT_MAX);
+        wait_bounded(self.maintenance, STOP_WRITES_WAIT_MAX);
         if let Ok(saving) = saving {
-            wait_bounded(saving, limits::STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
+            wait_bounded(saving, STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use base::text;
 use etcd_data::{Error, SourceData, check_free_space, needed_bytes};
 use store::Fatal;
 use store::boot::InitProgress;

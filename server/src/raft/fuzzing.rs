@@ -5,7 +5,9 @@ use bytes::Bytes;
 use prost::Message;
 use proto::{internal, peer};
 
-use super::{types, wire};
+use super::peer::wire;
+use super::proposals::command::Proposal;
+use super::types;
 
 /// Number of kinds of messages that [`message`] decodes.
 pub const KINDS: u8 = 10;
@@ -21,7 +23,7 @@ pub fn message(kind: u8, bytes: &[u8]) {
         3 => {
             round_trip(bytes, wire::to_transfer, |it| wire::transfer(peer::Identity::default(), it))
         }
-        4 => round_trip(bytes, wire::to_appended, wire::appended),
+        4 => round_trip(bytes, |it| wire::to_appended(it, &heartbeat()), wire::appended),
         5 => round_trip(bytes, wire::to_replicated, wire::replicated),
         6 => piece(bytes),
         7 => propose(bytes),
@@ -57,6 +59,18 @@ fn append(bytes: &[u8]) {
     assert_eq!(decoded.entries.len(), request.entries.len());
 }
 
+/// The request that a fuzzed response answers.
+fn heartbeat() -> openraft::raft::AppendEntriesRequest<types::Types> {
+    let prev_log_id = types::openraft_log_id(store::LogId { term: 1, index: 1 });
+    let vote = openraft::vote::Vote::new_committed(1, 1);
+    openraft::raft::AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
+}
+
 fn piece(bytes: &[u8]) {
     let Ok(message) = peer::SnapshotPiece::decode(bytes) else { return };
     if let Some(peer::snapshot_piece::Piece::Head(head)) = message.piece {
@@ -67,10 +81,10 @@ fn piece(bytes: &[u8]) {
 fn propose(bytes: &[u8]) {
     let Ok(message) = peer::ProposeRequest::decode(bytes) else { return };
     for payload in message.proposals {
-        let Ok(proposal) = types::Proposal::decode(payload.clone()) else { continue };
+        let Ok(proposal) = Proposal::decode(payload.clone()) else { continue };
         assert!(proposal.command_len() < payload.len());
         if let Ok(command) = proposal.command() {
-            let decoded = types::Proposal::new(&command).command();
+            let decoded = Proposal::new(&command).command();
             assert_eq!(decoded.expect("what is proposed can be read"), command);
         }
         if let Some((origin, number)) = proposal.origin() {

@@ -6,10 +6,12 @@ use proto::internal::Command;
 use proto::peer::{LeaseAnswer, LeaseQuestion, LeasesRequest};
 use tokio::sync::{oneshot, watch};
 
-use super::core::{RaftContext, RaftNode};
-use super::peer_pool::{PeerChannelKind, PeerPool, with_timeout};
-use super::read::confirmation;
-use super::types::{Proposal, ProposalCallback, ProposalResponder};
+use super::context::RaftContext;
+use super::node::RaftNode;
+use super::peer::pool::{PeerChannelKind, PeerPool, with_timeout};
+use super::proposals::command::Proposal;
+use super::read::index;
+use super::types::{ProposalCallback, ProposalResponder};
 use crate::consensus::RaftStatus;
 use crate::lease::task::LeaseConsensus;
 
@@ -47,8 +49,7 @@ impl LeaseConsensus for RaftLeaseConsensus {
     }
 
     async fn confirm_leadership(&self) -> bool {
-        let Some(read_index) = confirmation::read_index(&self.raft, &self.context, None).await
-        else {
+        let Some(read_index) = index::read_index(&self.raft, &self.context, None).await else {
             return false;
         };
         self.context.store_handle.wait_read_index(read_index).await

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::core::RaftNode;
 use super::log::Log;
+use super::node::RaftNode;
 
 /// Starts a task that frees the entries that are applied and, at a leader, that all members have. It
 /// ends with openraft.

@@ -1,46 +1,50 @@
 //! openraft's state machine: applies committed entries, publishes their events and answers
 //! proposals.
 
-use std::io;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use futures_core::Stream;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader as _, RaftSnapshotBuilder, Snapshot};
 use proto::internal::Command;
+use store::boot::Installation;
 use store::mutants::{Bug, injected};
 use store::mvcc::{ApplyInput, ApplyResult, RevisionEvents, Store};
-use store::thresholds;
-use store::{Fatal, LogId};
+use store::{Fatal, LogId, thresholds};
+use tokio::sync::OwnedMutexGuard;
 use tokio_stream::StreamExt;
 
-use super::forward::ForwardedProposals;
-use super::install::{PreparedInstallation, PreparedState};
 use super::log::Log;
-use super::types::{self, Outcome, Proposal, Types};
+use super::proposals::command::{Outcome, Proposal};
+use super::proposals::forwarded::ForwardedProposals;
+use super::proposals::requests::{CompletionQueues, ProposalWaiter};
+use super::types::{self, Types};
 use crate::auth::Authorizer;
 use crate::lease::Lessor;
-use crate::limits;
 use crate::memory::responses;
 use crate::observer;
-use crate::raft::requests::{CompletionQueues, ProposalWaiter};
 use crate::storage::maintenance_waker::MaintenanceWaker;
-use crate::storage::snapshots::SnapshotInfo;
-use crate::storage::snapshots::Snapshots;
+use crate::storage::snapshots::{SnapshotInfo, Snapshots};
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::slow;
 use crate::watch::Hub;
 
+/// After each mebibyte that was applied: time limit of one wait for a checkpoint to free memory,
+/// and the most waits while more rows than `RECENT_PERCENT_MAX` are in memory.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);
+const APPLY_WAITS_MAX: usize = 30;
+
 /// A verified snapshot file. It is opened by the code that sends or installs it.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     pub path: PathBuf,
-    /// The state of the file, if it was [prepared](super::install).
+    /// The state of the file, if it was [prepared](super::peer::install).
     pub prepared: PreparedState,
 }
 
@@ -316,13 +320,13 @@ impl StateMachine {
     /// full disk: later entries may free space.
     async fn wait_for_checkpoint(&self) -> io::Result<()> {
         let mut rounds = self.store_handle.rounds();
-        for _ in 0..limits::APPLY_WAITS_MAX {
+        for _ in 0..APPLY_WAITS_MAX {
             if self.store_handle.load().backlog_bytes() <= self.backlog_bytes_max {
                 return Ok(());
             }
             self.store_handle.notify_applied();
             self.waker.wake();
-            let _ = tokio::time::timeout(limits::APPLY_WAIT_MAX, rounds.changed()).await;
+            let _ = tokio::time::timeout(APPLY_WAIT_MAX, rounds.changed()).await;
         }
         match self.store_handle.load().backlog_bytes() {
             bytes if bytes > self.fatal_backlog_bytes => Err(io::Error::other(format!(
@@ -387,5 +391,29 @@ fn snapshot(info: &SnapshotInfo) -> SnapshotOf<Types, SnapshotFile> {
     Snapshot {
         meta: types::snapshot_meta(info),
         snapshot: SnapshotFile { path: info.path.clone(), prepared: PreparedState::default() },
+    }
+}
+
+/// The state of a snapshot file, open and not in use yet.
+pub struct PreparedInstallation {
+    pub installation: Installation,
+    /// Allows one installation at a time. Held until the engine's files are in place.
+    pub install_guard: OwnedMutexGuard<()>,
+}
+
+/// Passes a prepared state to the state machine. Empty for a snapshot file that openraft got from
+/// this member's own files.
+#[derive(Clone, Default)]
+pub struct PreparedState(pub Arc<Mutex<Option<PreparedInstallation>>>);
+
+impl PreparedState {
+    pub fn take(&self) -> Option<PreparedInstallation> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+impl fmt::Debug for PreparedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PreparedState")
     }
 }

@@ -11,7 +11,8 @@ use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{LogState, OptionalSend, RaftLogReader, StorageError};
 use proto::etcdserverpb::PutRequest;
-use proto::internal::{Command, command::Op};
+use proto::internal::Command;
+use proto::internal::command::Op;
 use store::boot::{self, StatePaths};
 use store::datadir::DataDir;
 use store::disk::RealDisk;
@@ -20,12 +21,13 @@ use store::wal::{Wal, WalOptions};
 use tempfile::TempDir;
 use tokio_stream::StreamExt as _;
 
-use super::types::{self, Entry, Proposal, Types};
+use super::proposals::command::Proposal;
+use super::proposals::requests::CompletionQueues;
+use super::types::{self, Entry, Types};
 use super::{ForwardedProposals, Log, StateMachine};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::lease::Lessor;
-use crate::limits;
-use crate::raft::requests::CompletionQueues;
+use crate::storage::ENGINE_STALL_TIMEOUT;
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::snapshots::Snapshots;
 use crate::storage::space::Space;
@@ -129,7 +131,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
     let options = boot::Options {
         store: StoreOptions::default(),
         engine: Default::default(),
-        stall: limits::ENGINE_STALL_TIMEOUT,
+        stall: ENGINE_STALL_TIMEOUT,
     };
     let (store, _) = boot::open(&paths, recovered.purged, &options).map_err(io::Error::other)?;
     let space = Space::new(data_dir.path().to_owned(), wal.clone());

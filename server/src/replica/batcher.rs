@@ -5,12 +5,12 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use panics::lock;
+use base::panics::lock;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::raft::answer_group::AnswerGroups;
-use crate::raft::requests::{Completion, RequestBatch};
+use crate::raft::proposals::answer_group::AnswerGroups;
+use crate::raft::proposals::requests::{Completion, RequestBatch};
 
 pub(super) struct RequestBatcher {
     pub(super) runtime: usize,

@@ -20,17 +20,16 @@ use store::mvcc::{Response, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::auth::Authorizer;
-use crate::consensus::RaftStatus;
-use crate::consensus::Unavailable;
+use crate::consensus::{RaftStatus, Unavailable};
 use crate::lease::{self, Lessor};
 use crate::limits;
 use crate::raft::ReachablePeers;
-use crate::raft::admission::AdmissionControl;
-use crate::raft::requests::{
+use crate::raft::proposals::admission::AdmissionControl;
+use crate::raft::proposals::command::Proposal;
+use crate::raft::proposals::requests::{
     Admin, AdminError, Completion, CompletionQueues, CompletionReceiver, ProposalWaiter,
     RequestBatch, deliver,
 };
-use crate::raft::types::Proposal;
 use crate::replica::batcher::RequestBatcher;
 use crate::replica::quota::{Quota, QuotaDecision};
 use crate::storage::maintenance_waker::MaintenanceWaker;
@@ -38,6 +37,9 @@ use crate::storage::space::DiskGauge;
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Versions;
+
+/// Interval at which a write at the quota is checked again.
+const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Number of election timeouts without a leader after which streams that need one are ended, as in
 /// etcd.
@@ -279,7 +281,7 @@ impl Replica {
             if tokio::time::Instant::now() >= deadline {
                 return Err(Unavailable::TooManyRequests);
             }
-            tokio::time::sleep(limits::QUOTA_RETRY_INTERVAL).await;
+            tokio::time::sleep(QUOTA_RETRY_INTERVAL).await;
         };
         let store = self.store();
         // Another compaction may have been applied meanwhile.

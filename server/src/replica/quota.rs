@@ -8,11 +8,13 @@
 //! and the refused write fits. With `--strict-etcd-quota` only an operator disarms it, as in etcd.
 //!
 //! The member that receives a request checks the quota before it proposes the command. When a
-//! command is applied, the alarm refuses fewer commands, see `store/src/mvcc/alarms.rs`.
+//! command is applied, the alarm refuses fewer commands, see `store/src/mvcc/tables/alarms.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use base::panics;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
@@ -22,9 +24,11 @@ use tokio::sync::Mutex;
 use tokio::time::MissedTickBehavior;
 
 use crate::consensus::Unavailable;
-use crate::limits;
-use crate::raft::admission::is_kubernetes_compaction;
+use crate::raft::proposals::admission::is_kubernetes_compaction;
 use crate::replica::Replica;
+
+/// Interval at which a member checks how much of the quota is used.
+pub const QUOTA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Bytes that a key costs in addition to its data, and that a lease costs, as in etcd.
 const KEY_COST: u64 = 256;
@@ -192,7 +196,7 @@ pub async fn watch(replica: Replica, member_id: u64) {
     let mut usage = at_start();
     let mut members: BTreeMap<u64, QuotaUsage> =
         replica.store().members().iter().map(|member| (member.id, at_start())).collect();
-    let mut interval = tokio::time::interval(limits::QUOTA_CHECK_INTERVAL);
+    let mut interval = tokio::time::interval(QUOTA_CHECK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;

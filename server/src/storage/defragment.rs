@@ -11,13 +11,12 @@ use store::wal::Wal;
 use store::{Fatal, LogId};
 use tokio::sync::watch;
 
-use super::maintenance_waker::MaintenanceWaker;
+use super::maintenance_waker::{MAINTENANCE_INTERVAL, MaintenanceWaker};
 use super::snapshots::Snapshots;
 use super::space::{NoRoom, checkpoint_bytes};
 use super::store_handle::StoreHandle;
-use crate::limits;
-use crate::stop;
 use crate::telemetry::metrics::METRICS;
+use crate::{limits, stop};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DefragmentError {
@@ -129,8 +128,8 @@ impl Defragmenter {
             if waited.is_zero() {
                 tracing::info!(revision, "the defragmentation waits for a compaction");
             }
-            tokio::time::sleep(limits::MAINTENANCE_INTERVAL).await;
-            waited += limits::MAINTENANCE_INTERVAL;
+            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+            waited += MAINTENANCE_INTERVAL;
         }
         Ok(())
     }

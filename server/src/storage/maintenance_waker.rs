@@ -5,6 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+/// Interval at which the maintenance thread checks sizes and free space. The check writes nothing.
+pub const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Sending side, which wakes the maintenance thread.
 #[derive(Clone)]
 pub struct MaintenanceWaker {

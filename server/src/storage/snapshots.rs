@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use store::boot::{self, Installation, StatePaths};
 use store::disk::remove_in_steps;
@@ -17,6 +17,11 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::storage::space::Space;
 use crate::telemetry::metrics::METRICS;
+
+/// Delay after a snapshot file could not be written for lack of space, or was refused by a member, before
+/// the next attempt, and how often it doubles at most while the file is damaged only during the transfer.
+pub const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+pub const SNAPSHOT_RETRY_DOUBLINGS: u32 = 6;
 
 /// A snapshot file, with the log ID and the membership of its state.
 #[derive(Clone, Debug)]

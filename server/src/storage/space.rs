@@ -1,12 +1,14 @@
 //! Free disk space. A part of it is reserved for the log, because a member that cannot write its log stops.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use store::mvcc::Store;
 use store::wal::Wal;
 
-use crate::limits;
+/// Free disk space that snapshot files and checkpoints do not use, besides the log's next segment.
+const LOG_MARGIN_BYTES: u64 = 2 << 20;
 
 /// The disks of the data directory and of the log, which are mostly the same.
 #[derive(Clone)]
@@ -138,7 +140,7 @@ impl DiskGauge {
 
 impl Space {
     pub fn new(dir: PathBuf, wal: Wal) -> Self {
-        Self { log_dir: dir.clone(), dir, wal, margin: limits::LOG_MARGIN_BYTES }
+        Self { log_dir: dir.clone(), dir, wal, margin: LOG_MARGIN_BYTES }
     }
 
     /// Sets the directory of the log, which may have a disk of its own.

@@ -1,10 +1,13 @@
 //! Log lines about events in the cluster: names of members, and a limit to the number of lines.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use store::mvcc::Member;
 
-use crate::limits;
+/// Maximum number of log lines about events of one kind in a row, and the interval between further
+/// ones. A cluster that elects leaders all night logs less than 200 KB a day.
+pub const EVENT_LINES_BURST: u32 = 20;
+pub const EVENT_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the name of a member, or its peer URLs until it has one.
 pub fn title(member: &Member) -> String {
@@ -22,8 +25,8 @@ pub fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// Limits the lines of one kind to [`limits::EVENT_LINES_BURST`], and then to one every
-/// [`limits::EVENT_LINE_INTERVAL`].
+/// Limits the lines of one kind to [`EVENT_LINES_BURST`], and then to one every
+/// [`EVENT_LINE_INTERVAL`].
 #[derive(Debug)]
 pub struct LineLimit {
     /// Each line moves this forward by one interval. It may be ahead of the clock by a limited time.
@@ -38,9 +41,9 @@ impl LineLimit {
     /// Returns true if a line may be logged at `now`, and counts it.
     pub fn take(&mut self, now: Instant) -> bool {
         let next = self.next.max(now);
-        let is_allowed = next - now < limits::EVENT_LINES_BURST * limits::EVENT_LINE_INTERVAL;
+        let is_allowed = next - now < EVENT_LINES_BURST * EVENT_LINE_INTERVAL;
         if is_allowed {
-            self.next = next + limits::EVENT_LINE_INTERVAL;
+            self.next = next + EVENT_LINE_INTERVAL;
         }
         is_allowed
     }
@@ -55,11 +58,11 @@ mod tests {
         let start = Instant::now();
         let mut limit = LineLimit::new(start);
         let lines = |limit: &mut LineLimit, after: u32| {
-            let now = start + after * limits::EVENT_LINE_INTERVAL;
+            let now = start + after * EVENT_LINE_INTERVAL;
             (0..100).filter(|_| limit.take(now)).count() as u32
         };
-        assert_eq!(lines(&mut limit, 0), limits::EVENT_LINES_BURST);
+        assert_eq!(lines(&mut limit, 0), EVENT_LINES_BURST);
         assert_eq!([lines(&mut limit, 1), lines(&mut limit, 2), lines(&mut limit, 5)], [1, 1, 3]);
-        assert_eq!(lines(&mut limit, 1000), limits::EVENT_LINES_BURST);
+        assert_eq!(lines(&mut limit, 1000), EVENT_LINES_BURST);
     }
 }

@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::{Context as TaskContext, Poll};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -27,7 +28,9 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::config::TracingConfig;
-use crate::limits;
+
+/// Clean shutdown: time limit for the last spans to reach their collector.
+const SPANS_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Not set while tracing is off, which then costs one atomic read for a call.
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
@@ -79,7 +82,7 @@ impl Exporter {
 impl Drop for Exporter {
     fn drop(&mut self) {
         // The collector may be gone. That must not delay the end of the process for long.
-        let _ = self.0.shutdown_with_timeout(limits::SPANS_FLUSH_TIMEOUT);
+        let _ = self.0.shutdown_with_timeout(SPANS_FLUSH_TIMEOUT);
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
+use base::panics;
 use futures_util::future::BoxFuture;
 use proto::etcdserverpb::WatchResponse;
 use store::engine::Blocking;
@@ -21,7 +22,9 @@ use super::lane::{Lane, LaneState};
 use super::ring::{Hold, Run};
 use super::stream::Outgoing;
 use super::watcher::{Batch, Position, WatchOptions, Watcher, read_previous};
-use crate::limits;
+
+/// Memory of a watcher that a compaction has canceled, until its client cancels it, too.
+const ENDED_WATCHER_BYTES: usize = 64;
 
 /// Runs taken from the ring at a time, which bounds the time its lock is held.
 const STEP_RUNS: usize = 64;
@@ -379,7 +382,7 @@ impl LaneState {
     /// header is 0, as in etcd.
     fn cancel_compacted(&mut self, key: usize, compact_revision: i64, reason: String) -> Outgoing {
         let watcher = self.remove_watcher(key);
-        watcher.reservation.resize(limits::ENDED_WATCHER_BYTES);
+        watcher.reservation.resize(ENDED_WATCHER_BYTES);
         self.streams[watcher.stream].compacted.insert(watcher.id, watcher.reservation);
         let response = WatchResponse {
             watch_id: watcher.id,

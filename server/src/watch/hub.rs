@@ -10,11 +10,13 @@ use store::mvcc::{History, HistoryLimits, KeySpan, RevisionEvents, RowRead};
 use store::{Fatal, ReadError, Revision};
 use tokio::sync::Notify;
 
-use super::lane::Lane;
 use super::ring::{Ring, run_bytes};
 use crate::blocking_threads::BlockingThreads;
-use crate::limits;
 use crate::storage::store_handle::StoreHandle;
+
+/// Reads of history for watchers that wait for the disk at the same time, and the same for previous values
+/// of new changes. Each kind has its own threads, so that no other read waits behind thousands of watchers.
+pub const WATCH_DISK_READS_MAX: usize = 4;
 
 /// Limits for the memory and the work of watches. The defaults suit a small machine.
 #[derive(Clone, Copy, Debug)]
@@ -145,8 +147,7 @@ impl Hub {
         let ring = Ring::new(source.revision(), limits.ring_bytes, limits.held_ring_bytes);
         let ring = Arc::new(Mutex::new(ring));
         let (large_read, signals, closed) = Default::default();
-        let [ring_threads, history_threads] =
-            [limits::WATCH_DISK_READS_MAX; 2].map(BlockingThreads::new);
+        let [ring_threads, history_threads] = [WATCH_DISK_READS_MAX; 2].map(BlockingThreads::new);
         Arc::new(Self {
             source,
             limits,
@@ -190,11 +191,11 @@ impl Hub {
         }
     }
 
-    /// Creates a lane for the streams of one runtime, which must run [`Lane::run`].
-    pub fn lane(self: &Arc<Self>) -> Arc<Lane> {
+    /// Returns the signal with which this hub wakes a new lane.
+    pub(super) fn add_lane(&self) -> Arc<LaneSignal> {
         let signal = Arc::new(LaneSignal::default());
         self.signals.write().expect("no panic under the lock").push(signal.clone());
-        Arc::new(Lane::new(self.clone(), signal))
+        signal
     }
 
     /// Ends all streams, and the lanes' tasks.

@@ -16,7 +16,7 @@ use store::mvcc::RowRead;
 use super::hub::{HistorySource, Hub, LaneSignal};
 use super::index::Index;
 use super::ring::{Hold, Run};
-use super::stream::{Outgoing, Stream, Subscription};
+use super::stream::{Outgoing, Stream};
 use super::watcher::{Position, Watcher, read_previous};
 
 /// Runs matched before other tasks of the runtime can run.
@@ -51,7 +51,9 @@ pub(super) struct LaneState {
 }
 
 impl Lane {
-    pub(super) fn new(hub: Arc<Hub>, signal: Arc<LaneSignal>) -> Self {
+    /// Creates a lane for the streams of one runtime, which must run [`Self::run`].
+    pub fn new(hub: &Arc<Hub>) -> Arc<Self> {
+        let signal = hub.add_lane();
         let state = Mutex::new(LaneState {
             hub: hub.clone(),
             signal: signal.clone(),
@@ -65,7 +67,7 @@ impl Lane {
             streams_awaiting_run: BTreeSet::new(),
             closed: false,
         });
-        Self { hub, signal, state }
+        Arc::new(Self { hub: hub.clone(), signal, state })
     }
 
     /// Queues events for the lane's watchers until the hub closes. Must be spawned on the runtime
@@ -82,13 +84,6 @@ impl Lane {
                 self.signal.wake.notified().await;
             }
         }
-    }
-
-    /// Creates a stream of this lane. Dropping it releases everything it holds.
-    pub fn subscribe(self: &Arc<Self>) -> Subscription {
-        self.signal.streams.fetch_add(1, Ordering::Relaxed);
-        let stream = self.state().streams.insert(Stream::default());
-        Subscription::new(self.clone(), stream)
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, LaneState> {
@@ -257,6 +252,11 @@ impl LaneState {
         self.streams[watcher.stream].watchers.remove(&watcher.id);
         self.update_listening();
         watcher
+    }
+
+    pub(super) fn add_stream(&mut self) -> usize {
+        self.signal.streams.fetch_add(1, Ordering::Relaxed);
+        self.streams.insert(Stream::default())
     }
 
     /// Removes a stream with its watchers.

@@ -32,16 +32,19 @@ mod catch_up;
 mod hub;
 mod index;
 mod lane;
+mod requests;
 mod ring;
 mod stream;
+mod subscription;
 mod watcher;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use self::requests::{TOO_MANY_REQUESTS, bytes_of};
+pub use self::subscription::Subscription;
 #[cfg(test)]
 pub use hub::{HistorySource, Stats};
 pub use hub::{Hub, Limits};
 pub use lane::Lane;
-pub use stream::{Outgoing, Subscription, event_bytes};
-pub use watcher::{TOO_MANY_REQUESTS, bytes_of};
+pub use stream::{Outgoing, event_bytes};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use panics::lock;
+use base::panics::lock;
 use store::mvcc::{ChangeEvent, RevisionEvents};
 
 /// Consecutive revisions that were applied together. Never empty.

@@ -1,164 +1,15 @@
-//! A watch stream: the gRPC service's side of it, and its queue of responses in the lane.
+//! The queue of responses that a watch stream has in its lane.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
+use std::task::Waker;
 
 use prost::encoding::message;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::mvccpb::Event;
-use tokio::time::{Instant, Sleep, sleep};
 
-use super::catch_up::{DiskStep, Step};
 use super::hub::Limits;
-use super::lane::Lane;
 use super::watcher::Batch;
 use crate::memory::Reservation;
-use crate::telemetry::metrics::METRICS;
-
-/// Steps of catching up in a row before other tasks of the runtime can run.
-const STEPS_MAX: usize = 3;
-
-/// A watch stream for the gRPC service, which passes requests to it and polls responses from it.
-pub struct Subscription {
-    lane: Arc<Lane>,
-    stream: usize,
-    /// Timer of progress responses. Set once a watcher has asked for them.
-    ticks: Option<Ticks>,
-    /// The step of a lagging watcher that waits for the disk. The other lagging watchers wait for it.
-    disk_step: Option<DiskStep>,
-    /// The later revisions of a response that was too large.
-    rest: Option<Outgoing>,
-    /// When the last response was returned, and its number of events. Until the next one is polled,
-    /// it waits for the connection.
-    sending: Option<(std::time::Instant, usize)>,
-}
-
-struct Ticks {
-    period: Duration,
-    next: Pin<Box<Sleep>>,
-}
-
-impl Subscription {
-    pub(super) fn new(lane: Arc<Lane>, stream: usize) -> Self {
-        Self { lane, stream, ticks: None, disk_step: None, rest: None, sending: None }
-    }
-
-    /// True if requests should be taken from the client. False while it leaves responses unread.
-    pub fn has_room(&self) -> bool {
-        !self.lane.state().is_full(self.stream)
-    }
-
-    pub fn handle(&mut self, request: WatchRequest) {
-        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
-            && create.progress_notify
-            && self.ticks.is_none()
-        {
-            // Random, so that watchers created together do not all get their progress at once.
-            let interval = self.lane.hub.limits.progress_interval;
-            let period = interval + interval.mul_f64(0.1 * rand::random::<f64>());
-            self.ticks = Some(Ticks { period, next: Box::pin(sleep(period)) });
-        }
-        self.lane.state().handle(self.stream, request);
-    }
-
-    /// Answers a request for a watcher that must not be created.
-    pub fn refuse(&mut self, reason: &str) {
-        self.lane.state().refuse(self.stream, reason);
-    }
-
-    /// The next response; `None` when the hub has closed.
-    pub fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Option<Outgoing>> {
-        if let Some((since, events)) = self.sending.take() {
-            METRICS.watches.sent(events, since.elapsed());
-        }
-        let mut outgoing = match self.rest.take() {
-            Some(rest) => rest,
-            None => match ready!(self.poll_next(context)) {
-                Some(outgoing) => outgoing,
-                None => return Poll::Ready(None),
-            },
-        };
-        self.rest = outgoing.split_off(self.lane.hub.limits.response_bytes);
-        self.sending = Some((std::time::Instant::now(), outgoing.response.events.len()));
-        Poll::Ready(Some(outgoing))
-    }
-
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Outgoing>> {
-        self.lane.state().sent(self.stream);
-        self.poll_ticks(context);
-        for _ in 0..STEPS_MAX {
-            match self.step(context) {
-                Step::Response(outgoing) => return Poll::Ready(Some(outgoing)),
-                Step::Advanced => {}
-                Step::NeedsDisk(step) => self.disk_step = Some(step),
-                Step::Idle => {
-                    let mut state = self.lane.state();
-                    if state.closed {
-                        return Poll::Ready(None);
-                    }
-                    let stream = &mut state.streams[self.stream];
-                    if stream.is_empty() {
-                        stream.wait(context.waker());
-                        return Poll::Pending;
-                    }
-                }
-            }
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    /// Ends a step that has waited for the disk, takes a response from the queue, or begins a step.
-    fn step(&mut self, context: &mut Context<'_>) -> Step {
-        if self.lane.state().closed {
-            return Step::Idle;
-        }
-        if let Some(waiting) = &mut self.disk_step
-            && let Poll::Ready(step) = self.lane.poll_disk_step(waiting, context)
-        {
-            self.disk_step = None;
-            return step;
-        }
-        let queued = {
-            let mut state = self.lane.state();
-            if self.disk_step.is_none() {
-                state.answer_waiting_progress(self.stream);
-            }
-            state.continue_tick(self.stream);
-            state.streams[self.stream].take()
-        };
-        match queued {
-            Some(outgoing) => Step::Response(outgoing),
-            None if self.disk_step.is_some() => Step::Idle,
-            None => self.lane.catch_up(self.stream),
-        }
-    }
-
-    #[cfg(test)]
-    pub(super) fn stream(&self) -> usize {
-        self.stream
-    }
-
-    fn poll_ticks(&mut self, context: &mut Context<'_>) {
-        let Some(ticks) = &mut self.ticks else { return };
-        while ticks.next.as_mut().poll(context).is_ready() {
-            ticks.next.as_mut().reset(Instant::now() + ticks.period);
-            let began = std::time::Instant::now();
-            self.lane.state().tick(self.stream);
-            METRICS.watches.progress.record(began.elapsed());
-        }
-    }
-}
-
-impl Drop for Subscription {
-    fn drop(&mut self) {
-        self.lane.state().remove_stream(self.stream);
-    }
-}
 
 /// A response to a client. Its header has only the revision.
 #[derive(Debug)]
@@ -191,7 +42,7 @@ impl Outgoing {
     }
 
     /// Keeps the revisions that fit into `bytes_max`, at least one, and returns the others.
-    fn split_off(&mut self, bytes_max: usize) -> Option<Self> {
+    pub(super) fn split_off(&mut self, bytes_max: usize) -> Option<Self> {
         if self.bytes <= bytes_max {
             return None;
         }
@@ -296,7 +147,7 @@ impl Stream {
 
     /// Takes the next response from the queue. `None` if there is none, or if it is the turn of the
     /// lagging watchers.
-    fn take(&mut self) -> Option<Outgoing> {
+    pub(super) fn take(&mut self) -> Option<Outgoing> {
         if self.lagging_first {
             self.lagging_first = false;
             return None;
@@ -316,7 +167,7 @@ impl Stream {
         self.watchers.contains_key(&id) || self.compacted.contains_key(&id)
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
@@ -329,7 +180,7 @@ impl Stream {
         self.taken >= mark
     }
 
-    fn wait(&mut self, waker: &Waker) {
+    pub(super) fn wait(&mut self, waker: &Waker) {
         match &mut self.waker {
             Some(kept) => kept.clone_from(waker),
             None => self.waker = Some(waker.clone()),

@@ -1,213 +1,20 @@
-//! Watchers: the requests of clients that create one, cancel one or ask for the progress, and what
-//! a watcher is: its options, its position, and the batch of events that is collected for it.
+//! A watcher: its options, its position, and the batch of events that is collected for it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use proto::EncodedKeyValue;
+use proto::etcdserverpb::WatchCreateRequest;
 use proto::etcdserverpb::watch_create_request::FilterType;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 use store::Fatal;
 use store::engine::Blocking;
-use store::mutants::{Bug, injected};
 use store::mvcc::{ChangeEvent, RowRead};
 
 use super::hub::HistorySource;
 use super::index::Span;
-use super::lane::LaneState;
 use super::ring::Hold;
-use super::stream::{Outgoing, Stream};
-use crate::limits;
-use crate::memory::{Reservation, WATCHERS};
-
-/// Watch ID for no watcher, in answers to refused requests, and for all watchers of a stream.
-const NO_WATCHER: i64 = -1;
-
-/// Reasons not to create a watcher, in etcd's words, because clients look for some of them.
-const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
-const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-/// A reason that etcd does not have, with a text that clients look for.
-pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
-
-impl LaneState {
-    /// Carries out a request. Unknown kinds are ignored.
-    pub(super) fn handle(&mut self, stream: usize, request: WatchRequest) {
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(stream, create),
-            Some(RequestUnion::CancelRequest(cancel)) => self.cancel(stream, cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.progress_of_all(stream),
-            None => {}
-        }
-    }
-
-    /// Creates a watcher. The answer is queued before the watcher becomes synced or lagging, and so
-    /// before any event.
-    fn create(&mut self, stream: usize, request: WatchCreateRequest) {
-        self.drain();
-        // At least the newest revision that this member has returned to a client.
-        let current = self.hub.source.revision();
-        let (start, wanted_id) = (request.start_revision, request.watch_id);
-        let reservation = WATCHERS.reservation();
-        let room = reservation.try_grow(bytes_of(&request));
-        let created = match WatchOptions::new(request) {
-            _ if start < 0 => Err(NEGATIVE_START),
-            None => Err(EMPTY_RANGE),
-            Some(_) if room.is_err() => Err(TOO_MANY_REQUESTS),
-            Some(options) => match self.choose_id(stream, wanted_id) {
-                None => Err(DUPLICATE_ID),
-                Some(id) => Ok((id, options)),
-            },
-        };
-        let outcome = created.as_ref().map(|(id, _)| *id).map_err(|reason| *reason);
-        self.respond_to_create(stream, current, outcome);
-
-        let Ok((id, options)) = created else { return };
-        let key = self.watchers.insert(Watcher {
-            stream,
-            id,
-            options: Arc::new(options),
-            position: Position::Synced { from: 0 },
-            batch: Batch::default(),
-            hold: None,
-            had_events: false,
-            reservation,
-        });
-        self.streams[stream].watchers.insert(id, key);
-        self.signal.watchers.fetch_add(1, Ordering::Relaxed);
-        self.set_position(key, if start == 0 { current + 1 } else { start });
-    }
-
-    pub(super) fn refuse(&mut self, stream: usize, reason: &str) {
-        self.drain();
-        let current = self.hub.source.revision();
-        self.respond_to_create(stream, current, Err(reason));
-    }
-
-    /// Responds with the ID of the new watcher, or with the reason why there is none.
-    fn respond_to_create(&mut self, stream: usize, revision: i64, created: Result<i64, &str>) {
-        let response = WatchResponse {
-            watch_id: created.unwrap_or(NO_WATCHER),
-            created: true,
-            canceled: created.is_err(),
-            cancel_reason: created.err().unwrap_or_default().into(),
-            ..Default::default()
-        };
-        self.push(stream, Outgoing::control(revision, response));
-    }
-
-    /// Returns the ID for a new watcher: the wanted one, or the next free one for 0. `None` if the
-    /// wanted one is in use.
-    fn choose_id(&mut self, stream: usize, wanted: i64) -> Option<i64> {
-        let stream = &mut self.streams[stream];
-        if wanted != 0 {
-            return (!stream.has_id(wanted)).then_some(wanted);
-        }
-        while stream.has_id(stream.next_id) {
-            stream.next_id += 1;
-        }
-        stream.next_id += 1;
-        Some(stream.next_id - 1)
-    }
-
-    fn cancel(&mut self, stream: usize, watch_id: i64) {
-        if let Some(key) = self.streams[stream].watchers.get(&watch_id).copied() {
-            self.remove_watcher(key);
-        } else if self.streams[stream].compacted.remove(&watch_id).is_none() {
-            return;
-        }
-        let response = WatchResponse { watch_id, canceled: true, ..Default::default() };
-        let current = self.hub.source.revision();
-        self.push(stream, Outgoing::control(current, response));
-    }
-
-    /// Sends the revision for all watchers of a stream, if all have started. The request waits while a
-    /// watcher is lagging, or starts at a revision that is applied but not published, or the queue is
-    /// full. All requests that wait get one response.
-    fn progress_of_all(&mut self, stream: usize) {
-        self.drain();
-        let mut watchers = self.streams[stream].watchers.values().peekable();
-        let is_lagging =
-            |key: &usize| matches!(self.watchers[*key].position, Position::Lagging { .. });
-        let applied = self.hub.source.revision();
-        let awaits_run =
-            |key: &usize| !self.is_current(*key) && self.watchers[*key].options.start <= applied;
-        let needs_run = watchers.clone().any(awaits_run);
-        let must_wait = needs_run || watchers.clone().any(is_lagging) || self.is_full(stream);
-        if watchers.peek().is_some() && watchers.all(|key| self.is_current(*key)) {
-            self.push_progress(stream, NO_WATCHER);
-        }
-        if needs_run {
-            self.streams_awaiting_run.insert(stream);
-        }
-        self.streams[stream].progress_requested = must_wait;
-    }
-
-    /// Answers a request for the progress that has waited, if it can. No step of the stream may be under way.
-    pub(super) fn answer_waiting_progress(&mut self, stream: usize) {
-        let Stream { progress_requested, lagging, .. } = &self.streams[stream];
-        if *progress_requested && lagging.is_empty() && !self.is_full(stream) {
-            self.progress_of_all(stream);
-        }
-    }
-
-    pub(super) fn is_full(&self, stream: usize) -> bool {
-        self.streams[stream].is_full(&self.hub.limits, self.held_bytes)
-    }
-
-    /// Begins to send the revision to the watchers of a stream that asked for progress and had no events
-    /// since the last tick. An unfinished tick continues instead.
-    pub(super) fn tick(&mut self, stream: usize) {
-        self.drain();
-        self.streams[stream].tick_from.get_or_insert(i64::MIN);
-        self.continue_tick(stream);
-    }
-
-    /// Queues the notifications of a tick for which there is room. Half of the queue is left to events.
-    pub(super) fn continue_tick(&mut self, stream: usize) {
-        while let Some(from) = self.streams[stream].tick_from
-            && !self.is_full(stream)
-            && !self.streams[stream].is_half_full(&self.hub.limits)
-        {
-            let next = self.streams[stream].watchers.range(from..).next().map(|(_, key)| *key);
-            let Some(key) = next else {
-                self.streams[stream].tick_from = None;
-                return;
-            };
-            let watcher = &mut self.watchers[key];
-            let (id, is_idle) = (watcher.id, !std::mem::take(&mut watcher.had_events));
-            self.streams[stream].tick_from = id.checked_add(1);
-            if watcher.options.progress && is_idle && self.is_current(key) {
-                self.push_progress(stream, id);
-            }
-        }
-    }
-
-    /// True if the watcher has everything up to the cursor, and the cursor has reached its
-    /// requested start revision or, without one, the revision in the answer to its creation.
-    fn is_current(&self, key: usize) -> bool {
-        let watcher = &self.watchers[key];
-        let Position::Synced { from } = watcher.position else { return false };
-        from <= self.cursor + 1 && watcher.options.start <= self.cursor
-    }
-
-    /// Queues the cursor's revision behind all events up to it: they are in the queue already, or
-    /// were taken from it. Does nothing if the queue is full.
-    fn push_progress(&mut self, stream: usize, watch_id: i64) {
-        if !self.is_full(stream) {
-            let response = WatchResponse { watch_id, ..Default::default() };
-            let ahead = i64::from(injected(Bug::ProgressAheadOfEvents));
-            self.push(stream, Outgoing::control(self.cursor + ahead, response));
-        }
-    }
-
-    fn push(&mut self, stream: usize, outgoing: Outgoing) {
-        self.held_bytes += self.streams[stream].push(outgoing);
-    }
-}
+use crate::memory::Reservation;
 
 /// Options of a watcher, fixed when it is created.
 #[derive(Debug)]
@@ -244,11 +51,6 @@ impl WatchOptions {
             EventType::Delete => self.deletes,
         }
     }
-}
-
-/// Memory of a watcher in bytes. Its keys count once, because all that store them share them.
-pub fn bytes_of(request: &WatchCreateRequest) -> usize {
-    limits::WATCHER_BYTES + request.key.len() + request.range_end.len()
 }
 
 pub(super) struct Watcher {

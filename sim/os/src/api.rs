@@ -9,7 +9,8 @@ use rand::seq::SliceRandom;
 use crate::calls::last_call;
 use crate::disk::{Crash, DISK_BYTES, Disk, FileSystem, ROOT, SyncTime};
 use crate::host::{as_main, as_terminate_handler, with_kernel};
-use crate::kernel::{Exit, MachineId, ProcessId};
+use crate::ids::{MachineId, ProcessId};
+use crate::kernel::Exit;
 use crate::network::LinkFault;
 
 /// Returns the time since the start of the run. It is the same on all machines.

@@ -29,6 +29,7 @@ mod calls;
 mod disk;
 #[expect(unsafe_code, reason = "system calls, registers and memory of the host")]
 mod host;
+mod ids;
 mod kernel;
 mod network;
 

@@ -8,7 +8,7 @@ fn main() {}
 fn main() {
     let options = os::Options { seed: 1, has_trace: false, turns_max: 100_000 };
     let report = os::run(options, || {
-        panics::abort_on_panic();
+        base::panics::abort_on_panic();
         simulated::each_process_has_its_statics_and_each_thread_its_locals();
         simulated::a_sleep_takes_simulated_time_on_the_clock_of_its_machine();
         simulated::an_exit_or_a_panic_ends_one_process();
@@ -44,7 +44,7 @@ mod simulated {
 
     fn start(machine: Machine, main: impl FnOnce() + Send + 'static) -> Process {
         machine.spawn(|| {
-            panics::abort_on_panic();
+            base::panics::abort_on_panic();
             main();
         })
     }

@@ -1,5 +1,6 @@
 //! The process of a member: kvd's own `run`, with the settings of the plan and an observer.
 
+use base::panics;
 use server::config::{self, Config, Startup};
 
 use crate::ledger::Ledger;

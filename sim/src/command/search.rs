@@ -1,11 +1,13 @@
 //! Runs many seeds, several at once.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use base::panics;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::child::{Case, Verdict};

@@ -9,12 +9,10 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use super::layout::{self, Layout, MEMBER};
-use super::log_dir;
-use super::{DataDir, DataDirError, Identity, LOCK, VERSION, io_error, make_dir};
+use super::layout::{self, Layout, MEMBER, UNFINISHED_MARK, is_marked};
+use super::{DataDir, DataDirError, Identity, LOCK, VERSION, io_error, log_dir, make_dir};
 use crate::disk::remove_all;
 
-const UNFINISHED_MARK: &str = "UNFINISHED";
 /// Directory for files that are needed only during the creation.
 const SCRATCH: &str = "scratch";
 
@@ -33,10 +31,6 @@ impl Deref for DataDirBuilder {
     fn deref(&self) -> &DataDir {
         &self.dir
     }
-}
-
-pub(super) fn is_marked(path: &Path) -> bool {
-    path.join(UNFINISHED_MARK).exists()
 }
 
 impl DataDirBuilder {

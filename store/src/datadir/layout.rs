@@ -15,8 +15,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use super::{
-    DataDirError, Identity, LOCK, Lock, VERSION, builder, io_error, lock, lock_without_pid,
-    make_dir, read_version,
+    DataDirError, Identity, LOCK, Lock, VERSION, io_error, lock, lock_without_pid, make_dir,
+    read_version,
 };
 
 pub(super) const MEMBER: &str = "member";
@@ -70,7 +70,7 @@ impl Layout {
 /// # Errors
 /// If the directory is unfinished, was written by another program, or has lost its `VERSION`.
 pub(super) fn find(path: &Path) -> Result<Layout, DataDirError> {
-    if builder::is_marked(path) {
+    if is_marked(path) {
         // The process that builds the directory may still be running.
         return match check_unused(path) {
             Err(locked @ DataDirError::Locked { .. }) => Err(locked),
@@ -242,4 +242,10 @@ fn sync_both(path: &Path) -> Result<(), DataDirError> {
 pub(super) fn sync(dir: &Path) -> Result<(), DataDirError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|error| io_error("sync", dir, error))
+}
+
+pub(super) const UNFINISHED_MARK: &str = "UNFINISHED";
+
+pub(super) fn is_marked(path: &Path) -> bool {
+    path.join(UNFINISHED_MARK).exists()
 }

@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, Bytes};
 
-use super::integrity::{EngineFiles, NAMES_TREE, Slab, damaged, read_leaf};
+use super::file_errors::damaged;
+use super::integrity::{EngineFiles, NAMES_TREE, Slab, read_leaf};
 use super::{OpenError, Reader, ScanStep, Visit, scan_in_steps};
 use crate::Fatal;
 

@@ -19,7 +19,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::OpenError;
-use super::integrity::{Metadata, damaged, io_error, read};
+use super::file_errors::{damaged, io_error, read};
 
 pub(super) const NAME: &str = "FLUSHED";
 const BODY_BYTES: usize = 16;
@@ -32,17 +32,6 @@ pub(super) struct FlushMark {
 }
 
 impl FlushMark {
-    /// Returns the end of the newest log. Nothing may write to the logs meanwhile.
-    pub(super) fn at_end_of_logs(dir: &Path) -> Result<Self, OpenError> {
-        let metadata = Metadata::list(&dir.join("metadata"))?;
-        let Some(log) = metadata.newest_log() else {
-            return Err(damaged(dir, "has no log"));
-        };
-        let path = metadata.log_path(log);
-        let bytes = std::fs::metadata(&path).map_err(io_error("inspect", &path))?.len();
-        Ok(Self { log, bytes })
-    }
-
     /// Overwrites the record in place, so that a power failure leaves the old one or the new one.
     pub(super) fn save(self, dir: &Path) -> Result<(), OpenError> {
         let path = dir.join(NAME);

@@ -22,6 +22,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
+use super::file_errors::{damaged, io_error, read};
 use super::flush_mark::{self, FlushMark};
 use crate::disk::{Disk as _, RealDisk, remove_all};
 
@@ -43,6 +44,17 @@ pub(super) fn create(dir: &Path) -> Result<(), OpenError> {
     FlushMark::default().save(dir)
 }
 
+/// Returns the end of the newest log. Nothing may write to the logs meanwhile.
+pub(super) fn end_of_logs(dir: &Path) -> Result<FlushMark, OpenError> {
+    let metadata = Metadata::list(&dir.join("metadata"))?;
+    let Some(log) = metadata.newest_log() else {
+        return Err(damaged(dir, "has no log"));
+    };
+    let path = metadata.log_path(log);
+    let bytes = std::fs::metadata(&path).map_err(io_error("inspect", &path))?.len();
+    Ok(FlushMark { log, bytes })
+}
+
 /// Makes it durable that the engine was never opened. A power cut while sled opens it leaves only
 /// some of sled's files.
 pub(super) fn prepare_new(dir: &Path) -> Result<(), OpenError> {
@@ -52,7 +64,7 @@ pub(super) fn prepare_new(dir: &Path) -> Result<(), OpenError> {
 /// Makes the files durable that the first opening has created, and with them the record that it is
 /// complete. To be called before any row is written.
 pub(super) fn complete_first_opening(dir: &Path) -> Result<(), OpenError> {
-    FlushMark::at_end_of_logs(dir)?.save(dir)?;
+    end_of_logs(dir)?.save(dir)?;
     sync_all(dir)
 }
 
@@ -61,7 +73,7 @@ pub(super) fn complete_first_opening(dir: &Path) -> Result<(), OpenError> {
 /// in memory only, so they are synced here.
 pub(super) fn prepare(dir: &Path) -> Result<(), OpenError> {
     Metadata::list(&dir.join("metadata"))?.ensure_log()?;
-    match FlushMark::load(dir)? == FlushMark::at_end_of_logs(dir)? {
+    match FlushMark::load(dir)? == end_of_logs(dir)? {
         true => Ok(()),
         false => sync_all(dir),
     }
@@ -418,22 +430,4 @@ fn names(dir: &Path) -> Result<Vec<String>, OpenError> {
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect::<io::Result<_>>()
         .map_err(io_error("list", dir))
-}
-
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, OpenError> {
-    match std::fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged(path, "is missing")),
-        bytes => bytes.map_err(io_error("read", path)),
-    }
-}
-
-pub(super) fn io_error(
-    operation: &'static str,
-    path: &Path,
-) -> impl FnOnce(io::Error) -> OpenError {
-    move |source| OpenError::Io { operation, path: path.to_owned(), source }
-}
-
-pub(super) fn damaged(path: &Path, what: &str) -> OpenError {
-    OpenError::Damaged(format!("{} {what}", path.display()))
 }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use crate::{Fatal, Revision};
 use value_files::is_value_row;
 
+mod file_errors;
 pub mod memory;
 mod poison;
 mod rewrite;

@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, RenameFlags, linkat, renameat_with};
 use rustix::io::Errno;
 
 use super::value_files::VALUES_DIR;
-use super::{Engine, ScanStep, SledEngine, SledOptions, WriteBatch};
+use super::{Engine, ScanStep, WriteBatch};
 use crate::Fatal;
 use crate::disk::{Disk, RealDisk, remove_all};
 
@@ -28,6 +28,9 @@ const COPY_EXTENSION: &str = "building";
 /// Returns the next rows of the engine that is copied.
 type ReadStep<'a> = &'a dyn Fn(Bound<&[u8]>) -> Result<ScanStep, Fatal>;
 
+/// Creates the engine of the copy in a directory.
+type OpenEngine<'a> = &'a dyn Fn(&Path) -> Result<Box<dyn Engine>, Fatal>;
+
 /// A durable copy beside the directory of an engine.
 pub(super) struct EngineCopy {
     original: PathBuf,
@@ -39,19 +42,19 @@ impl EngineCopy {
     pub(super) fn write(
         original: &Path,
         rows: ReadStep<'_>,
-        options: &SledOptions,
+        open: OpenEngine<'_>,
     ) -> Result<Self, Fatal> {
         let copy = Self { original: original.into(), dir: original.with_extension(COPY_EXTENSION) };
         copy.remove()?;
-        match copy.fill(rows, options) {
+        match copy.fill(rows, open) {
             Ok(()) => Ok(copy),
             Err(error) => copy.remove().and(Err(error)),
         }
     }
 
-    fn fill(&self, rows: ReadStep<'_>, options: &SledOptions) -> Result<(), Fatal> {
-        let engine = SledEngine::open(&self.dir, options.clone())?;
-        copy_rows(rows, &engine).inspect_err(|_| engine.abandon())?;
+    fn fill(&self, rows: ReadStep<'_>, open: OpenEngine<'_>) -> Result<(), Fatal> {
+        let engine = open(&self.dir)?;
+        copy_rows(rows, &*engine).inspect_err(|_| engine.abandon())?;
         self.link_values().map_err(|error| Fatal::io("link the value files to", &self.dir, error))
     }
 
@@ -96,7 +99,7 @@ impl EngineCopy {
 }
 
 /// Copies the rows in order, so that the leaves are full. The copy is durable on return.
-fn copy_rows(from: ReadStep<'_>, to: &SledEngine) -> Result<(), Fatal> {
+fn copy_rows(from: ReadStep<'_>, to: &dyn Engine) -> Result<(), Fatal> {
     let (mut next, mut bytes) = (Some(Bound::<Bytes>::Unbounded), 0);
     while let Some(start) = next {
         let step = from(start.as_ref().map(|key| &key[..]))?;
@@ -134,6 +137,7 @@ mod tests {
     use super::*;
     use crate::Revision;
     use crate::engine::value_key;
+    use crate::engine::{SledEngine, SledOptions};
 
     #[test]
     fn the_copy_has_the_values_with_and_without_hard_links() {

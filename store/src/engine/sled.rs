@@ -26,7 +26,6 @@ use bytes::Bytes;
 
 use super::closed_engine::{ClosedEngine, before_values, continue_with_values, open_values};
 use super::closed_rows::ClosedEngineRows;
-use super::flush_mark::FlushMark;
 use super::poison::{Poison, is_damage};
 use super::rewrite::EngineCopy;
 use super::value_files::{
@@ -179,7 +178,8 @@ impl SledEngine {
         self.flush()?;
         shared.close_sled()?;
         let read = |start: Bound<&[u8]>| shared.scan_keys(start, Bound::Unbounded);
-        EngineCopy::write(&shared.dir(), &read, &shared.options)
+        let open = |dir: &Path| Ok(Box::new(Self::open(dir, shared.options.clone())?) as Box<_>);
+        EngineCopy::write(&shared.dir(), &read, &open)
     }
 
     /// Returns the rows of an engine that no process uses, after the same checks. Does not change
@@ -519,7 +519,7 @@ impl Shared {
     fn record_flush(&self) {
         self.measure_files();
         let dir = self.dir();
-        if let Err(error) = FlushMark::at_end_of_logs(&dir).and_then(|flushed| flushed.save(&dir)) {
+        if let Err(error) = integrity::end_of_logs(&dir).and_then(|flushed| flushed.save(&dir)) {
             // The old record stays valid: it has a smaller length.
             tracing::warn!(%error, "cannot save the flush position of the engine");
         }

@@ -6,13 +6,12 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestO
 use proto::internal::Command;
 use proto::internal::command::Op;
 
+use super::apply::compare;
 use super::span::KeySpan;
 use super::state::State;
-use super::store::Store;
-use super::{compare, span_end};
-use crate::Revision;
+use super::{Store, span_end};
 use crate::engine::Blocking;
-use crate::thresholds;
+use crate::{Revision, thresholds};
 
 impl Store {
     /// True if [`Store::read`] would wait for the disk.

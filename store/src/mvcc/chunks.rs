@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 const CHUNK: usize = 256;
 
 #[derive(Debug)]
-pub(super) struct Chunks<T> {
+pub(crate) struct Chunks<T> {
     /// Each chunk has exactly `CHUNK` entries. `None` if there is no such chunk.
     #[expect(
         clippy::box_collection,
@@ -32,15 +32,15 @@ impl<T> Chunks<T> {
         self.full.as_ref().map_or(0, |full| full.len() * CHUNK)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.full_places() + self.tail.len() - self.head
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(super) fn get(&self, position: usize) -> Option<&T> {
+    pub(crate) fn get(&self, position: usize) -> Option<&T> {
         let place = position + self.head;
         match place.checked_sub(self.full_places()) {
             Some(in_tail) => self.tail.get(in_tail),
@@ -48,7 +48,7 @@ impl<T> Chunks<T> {
         }
     }
 
-    pub(super) fn get_mut(&mut self, position: usize) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, position: usize) -> Option<&mut T> {
         let place = position + self.head;
         match place.checked_sub(self.full_places()) {
             Some(in_tail) => self.tail.get_mut(in_tail),
@@ -56,11 +56,11 @@ impl<T> Chunks<T> {
         }
     }
 
-    pub(super) fn front(&self) -> Option<&T> {
+    pub(crate) fn front(&self) -> Option<&T> {
         self.get(0)
     }
 
-    pub(super) fn push(&mut self, entry: T) {
+    pub(crate) fn push(&mut self, entry: T) {
         if self.tail.len() == self.tail.capacity() {
             let more = if self.full.is_none() { self.tail.len().max(1) } else { CHUNK };
             self.tail.reserve_exact(more);
@@ -73,7 +73,7 @@ impl<T> Chunks<T> {
 
     /// Returns how many entries at the front satisfy `pred`, which must hold for a prefix of the
     /// queue.
-    pub(super) fn partition_point(&self, mut pred: impl FnMut(&T) -> bool) -> usize {
+    pub(crate) fn partition_point(&self, mut pred: impl FnMut(&T) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low + (high - low) / 2;
@@ -86,17 +86,17 @@ impl<T> Chunks<T> {
         low
     }
 
-    pub(super) fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
         (position..self.len()).map_while(|at| self.get(at))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.iter_from(0)
     }
 }
 
 impl<T: Default> Chunks<T> {
-    pub(super) fn pop_front(&mut self) -> Option<T> {
+    pub(crate) fn pop_front(&mut self) -> Option<T> {
         let entry = std::mem::take(self.get_mut(0)?);
         self.head += 1;
         match &mut self.full {

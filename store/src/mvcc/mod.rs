@@ -21,77 +21,82 @@
 //!   [`Store::row`], which reads by revision, may still return it.
 //! - The result of a command depends on the state and the command alone.
 
-mod chunks;
-mod key_list;
-mod leaf;
-mod leaves;
-mod slot;
-
-mod index;
-mod key_row;
-mod recent;
-mod rows;
-mod span;
-
-mod alarms;
-mod auth;
-mod leases;
-mod members;
-mod meta;
-mod records;
-mod state;
-mod state_lock;
-
-mod store;
-
 mod apply;
+mod auth;
 mod blocking;
 pub mod check;
-mod compare;
-mod txn;
-mod write;
+mod chunks;
+mod index;
+mod persist;
+mod pins;
+mod read;
+mod recent;
+mod span;
+mod state;
+mod state_lock;
+mod store;
+mod tables;
 
-mod range;
-mod read_txn;
-mod response_size;
-mod stream;
+use std::sync::{Arc, Mutex};
 
-mod hash;
-mod history;
-mod scan;
-mod usage;
+use proto::etcdserverpb::ResponseHeader;
 
-mod backlog;
-mod checkpoint;
-mod compact;
-mod open;
-mod rebuild;
+use self::persist::checkpoint::CheckpointState;
+use self::persist::compact::RunningCompaction;
+use self::pins::Pins;
+use self::state::ApplyPosition;
+use self::state_lock::StateLock;
+use crate::engine::{Engine, Reader};
 
 #[cfg(test)]
 mod tests;
 
-pub use alarms::Alarms;
+pub use self::index::slot::row_bytes;
+pub use self::persist::compactions::{CompactionHash, HashKv};
+pub use self::persist::meta::{Counters, Member, Meta, Tables};
+pub use self::persist::open::Loader;
+pub(crate) use self::persist::open::put_stored_row;
+pub use self::persist::rows::StoredRow;
+pub(crate) use self::persist::rows::{KEY_REST_ROWS, KEY_ROWS, VALUE_ROWS};
+pub(crate) use self::persist::version_batch::VersionBatch;
+pub use self::read::hash::{HashKvRead, HashRead};
+pub use self::read::history::{History, HistoryLimits};
+pub use self::read::range::RangeRead;
+pub use self::read::read_txn::TxnRead;
+pub use self::read::scan::{SnapshotSource, SnapshotSourceRows};
+pub use self::read::stream::RangeStream;
+pub use self::read::usage::{UsageRead, level_end, prefix_range};
+pub use self::tables::alarm_table::Alarms;
+pub use self::tables::leases::Lease;
+pub(crate) use self::tables::records::RECORDS;
 pub use apply::{ApplyInput, ApplyResult, Response};
 pub use auth::{Auth, Need, ROOT};
-pub use hash::{CompactionHash, HashKv, HashKvRead, HashRead};
-pub use history::{History, HistoryLimits};
-pub use leases::Lease;
-pub use meta::{Counters, Member, Meta, Tables};
-pub use open::Loader;
-pub(crate) use open::put_stored_row;
-pub use range::RangeRead;
-pub use read_txn::TxnRead;
 pub use recent::{ChangeEvent, RevisionEvents};
-pub(crate) use records::RECORDS;
-pub(crate) use rows::{KEY_REST_ROWS, KEY_ROWS, VALUE_ROWS, VersionBatch};
-pub use scan::{SnapshotSource, SnapshotSourceRows, StoredRow};
-pub use slot::row_bytes;
 pub use span::KeySpan;
-pub use store::{RowRead, Sizes, Step, Store, StoreOptions};
-pub use stream::RangeStream;
-pub use usage::{UsageRead, level_end, prefix_range};
+pub use store::{RowRead, Sizes, Step, StoreOptions};
 
 /// Converts the end of a range that is not a single key: `\0` means that there is no end.
 fn span_end(range_end: &[u8]) -> Option<&[u8]> {
     (range_end != [0]).then_some(range_end)
+}
+
+pub(crate) fn header(revision: i64) -> ResponseHeader {
+    ResponseHeader { revision, ..ResponseHeader::default() }
+}
+
+/// The data of the state machine. One thread applies commands, one does maintenance, and any number
+/// of threads read.
+///
+/// Locks are taken in the order of the fields.
+pub struct Store {
+    pub(crate) options: StoreOptions,
+    pub(crate) checkpointing: Mutex<CheckpointState>,
+    /// Locked while a command is applied, so that a checkpoint never has a part of one.
+    pub(crate) apply_position: Mutex<ApplyPosition>,
+    pub(crate) compacting: Mutex<Option<RunningCompaction>>,
+    pub(crate) state: StateLock,
+    pub(crate) auth: auth::AuthCell,
+    pub(crate) pins: Arc<Pins>,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) reader: Box<dyn Reader>,
 }

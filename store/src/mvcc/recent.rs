@@ -57,7 +57,7 @@ impl ChangeEvent {
 }
 
 #[derive(Debug)]
-pub(super) struct RecentRows {
+pub(crate) struct RecentRows {
     /// Main revision of the first entry.
     first: i64,
     entries: Chunks<Entry>,
@@ -76,26 +76,26 @@ struct Entry {
 
 impl RecentRows {
     /// Creates an empty `RecentRows`. The first revision that is pushed must be `first`.
-    pub(super) fn new(first: i64) -> Self {
+    pub(crate) fn new(first: i64) -> Self {
         Self { first, entries: Chunks::default(), bytes: 0, largest: (0, 0) }
     }
 
     /// The lowest main revision that can be in here.
-    pub(super) fn first(&self) -> i64 {
+    pub(crate) fn first(&self) -> i64 {
         self.first
     }
 
     /// Approximate RAM in use.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes + self.entries.len() * size_of::<Entry>()
     }
 
     /// The same without the largest revision.
-    pub(super) fn bytes_without_largest(&self) -> usize {
+    pub(crate) fn bytes_without_largest(&self) -> usize {
         self.bytes().saturating_sub(self.largest.0)
     }
 
-    pub(super) fn push(&mut self, events: Arc<RevisionEvents>) {
+    pub(crate) fn push(&mut self, events: Arc<RevisionEvents>) {
         assert_eq!(events.main, self.first + self.entries.len() as i64, "revisions have no gaps");
         let bytes = bytes_of(&events);
         self.bytes += bytes;
@@ -107,34 +107,34 @@ impl RecentRows {
         usize::try_from(main.checked_sub(self.first)?).ok()
     }
 
-    pub(super) fn revision(&self, main: i64) -> Option<&Arc<RevisionEvents>> {
+    pub(crate) fn revision(&self, main: i64) -> Option<&Arc<RevisionEvents>> {
         self.entries.get(self.position(main)?)?.events.as_ref()
     }
 
     /// The revisions from `main` on that still have rows.
-    pub(super) fn from(&self, main: i64) -> impl Iterator<Item = &Arc<RevisionEvents>> {
+    pub(crate) fn from(&self, main: i64) -> impl Iterator<Item = &Arc<RevisionEvents>> {
         let position = self.position(main).unwrap_or(0);
         self.entries.iter_from(position).filter_map(|entry| entry.events.as_ref())
     }
 
     /// All revisions that still have rows.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<RevisionEvents>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<RevisionEvents>> {
         self.entries.iter().filter_map(|entry| entry.events.as_ref())
     }
 
     /// True if no compaction has dropped a row of this revision.
-    pub(super) fn has_all_rows(&self, events: &RevisionEvents) -> bool {
+    pub(crate) fn has_all_rows(&self, events: &RevisionEvents) -> bool {
         let entry = self.position(events.main).and_then(|position| self.entries.get(position));
         entry.is_some_and(|entry| entry.rows == events.events.len())
     }
 
-    pub(super) fn row(&self, at: Revision) -> Option<&ChangeEvent> {
+    pub(crate) fn row(&self, at: Revision) -> Option<&ChangeEvent> {
         self.revision(at.main)?.events.get(usize::try_from(at.sub).ok()?)
     }
 
     /// Counts a row of `main` that a compaction has dropped. Returns the events of the revision if
     /// it was the last row. The caller must drop them after it has released its locks.
-    pub(super) fn drop_row(&mut self, main: i64) -> Option<Arc<RevisionEvents>> {
+    pub(crate) fn drop_row(&mut self, main: i64) -> Option<Arc<RevisionEvents>> {
         let position = self.position(main)?;
         let entry = self.entries.get_mut(position)?;
         entry.rows = entry.rows.checked_sub(1)?;

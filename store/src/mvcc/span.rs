@@ -2,10 +2,10 @@
 
 use std::ops::{ControlFlow, Range};
 
+use super::index::key_list::KeyParts;
+use super::index::leaf::Leaf;
+use super::index::slot::{Record, Slot};
 use super::index::{Index, IndexVisitor, LeafAction};
-use super::key_list::KeyParts;
-use super::leaf::Leaf;
-use super::slot::{Record, Slot};
 use super::span_end;
 use crate::thresholds;
 
@@ -22,7 +22,7 @@ pub enum KeySpan<'a> {
 
 impl<'a> KeySpan<'a> {
     /// Returns the span of a request's key and range end.
-    pub(super) fn of(key: &'a [u8], range_end: &'a [u8]) -> Self {
+    pub(crate) fn of(key: &'a [u8], range_end: &'a [u8]) -> Self {
         match range_end {
             [] => KeySpan::Key(key),
             end => KeySpan::Range { start: key, end: span_end(end) },
@@ -39,7 +39,7 @@ impl<'a> KeySpan<'a> {
 
     /// Returns the first revision from `from` on that changed a key of the span, and `i64::MAX` if
     /// there is none. `None` if the span has too many keys to examine.
-    pub(super) fn next_change(&self, index: &Index, from: i64) -> Option<i64> {
+    pub(crate) fn next_change(&self, index: &Index, from: i64) -> Option<i64> {
         let mut next = i64::MAX;
         self.visit_changed(index, from, thresholds().indexed_keys_for_one, |_, slot| {
             next = slot.records_from(from).next().map_or(next, |record| next.min(record.main));
@@ -49,7 +49,7 @@ impl<'a> KeySpan<'a> {
 
     /// Returns the first changes of the span in a range of main revisions: `count` of them, and the
     /// others of the last one's revision. `None` if the span has too many keys to examine.
-    pub(super) fn changes(
+    pub(crate) fn changes(
         &self,
         index: &Index,
         range: Range<i64>,
@@ -81,7 +81,7 @@ impl<'a> KeySpan<'a> {
     }
 
     /// True if the index has more than `keys` keys of the span, live or not.
-    pub(super) fn has_more_keys_than(&self, index: &Index, keys: usize) -> bool {
+    pub(crate) fn has_more_keys_than(&self, index: &Index, keys: usize) -> bool {
         let KeySpan::Range { start, end } = *self else { return false };
         index.walk(start, end, &mut KeyCounter { from: 0, left: keys }).is_some()
     }
@@ -111,10 +111,10 @@ impl<'a> KeySpan<'a> {
 }
 
 /// All changes of a span up to a main revision.
-pub(super) struct Changes {
-    pub(super) records: Vec<Record>,
+pub(crate) struct Changes {
+    pub(crate) records: Vec<Record>,
     /// The first revision that is not included.
-    pub(super) end: i64,
+    pub(crate) end: i64,
     longest_key: usize,
 }
 
@@ -129,7 +129,7 @@ impl Changes {
     }
 
     /// Ends the changes with the revision in which their rows may reach `bytes_max`.
-    pub(super) fn keep_bytes(&mut self, bytes_max: usize) {
+    pub(crate) fn keep_bytes(&mut self, bytes_max: usize) {
         let mut bytes = 0;
         let last = self.records.iter().find(|record| {
             bytes += self.longest_key + record.value_bytes();

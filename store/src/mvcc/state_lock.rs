@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{LockResult, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::alarms::Alarms;
 use super::state::State;
+use super::tables::alarm_table::Alarms;
 
 /// Times that a writer yields its processor for threads that wait for the lock.
 const YIELDS_MAX: usize = 200;
 
-pub(super) struct StateLock {
+pub(crate) struct StateLock {
     state: RwLock<State>,
     /// Threads that wait for the lock.
     waiting: AtomicUsize,
@@ -27,13 +27,13 @@ pub(super) struct StateLock {
 }
 
 /// Updates the copy before it releases the lock.
-pub(super) struct StateWriteGuard<'a> {
+pub(crate) struct StateWriteGuard<'a> {
     state: RwLockWriteGuard<'a, State>,
     lock: &'a StateLock,
 }
 
 impl StateLock {
-    pub(super) fn new(state: State) -> Self {
+    pub(crate) fn new(state: State) -> Self {
         let (waiting, used_bytes, backlog_bytes, no_space, corrupt) = Default::default();
         let (state, next_writer, has_next_writer) =
             (RwLock::new(state), Mutex::new(()), false.into());
@@ -51,7 +51,7 @@ impl StateLock {
         lock
     }
 
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
         if !self.has_next_writer.load(Relaxed)
             && let Ok(state) = self.state.try_read()
         {
@@ -63,7 +63,7 @@ impl StateLock {
         })
     }
 
-    pub(super) fn write(&self) -> StateWriteGuard<'_> {
+    pub(crate) fn write(&self) -> StateWriteGuard<'_> {
         let state = self.state.try_write().unwrap_or_else(|_| self.wait_to_write());
         StateWriteGuard { state, lock: self }
     }
@@ -87,21 +87,21 @@ impl StateLock {
 
     /// To be called without the lock, between the steps of long work. Otherwise the writer has the
     /// lock again before the threads that wait for it are awake.
-    pub(super) fn yield_to_waiting(&self) {
+    pub(crate) fn yield_to_waiting(&self) {
         for _ in (0..YIELDS_MAX).take_while(|_| self.waiting.load(Relaxed) > 0) {
             std::thread::yield_now();
         }
     }
 
-    pub(super) fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Acquire)
     }
 
-    pub(super) fn backlog_bytes(&self) -> usize {
+    pub(crate) fn backlog_bytes(&self) -> usize {
         self.backlog_bytes.load(Acquire)
     }
 
-    pub(super) fn alarms(&self) -> Alarms {
+    pub(crate) fn alarms(&self) -> Alarms {
         Alarms { no_space: self.no_space.load(Acquire), corrupt: self.corrupt.load(Acquire) }
     }
 }

@@ -1,19 +1,17 @@
 //! The store: shared by the apply thread, the readers and the maintenance thread.
 
-use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
+use std::sync::{MutexGuard, RwLockReadGuard};
 
 use proto::{EncodedKeyValue, internal};
 
-use super::apply::ApplyPosition;
-use super::checkpoint::CheckpointState;
-use super::compact::RunningCompaction;
-use super::compact::{Pin, Pins};
-use super::meta::Member;
-use super::slot::Slot;
-use super::state::State;
-use super::state_lock::{StateLock, StateWriteGuard};
-use super::{auth, rows};
-use crate::engine::{Blocking, Engine, EngineStats, Reader, ValueRead};
+use super::Store;
+use super::index::slot::Slot;
+use super::persist::meta::Member;
+use super::persist::rows::{self, missing_row_error};
+use super::pins::Pin;
+use super::state::{ApplyPosition, State};
+use super::state_lock::StateWriteGuard;
+use crate::engine::{Blocking, EngineStats, ValueRead};
 use crate::{Fatal, LogId, Revision};
 
 #[derive(Clone, Debug)]
@@ -40,23 +38,6 @@ impl Default for StoreOptions {
             compaction_batch: 1000,
         }
     }
-}
-
-/// The data of the state machine. One thread applies commands, one does maintenance, and any number
-/// of threads read.
-///
-/// Locks are taken in the order of the fields.
-pub struct Store {
-    pub(super) options: StoreOptions,
-    pub(super) checkpointing: Mutex<CheckpointState>,
-    /// Locked while a command is applied, so that a checkpoint never has a part of one.
-    pub(super) apply_position: Mutex<ApplyPosition>,
-    pub(super) compacting: Mutex<Option<RunningCompaction>>,
-    pub(super) state: StateLock,
-    pub(super) auth: auth::AuthCell,
-    pub(super) pins: Arc<Pins>,
-    pub(super) engine: Arc<dyn Engine>,
-    pub(super) reader: Box<dyn Reader>,
 }
 
 /// Result of a bounded step of work.
@@ -141,13 +122,13 @@ impl Store {
         self.engine.stats()
     }
 
-    /// See [`Engine::limit_merges`].
+    /// See [`crate::engine::Engine::limit_merges`].
     pub fn limit_merges(&self, bytes_max: u64) {
         self.engine.limit_merges(bytes_max);
     }
 
     /// Must be called before dropping a store whose engine must not be used again; see
-    /// [`Engine::abandon`].
+    /// [`crate::engine::Engine::abandon`].
     pub fn abandon(&self) {
         self.engine.abandon();
     }
@@ -180,31 +161,31 @@ impl Store {
         }
     }
 
-    pub(super) fn state(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read()
     }
 
-    pub(super) fn state_mut(&self) -> StateWriteGuard<'_> {
+    pub(crate) fn state_mut(&self) -> StateWriteGuard<'_> {
         self.state.write()
     }
 
     /// Excludes commands.
-    pub(super) fn between_commands(&self) -> MutexGuard<'_, ApplyPosition> {
+    pub(crate) fn between_commands(&self) -> MutexGuard<'_, ApplyPosition> {
         self.apply_position.lock().expect("a panic ends the process")
     }
 
-    pub(super) fn pin(&self, revision: i64) -> Pin {
+    pub(crate) fn pin(&self, revision: i64) -> Pin {
         self.pins.pin(revision)
     }
 
     /// Reads a row from the engine.
-    pub(super) fn read(&self, at: Revision) -> Result<EncodedKeyValue, Fatal> {
+    pub(crate) fn read(&self, at: Revision) -> Result<EncodedKeyValue, Fatal> {
         let row = rows::read_version(&*self.reader, at)?.ok_or_else(|| missing_row_error(at))?;
         Ok(row.kv)
     }
 
     /// Reads rows from the engine. `None` if that would wait for the disk and `blocking` forbids it.
-    pub(super) fn read_many(
+    pub(crate) fn read_many(
         &self,
         revisions: &[Revision],
         blocking: Blocking,
@@ -214,7 +195,7 @@ impl Store {
     }
 
     /// The live version of a key at the current revision, for the apply thread.
-    pub(super) fn live_version(&self, key: &[u8]) -> Result<Option<EncodedKeyValue>, Fatal> {
+    pub(crate) fn live_version(&self, key: &[u8]) -> Result<Option<EncodedKeyValue>, Fatal> {
         let at = {
             let state = self.state();
             let Some(slot) = state.index.find(key).filter(|slot| slot.is_live()) else {
@@ -237,8 +218,4 @@ pub enum RowRead {
     /// There never was such a row, or it was removed after a compaction.
     Absent,
     WouldBlock,
-}
-
-pub(super) fn missing_row_error(at: Revision) -> Fatal {
-    Fatal::Engine(format!("the row of revision {at} is missing"))
 }

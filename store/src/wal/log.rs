@@ -7,21 +7,17 @@ use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 
-use crate::disk::Disk;
-use crate::{Fatal, LogId};
-
-use super::read::{self, Cache};
+use super::cache::Cache;
+use super::read;
 use super::recover::{Recovery, recover};
-use super::sector::SectorBuffer;
+use super::sector::{SectorBuffer, capacity};
 use super::segment::SIZE_UNIT;
 use super::segment_pool::SegmentPool;
-use super::shared::{Shared, State, WriteOp};
-use super::stats::WalStats;
+use super::shared::{Completion, Shared, State, WriteOp};
+use super::stats::{RemainingSpace, WalStats};
 use super::writer::{WriteGroup, Writer};
-
-/// Callback of an append or a vote, called once. It gets `Ok` when that record and all earlier ones
-/// are durable. It runs on `kvd-log`, or on the caller's thread if the log has already ended.
-pub type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
+use crate::disk::Disk;
+use crate::{Fatal, LogId};
 
 pub struct WalOptions {
     pub segment_bytes: u64,
@@ -411,5 +407,62 @@ fn assemble(
         fsync: options.fsync,
         on_fatal: options.on_fatal,
         group: WriteGroup::after(replay.point_sampler, recovery.position),
+    }
+}
+
+impl Wal {
+    /// Bytes of records since the log was opened.
+    pub fn bytes_written(&self) -> u64 {
+        self.lock().record_bytes
+    }
+
+    /// Approximate bytes of records in the segments that are kept. Closed segments count with their
+    /// full size.
+    pub fn retained_bytes(&self) -> u64 {
+        let state = self.lock();
+        let closed = state.segments.len().saturating_sub(1);
+        state.segments.range(..closed).map(|segment| segment.bytes).sum::<u64>()
+            + u64::from(state.position)
+    }
+
+    /// Returns the last indexed entry that is at least `bytes` of the log before the entry at
+    /// `index`, unused ends of segments included; 0 if less is kept.
+    pub fn entry_before(&self, index: u64, bytes: u64) -> u64 {
+        let segment_bytes = self.segment_bytes();
+        self.lock().points.before(index, bytes, segment_bytes).unwrap_or(0)
+    }
+
+    /// Returns the approximate bytes of the log after the entry at `index`, or of the whole log if
+    /// that entry is not kept. The result is up to 64 KiB too high and includes unused ends of
+    /// segments.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let segment_bytes = self.segment_bytes();
+        let state = self.lock();
+        let end = state.segments.back().map_or(0, |last| {
+            u64::from(last.sequence()) * segment_bytes + u64::from(state.position)
+        });
+        state.points.position_of(index, segment_bytes).map_or(0, |start| end.saturating_sub(start))
+    }
+
+    /// Bytes queued and not yet taken by the writer thread.
+    pub fn queued_bytes(&self) -> usize {
+        self.lock().queued_bytes
+    }
+
+    pub fn stats(&self) -> WalStats {
+        self.lock().stats.clone()
+    }
+
+    pub fn remaining_space(&self) -> RemainingSpace {
+        let pool = &self.inner.shared.pool;
+        let (spare_ready, spare_failure) = (pool.ready(), pool.failure());
+        let state = self.lock();
+        let bytes = state.segments.back().map_or(0, |segment| capacity(segment.bytes));
+        let left = u64::from(bytes.saturating_sub(state.position));
+        RemainingSpace { bytes_left_in_segment: left, spare_ready, spare_failure }
+    }
+
+    pub fn segment_bytes(&self) -> u64 {
+        self.inner.segment_bytes
     }
 }

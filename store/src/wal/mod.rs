@@ -75,6 +75,7 @@
 //!   segment that was deleted together with the Seal before it.
 //! - Records are not encrypted.
 
+mod cache;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod index;
@@ -93,7 +94,8 @@ mod shared;
 mod stats;
 mod writer;
 
-pub use log::{Completion, Recovered, Wal, WalOptions};
+pub use self::shared::Completion;
+pub use log::{Recovered, Wal, WalOptions};
 pub use salvage::{NewLog, ReadableRecord, SalvageReport, read_damaged, salvage};
 pub use stats::{FLUSH_BUCKETS_US, Histogram, RemainingSpace, WalStats};
 

@@ -6,15 +6,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use crate::LogId;
-
+use super::cache::Cache;
 use super::index::{PositionIndex, TermIndex};
-use super::log::Completion;
-use super::read::Cache;
 use super::record::{ENTRY_HEADER, HEADER};
 use super::segment::Segment;
 use super::segment_pool::SegmentPool;
 use super::stats::WalStats;
+use crate::LogId;
 
 /// A change that the writer thread is to write to the log.
 pub(super) enum WriteOp {
@@ -124,3 +122,7 @@ impl Shared {
         }
     }
 }
+
+/// Callback of an append or a vote, called once. It gets `Ok` when that record and all earlier ones
+/// are durable. It runs on `kvd-log`, or on the caller's thread if the log has already ended.
+pub type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;

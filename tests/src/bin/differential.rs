@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
+use base::panics;
 use harness::differential::{Plan, run};
 
 const USAGE: &str = "\

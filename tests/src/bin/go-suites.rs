@@ -5,16 +5,16 @@
 //! of a member causes in any client ([`KILL_ERRORS`]). Any other failure counts at once.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 
-use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use std::{fmt, fs};
 
 use anyhow::{Context, Result, bail, ensure};
+use base::panics;
 use harness::{Cluster, ClusterOptions, Members, Target, build_programs};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use base::panics;
 use harness::{Cluster, ClusterOptions, Members, Target, build_programs, workspace_binary};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};

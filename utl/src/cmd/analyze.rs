@@ -8,6 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use base::text;
 use clap::{Args, ValueHint};
 use prost::Message;
 use proto::KeyValue;

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use base::text;
 use clap::{Args, ValueHint};
 use serde::Serialize;
 use store::datadir::DataDir;

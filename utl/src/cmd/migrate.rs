@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use base::text;
 use clap::Args;
 use store::datadir::DataDir;
 use store::snapshot::RESTORE_REVISION_BUMP;

@@ -13,6 +13,7 @@ mod wal;
 
 use std::time::Duration;
 
+use base::text;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use command_line::ManError;

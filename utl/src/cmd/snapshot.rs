@@ -5,6 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use base::text;
 use clap::{Args, Subcommand, ValueHint};
 use serde::Serialize;
 use store::Fatal;

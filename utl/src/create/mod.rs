@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use base::text;
 use clap::Args;
 use etcd_data::{SourceData, check_free_space, needed_bytes};
 use store::boot::InitProgress;

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use panics::lock;
+use base::panics::lock;
 use store::disk::{Disk, DiskFile};
 
 const PAGE_BYTES: usize = 4096;

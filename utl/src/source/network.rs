@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use client::transport::{self, Address, Channel, Keepalive, TlsOptions, root_cause, scheme};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -17,7 +18,6 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
-use transport::{Address, Channel, Keepalive, TlsOptions, root_cause, scheme};
 
 use super::{SourceData, open_database};
 use crate::failure::{Exit, Failure, io_error_message};

@@ -4,6 +4,7 @@ mod files;
 
 use std::path::PathBuf;
 
+use base::text;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use proto::kvdpb::device_certificate::Access;

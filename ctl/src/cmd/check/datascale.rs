@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use clap::Args;
+use client::transport;
 
 use super::perf::print_errors;
 use super::{

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::text;
 use clap::Args;
 use proto::etcdserverpb::{Member, StatusRequest};
 

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use base::text;
+use client::transport::{Address, scheme};
 use saphyr_parser::{Event, Parser};
-use transport::{Address, scheme};
 
 use crate::options::environment::Defaults;
 

@@ -14,7 +14,7 @@
 mod clustering;
 mod legacy;
 mod member;
-mod operations;
+pub(super) mod operations;
 mod resources;
 mod security;
 

@@ -33,7 +33,7 @@ pub static LOGGING: &[OptionSpec] = &[
     option(
         "log-rotation-config-json",
         Text,
-        super::super::log::ROTATION_DEFAULT,
+        ROTATION_DEFAULT,
         "Log rotation as JSON: maxsize in MiB, maxage in days and maxbackups (0: no limit), \
          localtime in the names of old files, compress (gzip).",
     ),
@@ -196,3 +196,7 @@ pub static MONITORING: &[OptionSpec] = &[
         "Endurance of the SD card or SSD in terabytes written, for an estimate of how long it lasts.",
     ),
 ];
+
+/// etcd's default of `--log-rotation-config-json`.
+pub const ROTATION_DEFAULT: &str =
+    r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;

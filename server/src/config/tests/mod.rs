@@ -395,7 +395,7 @@ fn the_option_table_is_consistent() {
         assert!(names.insert(option.name), "{} twice", option.name);
         assert!(keys.insert(option.key), "{} twice", option.key);
         let computed = option.default.contains("${");
-        let check = value::check(option.kind, option.default);
+        let check = settings::check_value(option.kind, option.default);
         assert!(
             computed || option.default.is_empty() || check.is_ok(),
             "{}: {check:?}",

@@ -8,10 +8,12 @@ use tonic::Status;
 
 use super::messages::{GatewayCall, to_json};
 use crate::blocking_threads::BlockingThreads;
-use crate::limits;
+
+/// Larger messages that are converted at the same time. More wait.
+const JSON_CONVERSIONS_MAX: usize = 2;
 
 static THREADS: LazyLock<BlockingThreads> =
-    LazyLock::new(|| BlockingThreads::new(limits::JSON_CONVERSIONS_MAX));
+    LazyLock::new(|| BlockingThreads::new(JSON_CONVERSIONS_MAX));
 
 pub type Json = Result<Vec<u8>, Status>;
 

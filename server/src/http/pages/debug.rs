@@ -16,9 +16,10 @@ use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::body::Body;
 
-use super::{Answer, TEXT, error, page, ready};
+use super::{Answer, page};
 use crate::config::flags::without_secrets;
 use crate::http::pages::metrics::MemberMetrics;
+use crate::net::page::{TEXT, error, ready};
 use crate::net::request_body::RequestBody;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::process::resident_bytes;

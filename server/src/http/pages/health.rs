@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http::{StatusCode, Uri};
 use proto::etcdserverpb::{AlarmType, RangeRequest};
@@ -10,11 +10,14 @@ use store::mvcc::Step;
 use tonic::Code;
 use tonic::body::Body;
 
-use super::{Answer, TEXT, error, not_found, page, ready};
+use super::{Answer, not_found, page};
 use crate::api::status::DISK_FULL;
 use crate::http::services::Services;
-use crate::limits;
+use crate::net::page::{TEXT, error, ready};
 use crate::telemetry::metrics::METRICS;
+
+/// Interval at which the result of a health page is logged again if it has not changed.
+const HEALTH_LINE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Health check of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,13 +160,13 @@ async fn run(
 }
 
 /// Logs the failure of a page, unless the last line of that page is the same and newer than
-/// [`limits::HEALTH_LINE_INTERVAL`]: probes repeat their requests every few seconds.
+/// [`HEALTH_LINE_INTERVAL`]: probes repeat their requests every few seconds.
 fn log_failure(page: &'static str, what: &str) {
     static LOGGED: Mutex<BTreeMap<&str, (String, Instant)>> = Mutex::new(BTreeMap::new());
     let now = Instant::now();
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
     let is_known = logged.get(page).is_some_and(|(logged, at)| {
-        logged == what && now.duration_since(*at) < limits::HEALTH_LINE_INTERVAL
+        logged == what && now.duration_since(*at) < HEALTH_LINE_INTERVAL
     });
     if !is_known {
         logged.insert(page, (what.to_owned(), now));

@@ -22,9 +22,7 @@ use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::header::{
-    ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
-};
+use http::header::{ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use tonic::body::Body;
@@ -32,11 +30,11 @@ use tonic::body::Body;
 use crate::http::gateway;
 use crate::http::request_filter::RequestFilter;
 use crate::http::services::Services;
-use crate::monitor::Monitor;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::incoming::Incoming;
-use crate::net::page::{Answer, NOT_FOUND, page};
+use crate::net::page::{Answer, NOT_FOUND, TEXT, error, page, ready};
 use crate::net::request_body::RequestBody;
+use crate::ops::monitor::Monitor;
 use crate::telemetry::metrics::METRICS;
 use metrics::MemberMetrics;
 
@@ -53,7 +51,6 @@ pub struct Pages {
 /// CVE-2018-16886: otherwise all clients of the gateway would be the user that the certificate names.
 const NO_COMMON_NAME: &str = "CommonName of client sending a request against gateway will be \
     ignored and not used as expected\n";
-const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 const JSON: &str = "application/json";
 
@@ -164,10 +161,6 @@ fn is_metrics_or_health(path: &str) -> bool {
     path == "/metrics" || health::is_health_path(path)
 }
 
-pub(super) fn ready(response: Response<Body>) -> Answer {
-    Box::pin(std::future::ready(Ok(response)))
-}
-
 fn not_found() -> Response<Body> {
     error(StatusCode::NOT_FOUND, NOT_FOUND.to_owned())
 }
@@ -175,13 +168,6 @@ fn not_found() -> Response<Body> {
 fn method_not_allowed() -> Response<Body> {
     let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-    response
-}
-
-/// Returns an error in the format of Go's HTTP server.
-pub(super) fn error(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = page(status, TEXT, text);
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 

@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::DateTime;
-use health::{COLUMNS, Finding, Member, Severity, State, Survey};
+use client::health::{COLUMNS, Finding, Member, Severity, State, Survey};
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -12,8 +12,8 @@ use tonic::body::Body;
 
 use crate::api::check_password;
 use crate::auth::{Client, CommonName};
-use crate::monitor::Monitor;
 use crate::net::page::page;
+use crate::ops::monitor::Monitor;
 
 const STYLE: &str = include_str!("status.css");
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
@@ -27,7 +27,7 @@ pub(super) async fn respond(
 ) -> Response<Body> {
     if !is_user(&monitor, &headers, common_name).await {
         let text = "authentication is enabled; log in with the name and password of a user\n";
-        let mut response = super::error(StatusCode::UNAUTHORIZED, text.to_owned());
+        let mut response = crate::net::page::error(StatusCode::UNAUTHORIZED, text.to_owned());
         let challenge = HeaderValue::from_static("Basic realm=\"kvd\", charset=\"UTF-8\"");
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
         return response;

@@ -3,8 +3,9 @@
 //! ```text
 //! socket ◀─▶ write_coalescing ◀─▶ frame_limits ◀─▶ authority ◀─▶ h2 ◀─▶ services
 //! ```
-//! The task of the connection runs its calls, too. hyper would spawn a task for each, which costs a small
-//! read more than a fifth of its CPU time.
+//! This is h2 without hyper's server, because that fixes the window of a connection at its start. The window
+//! has to grow with the calls, or a few that wait for memory would block all others. The task of the connection
+//! also runs its calls, which saves a small read an eighth of its CPU time.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -29,6 +30,7 @@ use super::handler::{
 use super::http2_call::call;
 use super::write_coalescing::coalesce_writes;
 use crate::limits;
+use crate::net::PEER_FRAME_BYTES_MAX;
 
 /// Smallest window of a connection. h2 derives from it how many small frames it buffers.
 const CONNECTION_WINDOW_MIN: usize = 2 << 20;
@@ -129,7 +131,7 @@ fn builder(options: &ConnectionOptions) -> Builder {
         .max_header_list_size(limits::H2_HEADER_LIST_BYTES_MAX);
     match options.remote {
         Remote::Client { .. } => builder.max_send_buffer_size(SEND_BUFFER_BYTES),
-        Remote::Member => builder.max_frame_size(limits::PEER_FRAME_BYTES_MAX as u32),
+        Remote::Member => builder.max_frame_size(PEER_FRAME_BYTES_MAX as u32),
     };
     builder
 }

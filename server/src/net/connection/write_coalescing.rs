@@ -10,11 +10,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
+use base::panics::lock;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::handler::ConnectionResult;
-use panics::lock;
 
 /// Size of the buffer, in bytes, at which it is written before the end of the poll.
 const POLL_BYTES_MAX: usize = 64 << 10;

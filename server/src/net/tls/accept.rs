@@ -19,6 +19,9 @@ use super::{ClientCertificate, Device, Stream, UNBUFFERED, device, reason};
 use crate::config::tls::Settings;
 use crate::limits;
 
+/// Read buffer below TLS of a connection of another member. Without it, TLS reads 4 KiB at a time.
+const PEER_READ_BYTES: usize = 64 << 10;
+
 /// First byte of every TLS connection: the record type of a handshake.
 const HANDSHAKE: u8 = 0x16;
 /// First bytes of an HTTP/2 connection without TLS.
@@ -64,7 +67,7 @@ impl Acceptor {
     pub fn new(role: Role, settings: &Settings) -> anyhow::Result<Acceptor> {
         let (peer_role, description, read_buffer_bytes) = match role {
             Role::Client => ("client", "TLS for clients", UNBUFFERED),
-            Role::Member => ("member", "TLS for members", limits::PEER_READ_BYTES),
+            Role::Member => ("member", "TLS for members", PEER_READ_BYTES),
         };
         let own = settings
             .server_key_pair

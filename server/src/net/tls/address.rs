@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use client::dns;
 use x509::CertificateNames;
 
 /// Accepts an address of the certificate, one that a host name of it resolves to, and one whose reverse

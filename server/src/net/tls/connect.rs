@@ -18,7 +18,7 @@ use super::files::Reloadable;
 use super::{Stream, UNBUFFERED, reason};
 use crate::config::Url;
 use crate::config::tls::Settings;
-use crate::limits;
+use crate::net::PEER_FRAME_BYTES_MAX;
 
 /// Connects to members.
 pub struct Connector {
@@ -85,7 +85,7 @@ impl Connector {
         // Only short responses are read, so there is no buffer for them.
         let stream = connector
             .connect_with(name, BufReader::with_capacity(UNBUFFERED, stream), |connection| {
-                connection.set_buffer_limit(Some(limits::PEER_FRAME_BYTES_MAX));
+                connection.set_buffer_limit(Some(PEER_FRAME_BYTES_MAX));
             })
             .await
             .map_err(|error| io::Error::new(error.kind(), reason::describe(&error)))?;

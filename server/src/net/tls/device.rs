@@ -8,8 +8,6 @@
 use rcgen::CustomExtension;
 use rustls::pki_types::CertificateDer;
 
-use super::pki::{self, Fingerprint};
-
 const EXTENSION: &[u64] = &[2, 16, 840, 1, 113_730, 1, 1];
 /// A bit string in DER, with only its first bit set.
 const TLS_CLIENT: [u8; 4] = [0x03, 0x02, 0x07, 0x80];
@@ -32,13 +30,13 @@ impl Device {
             return Ok(None);
         }
         let mut issuers = parsed.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
-        if !issuers.any(|issuer| issuer.starts_with(pki::CA_NAME_PREFIX)) {
+        if !issuers.any(|issuer| issuer.starts_with(CA_NAME_PREFIX)) {
             let why =
                 format!("its certificate has the unknown critical extension {}", extension_id());
             return Err(format!("{why}; issue one without it"));
         }
         let name = x509::names(certificate)?.common_name;
-        Ok(Some(Device { name, fingerprint: pki::fingerprint(certificate) }))
+        Ok(Some(Device { name, fingerprint: fingerprint(certificate) }))
     }
 }
 
@@ -50,4 +48,14 @@ pub(super) fn mark() -> CustomExtension {
     let mut extension = CustomExtension::from_oid_content(EXTENSION, TLS_CLIENT.to_vec());
     extension.set_criticality(true);
     extension
+}
+
+pub(super) const CA_NAME_PREFIX: &str = "kvd CA ";
+
+/// The beginning of the SHA-256 of the CA's certificate.
+pub type Fingerprint = [u8; 16];
+
+pub fn fingerprint(certificate: &CertificateDer<'_>) -> Fingerprint {
+    let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
+    *digest.as_ref().first_chunk().expect("a SHA-256 has 32 bytes")
 }

@@ -22,9 +22,10 @@ use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 use x509::{Authorities, ChainCheck, Usage};
 
+use super::device::Fingerprint;
 use super::files::Reloadable;
-use super::pki::{self, CA_CERTIFICATE, Fingerprint, MEMBER_CERTIFICATE, MEMBER_KEY};
-use super::{Stream, UNBUFFERED};
+use super::pki::{self, CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
+use super::{Stream, UNBUFFERED, fingerprint};
 use crate::limits;
 
 /// Name of the protocol in ALPN.
@@ -115,7 +116,7 @@ impl ServerCertVerifier for FingerprintVerifier {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let authority = intermediates.iter().find(|it| pki::fingerprint(it) == self.0);
+        let authority = intermediates.iter().find(|it| fingerprint(it) == self.0);
         let mut authorities = Authorities::default();
         if !authority.is_some_and(|it| authorities.add(it.clone().into_owned())) {
             return Err(CertificateError::UnknownIssuer.into());
@@ -174,7 +175,7 @@ mod tests {
     #[test]
     fn only_a_member_of_the_authority_in_the_token_is_accepted() {
         let ([ca, member, client], [other_ca, other_member, _]) = (certificates(), certificates());
-        let verifier = FingerprintVerifier(pki::fingerprint(&ca));
+        let verifier = FingerprintVerifier(fingerprint(&ca));
         let accepts = |own: &CertificateDer<'_>, chain: &[CertificateDer<'_>]| {
             let name = ServerName::try_from("any").unwrap();
             verifier.verify_server_cert(own, chain, &name, &[], UnixTime::now()).is_ok()

@@ -15,8 +15,8 @@
 mod accept;
 mod address;
 mod connect;
-mod device;
-mod files;
+pub mod device;
+pub mod files;
 mod inspect;
 pub mod joining;
 pub mod pki;
@@ -24,7 +24,8 @@ mod reason;
 
 pub use accept::{Acceptor, Role};
 pub use connect::Connector;
-pub use device::Device;
+pub use device::{Device, fingerprint};
+pub use files::replace_file;
 pub use inspect::{CertificateInfo, check_issued};
 
 use std::io::{self, IoSlice};

@@ -9,12 +9,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
+use base::text;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
@@ -23,8 +23,8 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::device;
-use super::files::{YEAR, program_time};
+use super::device::{self, CA_NAME_PREFIX, Fingerprint, fingerprint};
+use super::files::{YEAR, program_time, replace_file};
 use crate::config::Config;
 
 pub const CA_CERTIFICATE: &str = "ca.crt";
@@ -41,19 +41,9 @@ pub const MEMBER_NAME: &str = "kvd-member";
 /// Common name of clients, which is their user while authentication is enabled.
 const CLIENT_NAME: &str = "root";
 
-pub(super) const CA_NAME_PREFIX: &str = "kvd CA ";
-
 const CA_YEARS: u32 = 50;
 /// Long, because copies of this certificate on other machines are not renewed.
 const CLIENT_YEARS: u32 = 10;
-
-/// The beginning of the SHA-256 of the CA's certificate.
-pub type Fingerprint = [u8; 16];
-
-pub fn fingerprint(certificate: &CertificateDer<'_>) -> Fingerprint {
-    let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
-    *digest.as_ref().first_chunk().expect("a SHA-256 has 32 bytes")
-}
 
 /// The CA of a cluster, in PEM.
 #[derive(Clone, serde::Deserialize, serde::Serialize)]
@@ -287,23 +277,6 @@ pub fn renew_certificates(config: &Config) -> anyhow::Result<()> {
         tracing::info!(%file, valid_for, "renewed a certificate");
     }
     Ok(())
-}
-
-/// Writes a file so that it has its old or its new content after a power cut.
-pub fn replace_file(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
-    let unfinished = path.with_added_extension("tmp");
-    let write = || {
-        // Its mode would stay.
-        let _ = fs::remove_file(&unfinished);
-        let mut file =
-            fs::File::options().write(true).create_new(true).mode(mode).open(&unfinished)?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&unfinished, path)?;
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        fs::File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use base::text;
 use store::cluster::join_urls;
 use store::mvcc::Member;
 
 use super::query::{PeerTransport, members, query_members};
 use super::{add_command, same_urls, to_strings};
 use crate::config::{Config, Url};
-use crate::limits;
+use crate::net::peer_request::BOOTSTRAP_TIMEOUT;
 use crate::net::tls::Connector;
-use crate::raft::peer_pages::Process;
+use crate::raft::peer::pages::Process;
 use crate::stop::PermanentFailure;
 
 /// Queries of this process at each of its new peer URLs.
@@ -34,7 +35,7 @@ pub fn check_not_copied(
         advertised.iter().filter(|url| !listed.peer_urls.contains(&url.to_string())).cloned(),
     );
     // This process does not respond yet, so any response is from another one.
-    let responses = query_members(urls, limits::BOOTSTRAP_TIMEOUT, transport, Some(own))?;
+    let responses = query_members(urls, BOOTSTRAP_TIMEOUT, transport, Some(own))?;
     let is_same = |process: &Process| process.member_id == own.member_id;
     let original =
         responses.answers.iter().find(|answer| answer.process.as_ref().is_some_and(is_same));
@@ -90,7 +91,7 @@ pub async fn reaches_this_process(
     let attempts = std::iter::repeat_n(&urls, ATTEMPTS).flatten();
     for url in attempts.filter_map(|url| Url::parse(url).ok()).collect::<Vec<_>>() {
         let query = members(url, connector.clone(), Some(own));
-        let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, query).await;
+        let answer = tokio::time::timeout(BOOTSTRAP_TIMEOUT, query).await;
         if answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.process == Some(own))) {
             return true;
         }

@@ -11,7 +11,7 @@ use crate::http::client_runtime::runtime;
 use crate::net::listen::{BoundSocket, Listener};
 use crate::net::peer_request;
 use crate::net::tls::Connector;
-use crate::raft::peer_pages::{
+use crate::raft::peer::pages::{
     CLUSTER_ID_HEADER, KVD_HEADER, ListedMember, PROCESS_HEADER, Process,
 };
 

@@ -10,6 +10,7 @@ mod service;
 use std::borrow::Cow;
 
 use anyhow::{anyhow, ensure};
+use client::dns;
 
 use crate::config::discovery::DnsDiscovery;
 use crate::config::{ClusterState, Config, Discovery, InitialMember, Url};

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 
-use dns::Target;
+use base::text;
+use client::dns::{self, Target};
 
 use crate::config::discovery::DnsDiscovery;
 use crate::config::{Config, InitialMember, Url};

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
+use base::text;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use store::cluster::ids;
 use tokio::time::sleep;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use client::transport::{self, Channel, root_cause};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_client::WatchClient;
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Status};
-use transport::{Channel, root_cause};
 
 use crate::config::discovery::{Login, RegistryOptions};
 

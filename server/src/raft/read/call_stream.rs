@@ -1,12 +1,17 @@
 //! Calls that follow each other on one gRPC stream. Most of the cost of a small unary call is its stream:
 //! headers, trailers, and tasks at both ends.
 
+use std::time::Duration;
+
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Response, Status};
 
-use crate::raft::peer_pool::{CallError, failed};
+use crate::raft::peer::pool::{CallError, failed};
+
+/// Time after which a stream for ReadIndex rounds that has failed is opened again.
+pub const READ_STREAM_PAUSE: Duration = Duration::from_secs(1);
 
 /// A stream with one response for each request.
 pub struct CallStream<Q, S> {

@@ -7,17 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::ReadPolicy;
-use openraft::async_runtime::watch::WatchReceiver;
+use base::panics::lock;
 use openraft::metrics::RaftServerMetrics;
-use openraft::raft::linearizable_read::LinearizerOption;
-use panics::lock;
-use store::LogId;
 use tokio::sync::Notify;
 
-use crate::raft::core::{RaftContext, RaftNode};
-use crate::raft::rules::quorum;
-use crate::raft::types::{self, Types};
+use crate::raft::membership::rules::quorum;
+use crate::raft::types::Types;
 
 /// Error for a member that gets no read index.
 pub const NOT_CONFIRMED: &str = "the member does not lead, or no quorum confirms that";
@@ -42,7 +37,7 @@ pub struct Requester {
 pub struct Confirmations {
     rounds: AtomicU64,
     answered: Mutex<BTreeMap<u64, RequestStamp>>,
-    changed: Notify,
+    pub changed: Notify,
 }
 
 impl Confirmations {
@@ -69,12 +64,12 @@ impl Confirmations {
         }
     }
 
-    fn begin_round(&self) -> u64 {
+    pub fn begin_round(&self) -> u64 {
         self.rounds.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     /// True if enough voters have answered in their term, and in this round or a later one.
-    fn has_quorum(&self, voters: &UnconfirmedVoters, round: u64) -> bool {
+    pub fn has_quorum(&self, voters: &UnconfirmedVoters, round: u64) -> bool {
         let answered = lock(&self.answered);
         let confirms = |stamp: &RequestStamp| stamp.term == voters.term && stamp.round >= round;
         let has_confirmed = |id: &&u64| answered.get(id).is_some_and(confirms);
@@ -83,11 +78,11 @@ impl Confirmations {
 }
 
 /// The voters whose term the leader must request.
-struct UnconfirmedVoters {
-    term: u64,
-    ids: Vec<u64>,
+pub struct UnconfirmedVoters {
+    pub term: u64,
+    pub ids: Vec<u64>,
     /// Number of answers that are needed for a quorum.
-    needed: usize,
+    pub needed: usize,
 }
 
 impl UnconfirmedVoters {
@@ -98,56 +93,10 @@ impl UnconfirmedVoters {
         Self { term, needed: quorum(voters).saturating_sub(voters - ids.len()), ids }
     }
 
-    fn of(metrics: &RaftServerMetrics<Types>, requester: Option<Requester>) -> Self {
+    pub fn of(metrics: &RaftServerMetrics<Types>, requester: Option<Requester>) -> Self {
         let voters = metrics.membership_config.voter_ids().collect();
         Self::new(voters, metrics.id, metrics.vote.leader_id.term, requester)
     }
-
-    /// Requests their terms if the quorum needs them. Returns false if it needs heartbeats as well: if one
-    /// more failure would leave too few streams, and another voter may still answer a heartbeat.
-    fn request_terms(&self, context: &RaftContext) -> bool {
-        if self.needed == 0 {
-            return true;
-        }
-        let working = self.ids.iter().filter(|id| context.term_requests.send(**id)).count();
-        working > self.needed || working == self.ids.len()
-    }
-}
-
-/// Returns the read index, or `None` if this member does not lead or no quorum confirms that. The answers
-/// to heartbeats and entries count too, so a lost request delays it until the next heartbeat at most.
-pub async fn read_index(
-    raft: &RaftNode,
-    context: &RaftContext,
-    requester: Option<Requester>,
-) -> Option<LogId> {
-    let (confirmations, mut metrics) = (&context.confirmations, raft.server_metrics());
-    let round = confirmations.begin_round();
-    let voters = UnconfirmedVoters::of(&metrics.borrow_watched(), requester);
-    let option = match voters.request_terms(context) {
-        // Within its lease, openraft returns the index without heartbeats. The read does not rely on it.
-        true => LinearizerOption::new(None, true),
-        false => ReadPolicy::ReadIndex.into(),
-    };
-    let linearizer = raft.get_read_linearizer(option).await.ok()?;
-    let read_index = types::read_index(&linearizer.read_log_id());
-    let confirmed = async {
-        loop {
-            let answered = confirmations.changed.notified();
-            let voters = UnconfirmedVoters::of(&metrics.borrow_and_update(), requester);
-            if voters.term != read_index.term {
-                return None;
-            }
-            if confirmations.has_quorum(&voters, round) {
-                return Some(read_index);
-            }
-            tokio::select! {
-                () = answered => {}
-                changed = metrics.changed() => changed.ok()?,
-            }
-        }
-    };
-    tokio::time::timeout(context.election_timeout, confirmed).await.ok()?
 }
 
 #[cfg(test)]

@@ -6,11 +6,10 @@ use proto::peer::{FollowerRead, FollowerReadResponse, ReadIndexRequest, ReadInde
 use store::LogId;
 use tonic::Streaming;
 
-use super::call_stream::CallStream;
+use super::call_stream::{CallStream, READ_STREAM_PAUSE};
 use super::confirmation::NOT_CONFIRMED;
-use crate::limits;
 use crate::raft::log::Log;
-use crate::raft::peer_pool::{
+use crate::raft::peer::pool::{
     CallError, PeerChannelKind, PeerConnection, PeerPool, failed, within,
 };
 
@@ -50,7 +49,7 @@ impl Leader {
     /// Makes a unary call if the stream fails: the leader may be of an earlier release.
     async fn read_index(&mut self, own_term: u64) -> Result<LogId, CallError> {
         let identity = Some(self.connection.identity());
-        if self.stream_failed_at.is_none_or(|at| at.elapsed() >= limits::READ_STREAM_PAUSE) {
+        if self.stream_failed_at.is_none_or(|at| at.elapsed() >= READ_STREAM_PAUSE) {
             let connection = &self.connection;
             let open = |reads| async move { connection.reads_client().read_indexes(reads).await };
             let request = FollowerRead { identity, term: own_term };

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  any member                      leader                             other voters
-//!  task.rs: one round for ------>  confirmation.rs: the commit
+//!  task.rs: one round for ------>  index.rs: the commit
 //!  all reads that wait             index, once a quorum has its term
 //!     | at a follower                ^          |
 //!  leader_client.rs ------------>  service.rs  term_requests.rs ----> service.rs
@@ -15,6 +15,7 @@
 
 mod call_stream;
 pub mod confirmation;
+pub mod index;
 mod leader_client;
 mod service;
 mod task;

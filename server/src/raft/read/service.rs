@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::confirmation::Requester;
 use crate::net::connection::wait_stopped;
 use crate::raft::log::Log;
-use crate::raft::service::PeerService;
+use crate::raft::peer::service::PeerService;
 
 /// Implementation of [`reads_server::Reads`].
 pub struct ReadService {

@@ -11,10 +11,11 @@ use store::LogId;
 use store::mutants::{Bug, injected};
 use tokio::sync::mpsc;
 
-use super::{LeaderClient, confirmation};
+use super::{LeaderClient, index};
 use crate::consensus::Unavailable;
-use crate::raft::core::{RaftContext, RaftNode};
-use crate::raft::requests::{CompletionQueues, PendingReads};
+use crate::raft::context::RaftContext;
+use crate::raft::node::RaftNode;
+use crate::raft::proposals::requests::{CompletionQueues, PendingReads};
 use crate::storage::store_handle::serves;
 
 /// Gets read indexes and answers reads. It runs on the raft thread.
@@ -86,7 +87,7 @@ impl ReadIndexTask {
             return Some(LogId::default());
         }
         if leads {
-            return confirmation::read_index(&self.raft, &self.context, None).await;
+            return index::read_index(&self.raft, &self.context, None).await;
         }
         let applied = self.context.store_handle.load().applied();
         match self.leader_client.read_index(leader).await {
@@ -146,7 +147,7 @@ fn answer_all(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::answer_group::AnswerGroups;
+    use crate::raft::proposals::answer_group::AnswerGroups;
 
     #[test]
     fn a_read_is_refused_if_the_leader_lacks_applied_entries() {

@@ -5,15 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use panics::lock;
+use base::panics::lock;
 use proto::peer::TermRequest;
 use tokio::sync::Notify;
 
-use super::call_stream::CallStream;
+use super::call_stream::{CallStream, READ_STREAM_PAUSE};
 use super::confirmation::Confirmations;
-use crate::limits;
 use crate::raft::log::Log;
-use crate::raft::peer_pool::{CallError, PeerChannelKind, PeerPool, within};
+use crate::raft::peer::pool::{CallError, PeerChannelKind, PeerPool, within};
 
 /// A stream to each peer that was asked, with a task that records the answers.
 pub struct TermRequests {
@@ -57,7 +56,7 @@ impl TermRequests {
         if let Err(error) = self.request_until_closed(peer, &state).await {
             tracing::debug!(%error, member = format!("{peer:x}"), "the request for a term failed");
             state.is_working.store(false, Ordering::Relaxed);
-            tokio::time::sleep(limits::READ_STREAM_PAUSE).await;
+            tokio::time::sleep(READ_STREAM_PAUSE).await;
         }
         lock(&self.streams).remove(&peer);
     }

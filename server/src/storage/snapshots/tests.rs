@@ -1,14 +1,15 @@
 //! Tests of the snapshot files, in real directories, with and without free disk space.
 
 use proto::etcdserverpb::PutRequest;
-use proto::internal::{Command, command::Op};
+use proto::internal::Command;
+use proto::internal::command::Op;
 use store::datadir::DataDir;
 use store::disk::RealDisk;
 use store::mvcc::{ApplyInput, StoreOptions};
 use store::wal::{Wal, WalOptions};
 
 use super::*;
-use crate::limits;
+use crate::storage::ENGINE_STALL_TIMEOUT;
 
 struct Member {
     snapshots: Snapshots,
@@ -29,7 +30,7 @@ impl Member {
         let options = boot::Options {
             store: StoreOptions::default(),
             engine: Default::default(),
-            stall: limits::ENGINE_STALL_TIMEOUT,
+            stall: ENGINE_STALL_TIMEOUT,
         };
         let (store, _) = boot::open(&paths, None, &options).unwrap();
         let space = Space::new(data_dir.path().to_owned(), wal.clone()).with_margin(margin);

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
+use base::text;
 use tracing::Level;
 
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";

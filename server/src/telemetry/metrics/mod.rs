@@ -13,20 +13,21 @@ mod instruments;
 pub mod process;
 pub mod text;
 
-use panics::lock;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
-pub use calls::{MessageScanner, Method};
-pub use instruments::{Counter, Histogram, Transfers};
-
-use instruments::Buckets;
+use base::panics::lock;
 use proto::etcdserverpb::TxnResponse;
 use proto::internal::Command;
 use proto::internal::command::Op;
 use store::mvcc::{ApplyResult, ChangeEvent, Response};
+
+use instruments::Buckets;
+
+pub use calls::{MessageScanner, Method};
+pub use instruments::{Counter, Histogram, Transfers};
 
 /// All metrics that are counted when an event happens.
 pub static METRICS: Metrics = Metrics::new();

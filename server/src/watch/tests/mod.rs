@@ -27,7 +27,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use self::model::{Change, Model};
-use crate::limits;
+use super::hub::WATCH_DISK_READS_MAX;
 use crate::watch::watcher::WatchOptions;
 use crate::watch::{HistorySource, Hub, Lane, Limits, Stats, Subscription};
 
@@ -178,7 +178,7 @@ impl World {
     fn new(limits: Limits) -> Self {
         let model = Arc::new(Model::default());
         let hub = Hub::new(model.clone(), limits, Box::new(|fatal| panic!("{fatal}")));
-        let lane = hub.lane();
+        let lane = Lane::new(&hub);
         let task = Box::pin(lane.clone().run());
         let clients = Vec::new();
         let runtime = Builder::new_current_thread().enable_time().build();
@@ -367,7 +367,7 @@ impl Expected {
 impl Client {
     fn new(lane: &Arc<Lane>) -> Self {
         Self {
-            subscription: lane.subscribe(),
+            subscription: Subscription::new(lane),
             woken: Woken::new(),
             ids: Vec::new(),
             next_id: 0,
@@ -636,7 +636,7 @@ fn a_compaction_does_not_cancel_a_watcher_that_was_current() {
 fn a_previous_value_is_read_while_all_threads_for_history_wait() {
     World::test(|world| {
         let (resume, stalled): (Vec<_>, Vec<_>) =
-            (0..limits::WATCH_DISK_READS_MAX).map(|_| std::sync::mpsc::channel::<()>()).unzip();
+            (0..WATCH_DISK_READS_MAX).map(|_| std::sync::mpsc::channel::<()>()).unzip();
         for stalled in stalled {
             world.runtime.spawn(world.hub.history_threads.clone().run(move || stalled.recv()));
         }

@@ -6,7 +6,8 @@ use libc::c_long;
 
 use super::{Arguments, files, unsupported, wait};
 use crate::host::{Argument, with_kernel};
-use crate::kernel::{CallResult, Descriptor, Errno, Kernel, Source};
+use crate::ids::{CallResult, Errno};
+use crate::kernel::{Descriptor, Kernel, Source};
 
 pub fn call(number: c_long, [a, mut b, c, d, ..]: Arguments) -> Option<CallResult> {
     let descriptor = a.unsigned();

@@ -9,7 +9,8 @@ use rand::Rng;
 use super::{Arguments, last_call, wait};
 use crate::disk::Disk;
 use crate::host::{Argument, with_kernel};
-use crate::kernel::{CallResult, Errno, OpenFile};
+use crate::ids::{CallResult, Errno};
+use crate::kernel::OpenFile;
 
 /// One of this many reads finds its pages not cached, and takes [`READ_TIME`].
 const UNCACHED_ONE_IN: u32 = 8;

@@ -13,7 +13,9 @@ mod threads;
 use libc::c_long;
 
 use crate::host::{Argument, suspend, with_kernel};
-use crate::kernel::{CallResult, Errno, Exit, Kernel, Time};
+use crate::ids::{CallResult, Errno, Time};
+use crate::kernel::{Exit, Kernel};
+
 pub use threads::{join_thread, spawn_thread};
 
 type Arguments = [Argument; 6];

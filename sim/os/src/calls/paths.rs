@@ -6,7 +6,8 @@ use super::Arguments;
 use super::files::{change, with_disk};
 use crate::disk::{DISK_BYTES, InodeId, Name, PAGE, ROOT, Rename};
 use crate::host::{Argument, Plain, with_kernel};
-use crate::kernel::{CallResult, Descriptor, Errno};
+use crate::ids::{CallResult, Errno};
+use crate::kernel::Descriptor;
 
 /// A path, with the descriptor of the directory that it is relative to.
 #[derive(Clone, Copy)]

@@ -6,7 +6,8 @@ use libc::c_long;
 
 use super::Arguments;
 use crate::host::{Argument, with_kernel};
-use crate::kernel::{CallResult, Descriptor, Errno, Kernel};
+use crate::ids::{CallResult, Errno};
+use crate::kernel::{Descriptor, Kernel};
 use crate::network::SocketId;
 
 pub fn call(number: c_long, [a, b, c, d, e, _]: Arguments) -> Option<CallResult> {

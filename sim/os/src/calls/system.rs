@@ -5,7 +5,8 @@ use libc::c_long;
 
 use super::{Arguments, exit, unsupported};
 use crate::host::{Argument, Plain, with_kernel};
-use crate::kernel::{CallResult, Descriptor, Errno, Exit};
+use crate::ids::{CallResult, Errno};
+use crate::kernel::{Descriptor, Exit};
 
 const PROCESSORS: u8 = 2;
 const MEMORY_BYTES: u64 = 1 << 30;

@@ -6,7 +6,8 @@ use libc::c_long;
 
 use super::{Arguments, unsupported, wait};
 use crate::host::{Argument, with_kernel};
-use crate::kernel::{CallResult, Errno, Kernel, ThreadId, Time};
+use crate::ids::{CallResult, Errno, ThreadId, Time};
+use crate::kernel::Kernel;
 
 /// Time for which a thread gives up the processor. It lets time pass for a thread that spins.
 const YIELD_TIME: Duration = Duration::from_micros(100);

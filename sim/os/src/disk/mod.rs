@@ -15,9 +15,10 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::kernel::{CallResult, Errno};
-pub use file::{File, PAGE};
+use crate::ids::{CallResult, Errno};
 use names::{Directory, NameChange};
+
+pub use file::{File, PAGE};
 pub use names::{Name, Rename};
 
 pub type InodeId = usize;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{File, FileSystem, Inode, InodeId, ROOT};
-use crate::kernel::{CallResult, Errno};
+use crate::ids::{CallResult, Errno};
 
 #[derive(Clone, Default)]
 pub struct Directory {

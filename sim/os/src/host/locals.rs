@@ -8,8 +8,7 @@
 use std::mem::MaybeUninit;
 use std::ptr;
 
-use super::symbols::real_pthread_create;
-use super::trap::host_call;
+use super::real::{host_call, real_pthread_create};
 
 /// Stack of a sleeping thread, including the storage.
 const SLEEPER_STACK_BYTES: usize = 128 << 10;

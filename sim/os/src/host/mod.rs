@@ -12,6 +12,7 @@
 
 mod arguments;
 mod locals;
+mod real;
 mod statics;
 mod symbols;
 mod thread;
@@ -20,10 +21,12 @@ mod trap;
 use std::cell::RefCell;
 use std::time::Duration;
 
-use crate::kernel::{Exit, Kernel, ProcessId, ThreadId};
-pub use arguments::{Argument, Plain};
+use crate::ids::{ProcessId, ThreadId};
+use crate::kernel::{Exit, Kernel};
 use statics::Statics;
 use thread::Threads;
+
+pub use arguments::{Argument, Plain};
 pub use thread::{suspend, with_kernel};
 
 #[derive(Clone, Copy, Debug)]

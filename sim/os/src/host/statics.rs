@@ -7,9 +7,10 @@
 //! Most pages of the sections are never written, and need no copying. They are write-protected, and
 //! the first write to each raises a signal that marks it.
 
-use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicPtr};
 
-use crate::kernel::ProcessId;
+use crate::ids::ProcessId;
 
 const PAGE: usize = 4096;
 

@@ -4,10 +4,9 @@
 //! the vDSO. Some change state of the C library, which all processes share: those for threads and
 //! for the end of a process. The others are here because they are frequent, and a signal is slow.
 
-use std::ffi::CStr;
-
 use libc::{c_int, c_long, c_void, pthread_attr_t, pthread_t};
 
+use super::real::{Start, real, real_pthread_create};
 use super::thread::is_simulated;
 use super::trap::system_call;
 use crate::calls;
@@ -83,30 +82,6 @@ unsafe extern "C" fn syscall(
 ) -> isize {
     // SAFETY: the function has the contract of the call.
     unsafe { call(number, &[a, b, c, d, e, f]) }
-}
-
-/// Returns the C library's function of this name.
-///
-/// # Safety
-/// `F` must be the type of a pointer to that function.
-unsafe fn real<F>(name: &CStr) -> F {
-    // SAFETY: the caller has promised it.
-    unsafe { std::mem::transmute_copy(&libc::dlsym(libc::RTLD_NEXT, name.as_ptr())) }
-}
-
-type Start = extern "C" fn(*mut c_void) -> *mut c_void;
-
-/// # Safety
-/// As for `pthread_create`.
-pub unsafe fn real_pthread_create(
-    thread: *mut pthread_t,
-    attributes: *const pthread_attr_t,
-    start: Start,
-    argument: *mut c_void,
-) -> c_int {
-    type Create = extern "C" fn(*mut pthread_t, *const pthread_attr_t, Start, *mut c_void) -> c_int;
-    // SAFETY: that is its type.
-    unsafe { real::<Create>(c"pthread_create")(thread, attributes, start, argument) }
 }
 
 /// The `pthread_t` of a simulated thread is its ID, which is never 0: that is the test's thread.

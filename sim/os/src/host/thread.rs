@@ -6,7 +6,8 @@ use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use super::locals::{Locals, LocalsPool};
-use crate::kernel::{Kernel, ThreadId};
+use crate::ids::ThreadId;
+use crate::kernel::Kernel;
 
 /// As large as the stack of a main thread. Only the pages in use take memory.
 const STACK_BYTES: usize = 8 << 20;

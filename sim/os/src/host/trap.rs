@@ -6,6 +6,7 @@ use std::io;
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, c_long, sock_filter};
 
 use super::arguments::Argument;
+use super::real::{host_call, permitted_syscall};
 use super::thread::is_simulated;
 
 /// Calls that the host always makes: for memory, for the return from the handler, and for the start
@@ -29,31 +30,6 @@ const NUMBER_OFFSET: u32 = 0;
 const ADDRESS_OFFSET: u32 = 8;
 /// Length of the instruction `syscall`.
 const SYSCALL_BYTES: usize = 2;
-
-/// The only `syscall` instruction that the filter permits for all calls.
-#[unsafe(naked)]
-unsafe extern "C" fn permitted_syscall() {
-    std::arch::naked_asm!("syscall", "ret");
-}
-
-/// Makes a system call of the host. Returns its result, or the negated errno.
-///
-/// # Safety
-/// The arguments must be valid for the call.
-pub unsafe fn host_call(number: c_long, arguments: [usize; 6]) -> isize {
-    let result;
-    // SAFETY: these are the registers of the kernel's calling convention.
-    unsafe {
-        std::arch::asm!(
-            "call {}", sym permitted_syscall,
-            inlateout("rax") number as isize => result,
-            in("rdi") arguments[0], in("rsi") arguments[1], in("rdx") arguments[2],
-            in("r10") arguments[3], in("r8") arguments[4], in("r9") arguments[5],
-            lateout("rcx") _, lateout("r11") _,
-        );
-    }
-    result
-}
 
 /// Simulates a call of a simulated process, and passes any other to the host.
 ///

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Time;
+use crate::ids::Time;
 
 /// The wall clock of a new machine at the start of a run: 2027-01-01.
 const WALL_AT_START: Duration = Duration::from_secs(1_798_761_600);

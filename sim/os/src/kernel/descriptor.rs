@@ -3,8 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use super::{CallResult, Errno, Kernel, ProcessId, Source};
+use super::{Kernel, Source};
 use crate::disk::InodeId;
+use crate::ids::{CallResult, Errno, ProcessId};
 use crate::network::SocketId;
 
 #[derive(Clone, PartialEq)]

@@ -7,31 +7,19 @@ mod process;
 mod scheduler;
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::disk::Disk;
+use crate::ids::{MachineId, Time};
 use crate::network::Network;
+
 pub use clock::Clock;
 pub use descriptor::{Descriptor, OpenFile};
 pub use poll::{Polls, Source};
 pub use process::{Exit, ProcessState};
 pub use scheduler::{Event, Scheduler};
-
-/// Time since the start of the run.
-pub type Time = Duration;
-
-pub type MachineId = usize;
-pub type ProcessId = usize;
-pub type ThreadId = usize;
-
-/// Error of a system call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Errno(pub i32);
-
-pub type CallResult<T = usize> = Result<T, Errno>;
 
 pub struct MachineState {
     pub name: String,

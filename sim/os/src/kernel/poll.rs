@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Kernel, ThreadId};
+use super::Kernel;
+use crate::ids::ThreadId;
 use crate::network::SocketId;
 
 /// An object that can become ready.

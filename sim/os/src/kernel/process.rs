@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use super::{Descriptor, Kernel, MachineId, ProcessId, ThreadId};
+use super::{Descriptor, Kernel};
 use crate::disk::Crash;
+use crate::ids::{MachineId, ProcessId, ThreadId};
 
 /// The way in which a process has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

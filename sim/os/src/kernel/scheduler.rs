@@ -7,7 +7,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-use super::{Kernel, ProcessId, ThreadId, Time};
+use super::Kernel;
+use crate::ids::{ProcessId, ThreadId, Time};
 use crate::network::SocketId;
 
 /// Usual time from the wake-up of a thread to its turn, in nanoseconds. It is much shorter than that

@@ -6,6 +6,7 @@
 //! arrive in any order.
 
 mod socket;
+mod state;
 #[cfg(test)]
 mod tests;
 mod transmit;
@@ -16,8 +17,8 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::kernel::MachineId;
-use socket::Socket;
+use self::state::Socket;
+use crate::ids::MachineId;
 
 pub type SocketId = usize;
 

@@ -4,47 +4,15 @@ use std::collections::VecDeque;
 use std::io::Read;
 use std::net::SocketAddrV4;
 
-use super::transmit::{Segment, SendQueue};
+use super::state::{Segment, Socket, State};
 use super::{Network, SocketId};
-use crate::kernel::{CallResult, Errno, Kernel, MachineId, Source};
+use crate::ids::{CallResult, Errno, MachineId};
+use crate::kernel::{Kernel, Source};
 
 /// Lowest port of the sockets that connect.
 const FIRST_LOCAL_PORT: u16 = 32_768;
 /// Longer writes arrive in several parts.
 const SEGMENT_BYTES: usize = 14_480;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
-    #[default]
-    New,
-    Listening,
-    Connecting,
-    Connected,
-    /// The connection was refused or reset, with this error.
-    Failed(i32),
-    /// The process has closed the socket. What it has sent is still delivered.
-    Closed,
-    /// The machine has lost power. Only packets that were on their way are delivered.
-    Lost,
-}
-
-#[derive(Default)]
-pub struct Socket {
-    pub machine: MachineId,
-    pub port: u16,
-    pub state: State,
-    /// Machine and port of the other end.
-    pub remote: (MachineId, u16),
-    pub peer: Option<SocketId>,
-    /// Connections of a listening socket that are not accepted yet.
-    pub backlog: VecDeque<SocketId>,
-    pub received: VecDeque<u8>,
-    pub has_received_fin: bool,
-    pub has_sent_fin: bool,
-    pub queue: SendQueue,
-    /// Bytes that were sent and that the peer has not read.
-    pub unread: usize,
-}
 
 impl Network {
     pub fn add_socket(&mut self, machine: MachineId) -> SocketId {

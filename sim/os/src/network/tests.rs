@@ -4,7 +4,8 @@ use std::net::SocketAddrV4;
 
 use super::*;
 use crate::disk::Crash;
-use crate::kernel::{CallResult, Errno, Kernel};
+use crate::ids::{CallResult, Errno};
+use crate::kernel::Kernel;
 
 const CLIENT: MachineId = 0;
 const SERVER: MachineId = 1;

@@ -1,34 +1,16 @@
 //! Carries the segments of a socket to its peer, and sends lost ones again.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::SocketId;
-use super::socket::State;
-use crate::kernel::{Event, Kernel, MachineId, Source, Time};
+use super::state::{Segment, State};
+use crate::ids::MachineId;
+use crate::kernel::{Event, Kernel, Source};
 
 /// Linux's timeouts of a retransmission. Each further loss doubles them, up to the maximum.
 const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 const RETRANSMIT_SYN_AFTER: Duration = Duration::from_secs(1);
 const RETRANSMIT_AFTER_MAX: Duration = Duration::from_secs(120);
-
-#[derive(PartialEq, Eq)]
-pub enum Segment {
-    Syn,
-    SynAck,
-    Data(Vec<u8>),
-    Fin,
-    Reset,
-}
-
-/// Segments that have not arrived. An [`Event::Transmit`] is scheduled while there are any.
-#[derive(Default)]
-pub struct SendQueue {
-    /// Each with the earliest time of its arrival.
-    segments: VecDeque<(Time, Segment)>,
-    /// Number of times that the oldest segment was lost.
-    losses: u32,
-}
 
 impl Kernel {
     pub(super) fn send_segment(&mut self, id: SocketId, segment: Segment) {

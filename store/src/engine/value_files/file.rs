@@ -7,12 +7,12 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::super::integrity::{damaged, io_error};
 use super::super::{OpenError, StepLimit};
 use super::revision_list::{RevisionList, SUB_BITS};
 use super::row_io::{CRC_BYTES, RowPlace};
 use crate::Revision;
 use crate::disk::{DiskFile, read_full_at, write_all_at};
+use crate::engine::file_errors::{damaged, io_error};
 
 /// Marks a removed row, in the number that has its length.
 const REMOVED: u32 = 1 << 31;

@@ -35,12 +35,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use bytes::{Buf, BufMut, Bytes};
 
 use self::file::{Seal, ValueFile};
-pub use self::merge::FragmentedFile;
 use self::row_io::{CRC_BYTES, RowPlace, read_row, read_rows, read_with_revisions, write_rows};
-use super::integrity::{damaged, io_error};
+use super::file_errors::{damaged, io_error};
 use super::{Blocking, OpenError, ScanStep, StepLimit, ValueRead, ValueStep};
 use crate::Revision;
 use crate::disk::{Disk, DiskFile};
+
+pub use self::merge::FragmentedFile;
 
 /// First byte of the keys of rows that are in value files. Two numbers of 8 bytes follow: main and
 /// sub-revision.

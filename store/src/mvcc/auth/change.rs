@@ -13,7 +13,7 @@ type AuthResult = Result<(), Refusal>;
 
 impl AuthCell {
     /// Applies a command about users or roles; `None` if it is about something else.
-    pub(in crate::mvcc) fn apply(&self, op: &Op) -> Option<AuthResult> {
+    pub(crate) fn apply(&self, op: &Op) -> Option<AuthResult> {
         if let Op::IssueToken(request) = op {
             return Some(self.load().check_token_user(request));
         }

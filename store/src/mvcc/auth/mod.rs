@@ -23,7 +23,7 @@ mod tests;
 
 pub use permissions::Need;
 
-pub(super) use rows::{StoredAuth, put_rows, restore, surplus_rows};
+pub(crate) use rows::{StoredAuth, put_rows, restore, surplus_rows};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use proto::authpb::{Role, User};
 use proto::internal::Caller;
 
-use super::store::Store;
+use super::Store;
 use crate::Refusal;
 use permissions::{KeyPermissions, Ranges};
 
@@ -209,21 +209,21 @@ impl Auth {
 
 /// The current state. `enabled` can be read without a lock, because every command reads it.
 #[derive(Debug)]
-pub(super) struct AuthCell {
+pub(crate) struct AuthCell {
     enabled: AtomicBool,
     auth: RwLock<Arc<Auth>>,
 }
 
 impl AuthCell {
-    pub(super) fn new(auth: Arc<Auth>) -> Self {
+    pub(crate) fn new(auth: Arc<Auth>) -> Self {
         Self { enabled: AtomicBool::new(auth.enabled), auth: RwLock::new(auth) }
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Acquire)
     }
 
-    pub(super) fn load(&self) -> Arc<Auth> {
+    pub(crate) fn load(&self) -> Arc<Auth> {
         self.auth.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

@@ -130,13 +130,13 @@ fn add_txn<'r>(request: &'r TxnRequest, needs: &mut Vec<Need<'r>>) {
 /// The keys that a user may read, and those that it may write: the union of the permissions of its
 /// roles.
 #[derive(Debug, Default)]
-pub(super) struct KeyPermissions {
-    pub(super) read: Ranges,
-    pub(super) write: Ranges,
+pub(crate) struct KeyPermissions {
+    pub(crate) read: Ranges,
+    pub(crate) write: Ranges,
 }
 
 impl KeyPermissions {
-    pub(super) fn of<'p>(granted: impl Iterator<Item = &'p Permission>) -> Self {
+    pub(crate) fn of<'p>(granted: impl Iterator<Item = &'p Permission>) -> Self {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in granted {
             let range = || range_of(&permission.key, &permission.range_end);
@@ -167,7 +167,7 @@ fn range_of(key: &[u8], end: &[u8]) -> Range {
 
 /// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
-pub(super) struct Ranges(Vec<Range>);
+pub(crate) struct Ranges(Vec<Range>);
 
 impl Ranges {
     fn union(mut ranges: Vec<Range>) -> Self {
@@ -190,7 +190,7 @@ impl Ranges {
 
     /// True if one of the ranges contains the whole range. A range that ends before it begins has
     /// no keys, and counts as its first key; in etcd this depends on the other permissions.
-    pub(super) fn contains_range(&self, key: &[u8], end: &[u8]) -> bool {
+    pub(crate) fn contains_range(&self, key: &[u8], end: &[u8]) -> bool {
         let Some((_, upto)) = self.last_from(key) else { return false };
         let Some(upto) = upto else { return true };
         let (_, end) = range_of(key, end);
@@ -198,7 +198,7 @@ impl Ranges {
     }
 
     /// Returns the end of the range that contains a key. `None` if that range has no end.
-    pub(super) fn end_after(&self, key: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn end_after(&self, key: &[u8]) -> Option<&[u8]> {
         self.last_from(key)?.1.as_deref()
     }
 

@@ -18,8 +18,8 @@ use proto::internal::AuthState;
 use super::Auth;
 use crate::Fatal;
 use crate::engine::{Reader, WriteBatch};
-use crate::mvcc::meta::Tables;
-use crate::mvcc::rows;
+use crate::mvcc::persist::meta::Tables;
+use crate::mvcc::persist::rows;
 
 /// Maximum bytes of the message in one row. The row also has its key, a number and the checksum.
 const ROW_BYTES: usize = 940;
@@ -37,7 +37,7 @@ fn row_key(number: u32) -> Bytes {
 }
 
 /// Adds all rows. Returns their number and approximate size.
-pub(in crate::mvcc) fn put_rows(batch: &mut WriteBatch, auth: &Auth) -> (u32, usize) {
+pub(crate) fn put_rows(batch: &mut WriteBatch, auth: &Auth) -> (u32, usize) {
     let state = AuthState {
         enabled: auth.enabled,
         revision: auth.revision,
@@ -59,17 +59,17 @@ pub(in crate::mvcc) fn put_rows(batch: &mut WriteBatch, auth: &Auth) -> (u32, us
 }
 
 /// Returns the keys of the rows that only an earlier state needed.
-pub(in crate::mvcc) fn surplus_rows(numbers: Range<u32>) -> impl Iterator<Item = Bytes> {
+pub(crate) fn surplus_rows(numbers: Range<u32>) -> impl Iterator<Item = Bytes> {
     numbers.map(row_key)
 }
 
 /// Users and roles from the engine, and the number of rows that they have there.
-pub(in crate::mvcc) struct StoredAuth {
-    pub(in crate::mvcc) auth: Arc<Auth>,
-    pub(in crate::mvcc) rows: u32,
+pub(crate) struct StoredAuth {
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) rows: u32,
 }
 
-pub(in crate::mvcc) fn restore(reader: &dyn Reader) -> Result<StoredAuth, Fatal> {
+pub(crate) fn restore(reader: &dyn Reader) -> Result<StoredAuth, Fatal> {
     let mut pieces = Vec::new();
     rows::scan(reader, (&[rows::AUTH_ROWS], &[rows::AUTH_ROWS + 1]), |key, row| {
         pieces.push(rows::check_crc(key, row)?.to_vec());
@@ -98,12 +98,7 @@ fn name(bytes: &[u8]) -> String {
 }
 
 impl Auth {
-    pub(in crate::mvcc) fn of(
-        enabled: bool,
-        revision: u64,
-        users: Vec<User>,
-        roles: Vec<Role>,
-    ) -> Self {
+    pub(crate) fn of(enabled: bool, revision: u64, users: Vec<User>, roles: Vec<Role>) -> Self {
         Self {
             enabled,
             // A member of etcd that finds no revision also uses 1.

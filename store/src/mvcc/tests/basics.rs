@@ -6,7 +6,7 @@ use proto::internal::command::Op;
 use proto::mvccpb::event::EventType;
 
 use super::{Harness, range, run};
-use crate::mvcc::leases::{Lease, Leases};
+use crate::mvcc::tables::leases::{Lease, Leases};
 use crate::mvcc::{ApplyInput, Response};
 use crate::{LogId, Refusal};
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::Harness;
 use crate::Fatal;
 use crate::engine::{Blocking, Engine, EngineStats, MemoryEngine, Reader, WriteBatch};
-use crate::mvcc::key_row::tests::versions_in;
+use crate::mvcc::persist::key_row::tests::versions_in;
 use crate::mvcc::{Store, StoreOptions};
 
 /// An engine that fails every call after the first few.

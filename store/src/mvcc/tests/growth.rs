@@ -1,22 +1,23 @@
 //! Costs that must stay small with many keys, versions or writes.
 
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
-use proto::internal::{Command, command::Op};
+use proto::internal::Command;
+use proto::internal::command::Op;
 
 use super::Harness;
 use crate::disk::allocated_bytes;
 use crate::engine::{
     Engine, EngineStats, MemoryEngine, Reader, SledEngine, SledOptions, Visit, WriteBatch,
 };
-use crate::mvcc::StoreOptions;
 use crate::mvcc::index::Index;
-use crate::mvcc::slot::Record;
-use crate::mvcc::store::Store;
+use crate::mvcc::index::slot::Record;
+use crate::mvcc::{Store, StoreOptions};
 use crate::{Fatal, Revision};
 
 #[test]

@@ -5,11 +5,12 @@ use proto::authpb::{Role, User};
 
 use crate::Revision;
 use crate::engine::{Engine, MemoryEngine, WriteBatch};
-use crate::mvcc::backlog::RemovalBacklog;
-use crate::mvcc::leases::{self, Lease};
-use crate::mvcc::meta::{Member, Meta};
-use crate::mvcc::slot::{Generation, Record};
-use crate::mvcc::{auth, rows};
+use crate::mvcc::auth;
+use crate::mvcc::index::slot::{Generation, Record};
+use crate::mvcc::persist::backlog::RemovalBacklog;
+use crate::mvcc::persist::meta::{Member, Meta};
+use crate::mvcc::persist::{rows, version_batch};
+use crate::mvcc::tables::leases::{self, Lease};
 
 /// Three pieces and a bit: longer data only changes the number of rows.
 const LENGTHS: std::ops::RangeInclusive<usize> = 0..=3 * rows::PIECE_BYTES + 50;
@@ -35,7 +36,7 @@ fn rows_of_every_kind_stay_below_the_limit() {
         for lease in [0, -1] {
             let put = |batch: &mut WriteBatch, key: usize, value: usize| {
                 let kv = rows::encode(&vec![7; key], generation, LAST.main, &vec![7; value], lease);
-                let mut versions = rows::VersionBatch::default();
+                let mut versions = version_batch::VersionBatch::default();
                 versions.put(LAST, false, &kv);
                 *batch = versions.take();
             };

@@ -9,15 +9,15 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
-use proto::internal::{Command, command::Op};
+use proto::internal::Command;
+use proto::internal::command::Op;
 
 use super::apply_next;
 use super::blocking::{ColdEngine, compare, range_of, read_in_turns};
-use crate::LogId;
-use crate::mvcc::range::moved_candidates_max;
-use crate::mvcc::response_size::ROW_OVERHEAD_BYTES;
+use crate::mvcc::read::range::moved_candidates_max;
+use crate::mvcc::read::response_size::ROW_OVERHEAD_BYTES;
 use crate::mvcc::{ApplyInput, ApplyResult, RangeRead, Response, Step, Store, StoreOptions};
-use crate::{Thresholds, thresholds};
+use crate::{LogId, Thresholds, thresholds};
 
 const KEYS: usize = Thresholds::DEFAULT.inline_candidates + 100;
 const VALUE_BYTES: usize = 2000;

@@ -220,7 +220,7 @@ pub(super) fn open(engine: &MemoryEngine) -> Arc<Store> {
     Store::open(shared, StoreOptions::default()).unwrap()
 }
 
-pub(in crate::mvcc) fn apply_next(store: &Store, command: &Command) -> ApplyResult {
+pub(crate) fn apply_next(store: &Store, command: &Command) -> ApplyResult {
     let index = store.applied().index + 1;
     store.apply(LogId { term: 1, index }, ApplyInput::Command(command)).unwrap()
 }

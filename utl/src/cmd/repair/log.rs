@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base::text;
 use bytes::Bytes;
 use prost::Message;
 use proto::internal::{Membership, Vote};

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use base::text;
+
 /// A member that cannot keep its log.
 pub(super) struct DamagedMember<'a> {
     pub(super) data_dir: &'a Path,

@@ -13,9 +13,9 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
+use base::panics::lock;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use panics::lock;
 use proto::internal::Caller;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

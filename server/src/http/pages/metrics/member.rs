@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::panics;
 use proto::etcdserverpb::AlarmType;
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
-use crate::backup::records;
-use crate::monitor::MonitorState;
+use crate::ops::backup::records;
+use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::telemetry::metrics::METRICS;

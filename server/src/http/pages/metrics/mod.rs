@@ -4,9 +4,10 @@ mod member;
 
 pub use member::MemberMetrics;
 
+use base::panics::lock;
+
 use crate::telemetry::metrics::text::MetricsPage;
 use crate::telemetry::metrics::{APPLIED, METRICS, Peer, Transfers, calls, process};
-use panics::lock;
 
 /// Returns all metrics in Prometheus' text format.
 pub fn page(sources: &MemberMetrics) -> String {

@@ -1,0 +1,4 @@
+//! What all programs share: the handling of panics and of the text that users write and read.
+
+pub mod panics;
+pub mod text;

@@ -1,0 +1,70 @@
+//! Rules about scheduled backups.
+
+use base::text;
+
+use super::{Finding, Severity, Topic};
+use crate::health::{Backups, Survey};
+
+const WHY: &str =
+    "after the loss of most members, what was written since the last backup may be gone";
+
+/// Seconds by which a backup may be later than two intervals, for the time that it takes.
+const BACKUP_DELAY_SECONDS: f64 = 3600.0;
+
+pub(super) fn failed_or_overdue(survey: &Survey) -> Vec<Finding> {
+    let states = || {
+        survey
+            .answering()
+            .filter_map(|(member, answer)| Some((member, &answer.metrics.as_ref().ok()?.backups)))
+    };
+    let failed = states().filter_map(|(member, backups)| {
+        let what = format!(
+            "the last backup of {} has failed: {}",
+            member.title(),
+            backups.error.as_ref()?
+        );
+        let fix =
+            "repair the target of its --backup-to; the member tries again by itself, or at a restart";
+        Some(Finding::new(Severity::Warning, what, WHY, fix).notify("backup", Some(member)))
+    });
+    let overdue = states().find_map(|(_, backups)| {
+        let limit = 2.0 * backups.interval? + BACKUP_DELAY_SECONDS;
+        let age = text::humanize_duration(backups.age.filter(|age| *age > limit)? as u64);
+        let fix = "'kvctl backups' shows the directories, and why backups have failed";
+        let what = format!("the newest backup is {age} old");
+        Some(Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUP_OVERDUE, None))
+    });
+    failed.chain(overdue).collect()
+}
+
+/// Returns what the running members report, if each of them is known to make no backups.
+fn reports_without_backups(survey: &Survey) -> Option<Vec<&Backups>> {
+    let running = survey.members.iter().filter(|member| survey.is_running(member));
+    let reports = running.map(|member| {
+        let backups = &member.answer.as_ref().ok()?.metrics.as_ref().ok()?.backups;
+        (backups.is_enabled == Some(false)).then_some(backups)
+    });
+    reports.collect::<Option<Vec<_>>>().filter(|reports| !reports.is_empty())
+}
+
+/// Finds a cluster in which no running member makes backups.
+pub(super) fn missing(survey: &Survey) -> Vec<Finding> {
+    let Some(reports) = reports_without_backups(survey) else { return Vec::new() };
+    let finding = if reports.iter().any(|backups| backups.interval.is_some()) {
+        // The member that is away causes a notification, and later the backup that is overdue.
+        let fix = "start a member that has --backup-to, which 'kvctl backups' names, or give that \
+                   option to a running one";
+        Finding::new(Severity::Warning, "no running member makes backups", WHY, fix)
+    } else if reports.iter().any(|backups| backups.is_expected) {
+        let what = "backups have ended: the members that made them were removed, or run without \
+                    --backup-to";
+        let fix = "give a member --backup-to; if the end is intended: kvctl backups forget";
+        Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUPS_ENDED, None)
+    } else {
+        let why = "members copy a mistaken deletion to each other, and only a backup brings the keys back";
+        let fix = "give a member --backup-to with a directory on another disk, or a bucket of S3 \
+                   (docs/guides/backups.md)";
+        Finding::new(Severity::Advice, "no member makes backups", why, fix)
+    };
+    vec![finding]
+}

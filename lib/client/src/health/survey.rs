@@ -1,0 +1,178 @@
+//! The data that is collected about a cluster.
+
+use std::time::Duration;
+
+use base::text;
+use futures_util::future::join_all;
+use proto::etcdserverpb::{ResponseHeader, StatusResponse};
+
+use crate::health::MemberMetrics;
+use crate::transport::Certificate;
+
+/// Number of unapplied entries above which a member is checked for lag.
+const LAG_ENTRIES: u64 = 100;
+/// Time in which a member must apply what the others had applied before, or it lags.
+const LAG_TIME: Duration = Duration::from_secs(1);
+
+/// Collected data about a cluster.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// Empty if no endpoint answers.
+    pub members: Vec<Member>,
+    /// Given endpoints that lead to no member.
+    pub unmatched_endpoints: Vec<UnreachableEndpoint>,
+    /// True if authentication is enabled, `None` if that is not known.
+    pub auth_enabled: Option<bool>,
+    /// Certificate of this client, and the authorities that it trusts.
+    pub client_certificate: Option<Certificate>,
+    pub authorities: Vec<Certificate>,
+    /// Members that run, and whose version of kvd sends no report to other members.
+    pub without_report: Vec<u64>,
+    /// True if a member has made the survey, and not kvctl.
+    pub is_by_member: bool,
+    /// Time of the survey by this machine's clock, in seconds since 1970.
+    pub now: i64,
+}
+
+#[derive(Debug)]
+pub struct Member {
+    pub id: u64,
+    /// Empty until the member has started once.
+    pub name: String,
+    pub is_learner: bool,
+    pub peer_urls: Vec<String>,
+    pub answer: Result<MemberAnswer, UnreachableEndpoint>,
+}
+
+/// Data that a member returns about itself.
+#[derive(Clone, Debug)]
+pub struct MemberAnswer {
+    pub endpoint: String,
+    pub header: ResponseHeader,
+    pub status: StatusResponse,
+    /// True if the member did not catch up within `LAG_TIME`.
+    pub is_lagging: bool,
+    /// Certificate of the server. `None` without TLS.
+    pub certificate: Option<Certificate>,
+    /// Certificate that its peers get. Only members know it.
+    pub peer_certificate: Option<Certificate>,
+    pub clock: Option<ClockOffset>,
+    /// The metrics, or the reason why there are none.
+    pub metrics: Result<MemberMetrics, String>,
+}
+
+/// Seconds that a clock is ahead of this machine's: lower and upper bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockOffset {
+    pub min_offset: i64,
+    pub max_offset: i64,
+}
+
+impl ClockOffset {
+    /// `theirs` was read between `before` and `after` of this machine. All are in whole seconds, so
+    /// each clock may be up to a second later than it says.
+    pub fn new(theirs: i64, before: i64, after: i64) -> Self {
+        Self { min_offset: theirs - after - 1, max_offset: theirs + 1 - before }
+    }
+}
+
+/// An endpoint that does not answer.
+#[derive(Clone, Debug)]
+pub struct UnreachableEndpoint {
+    pub endpoint: String,
+    pub cause: Diagnosis,
+}
+
+/// Cause of an error, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diagnosis {
+    pub reason: String,
+    pub advice: String,
+    /// Time of the server's clock, in seconds since 1970, if that is the cause.
+    pub server_time: Option<i64>,
+    /// True if a server has responded, and TLS with it has failed.
+    pub is_tls_failure: bool,
+}
+
+impl Diagnosis {
+    pub fn new(reason: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            advice: advice.into(),
+            server_time: None,
+            is_tls_failure: false,
+        }
+    }
+}
+
+impl Survey {
+    /// Returns the answers of the members that have answered.
+    pub fn answers(&self) -> impl Iterator<Item = &MemberAnswer> {
+        self.members.iter().filter_map(|member| member.answer.as_ref().ok())
+    }
+
+    /// Returns the members that answer, with their answers.
+    pub fn answering(&self) -> impl Iterator<Item = (&Member, &MemberAnswer)> {
+        self.members.iter().filter_map(|member| Some((member, member.answer.as_ref().ok()?)))
+    }
+
+    /// True if the member is known to run.
+    pub fn is_running(&self, member: &Member) -> bool {
+        member.answer.is_ok() || self.without_report.contains(&member.id)
+    }
+
+    pub fn leader(&self) -> Option<&Member> {
+        let id = self.answers().map(|answer| answer.status.leader).find(|id| *id != 0)?;
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Returns the earliest time that a clock shows, this machine's or a member's. A certificate
+    /// that has expired by this clock has expired, whichever clock is wrong.
+    pub fn earliest_time(&self) -> i64 {
+        let members = self.answers().filter_map(|answer| Some(self.now + answer.clock?.max_offset));
+        let unmatched_times =
+            self.unmatched_endpoints.iter().filter_map(|unmatched| unmatched.cause.server_time);
+        members.chain(unmatched_times).min().map_or(self.now, |earliest| earliest.min(self.now))
+    }
+
+    /// Returns the highest applied index of all members.
+    pub fn applied(&self) -> u64 {
+        self.answers().map(|answer| answer.status.raft_applied_index).max().unwrap_or(0)
+    }
+
+    /// Marks the members that are behind and have not caught up after `LAG_TIME`. Under load, all
+    /// members are behind for a moment. `applied_now` requests a member's applied index again, by its
+    /// ID and its endpoint.
+    pub async fn mark_lagging<F>(&mut self, applied_now: impl Fn(u64, String) -> F)
+    where
+        F: Future<Output = Option<u64>>,
+    {
+        let (newest, applied_now) = (self.applied(), &applied_now);
+        let checks = self.members.iter_mut().map(|member| async move {
+            let Ok(answer) = &mut member.answer else { return };
+            if answer.status.raft_applied_index + LAG_ENTRIES < newest {
+                tokio::time::sleep(LAG_TIME).await;
+                let applied = applied_now(member.id, answer.endpoint.clone()).await;
+                answer.is_lagging = applied.is_some_and(|applied| applied < newest);
+            }
+        });
+        join_all(checks).await;
+    }
+}
+
+impl Member {
+    /// Returns the member's name as printable text, or its ID if it has no name yet.
+    pub fn title(&self) -> String {
+        if self.name.is_empty() { format!("{:x}", self.id) } else { text::printable(&self.name) }
+    }
+
+    /// Like [`title`](Self::title), as an argument of a command.
+    pub fn shell_word(&self) -> String {
+        if self.name.is_empty() { self.title() } else { text::shell_word(&self.name) }
+    }
+}
+
+/// Returns an endpoint without its scheme.
+pub fn without_scheme(endpoint: &str) -> &str {
+    endpoint.split_once("://").map_or(endpoint, |(_, address)| address).trim_end_matches('/')
+}

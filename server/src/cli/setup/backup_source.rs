@@ -1,0 +1,176 @@
+//! Finds the backup that `kvd restore` is to restore, and makes it a local file that is not encrypted.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use age::{DecryptError, Decryptor, IdentityFile};
+use anyhow::{Context, anyhow, ensure};
+use base::text;
+use etcd_data::check_free_space;
+
+use crate::config::{Location, S3Options};
+use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
+use crate::ops::backup::target::{Bucket, Directory, Target};
+
+/// Name in the data directory of a backup that was downloaded or decrypted.
+const LOCAL_COPY: &str = "restoring.db";
+
+/// Remedy for a damaged backup.
+pub(super) const OLDER_BACKUP_HINT: &str = "--time chooses an older backup";
+
+/// One backup or snapshot file.
+pub(super) struct BackupSource {
+    /// As the user would write it.
+    pub(super) shown: String,
+    target: Box<dyn Target>,
+    name: String,
+    bytes: u64,
+    /// None for S3.
+    path: Option<PathBuf>,
+}
+
+/// A snapshot file. If it is a copy, it is removed when this is dropped.
+pub(super) struct LocalFile {
+    pub(super) path: PathBuf,
+    is_copy: bool,
+}
+
+impl Drop for LocalFile {
+    fn drop(&mut self) {
+        if self.is_copy {
+            // The next restore removes it otherwise.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+impl BackupSource {
+    /// Returns the file that `from` names, or the newest backup there that is not after `time`.
+    pub(super) fn find(from: &Location, time: Option<i64>, s3: &S3Options) -> anyhow::Result<Self> {
+        let time_needs_directory =
+            || format!("--time chooses among several backups; {from} is a file");
+        match from {
+            Location::Directory(path) => {
+                let metadata = path.metadata().with_context(|| format!("cannot open {from}"))?;
+                if metadata.is_dir() {
+                    let file = choose(&Directory::new(path.clone()), from, time)?;
+                    return Ok(Self::local(path.join(file.name()), file.bytes));
+                }
+                ensure!(time.is_none(), time_needs_directory());
+                Ok(Self::local(path.clone(), metadata.len()))
+            }
+            Location::S3 { bucket, prefix } => {
+                let (parent, last) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+                let is_file = BackupFile::parse(last, 0).is_some();
+                ensure!(!is_file || time.is_none(), time_needs_directory());
+                let target = Bucket::new(bucket, if is_file { parent } else { prefix }, s3)?;
+                let (file, shown) = if is_file {
+                    let file = target.list()?.into_iter().find(|file| file.name() == last);
+                    (file.with_context(|| format!("there is no backup {from}"))?, from.to_string())
+                } else {
+                    let file = choose(&target, from, time)?;
+                    (file, format!("{from}/{}", file.name()))
+                };
+                let target = Box::new(target);
+                Ok(Self { shown, target, name: file.name(), bytes: file.bytes, path: None })
+            }
+        }
+    }
+
+    fn local(path: PathBuf, bytes: u64) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let target = Box::new(Directory::new(path.parent().unwrap_or(&path).to_owned()));
+        Self { shown: super::quoted(&path), target, name, bytes, path: Some(path) }
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.name.ends_with(ENCRYPTED_SUFFIX)
+    }
+
+    /// Downloads and decrypts the backup into `data_dir`, unless it needs neither. `identity` is a file
+    /// with secret keys of age.
+    pub(super) fn fetch(
+        &self,
+        identity: Option<&Path>,
+        data_dir: &Path,
+    ) -> anyhow::Result<LocalFile> {
+        let is_encrypted = self.is_encrypted();
+        if let Some(path) = self.path.clone().filter(|_| !is_encrypted) {
+            return Ok(LocalFile { path, is_copy: false });
+        }
+        let mut content = self.target.open(&self.name)?;
+        if is_encrypted {
+            let why =
+                "the backup is encrypted; add --identity FILE, with the key that age-keygen made";
+            content = decrypt(content, identity.context(why)?)?;
+        }
+        let copy = LocalFile { path: data_dir.join(LOCAL_COPY), is_copy: true };
+        let _ = fs::remove_file(&copy.path);
+        check_free_space(data_dir, self.bytes)?;
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&copy.path);
+        let mut file = BufWriter::new(
+            file.with_context(|| format!("cannot write to {}", data_dir.display()))?,
+        );
+        let copied = io::copy(&mut content, &mut file).and_then(|_| io::Write::flush(&mut file));
+        copied.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof if is_encrypted => {
+                anyhow!("{} is damaged, and nothing was changed; {OLDER_BACKUP_HINT}", self.shown)
+            }
+            _ => anyhow!("cannot copy {}: {error}; nothing was changed", self.shown),
+        })?;
+        Ok(copy)
+    }
+}
+
+fn decrypt(content: Box<dyn Read>, identity: &Path) -> anyhow::Result<Box<dyn Read>> {
+    let shown = identity.display();
+    let is_key = shown.to_string().starts_with("AGE-SECRET-KEY");
+    ensure!(!is_key, "--identity takes the name of a file with the key, not the key itself");
+    let text = text::read(identity).with_context(|| format!("--identity: cannot read {shown}"))?;
+    let keys = IdentityFile::from_buffer(BufReader::new(text.as_bytes())).ok();
+    let keys = keys.and_then(|keys| keys.into_identities().ok()).filter(|keys| !keys.is_empty());
+    let keys = keys.with_context(|| {
+        format!(
+            "--identity: {shown} has no line AGE-SECRET-KEY-...; give the file that age-keygen made"
+        )
+    })?;
+    let keys = keys.iter().map(|key| key.as_ref() as &dyn age::Identity);
+    match Decryptor::new(content).and_then(|decryptor| decryptor.decrypt(keys)) {
+        Ok(plain) => Ok(Box::new(plain)),
+        Err(DecryptError::NoMatchingKeys) => Err(anyhow!(
+            "the backup is not encrypted for the key in {shown}; give the secret key of a public key in --backup-encrypt-to"
+        )),
+        Err(error) => Err(anyhow!("cannot decrypt the backup: {error}; {OLDER_BACKUP_HINT}")),
+    }
+}
+
+/// Returns the newest backup that is not after `time`.
+fn choose(target: &dyn Target, from: &Location, time: Option<i64>) -> anyhow::Result<BackupFile> {
+    let all = target.list().with_context(|| format!("cannot read {from}"))?;
+    let oldest = all.last().with_context(|| {
+        format!(
+            "{from} has no backups of kvd; give the whole value of --backup-to, or a snapshot file"
+        )
+    })?;
+    let chosen = all.iter().find(|file| time.is_none_or(|time| file.time <= time));
+    let chosen = chosen.with_context(|| {
+        format!("--time: no backup is that old; the oldest is {}", oldest.name())
+    })?;
+    let highest = all.iter().max_by_key(|file| file.revision).unwrap_or(chosen);
+    ensure!(
+        time.is_some() || highest.revision == chosen.revision,
+        "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
+         clock was wrong; name the file to restore",
+        chosen.name(),
+        highest.name()
+    );
+    if all.iter().any(|file| file.cluster_id != chosen.cluster_id) {
+        super::print_line(&format!(
+            "{from} has backups of several clusters. This one is of {:x}.",
+            chosen.cluster_id
+        ));
+    }
+    Ok(*chosen)
+}

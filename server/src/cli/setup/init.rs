@@ -1,0 +1,224 @@
+//! `kvd init`: the first member of a cluster, or new settings for the member of this machine.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use base::text;
+use store::boot::open_engine_read_only;
+use store::disk::RealDisk;
+use store::entry::Entry;
+use store::mvcc::StoreOptions;
+use store::wal::{ReadableRecord, read_damaged};
+
+use super::arguments::Arguments;
+use super::machine::Machine;
+use super::{TWO_MEMBERS, instructions, member_settings, print_line, quoted};
+use crate::config::Url;
+use crate::config::settings::Settings;
+use crate::http::client_runtime::runtime;
+use crate::limits::{FIRST_TOKEN_TTL, FIRST_TOKEN_USES};
+use crate::net::peer_request::JOIN_TIMEOUT;
+use crate::net::tls::Connector;
+use crate::net::tls::files::replace_file;
+use crate::net::tls::pki::{self, Authority};
+use crate::ops::join::address::{self, Address};
+use crate::ops::join::check_never_started;
+use crate::ops::join::token::Token;
+use crate::ops::join::tokens::{FIRST_TOKEN_FILE, NewToken};
+use crate::process::{bootstrap, peer_search};
+
+pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
+    let dir = machine.pki_dir();
+    let has_authority = dir.join(pki::CA_CERTIFICATE).exists();
+    let address = own_address(arguments, machine)?;
+    let mut settings = member_settings::merge(arguments, machine, &address)?;
+    ensure!(
+        arguments.peers.is_empty() || has_authority && machine.identity.is_some(),
+        "--peers is for a member of a cluster whose addresses have changed, and {} has none that kvd init \
+         or kvd join has set up; give its --data-dir, or leave --peers out",
+        quoted(&machine.data_dir)
+    );
+    set_bootstrap_options(arguments, machine, has_authority, &mut settings)?;
+    let config = member_settings::check(&settings)?;
+    machine.check_can_start(&config)?;
+    if machine.identity.is_some() && machine.previous.given("pki-dir").is_none() {
+        check_is_alone(machine)?;
+    }
+
+    let authority = if has_authority { Authority::read(&dir)? } else { Authority::generate()? };
+    let has_moved = has_authority
+        && machine.identity.is_some()
+        && member_settings::previous_address(machine).is_some_and(|old| old != address);
+    let has_peers = !arguments.peers.is_empty();
+    let needs_token =
+        !(has_moved || has_peers) || arguments.token_file.is_some() || arguments.backup.is_some();
+    let token = Token::generate(authority.fingerprint()?);
+    if let Some(file) = &arguments.token_file {
+        replace_file(file, &format!("{token}\n"), 0o600)?;
+    }
+    if !has_authority {
+        authority.write(&dir)?;
+    }
+    pki::renew_certificates(&config)?;
+    let summary = if needs_token {
+        let (ttl, uses) = (FIRST_TOKEN_TTL, FIRST_TOKEN_USES);
+        let first = NewToken { hash: token.hash(), ttl, uses, replaces: None };
+        replace_file(&dir.join(FIRST_TOKEN_FILE), &serde_json::to_string(&first)?, 0o600)?;
+        join_instructions(arguments, machine, &address, &token)
+    } else {
+        format!(
+            "The member {} keeps its data, and has the {}address {address}.",
+            machine.name,
+            if has_moved { "new " } else { "" }
+        )
+    };
+    // Before the start, which waits for a leader.
+    if has_peers {
+        let urls: Vec<String> = arguments.peers.iter().map(Address::peer_url).collect();
+        peer_search::write_urls(&machine.data_dir, &urls)?;
+        print_line("The member waits for a leader. Run the same command on each other machine.");
+    } else if has_authority && (has_moved || machine.is_service_waiting()) {
+        print_line(&steps_without_quorum(machine));
+    }
+    machine.write_settings(&settings)?;
+    machine.start(&format!("{summary}\n\n{}", instructions(machine, &config)))
+}
+
+/// Sets the options of a first start: new ones for a new cluster, or else those that the member has had.
+fn set_bootstrap_options(
+    arguments: &Arguments,
+    machine: &Machine,
+    has_authority: bool,
+    settings: &mut Settings,
+) -> anyhow::Result<()> {
+    if machine.identity.is_some() {
+        // The member may be in the middle of a replacement.
+        for name in ["initial-cluster-state", "replace-member"] {
+            if let Some(given) = machine.previous.given(name) {
+                member_settings::set(settings, name, given.text.clone());
+            }
+        }
+        return Ok(());
+    }
+    let dir = machine.pki_dir();
+    check_never_started(&dir, &machine.name)?;
+    ensure!(
+        !has_authority || machine.previous.text("initial-cluster-state") != "existing",
+        "kvd join has begun to set up this machine; repeat that command. To found a new cluster \
+         instead, remove {}",
+        quoted(&dir)
+    );
+    // Otherwise the cluster would have the ID of an earlier one at this address.
+    if arguments.settings.given("initial-cluster-token").is_none() {
+        let token = format!("kvd-{:x}", rand::random::<u64>());
+        member_settings::set(settings, "initial-cluster-token", token);
+    }
+    Ok(())
+}
+
+/// Returns the steps for a member that does not find the others at their addresses in the member list.
+fn steps_without_quorum(machine: &Machine) -> String {
+    let sudo = if machine.is_system_wide { "sudo " } else { "" };
+    let options = match (machine.is_service, machine.is_system_wide) {
+        (true, _) => String::new(),
+        (false, true) => " --foreground".to_owned(),
+        (false, false) => format!(" --foreground --data-dir {}", quoted(&machine.data_dir)),
+    };
+    format!(
+        "The member waits for a leader. If the addresses of the other machines have changed, too, it \
+         finds none. Then press Ctrl-C, and run this on each machine, with the new addresses of all:\n\n  \
+         {sudo}kvd init{options} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
+         This needs no quorum, and loses no data (docs/guides/machines.md)."
+    )
+}
+
+/// Returns the address that was given, or the one that the member has had if it is still valid, or else
+/// that of this machine.
+pub(super) fn own_address(arguments: &Arguments, machine: &Machine) -> anyhow::Result<Address> {
+    let is_set_up = machine.previous.given("pki-dir").is_some();
+    let previous = member_settings::previous_address(machine);
+    // A member that was not set up by this command may have served this machine only.
+    let is_valid = |old: &Address| match old.ip() {
+        Some(ip) => old.is_own_ip() && (is_set_up || !ip.is_loopback() && !ip.is_unspecified()),
+        None => true,
+    };
+    let detected = || Some(Address::of_ip(address::own_ip()?, previous.as_ref().map(|it| it.port)));
+    let address = arguments.address.clone().or(previous.clone().filter(is_valid)).or_else(detected);
+    address.context("this machine has no address in a network; connect it, or give --address")
+}
+
+/// Refuses a member of a larger cluster: the others would not accept its new certificates.
+fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
+    let members = if machine.is_service_running() {
+        let old = member_settings::check(&machine.previous)?;
+        let (listen_url, connector) = (&old.listen_peer_urls[0], Connector::new(&old.peer_tls)?);
+        // By its address, because a small system may not resolve `localhost`.
+        let scheme = if listen_url.is_tls() { "https" } else { "http" };
+        let local = listen_url.listen_address().map(|it| Url::parse(&format!("{scheme}://{it}")));
+        let url = local.and_then(Result::ok).unwrap_or(listen_url.clone());
+        let query = bootstrap::members(url, Arc::new(connector), None);
+        let answer = runtime()?.block_on(async { tokio::time::timeout(JOIN_TIMEOUT, query).await });
+        answer?
+            .context("cannot ask the member for its cluster; stop kvd.service first")?
+            .members
+            .len()
+    } else {
+        stored_members(&machine.data_dir)?
+    };
+    let members = members.max(member_settings::check(&machine.previous)?.initial_cluster.len());
+    ensure!(
+        members <= 1,
+        "the member of this machine is one of {members}, and the others would not accept its new \
+         certificates; remove them first (kvctl member remove) and --initial-cluster from its \
+         settings, or add members with kvctl member add"
+    );
+    Ok(())
+}
+
+/// Returns the number of members in the data of a stopped member: in its log, or else in its engine.
+fn stored_members(data_dir: &Path) -> anyhow::Result<usize> {
+    let engine = open_engine_read_only(&data_dir.join("member/db"), StoreOptions::default());
+    let engine = engine.ok().flatten();
+    let applied = engine.as_ref().map(|store| store.applied()).unwrap_or_default();
+    let mut members = engine.map_or(0, |store| store.members().len());
+    let log = read_damaged(&RealDisk, &data_dir.join("member/wal"), applied, &mut |record| {
+        if let ReadableRecord::Entry(_, payload) = record
+            && let Ok(Entry::Membership(membership)) = Entry::decode(payload)
+        {
+            members = membership.nodes.len();
+        }
+    })?;
+    ensure!(
+        members > 0 && log.damage.is_none(),
+        "cannot read the members from {}; start and stop the member once, and repeat this command",
+        quoted(data_dir)
+    );
+    Ok(members)
+}
+
+/// Returns the text with the command for further machines.
+fn join_instructions(
+    arguments: &Arguments,
+    machine: &Machine,
+    address: &Address,
+    token: &Token,
+) -> String {
+    let data = match machine.identity {
+        Some(_) if arguments.backup.is_none() => "keeps its data",
+        _ => "is the first of a new cluster",
+    };
+    let token = match &arguments.token_file {
+        Some(file) => format!("--token-file {}", quoted(file)),
+        None => format!("--token {token}"),
+    };
+    let sudo = if machine.is_system_wide { "sudo " } else { "" };
+    let ttl = text::humanize_duration(FIRST_TOKEN_TTL.as_secs());
+    format!(
+        "The member {} at {address} {data}. On each further machine, run:\n\n  \
+         {sudo}kvd join {address} {token}\n\n\
+         The token is valid for {ttl} and {FIRST_TOKEN_USES} machines; kvctl member token create makes another.\n\
+         {TWO_MEMBERS}. Three go on without one.",
+        machine.name
+    )
+}

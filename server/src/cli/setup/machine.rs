@@ -1,0 +1,314 @@
+//! Where this machine keeps its member, what it has there already, and how the member is started: as
+//! `kvd.service`, or in place of this process.
+
+use std::fs;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, bail, ensure};
+use base::text;
+use store::datadir::{DataDir, DataDirError, Identity};
+
+use super::arguments::Arguments;
+use super::quoted;
+use crate::cli::config_command::service::{self, Service};
+use crate::cli::config_command::show;
+use crate::config::flags::{self, CommandLine};
+use crate::config::settings::Settings;
+use crate::config::{Config, merge_sources, options};
+use crate::net::listeners::BoundListeners;
+use crate::net::tls::files::replace_file;
+use crate::net::tls::pki;
+
+const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
+/// Name of the config file in the data directory of a member that is not the machine's.
+const CONFIG_FILE: &str = "kvd.yaml";
+/// Extension of the copy of a file that was written by hand.
+const COPY_EXTENSION: &str = "before-init";
+
+pub(super) struct Machine {
+    /// True if systemd runs the member.
+    pub(super) is_service: bool,
+    /// True if the config file is in `/etc/kvd`, where kvctl finds it.
+    pub(super) is_system_wide: bool,
+    pub(super) config_file: PathBuf,
+    /// Absolute.
+    pub(super) data_dir: PathBuf,
+    pub(super) name: String,
+    /// The settings that the member has had. Empty if there are none.
+    pub(super) previous: Settings,
+    /// The IDs in the data directory, if it has data.
+    pub(super) identity: Option<Identity>,
+}
+
+fn has_data(dir: &Path) -> bool {
+    !matches!(DataDir::read_identity(dir), Ok(None))
+}
+
+/// Returns the settings from a command line and variables, and from the file that these name.
+fn read_settings(args: &[String], variables: &[(String, String)]) -> anyhow::Result<Settings> {
+    let CommandLine::Flags(flags, problems) = flags::parse(args) else {
+        return Ok(Settings::default());
+    };
+    let mut settings =
+        merge_sources(flags, problems, variables, |path| text::read(Path::new(path)));
+    if let Some(problem) = settings.problems.drain(..).next() {
+        bail!("the present settings of the member cannot be used: {problem}");
+    }
+    settings.remove_given("config-file");
+    Ok(settings)
+}
+
+fn read_config_file(path: &Path) -> anyhow::Result<Settings> {
+    match path.exists() {
+        true => read_settings(&[format!("--config-file={}", path.display())], &[]),
+        false => Ok(Settings::default()),
+    }
+}
+
+impl Machine {
+    pub(super) fn examine(arguments: &Arguments) -> anyhow::Result<Machine> {
+        let given = |name| arguments.settings.given(name).map(|given| given.text.clone());
+        let is_root = rustix::process::geteuid().is_root();
+        let has_systemd = !arguments.foreground && Path::new("/run/systemd/system").is_dir();
+        let service = service::read(Path::new("/")).filter(|_| has_systemd);
+        ensure!(
+            is_root || service.is_none(),
+            "only root can set up kvd.service; run this command with sudo, or add --foreground"
+        );
+        let name = given("name").unwrap_or_else(pki::host_name);
+        // The directories of `kvd` without options, and of this command without root.
+        let local = ["default.kvd".to_owned(), format!("{name}.kvd")];
+        let found = local.iter().find(|dir| has_data(Path::new(dir)));
+        let local_dir = given("data-dir").or(found.cloned());
+        let is_system_wide = service.is_some() || is_root && local_dir.is_none();
+        let (config_file, previous, data_dir) = if is_system_wide {
+            let file = Path::new("/").join(service::CONFIG_FILE);
+            let previous = match &service {
+                Some(service) => read_settings(&service.args, &service.variables)?,
+                None => read_config_file(&file)?,
+            };
+            let data_dir = system_data_dir(service.as_ref(), &previous, given("data-dir"))?;
+            (file, previous, data_dir)
+        } else {
+            let data_dir = std::path::absolute(local_dir.unwrap_or(local[1].clone()))?;
+            let file = data_dir.join(CONFIG_FILE);
+            (file.clone(), read_config_file(&file)?, data_dir)
+        };
+        let identity = match DataDir::read_identity(&data_dir) {
+            Err(DataDirError::Etcd { .. }) => bail!(
+                "{} has the data of etcd; start kvd on it once, which converts it, and repeat this \
+                 command",
+                data_dir.display()
+            ),
+            other => other?,
+        };
+        let kept_name = previous.given("name").map(|it| it.text.clone());
+        let name = given("name").or(kept_name).unwrap_or(name);
+        let is_service = service.is_some();
+        Ok(Machine { is_service, is_system_wide, config_file, data_dir, name, previous, identity })
+    }
+
+    pub(super) fn pki_dir(&self) -> PathBuf {
+        self.data_dir.join("pki")
+    }
+
+    /// Returns systemd's state of the service, such as `active`. Empty without a service.
+    fn service_state(&self) -> String {
+        // The exit code is 0 for few states.
+        let run = || Command::new("systemctl").args(["is-active", "kvd"]).output().ok();
+        let stdout = self.is_service.then(run).flatten().map(|output| output.stdout);
+        String::from_utf8_lossy(&stdout.unwrap_or_default()).trim().to_owned()
+    }
+
+    /// True if the service may have a process, with the ports and the data directory.
+    pub(super) fn is_service_running(&self) -> bool {
+        matches!(&*self.service_state(), "active" | "activating" | "deactivating" | "reloading")
+    }
+
+    /// True if the service has had no leader since its start.
+    pub(super) fn is_service_waiting(&self) -> bool {
+        self.service_state() == "activating"
+    }
+
+    /// Fails if the member could not have its ports or its data directory.
+    pub(super) fn check_can_start(&self, config: &Config) -> anyhow::Result<()> {
+        if self.is_service_running() {
+            return Ok(());
+        }
+        if self.identity.is_some() && !self.is_service {
+            drop(DataDir::open_existing(&self.data_dir)?);
+        }
+        // The remedy in the error names options that these commands do not take.
+        let cause =
+            |error: anyhow::Error| format!("{error:#}").split("; ").next().map(str::to_owned);
+        if let Err(error) = BoundListeners::bind(config) {
+            let cause = cause(error).unwrap_or_default();
+            bail!("{cause}; stop the program that has the port, or give another --address");
+        }
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.data_dir);
+        created
+            .with_context(|| format!("cannot create {}; give --data-dir", self.data_dir.display()))
+    }
+
+    /// Writes the config file. The service then has no other settings.
+    pub(super) fn write_settings(&self, settings: &Settings) -> anyhow::Result<()> {
+        let file = &self.config_file;
+        let dir = file.parent().expect("the path is absolute");
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        if text::read(file).is_ok_and(|old| !old.starts_with(HEADER)) {
+            keep_copy(file)?;
+        }
+        let mode = if has_secret(settings) { 0o600 } else { 0o644 };
+        rewrite(file, &config_file(settings), mode)?;
+        if self.is_service {
+            remove_service_options()?;
+            self.give_to_service_user()?;
+        }
+        Ok(())
+    }
+
+    /// The member renews the certificates, and writes to the data directory.
+    fn give_to_service_user(&self) -> anyhow::Result<()> {
+        if let Some(owner) = service_owner()? {
+            run(Command::new("chown").arg(&owner).arg(self.data_dir.join(".")))?;
+            let own = [self.pki_dir(), self.data_dir.join("member")];
+            run(Command::new("chown")
+                .args(["-R", &owner])
+                .args(own.iter().filter(|it| it.exists())))?;
+        }
+        Ok(())
+    }
+
+    /// Lets the service write to the log in `folder`, which is in `wal_dir`.
+    pub(super) fn give_log_to_service_user(
+        &self,
+        wal_dir: &Path,
+        folder: &Path,
+    ) -> anyhow::Result<()> {
+        if self.is_service
+            && let Some(owner) = service_owner()?
+        {
+            run(Command::new("chown").arg(&owner).arg(wal_dir.join(".")))?;
+            run(Command::new("chown").args(["-R", &owner]).arg(folder))?;
+        }
+        Ok(())
+    }
+
+    /// Moves the data of the stopped member to another name in the data directory.
+    pub(super) fn move_data_aside(&self, name: &str) -> anyhow::Result<()> {
+        let (from, to) = (self.data_dir.join("member"), self.data_dir.join(name));
+        fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
+        super::print_line(&format!(
+            "The data of the old member is in {}. kvd does not use it.",
+            quoted(&to)
+        ));
+        Ok(())
+    }
+
+    pub(super) fn stop_service(&self) -> anyhow::Result<()> {
+        if self.is_service { systemctl(&["stop", "kvd"]).map(drop) } else { Ok(()) }
+    }
+
+    /// Starts the member and prints `report`: for a service once it serves clients.
+    pub(super) fn start(&self, report: &str) -> anyhow::Result<()> {
+        if self.is_service {
+            let started =
+                systemctl(&["enable", "kvd"]).and_then(|_| systemctl(&["restart", "kvd"]));
+            started
+                .context("the member is set up, but does not start; journalctl -u kvd says why")?;
+            super::print_line(report);
+            return Ok(());
+        }
+        super::print_line(report);
+        let program = std::env::current_exe().context("cannot find the file of this program")?;
+        let error = Command::new(&program).arg("--config-file").arg(&self.config_file).exec();
+        Err(error).with_context(|| format!("cannot run {}", program.display()))
+    }
+}
+
+/// Returns the data directory of the machine's member: the one that it has had, if that has data.
+fn system_data_dir(
+    service: Option<&Service>,
+    previous: &Settings,
+    given: Option<String>,
+) -> anyhow::Result<PathBuf> {
+    let base = Path::new(service.and_then(|it| it.directory.as_deref()).unwrap_or(SYSTEM_DATA_DIR));
+    let configured = previous.given("data-dir").map(|given| base.join(&given.text));
+    let by_name = base.join(format!("{}.kvd", previous.text("name")));
+    let used = Some(configured.clone().unwrap_or(by_name)).filter(|dir| has_data(dir));
+    match (given.map(std::path::absolute).transpose()?, used) {
+        (Some(given), Some(used)) if given != used => bail!(
+            "this machine has a member with its data in {}; leave --data-dir out to keep it, or add \
+             --foreground to run a second member",
+            quoted(&used)
+        ),
+        (given, used) => Ok(given.or(used).or(configured).unwrap_or(SYSTEM_DATA_DIR.into())),
+    }
+}
+
+fn keep_copy(file: &Path) -> anyhow::Result<()> {
+    let copy = file.with_added_extension(COPY_EXTENSION);
+    fs::copy(file, &copy).with_context(|| format!("cannot write {}", copy.display()))?;
+    super::print_line(&format!(
+        "{} is rewritten; its old content is in {}.",
+        file.display(),
+        copy.display()
+    ));
+    Ok(())
+}
+
+/// Removes kvd's options from the variables of the service, because they would override the config file.
+fn remove_service_options() -> anyhow::Result<()> {
+    let file = Path::new("/").join(service::VARIABLES_FILE);
+    let variables = text::service_variables(&text::read(&file).unwrap_or_default());
+    let is_option =
+        |name: &str| name == "FLAGS" || name.starts_with("KVD_") || name.starts_with("ETCD_");
+    if !variables.iter().any(|(name, value)| is_option(name) && !value.is_empty()) {
+        return Ok(());
+    }
+    keep_copy(&file)?;
+    let mut content =
+        format!("# The settings of the member are in /{}.\nFLAGS=\n", service::CONFIG_FILE);
+    for (name, value) in variables.iter().filter(|(name, _)| !is_option(name)) {
+        content += &format!("{name}={}\n", quoted(Path::new(value)));
+    }
+    rewrite(&file, &content, 0o644)
+}
+
+/// Writes a file of the operator with no more permissions than it had, because it may have secrets.
+fn rewrite(file: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
+    replace_file(file, content, file.metadata().map_or(mode, |old| old.mode() & mode))
+}
+
+/// Returns the user of the service, as an argument of `chown`. `None` for root.
+fn service_owner() -> anyhow::Result<Option<String>> {
+    let user = systemctl(&["show", "--property=User", "--value", "kvd"])?;
+    let user = user.trim();
+    Ok((!["", "root"].contains(&user)).then(|| format!("{user}:")))
+}
+
+fn systemctl(args: &[&str]) -> anyhow::Result<String> {
+    run(Command::new("systemctl").args(args))
+}
+
+/// Runs a program to its end, and returns its output.
+fn run(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    let why = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed: {}", why.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// First line of the config file.
+pub(super) const HEADER: &str = "# Written by kvd init or kvd join. kvd --help explains each key; edits take effect at a restart.\n";
+
+pub(super) fn has_secret(settings: &Settings) -> bool {
+    options::all().any(|option| option.secret && settings.given(option.name).is_some())
+}
+
+pub(super) fn config_file(settings: &Settings) -> String {
+    format!("{HEADER}{}", show::config_file(settings))
+}

@@ -1,0 +1,113 @@
+//! The settings that `kvd init` and `kvd join` write: those that the member has had, those on the
+//! command line, and the addresses and certificates.
+
+use anyhow::bail;
+
+use super::arguments::Arguments;
+use super::machine::Machine;
+use crate::config::origin::Origin;
+use crate::config::settings::Settings;
+use crate::config::{Config, Error, Url, build, options};
+use crate::net::tls::pki;
+use crate::ops::join::address::Address;
+
+/// Options for certificates, each with its file in the directory of the CA.
+const CERTIFICATE_FILES: [(&str, &str); 8] = [
+    ("cert-file", pki::MEMBER_CERTIFICATE),
+    ("key-file", pki::MEMBER_KEY),
+    ("trusted-ca-file", pki::CA_CERTIFICATE),
+    ("client-cert-file", pki::CLIENT_CERTIFICATE),
+    ("client-key-file", pki::CLIENT_KEY),
+    ("peer-cert-file", pki::MEMBER_CERTIFICATE),
+    ("peer-key-file", pki::MEMBER_KEY),
+    ("peer-trusted-ca-file", pki::CA_CERTIFICATE),
+];
+
+/// Options that describe how the member was first started.
+const BOOTSTRAP_OPTIONS: [&str; 4] =
+    ["initial-cluster", "initial-cluster-state", "replace-member", "force-new-cluster"];
+
+pub(super) fn set(settings: &mut Settings, name: &str, text: impl Into<String>) {
+    let option = options::by_name(name).expect("the table of options has this name");
+    settings.remove_given(name);
+    settings.set(option, text.into(), Origin::Flag(format!("--{name}")));
+}
+
+/// Returns the address in the settings that the member has had.
+pub(super) fn previous_address(machine: &Machine) -> Option<Address> {
+    let urls = &machine.previous.given("advertise-client-urls")?.text;
+    let url = Url::parse(urls.split(',').next()?).ok().filter(|url| url.socket_path().is_none())?;
+    Some(Address::of(&url))
+}
+
+/// Returns the options that the commands always set, with their values.
+fn managed_options(
+    arguments: &Arguments,
+    machine: &Machine,
+    address: &Address,
+) -> Vec<(&'static str, String)> {
+    // An address that was detected may change.
+    let was_given = machine.previous.text("listen-client-urls") == address.client_url();
+    let listen = address.to_listen(arguments.address.is_none() && !was_given);
+    let file = |name: &str| machine.pki_dir().join(name).display().to_string();
+    let mut managed_options = vec![
+        ("listen-client-urls", listen.client_url()),
+        ("advertise-client-urls", address.client_url()),
+        ("listen-peer-urls", listen.peer_url()),
+        ("initial-advertise-peer-urls", address.peer_url()),
+        ("pki-dir", machine.pki_dir().display().to_string()),
+        ("peer-cert-allowed-cn", pki::MEMBER_NAME.to_owned()),
+    ];
+    managed_options.extend(CERTIFICATE_FILES.map(|(option, name)| (option, file(name))));
+    // The common name identifies members, from whichever address they connect.
+    let switches =
+        ["client-cert-auth", "peer-client-cert-auth", "peer-skip-client-san-verification"];
+    let switches = switches.into_iter().chain(["auto-promote", "auto-update-peer-urls"]);
+    managed_options.extend(switches.map(|option| (option, "true".to_owned())));
+    managed_options
+}
+
+/// Returns the settings of a member at this address. They found a cluster, if it has no data.
+pub(super) fn merge(
+    arguments: &Arguments,
+    machine: &Machine,
+    address: &Address,
+) -> anyhow::Result<Settings> {
+    let mut settings = machine.previous.clone();
+    let own = ["cert-file", "peer-cert-file"].into_iter().find_map(|name| settings.given(name));
+    if let Some(own) = own.filter(|_| settings.given("pki-dir").is_none()) {
+        bail!(
+            "{}: the member of this machine has certificates of its own, which its clients rely on; \
+             remove those settings, or keep them and add members with kvctl member add",
+            own.origin
+        );
+    }
+    let managed_options = managed_options(arguments, machine, address);
+    let reserved = managed_options.iter().map(|(name, _)| *name);
+    let mut reserved = reserved.chain(BOOTSTRAP_OPTIONS).chain(["config-file"]);
+    if let Some(given) = reserved.find_map(|name| arguments.settings.given(name)) {
+        let remedy = "leave it out, and give --address or edit the config file afterwards";
+        return Err(Error::of_value(&given.origin, "is set by this command", remedy).into());
+    }
+    BOOTSTRAP_OPTIONS.iter().for_each(|name| settings.remove_given(name));
+    if machine.identity.is_none() && settings.given("auto-compaction-retention").is_none() {
+        set(&mut settings, "auto-compaction-retention", "1h");
+    }
+    for (name, given) in arguments.settings.all_given() {
+        set(&mut settings, name, given.text.clone());
+        // The member may be started from another directory.
+        let is_path = ["backup-to", "backup-s3-credentials", "wal-dir"].contains(&name);
+        if is_path && !given.text.is_empty() && !given.text.contains("://") {
+            set(&mut settings, name, std::path::absolute(&given.text)?.display().to_string());
+        }
+    }
+    set(&mut settings, "name", machine.name.clone());
+    set(&mut settings, "data-dir", machine.data_dir.display().to_string());
+    managed_options.into_iter().for_each(|(name, value)| set(&mut settings, name, value));
+    Ok(settings)
+}
+
+/// Checks the settings as a start does.
+pub(super) fn check(settings: &Settings) -> Result<Config, Error> {
+    build::build(settings.clone())
+}

@@ -1,0 +1,237 @@
+//! `kvd restore`: makes the member of this machine the first one of a new cluster with the data of a
+//! backup, and then does what `kvd init` does. All checks come before the member is stopped, and its old
+//! data is moved aside only when the new data is complete.
+
+use std::fmt::Display;
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use base::text;
+use etcd_data::{Database, check_free_space, needed_bytes};
+use rustix::fs::{Access, access};
+use store::boot::open_engine_read_only;
+use store::cluster::InitialMembers;
+use store::datadir::{DataDir, DataDirBuilder, Identity};
+use store::disk::remove_all;
+use store::mvcc::StoreOptions;
+use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
+
+use super::arguments::Arguments;
+use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT};
+use super::machine::Machine;
+use super::{init, member_settings, print_line};
+use crate::config::{Config, Location, S3Options};
+use crate::net::tls::pki::{self, Authority};
+use crate::ops::backup::target::{Directory, Target as _};
+
+/// Directory in the data directory in which the new data is built.
+const STAGING_DIR: &str = "restoring";
+
+pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> anyhow::Result<()> {
+    let address = init::own_address(arguments, machine)?;
+    let settings = member_settings::merge(arguments, machine, &address)?;
+    let config = member_settings::check(&settings)?;
+    check_is_no_data_dir(from, &config)?;
+    let source = BackupSource::find(from, arguments.time, &S3Options::parse(&settings)?)?;
+    if arguments.only_checks {
+        return only_check(arguments, machine, &config, &source);
+    }
+    machine.check_can_start(&config)?;
+    print_line(&format!("Restoring {}.", source.shown));
+    let (file, snapshot) = open_checked(arguments, machine, &config, &source)?;
+
+    machine.stop_service()?;
+    let staging_dir = machine.data_dir.join(STAGING_DIR);
+    remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
+    let revision = snapshot.revision()?.max(old_revision(machine));
+    let keys = build(&snapshot, revision, &staging_dir, &config, machine)
+        .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
+    // In the foreground, the member replaces this process, and nothing is dropped then.
+    drop(file);
+    // Before the data, so that the command can be repeated after any failure.
+    machine.write_settings(&settings)?;
+    let member = machine.data_dir.join("member");
+    if member.exists() {
+        let mut names = (1u32..).map(|number| format!("before-restore-{number}"));
+        let free = names.find(|name| !machine.data_dir.join(name).exists());
+        machine.move_data_aside(&free.expect("a number is free"))?;
+    }
+    fs::rename(staging_dir.join("member"), &member).context("cannot move the restored data")?;
+    remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
+    print_line(&format!(
+        "A new cluster has the data of the backup (keys: {keys}). Stop the other members of the old one, and \
+         join them again."
+    ));
+    init::run(arguments, &Machine::examine(arguments)?)
+}
+
+/// Refuses the files of a member: the newest writes are only in its log.
+fn check_is_no_data_dir(from: &Location, config: &Config) -> anyhow::Result<()> {
+    let Location::Directory(path) = from else { return Ok(()) };
+    let has_backups = || Directory::new(path.clone()).list().is_ok_and(|all| !all.is_empty());
+    let Some(dir) = etcd_data::dir_around(path).filter(|_| !has_backups()) else { return Ok(()) };
+    let member = format!("{}={}", config.name, config.initial_advertise_peer_urls[0]);
+    bail!(
+        "{from} is no backup: it is part of a data directory, and the newest writes are only in the log \
+         there. Nothing was changed. With its member stopped, this command takes all of them:\n  \
+         kvutl migrate --from {} --data-dir {} --initial-cluster {} --initial-cluster-token rescued \
+         --bump-revision {RESTORE_REVISION_BUMP} --mark-compacted\n\
+         \"Most machines are dead\" in docs/guides/machines.md has the next steps. To go back to the state \
+         of a snapshot file, restore a copy of it",
+        text::shell_word(dir),
+        text::shell_word(config.data_dir.with_added_extension("new")),
+        text::shell_word(member),
+    )
+}
+
+/// `--check`. The member may run, and the machine stays as it is.
+fn only_check(
+    arguments: &Arguments,
+    machine: &Machine,
+    config: &Config,
+    source: &BackupSource,
+) -> anyhow::Result<()> {
+    let missing: Vec<&Path> = machine.data_dir.ancestors().take_while(|it| !it.exists()).collect();
+    let check = || {
+        if DataDir::check_unused(&machine.data_dir).is_ok() {
+            machine.check_can_start(config)?;
+        }
+        print_line(&format!("Checking {}.", source.shown));
+        let (_file, snapshot) = open_checked(arguments, machine, config, source)?;
+        anyhow::Ok(snapshot.revision()?)
+    };
+    let revision = check();
+    // The check has created them, unless it has failed before.
+    missing.into_iter().for_each(|dir| drop(fs::remove_dir(dir)));
+    print_line(&format!(
+        "The backup has revision {}, and can be restored. Nothing was changed.",
+        revision?
+    ));
+    Ok(())
+}
+
+/// Fetches the backup, and checks it and all else that the restore needs.
+fn open_checked(
+    arguments: &Arguments,
+    machine: &Machine,
+    config: &Config,
+    source: &BackupSource,
+) -> anyhow::Result<(LocalFile, Snapshot)> {
+    let was_set_up = machine.identity.is_none() || machine.previous.given("pki-dir").is_some();
+    ensure!(
+        was_set_up,
+        "the member of this machine was not set up by kvd init; use kvutl snapshot restore with {} \
+         (docs/recovery.md has the commands)",
+        source.shown
+    );
+    check_other_files(arguments, machine, config)?;
+    let file = source.fetch(arguments.identity.as_deref(), &machine.data_dir)?;
+    let damaged = |error: &dyn Display| {
+        anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER_BACKUP_HINT}.")
+    };
+    let database = Database::open(&file.path, Checksum::Verify);
+    let snapshot = database.map_err(|error| damaged(&error))?.snapshot;
+    let bytes = snapshot.packed_bytes().map_err(|error| damaged(&error))?;
+    check_free_space(&machine.data_dir, needed_bytes(bytes))?;
+    match &config.backup {
+        None => print_line("This member makes no backups; --backup-to schedules them."),
+        Some(backup) if source.is_encrypted() && backup.recipients.is_none() => {
+            print_line(
+                "Warning: this backup is encrypted, and new ones will not be; add --backup-encrypt-to.",
+            );
+        }
+        Some(_) => {}
+    }
+    Ok((file, snapshot))
+}
+
+/// Checks the CA, and the places of the log and the token.
+fn check_other_files(
+    arguments: &Arguments,
+    machine: &Machine,
+    config: &Config,
+) -> anyhow::Result<()> {
+    if machine.pki_dir().join(pki::CA_CERTIFICATE).exists() {
+        Authority::read(&machine.pki_dir())?.fingerprint()?;
+    }
+    if let Some(wal_dir) = &config.wal_dir {
+        // The member may run in another directory than this command.
+        ensure!(
+            wal_dir.is_absolute(),
+            "wal-dir is a relative path in the settings; give --wal-dir with the absolute one"
+        );
+        let existing = wal_dir.ancestors().find(|dir| dir.exists()).expect("the root exists");
+        check_writable("--wal-dir", existing)?;
+        check_free_space(existing, needed_bytes(0))?;
+    }
+    if let Some(file) = &arguments.token_file {
+        let file = std::path::absolute(file)?;
+        check_writable("--token-file", file.parent().unwrap_or(&file))?;
+    }
+    check_writable("--data-dir", &machine.data_dir)
+}
+
+fn check_writable(option: &str, dir: &Path) -> anyhow::Result<()> {
+    // The dot fails for a file.
+    access(dir.join("."), Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
+        let why = text::without_errno(&error);
+        anyhow!("cannot write to {}: {why}; give another {option}", dir.display())
+    })
+}
+
+/// Returns the revision of the stopped member's last checkpoint, or 0 if that cannot be read.
+fn old_revision(machine: &Machine) -> i64 {
+    let store = open_engine_read_only(&machine.data_dir.join("member/db"), StoreOptions::default());
+    store.ok().flatten().map_or(0, |store| store.revision())
+}
+
+/// Builds a data directory from a snapshot, with a revision far above `revision`. Returns the number of
+/// keys.
+fn build(
+    snapshot: &Snapshot,
+    revision: i64,
+    data_dir: &Path,
+    config: &Config,
+    machine: &Machine,
+) -> anyhow::Result<u64> {
+    // The new cluster has another ID, so it ignores members of the old one that still run.
+    let token = format!("restored-{:x}", rand::random::<u64>());
+    let cluster = InitialMembers::new(&config.initial_cluster, &token);
+    let builder = DataDirBuilder::begin(data_dir)?;
+    // The old log stays where it is, so the old data is complete until the new data replaces it.
+    let wal_dir = config.wal_dir.as_deref();
+    let log_folder = wal_dir.map(|dir| builder.place_log_in_new_folder(dir)).transpose()?;
+    let revision = revision.saturating_add_unsigned(RESTORE_REVISION_BUMP);
+    let source = WithBumpedRevision::new(snapshot, revision);
+    let store = etcd_data::fill(&builder, &source, &cluster, &mut |_| ControlFlow::Continue(()))?;
+    let keys = store.expect("the progress does not end the work").sizes().keys;
+    let member = *cluster.members.keys().next().expect("the cluster has this member");
+    if let Some((dir, folder)) = wal_dir.zip(log_folder) {
+        machine.give_log_to_service_user(dir, &folder)?;
+    }
+    builder.complete(Identity { cluster: cluster.cluster_id, member })?;
+    builder.finish()?;
+    Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cli::setup::arguments::parse_time;
+
+    #[test]
+    fn times_are_read_as_people_and_kvctl_write_them() {
+        for (text, seconds) in [
+            ("1970-01-01", 86_399),
+            ("1970-01-01 01:00", 3659),
+            ("1970-01-01 01:00:01", 3601),
+            ("1970-01-01 01:00:01 UTC", 3601),
+            ("1970-01-01T03:00:00+02:00", 3600),
+            ("19700101T010000Z", 3600),
+        ] {
+            assert_eq!(parse_time(text), Ok(seconds), "{text}");
+        }
+        assert!(parse_time("yesterday").is_err() && parse_time("1970-13-01").is_err());
+    }
+}

@@ -1,0 +1,239 @@
+//! Scheduled backups: one of the members with `--backup-to` copies a snapshot file to its
+//! [target], and checks the copy.
+//!
+//! The members agree through [replicated records](records). A member that finds a backup due claims it,
+//! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
+//! failed pauses, so that another one tries, and then tries again.
+//!
+//! A client may also [request](BackupTask::back_up_now) a backup from a member. That needs no claim.
+//!
+//! # Invariants
+//! - A backup is reported only after it was read back from the target and checked.
+//! - A member makes one backup at a time.
+//! - Older backups are removed only after that, and only those of this cluster.
+//! - The store does not wait for the target, which may hang: the copy is made from a snapshot file.
+
+mod content;
+pub mod files;
+mod job;
+pub mod records;
+pub mod target;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::text;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use self::records::{Claim, Report};
+use crate::config::BackupConfig;
+use crate::consensus::Unavailable;
+use crate::limits::BACKUP_TIMEOUT;
+use crate::raft::Identity;
+use crate::replica::Replica;
+use crate::replica::records::now;
+use crate::storage::snapshots::Snapshots;
+use crate::telemetry::metrics::METRICS;
+
+/// Interval at which a member checks if a backup is due, and its first pause after one has failed.
+const BACKUP_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(15 * 60);
+/// Number of the newest backups that stay in any case after a backup on request. The one before it may
+/// be of the same hour, and the last from before a mistake.
+const BACKUPS_SPARED_ON_REQUEST: usize = 10;
+
+/// Checks by which the leader claims a backup later than the others.
+const LEADER_DELAY_CHECKS: u32 = 3;
+
+/// Pause between two attempts to store a report, which needs a leader.
+const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Held while the member makes a backup or changes its report. All client runtimes share it.
+pub type BackupLock = Arc<Mutex<()>>;
+
+#[derive(Clone)]
+pub struct BackupTask {
+    pub replica: Replica,
+    pub identity: Identity,
+    pub snapshots: Arc<Snapshots>,
+    pub config: BackupConfig,
+    pub lock: BackupLock,
+}
+
+impl BackupTask {
+    /// Makes backups for as long as the member runs.
+    pub async fn run(self) {
+        let check_interval = (self.config.interval / 10).min(BACKUP_CHECK_INTERVAL_MAX);
+        self.publish_settings().await;
+        let first_pause = self.config.interval.min(BACKUP_RETRY_PAUSE);
+        let (mut checks_while_due, mut pause) = (0, first_pause);
+        loop {
+            let is_due = self.is_due().await == Ok(true);
+            checks_while_due = if is_due { checks_while_due + 1 } else { 0 };
+            let may_claim =
+                !self.should_defer_to_followers() || checks_while_due > LEADER_DELAY_CHECKS;
+            if is_due
+                && may_claim
+                && let Some(report) = self.claim_and_back_up().await
+            {
+                if report.error.is_none() {
+                    pause = first_pause;
+                } else {
+                    sleep(pause).await;
+                    // Each attempt may write a snapshot file to the member's card.
+                    pause = (2 * pause).min(self.config.interval);
+                }
+            }
+            sleep(check_interval).await;
+        }
+    }
+
+    /// Makes a backup after the one that is in progress, and returns the report. Once it has begun, it
+    /// goes on if the future is dropped.
+    pub async fn back_up_now(self) -> Report {
+        let guard = self.lock.clone().lock_owned().await;
+        let task = tokio::spawn(async move {
+            // Two backups of one second may have the same name, and a failure would remove both.
+            if records::newest_backup(&self.replica.store()) == Some(now()) {
+                sleep(Duration::from_secs(1)).await;
+            }
+            let report = self.back_up(BACKUPS_SPARED_ON_REQUEST).await;
+            drop(guard);
+            report
+        });
+        let stopped = |_| Report { error: Some("the member stops".into()), ..Report::default() };
+        task.await.unwrap_or_else(stopped)
+    }
+
+    /// Returns `None` if the backup that was due is not this member's to make.
+    async fn claim_and_back_up(&self) -> Option<Report> {
+        let _guard = self.lock.lock().await;
+        match self.claim().await {
+            Ok(true) => Some(self.back_up(0).await),
+            _ => None,
+        }
+    }
+
+    /// True if this member is the leader, and there are others that may make the backup.
+    fn should_defer_to_followers(&self) -> bool {
+        self.replica.status().leader == self.identity.member_id
+            && self.replica.store().members().len() > 1
+    }
+
+    /// Stores this member's options before its first backup, for a member that replaces it.
+    async fn publish_settings(&self) {
+        while self.replica.read_barrier().await.is_err_and(|why| why != Unavailable::Stopped) {
+            sleep(REPORT_RETRY_PAUSE).await;
+        }
+        let _guard = self.lock.lock().await;
+        self.report(&self.own_report()).await;
+    }
+
+    /// Returns the stored report with the present options.
+    fn own_report(&self) -> Report {
+        let directory = self.config.location.to_string();
+        let stored = records::report(&self.replica.store(), self.identity.member_id).value;
+        let before = stored.filter(|it| it.directory == directory).unwrap_or_default();
+        let (settings, interval) = (self.config.given.clone(), Some(self.config.interval));
+        Report { directory, settings, interval, ..before }
+    }
+
+    async fn is_due(&self) -> Result<bool, Unavailable> {
+        let is_due = || {
+            let reports = records::reports(&self.replica.store());
+            let reports = reports.iter().map(|(member, report)| (member.id, report));
+            records::is_due(reports, self.identity.member_id, self.config.interval, now())
+        };
+        if !is_due() {
+            return Ok(false);
+        }
+        self.replica.read_barrier().await?;
+        Ok(is_due())
+    }
+
+    /// Claims the backup that is due. Returns false if another member makes it, or has made it.
+    async fn claim(&self) -> Result<bool, Unavailable> {
+        let (own, claim) = (self.identity.member_id, records::claim(&self.replica.store()));
+        let is_taken = claim.value.is_some_and(|Claim { member_id, time }| {
+            member_id != own && now().abs_diff(time) < self.claim_lifetime().as_secs()
+        });
+        // A member reports its backup before it releases its claim.
+        if is_taken || !self.is_due().await? {
+            return Ok(false);
+        }
+        claim.swap(&self.replica, Some(&Claim { member_id: own, time: now() })).await
+    }
+
+    /// Time after which the claim of a member that has stopped is ignored.
+    fn claim_lifetime(&self) -> Duration {
+        (2 * self.config.interval).min(BACKUP_TIMEOUT)
+    }
+
+    /// Makes a backup and reports it. The newest `spared` backups stay in any case.
+    async fn back_up(&self, spared: usize) -> Report {
+        let before = self.own_report();
+        let job = job::Job {
+            store_handle: self.replica.store_handle(),
+            snapshots: self.snapshots.clone(),
+            config: self.config.clone(),
+            identity: self.identity,
+            mount_point: before.mount_point.clone(),
+            reserve: self.replica.disk().low_bytes(),
+            spared,
+        };
+        let mut task = tokio::task::spawn_blocking(move || job.run());
+        let result = match timeout(BACKUP_TIMEOUT, &mut task).await {
+            Ok(result) => result,
+            Err(_) => {
+                let time = text::humanize_duration(BACKUP_TIMEOUT.as_secs());
+                let why = format!("it has not ended within {time}; check the disk or its server");
+                self.report(&self.failed(before.clone(), why)).await;
+                // The thread cannot be ended, and a second one would hang, too.
+                task.await
+            }
+        };
+        let report = match result.map_err(anyhow::Error::from).flatten() {
+            Ok(job::JobResult { mount_point, files, removal_error }) => {
+                let report = Report { mount_point, files, error: None, ..before };
+                match removal_error {
+                    Some(error) => self.failed(
+                        report,
+                        format!("it was made, but old ones cannot be removed: {error:#}"),
+                    ),
+                    None => report,
+                }
+            }
+            Err(error) => self.failed(before, format!("{error:#}")),
+        };
+        self.report(&report).await;
+        report
+    }
+
+    fn failed(&self, before: Report, why: String) -> Report {
+        METRICS.disk.failed_backups.add(1);
+        tracing::warn!(directory = before.directory, "the backup has failed: {why}");
+        Report { error: Some(why), ..before }
+    }
+
+    /// Stores the report, and releases the claim.
+    async fn report(&self, report: &Report) {
+        let own = self.identity.member_id;
+        let store = async || {
+            self.replica.read_barrier().await?;
+            let old = records::report(&self.replica.store(), own);
+            let is_stored = old.value.as_ref() == Some(report);
+            if !is_stored && !old.swap(&self.replica, Some(report)).await? {
+                return Err(Unavailable::Timeout);
+            }
+            let claim = records::claim(&self.replica.store());
+            if claim.value.is_some_and(|claim| claim.member_id == own) {
+                claim.swap(&self.replica, None).await?;
+            }
+            records::remove_of_former_members(&self.replica).await
+        };
+        while store().await.is_err_and(|why| why != Unavailable::Stopped) {
+            sleep(REPORT_RETRY_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Backups in a directory, such as one on a USB stick or an NFS mount.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use base::text::humanize_bytes;
+use rustix::fs::statvfs;
+use store::disk::{SyncingWriter, drop_cached_pages, remove_in_steps};
+
+use super::{Target, mounts};
+use crate::ops::backup::content::Content;
+use crate::ops::backup::files::{self, BackupFile};
+use crate::telemetry::metrics::METRICS;
+
+const READ_BYTES: usize = 1 << 18;
+
+pub struct Directory {
+    path: PathBuf,
+    /// Bytes of its disk that backups leave free.
+    reserve: u64,
+}
+
+impl Directory {
+    pub fn new(path: PathBuf) -> Directory {
+        Directory { path, reserve: 0 }
+    }
+
+    #[must_use]
+    pub fn with_reserve(self, reserve: u64) -> Directory {
+        Directory { reserve, ..self }
+    }
+
+    /// Returns the mount point of its disk, which was `last_mount_point` at the last backup.
+    ///
+    /// # Errors
+    /// If the disk is not mounted.
+    pub fn mount_point(&self, last_mount_point: Option<&Path>) -> anyhow::Result<PathBuf> {
+        let fstab = fs::read_to_string("/etc/fstab").unwrap_or_default();
+        mounts::check(&self.path, last_mount_point, &fstab)
+    }
+
+    /// Removes what a crash has left, and checks that there is room for a backup of this size.
+    pub fn prepare(&self, member_id: u64, bytes: u64) -> anyhow::Result<()> {
+        let _ = remove_in_steps(&self.unfinished(member_id));
+        let disk = statvfs(&self.path).context("cannot read the free space")?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(self.reserve);
+        ensure!(
+            free >= bytes,
+            "its disk is full: {} are free for backups, and one has {}; free some space, or keep fewer backups",
+            humanize_bytes(free),
+            humanize_bytes(bytes)
+        );
+        Ok(())
+    }
+
+    /// Named by the member, because several may share the directory.
+    fn unfinished(&self, member_id: u64) -> PathBuf {
+        self.path.join(format!("kvd-{member_id:x}.unfinished"))
+    }
+}
+
+impl Target for Directory {
+    fn add(&self, name: &str, member_id: u64, content: &mut Content) -> anyhow::Result<u64> {
+        self.prepare(member_id, content.bytes())?;
+        let unfinished = self.unfinished(member_id);
+        let mut finish = || {
+            let bytes = write(content, &unfinished).context("cannot write the file")?;
+            let mut copy = BufReader::with_capacity(READ_BYTES, File::open(&unfinished)?);
+            content.check_copy(&mut copy).context("the disk does not return the backup")?;
+            fs::rename(&unfinished, self.path.join(name)).context("cannot rename the file")?;
+            let synced = File::open(&self.path).and_then(|directory| directory.sync_all());
+            synced.context("cannot sync the directory").map(|()| bytes)
+        };
+        // Frees the space. An error here matters less than the first one.
+        finish().inspect_err(|_| drop(remove_in_steps(&unfinished)))
+    }
+
+    fn list(&self) -> anyhow::Result<Vec<BackupFile>> {
+        let mut sizes = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            // Another member may have removed it meanwhile.
+            let Ok(metadata) = entry.metadata() else { continue };
+            sizes.push((entry.file_name().to_string_lossy().into_owned(), metadata.len()));
+        }
+        Ok(files::newest_first(sizes))
+    }
+
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {
+        Ok(Box::new(BufReader::with_capacity(READ_BYTES, File::open(self.path.join(name))?)))
+    }
+
+    fn remove(&self, name: &str) -> anyhow::Result<()> {
+        // Not in steps: another machine may be reading it from a shared directory.
+        match fs::remove_file(self.path.join(name)) {
+            // Another member may share the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => Ok(removed?),
+        }
+    }
+}
+
+/// Returns the size of the new file.
+fn write(content: &mut Content, path: &Path) -> io::Result<u64> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut writer = CountingWriter(SyncingWriter::new(file));
+    content.write_to(&mut writer)?;
+    let file = writer.0.into_file();
+    file.sync_data()?;
+    drop_cached_pages(&file)?;
+    Ok(file.metadata()?.len())
+}
+
+struct CountingWriter(SyncingWriter);
+
+impl Write for CountingWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        METRICS.disk.backup_bytes.add(written as u64);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_leaves_the_reserve_free() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = || Directory::new(temporary.path().to_owned());
+        directory().prepare(1, 1).unwrap();
+        let error = directory().with_reserve(u64::MAX).prepare(1, 1).unwrap_err().to_string();
+        assert!(error.starts_with("its disk is full: 0 B are free for backups"), "{error}");
+    }
+}

@@ -1,0 +1,100 @@
+//! The members' side of `kvd init` and `kvd join`: tokens, the admission of machines, and the renewal of
+//! certificates. The commands themselves are in `process/setup`.
+//!
+//! ```text
+//!  kvd join                          a member                         the new member
+//!  checks the CA by the token  ──►   checks the token, uses it once
+//!                                    adds a learner
+//!  writes its files and starts ◄──   sends the CA and the members
+//!                                                                     catches up, removes the member
+//!                                                                     that it replaces, gets its vote
+//! ```
+//! # Invariants
+//! - The key of the CA is sent only for a valid token, and the token only to a member of its CA.
+//! - The cluster stores the hash of a token, not the token.
+//! - Each step can be repeated. A token records the ID of the member before that is added, so a machine
+//!   that tries again gets the same ID and uses the token once.
+
+pub mod address;
+mod admission;
+mod auto_replace;
+pub mod client;
+mod membership;
+pub mod messages;
+pub mod token;
+pub mod tokens;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::text;
+use tokio::sync::mpsc;
+
+use self::admission::Admitter;
+use crate::config::Config;
+use crate::net::tls::{self, Connector, Stream, pki};
+use crate::raft::Identity;
+use crate::replica::Replica;
+use crate::stop::PermanentFailure;
+
+pub use self::auto_replace::addresses;
+pub use self::membership::{update_peer_urls, warn_of_lost_address};
+
+/// Interval at which a member checks if its certificates are due. Short, because the clock may jump.
+const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// Pause between two attempts of a step that needs a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Starts the tasks of a member that has caught up. `joining` has the connections of `kvd join`.
+pub async fn start(
+    replica: &Replica,
+    config: &Config,
+    identity: Identity,
+    connector: Arc<Connector>,
+    joining: Option<mpsc::Receiver<Stream>>,
+) {
+    let id = identity.member_id;
+    tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), connector, id));
+    let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
+    let mark = dir.join(pki::STARTED_MARK);
+    if !mark.exists()
+        && let Err(error) = tls::replace_file(&mark, "", 0o644)
+    {
+        tracing::warn!("{error:#}");
+    }
+    tokens::import_first(replica, dir).await;
+    tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), config).serve(joining));
+    if config.join.auto_replace.is_some() {
+        tokio::spawn(auto_replace::keep_addresses(replica.clone(), dir.clone(), id));
+    }
+}
+
+/// Refuses a member without data that has run before. It would found a second cluster, which clients
+/// could not distinguish from the first: both have the same CA and the same IDs.
+pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFailure> {
+    if !pki_dir.join(pki::STARTED_MARK).exists() {
+        return Ok(());
+    }
+    let name = text::shell_word(name);
+    Err(PermanentFailure(format!(
+        "this member has run before, and its data is missing; run kvctl member replace {name} on \
+         another member, and the line that it prints on this machine. If there is no other member, \
+         restore a backup, or remove {} and run kvd init for a new, empty cluster",
+        pki_dir.display()
+    )))
+}
+
+/// Renews the certificates in `--pki-dir` for as long as the member runs.
+pub async fn keep_renewing(config: Config) {
+    let interval = (config.join.certificate_lifetime / 12).min(RENEWAL_CHECK_INTERVAL_MAX);
+    while config.join.pki_dir.is_some() {
+        tokio::time::sleep(interval).await;
+        let config = config.clone();
+        let renewed = tokio::task::spawn_blocking(move || pki::renew_certificates(&config)).await;
+        if let Ok(Err(error)) = renewed {
+            tracing::warn!("{error:#}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Collects the health of all members, for the status page and for notifications. The checks are those of
+//! `kvctl doctor`, in the crate `health`.
+//!
+//! ```text
+//!  each member ── report, on its peer port ──▶ survey ──▶ findings ──┬─▶ status page
+//!                                                                     └─▶ notify
+//! ```
+//! # Invariants
+//! - Nothing here needs a leader or writes to the log, because it matters most without a quorum.
+//! - A member asks the others only for a page that is requested, or if it has `--notify`.
+
+pub mod notify;
+mod report;
+mod survey;
+pub mod wear;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use proto::etcdserverpb::StatusResponse;
+
+use self::notify::SentNotifications;
+use self::report::CertificateFiles;
+use self::wear::WearCounter;
+use crate::config::{Config, NotifyConfig};
+use crate::net::tls::{Acceptor, Connector, TlsContexts};
+use crate::raft::Identity;
+use crate::raft::peer::pages::ReportSource;
+use crate::replica::Replica;
+
+pub use self::survey::ClusterSurvey;
+
+/// Time for the report of a member, and the time for which a survey of all members is used again.
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+const SURVEY_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The part of the monitor that all client runtimes share.
+pub struct MonitorState {
+    pub wear: WearCounter,
+    /// Reason why the last notification was not delivered.
+    pub notify_error: Mutex<Option<String>>,
+    pub acceptors: Vec<Arc<Acceptor>>,
+    /// True if the member was started with `--force-new-cluster`.
+    pub has_force_new_cluster: bool,
+    /// None without `--notify`.
+    sent: Option<SentNotifications>,
+    connector: Arc<Connector>,
+    name: String,
+    certificate_files: CertificateFiles,
+    requires_certificates: bool,
+    /// Held while a survey is made, so that there is one at a time.
+    newest: tokio::sync::Mutex<Option<Arc<ClusterSurvey>>>,
+}
+
+impl MonitorState {
+    pub fn open(config: &Config, tls: &TlsContexts) -> MonitorState {
+        let (dir, clients) = (config.data_dir.join("member"), &config.client_tls);
+        let sent = |notify: &NotifyConfig| {
+            SentNotifications::load(dir.join("notifications.json"), &notify.url)
+        };
+        MonitorState {
+            wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
+            notify_error: Mutex::default(),
+            acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
+            has_force_new_cluster: config.force_new_cluster,
+            sent: config.monitor.notify.as_ref().map(sent),
+            connector: tls.to_members.clone(),
+            name: config.name.clone(),
+            certificate_files: CertificateFiles::new(config, tls),
+            requires_certificates: clients.client_cert_auth || clients.trusted_ca.is_some(),
+            newest: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+/// The monitor of one client runtime. Clones share it.
+#[derive(Clone)]
+pub struct Monitor {
+    pub state: Arc<MonitorState>,
+    pub replica: Replica,
+    pub identity: Identity,
+    /// Returns the response to the call `Status`.
+    pub status: Arc<dyn Fn() -> StatusResponse + Send + Sync>,
+    /// Returns the page `/metrics`, so that a report has the figures that kvctl reads there.
+    pub metrics_page: Arc<dyn Fn() -> String + Send + Sync>,
+}
+
+impl Monitor {
+    /// Returns a survey of the cluster that is at most [`SURVEY_AGE_MAX`] old.
+    pub async fn survey(&self) -> Arc<ClusterSurvey> {
+        let mut newest = self.state.newest.lock().await;
+        if let Some(survey) = newest.as_ref().filter(|survey| survey.at.elapsed() < SURVEY_AGE_MAX)
+        {
+            return survey.clone();
+        }
+        let survey = Arc::new(survey::collect(self).await);
+        *newest = Some(survey.clone());
+        survey
+    }
+
+    /// Makes this member's report available on its peer port.
+    pub fn publish_report(&self, source: &ReportSource) {
+        let monitor = self.clone();
+        let encode =
+            move || serde_json::to_string(&monitor.report()).expect("a report can be encoded");
+        source.get_or_init(|| Arc::new(encode));
+    }
+}

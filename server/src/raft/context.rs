@@ -1,0 +1,45 @@
+//! The state that the tasks of the raft thread share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::guards::elections::Elections;
+use super::guards::incarnation::Incarnations;
+use super::guards::leader::LeaderLiveness;
+use super::peer::reachable::ReachablePeers;
+use super::proposals::admission::AdmissionControl;
+use super::read::TermRequests;
+use super::read::confirmation::Confirmations;
+use crate::consensus::RaftStatus;
+use crate::storage::store_handle::StoreHandle;
+use crate::versions::Versions;
+
+/// Context that the raft loop shares with the peer service and the other tasks of its thread.
+#[derive(Clone)]
+pub struct RaftContext {
+    pub member_id: u64,
+    pub store_handle: Arc<StoreHandle>,
+    pub versions: Arc<Versions>,
+    pub reachable_peers: Arc<ReachablePeers>,
+    pub incarnations: Arc<Incarnations>,
+    pub confirmations: Arc<Confirmations>,
+    pub term_requests: Arc<TermRequests>,
+    pub admission: Arc<AdmissionControl>,
+    pub liveness: Arc<LeaderLiveness>,
+    pub elections: Arc<Elections>,
+    pub status: watch::Receiver<RaftStatus>,
+    pub election_timeout: Duration,
+    pub request_timeout: Duration,
+    pub strict_reconfig_check: bool,
+    pub max_learners: usize,
+    /// Held during a membership change, so that there is one at a time.
+    pub membership_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl RaftContext {
+    pub fn status(&self) -> RaftStatus {
+        *self.status.borrow()
+    }
+}

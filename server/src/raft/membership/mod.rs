@@ -1,0 +1,6 @@
+//! Changes of the members, and transfers of the leadership.
+
+pub mod change;
+pub mod progress;
+pub mod request;
+pub mod rules;

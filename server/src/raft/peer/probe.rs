@@ -1,0 +1,212 @@
+//! Probes all other members at regular intervals, as etcd does, and logs those that become
+//! unreachable, or reachable again.
+//!
+//! Heartbeats show only the leader which members answer, and followers get no messages from learners
+//! and other followers. The answers have the etcd version of each member, which decides the version
+//! of the cluster, and the [incarnation](crate::raft::guards::incarnation) of its process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use base::panics::lock;
+use futures_util::future::join_all;
+use proto::peer::LeasesRequest;
+use store::mvcc::Member;
+use tokio::time::MissedTickBehavior;
+
+use super::pool::{PeerChannelKind, PeerPool, with_timeout};
+use crate::raft::context::RaftContext;
+use crate::telemetry::event_lines::{LineLimit, hex, title};
+use crate::telemetry::metrics::METRICS;
+use crate::versions;
+
+/// Interval at which a member probes the others, and the time that a member must be unreachable, or
+/// reachable again, before that is logged.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const REACHABILITY_DEBOUNCE: Duration = Duration::from_secs(3);
+
+/// Starts the probe task. It ends with the runtime.
+pub fn start(context: &RaftContext, pool: &PeerPool) {
+    tokio::spawn(run(context.clone(), pool.clone()));
+}
+
+/// Returns the members that answer at this moment, this one included. Heartbeats show the loss of a
+/// member only after an election timeout.
+pub async fn answering(context: &RaftContext, pool: &PeerPool) -> BTreeSet<u64> {
+    let members = context.store_handle.load().members();
+    let answers = members.iter().map(async |Member { id, .. }| {
+        let answers = *id == context.member_id || probe(context, pool, *id).await.is_ok();
+        answers.then_some(*id)
+    });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
+async fn run(context: RaftContext, pool: PeerPool) {
+    let mut reachability = Reachability::new(Instant::now());
+    // A member that does not answer keeps the version that it had.
+    let mut etcd_versions: BTreeMap<u64, String> = BTreeMap::new();
+    let mut probes = tokio::time::interval(PROBE_INTERVAL);
+    probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        probes.tick().await;
+        let mut others = context.store_handle.load().members();
+        others.retain(|member| member.id != context.member_id);
+        let results = join_all(others.iter().map(|member| probe(&context, &pool, member.id))).await;
+        let answered = others.iter().zip(&results).filter(|(_, result)| result.is_ok());
+        context.reachable_peers.replace(answered.map(|(member, _)| member.id).collect());
+        let now = Instant::now();
+        for (member, result) in others.iter().zip(&results) {
+            METRICS.raft.peer(member.id).set_reachable(result.is_ok());
+            reachability.probed(member, result, now);
+            if let Ok(version) = result
+                && etcd_versions.insert(member.id, version.clone()).is_none()
+            {
+                log_first_answer(member);
+            }
+        }
+        etcd_versions.retain(|id, _| others.iter().any(|member| member.id == *id));
+        context.versions.update_cluster(etcd_versions.values().map(String::as_str));
+        reachability.retain(&others);
+        reset_gauges_of_removed(&context);
+    }
+}
+
+/// No probe reaches a removed member, so its gauges would keep their last values.
+fn reset_gauges_of_removed(context: &RaftContext) {
+    let store = context.store_handle.load();
+    for (_, peer) in lock(&METRICS.raft.peers).iter().filter(|(id, _)| store.is_removed(*id)) {
+        peer.set_reachable(false);
+        peer.set_lost_data(false);
+    }
+}
+
+/// The scripts of Bitnami's chart wait for this line of etcd at each restart of a member.
+fn log_first_answer(member: &Member) {
+    if crate::config::is_called_etcd() {
+        let (name, id) = (title(member), hex(member.id));
+        tracing::info!(member = name, id, "established TCP streaming connection with remote peer");
+    }
+}
+
+/// Sends a lease request without leases, which every version answers at once and without its disk.
+/// Returns the member's etcd version.
+async fn probe(context: &RaftContext, pool: &PeerPool, id: u64) -> Result<String, String> {
+    let mut connection = pool.to(id, PeerChannelKind::Heartbeat);
+    let request = LeasesRequest { identity: Some(connection.identity()), questions: Vec::new() };
+    let (call_started, call) = (Instant::now(), connection.client.ask_leases(request));
+    let answer = with_timeout(context.election_timeout, call).await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    context.incarnations.record_answer(id, answer.incarnation, call_started);
+    let version = answer.etcd_version;
+    Ok(if version.is_empty() { versions::DEFAULT_PEER_VERSION.to_owned() } else { version })
+}
+
+/// Logs that a member is unreachable, or reachable again, once that has lasted for
+/// [`REACHABILITY_DEBOUNCE`]. So a member that fails again after each start has one line.
+#[derive(Debug)]
+struct Reachability {
+    peers: BTreeMap<u64, Peer>,
+    limit: LineLimit,
+}
+
+#[derive(Debug)]
+struct Peer {
+    /// State in the last line. Members are reachable at first.
+    is_logged_reachable: bool,
+    /// Result of the last probe, and the time of the first one since then with the same result.
+    is_reachable: bool,
+    since: Instant,
+    /// Time at which the member became unreachable, if the last line says so.
+    lost_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Event {
+    Unreachable,
+    Back { after: Duration },
+}
+
+impl Reachability {
+    fn new(now: Instant) -> Self {
+        Self { peers: BTreeMap::new(), limit: LineLimit::new(now) }
+    }
+
+    /// Forgets members that were removed.
+    fn retain(&mut self, members: &[Member]) {
+        self.peers.retain(|id, _| members.iter().any(|member| member.id == *id));
+    }
+
+    /// Takes the result of a probe.
+    fn probed<T>(&mut self, member: &Member, result: &Result<T, String>, now: Instant) {
+        let event = self.check(member.id, result.is_ok(), now);
+        let (name, id) = (title(member), hex(member.id));
+        match (event, result) {
+            (Some(Event::Back { after }), _) => {
+                let unreachable_for_s = after.as_secs();
+                tracing::info!(member = name, id, unreachable_for_s, "member is reachable again");
+            }
+            (Some(Event::Unreachable), Err(error)) => {
+                tracing::warn!(member = name, id, error, "member is unreachable");
+            }
+            _ => {}
+        }
+    }
+
+    fn check(&mut self, id: u64, is_reachable: bool, now: Instant) -> Option<Event> {
+        let peer = self.peers.entry(id).or_insert(Peer {
+            is_logged_reachable: true,
+            is_reachable: true,
+            since: now,
+            lost_at: now,
+        });
+        if peer.is_reachable != is_reachable {
+            (peer.is_reachable, peer.since) = (is_reachable, now);
+            if peer.is_logged_reachable {
+                peer.lost_at = now;
+            }
+        }
+        let lasts = now - peer.since >= REACHABILITY_DEBOUNCE;
+        if is_reachable == peer.is_logged_reachable || !lasts || !self.limit.take(now) {
+            return None;
+        }
+        peer.is_logged_reachable = is_reachable;
+        Some(match is_reachable {
+            true => Event::Back { after: peer.since - peer.lost_at },
+            false => Event::Unreachable,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the events of probes at intervals of a second. `+` is a probe with a response.
+    fn events(probes: &str) -> Vec<(usize, Event)> {
+        let start = Instant::now();
+        let mut reachability = Reachability::new(start);
+        let probes = probes.chars().enumerate();
+        let event_at = |(second, probe)| {
+            let now = start + Duration::from_secs(second as u64);
+            Some((second, reachability.check(7, probe == '+', now)?))
+        };
+        probes.filter_map(event_at).collect()
+    }
+
+    #[test]
+    fn an_unreachable_member_is_logged_once() {
+        assert_eq!(events("++++++"), []);
+        assert_eq!(events("+-++--+"), [], "too short to be logged");
+        let outage = format!("++{}++++++", "-".repeat(100_000));
+        let after = Duration::from_secs(100_000);
+        assert_eq!(events(&outage), [(5, Event::Unreachable), (100_005, Event::Back { after })]);
+    }
+
+    #[test]
+    fn a_flapping_member_stays_unreachable() {
+        let flapping = format!("+-----{}++++", "++--".repeat(1000));
+        let after = Duration::from_secs(4005);
+        let expected = [(4, Event::Unreachable), (4009, Event::Back { after })];
+        assert_eq!(events(&flapping), expected);
+    }
+}
