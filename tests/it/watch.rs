@@ -30,6 +30,8 @@ const UNREAD_BYTES: usize = 160 << 20;
 /// Limits the growth of a member's peak memory while a reader stalls. The unread data would not fit
 /// into it. Rows on their way into the engine alone cause differences of up to 60 MB.
 const GROWTH_BYTES_MAX: usize = 80 << 20;
+/// A member keeps a quarter of this for the revisions of stalled watchers.
+const LITTLE_MEMORY: &str = "--client-memory-bytes=32MiB";
 const BULK_BYTES: usize = 512 << 10;
 /// Key of the last change of a test. A watcher that has received it has received everything.
 const END_KEY: &str = "w/end";
@@ -232,7 +234,7 @@ fn stall_duration() -> Duration {
 async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
     // In a minute, a fast machine writes more than the default quota permits.
     let options = NodeOptions::new(Target::Kvd).arg("--quota-backend-bytes=100GiB");
-    let node = Node::start(options).unwrap();
+    let node = Node::start(options.arg(LITTLE_MEMORY)).unwrap();
     let (switch, stalled) = watch::channel(false);
     let (_never, others) = watch::channel(false);
     let mut readers = Vec::new();
@@ -282,10 +284,10 @@ async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
 }
 
 #[tokio::test]
-async fn a_stalled_watcher_is_canceled_after_a_compaction() {
+async fn a_watcher_that_stalls_beyond_its_memory_is_canceled_after_a_compaction() {
     const PUTS: usize = 120;
     const COMPACTED: usize = 100;
-    let node = Node::start_one(Target::Kvd).unwrap();
+    let node = Node::start(NodeOptions::new(Target::Kvd).arg(LITTLE_MEMORY)).unwrap();
     let mut reader = Reader::open(&node.endpoint(), vec![watcher_of_all(0)]).await.unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     let mut written = Vec::new();

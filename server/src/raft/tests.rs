@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::errors::ErrorSource;
@@ -215,7 +214,7 @@ fn purged_entries_are_unreadable_and_committed_ones_are_kept() {
     runtime.block_on(async {
         // Of openraft's positions, 0 to 3 are purged.
         assert_eq!(log.limited_get_log_entries(4, 9).await.expect("entries").len(), 5);
-        assert!(log.limited_get_log_entries(3, 9).await.expect("no entries").is_empty());
+        log.limited_get_log_entries(3, 9).await.expect_err("it is purged");
         let entries: Vec<_> = log.entries_stream(4..9).await.collect().await;
         assert!(entries.len() == 5 && entries.iter().all(Result::is_ok));
         let entries: Vec<_> = log.entries_stream(3..9).await.collect().await;
@@ -224,26 +223,6 @@ fn purged_entries_are_unreadable_and_committed_ones_are_kept() {
         assert_eq!(log.last(), id(9));
         log.truncate_after(types::openraft_log_id(id(7))).await.expect("removed");
         assert_eq!(log.last(), id(7));
-    });
-    wal.close();
-}
-
-#[test]
-fn a_purge_during_a_read_for_a_follower_is_no_error() {
-    let (_folder, wal) = log_with_blank_entries(9);
-    wal.evict(9);
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_time().max_blocking_threads(1).build().expect("a runtime");
-    let mut log = Log::new(wal.clone(), None, None);
-    runtime.block_on(async {
-        // The read from the disk waits for the only thread.
-        let (release, released) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || released.recv());
-        let mut read = std::pin::pin!(log.limited_get_log_entries(0, 9));
-        assert!((&mut read).now_or_never().is_none());
-        wal.purge(id(4));
-        drop(release);
-        assert!(read.await.expect("no entries").is_empty());
     });
     wal.close();
 }

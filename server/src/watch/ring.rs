@@ -232,7 +232,8 @@ mod tests {
         assert_eq!(displaced(53..=53), 1);
         assert!(!first.is_in_ring() && second.is_in_ring());
         drop(second);
-        assert_eq!((from(&lock(&ring), 52), from(&lock(&ring), 53)), (None, Some(vec![53])));
+        let ring = lock(&ring);
+        assert_eq!((from(&ring, 52), from(&ring, 53)), (None, Some(vec![53])));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Requests that are refused before they are appended to the log, at any member.
 
 use harness::Members;
+use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
@@ -76,6 +77,14 @@ async fn abandoned_writes_release_their_memory() {
     cluster.wait_converged().await.unwrap();
 }
 
+/// Returns the bytes that a member has written to its log.
+fn log_bytes(cluster: &Cluster, member: usize) -> u64 {
+    let endpoint = &cluster.endpoints()[member];
+    let page = HttpRequest::get(endpoint, "/metrics").send().unwrap().text().unwrap();
+    let value = page.lines().find_map(|line| line.strip_prefix("etcd_disk_wal_write_bytes_total "));
+    value.unwrap().parse::<f64>().unwrap() as u64
+}
+
 /// A follower forgets the proposals whose clients have given up, but the leader still has them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
@@ -85,7 +94,7 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
     let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    let first = cluster.wait_status(leader).await.unwrap().raft_index;
+    let first = log_bytes(&cluster, leader);
     let client = cluster.client(followers[0]).await.unwrap();
     let hung = followers.map(|it| FaultyDisk::of(cluster.node(it), DiskFault::Hangs).unwrap());
     let mut writes = JoinSet::new();
@@ -96,11 +105,11 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
     }
     let answers = writes.join_all().await;
     assert!(answers.iter().any(|status| status.message() == "etcdserver: too many requests"));
-    let written = async || cluster.wait_status(leader).await.unwrap().raft_index - first;
-    assert_eq!(written().await, 3, "the window of 4 MiB has room for these");
+    let large = log_bytes(&cluster, leader);
+    assert_eq!((large - first) >> 20, 3, "the window of 4 MiB has room for these");
     let mut small = client.clone();
     tokio::spawn(async move { put_once(&mut small, "b", "").await });
-    let is_written = async || (written().await == 4).then_some(());
+    let is_written = async || (log_bytes(&cluster, leader) > large).then_some(());
     cluster.wait("a small write passes the large ones", is_written).await.unwrap();
     drop(hung);
     put(&cluster, followers[0], "a", "1").await;

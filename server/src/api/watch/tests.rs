@@ -256,8 +256,13 @@ async fn a_stalled_stream_uses_little_memory_and_loses_no_events() {
 }
 
 #[tokio::test]
-async fn a_watcher_that_lags_behind_a_compaction_is_canceled() {
-    let limits = Limits { ring_bytes: 1 << 20, batch_bytes: 256 << 10, ..Limits::default() };
+async fn a_watcher_that_lags_behind_a_compaction_and_the_ring_is_canceled() {
+    let limits = Limits {
+        ring_bytes: 1 << 20,
+        held_ring_bytes: 2 << 20,
+        batch_bytes: 256 << 10,
+        ..Limits::default()
+    };
     let member = Member::start(limits, 1 << 20).await;
     let mut slow = member.open().await;
     slow.create(all_keys());

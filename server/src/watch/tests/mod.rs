@@ -627,8 +627,10 @@ fn a_compaction_does_not_cancel_a_watcher_that_was_current() {
         (0..2 * LIMITS.queue_responses).for_each(|_| world.put("a"));
         world.model.compact(world.model.revision());
         world.clients.push(client);
-        world.finish();
+        world.publish();
+        world.settle();
         assert_eq!(world.clients[0].watchers.len(), 1);
+        world.finish();
     });
 }
 
