@@ -41,6 +41,11 @@ impl Log {
         if injected(Bug::LosesNewestEntries) {
             wal.truncate_after(wal.last().map_or(0, |last| last.index.saturating_sub(3)));
         }
+        // A start may continue from a snapshot file of a later term than the saved vote. This member must not
+        // campaign for that term or vote in it, so it has a vote for member 0.
+        let term = wal.last().map_or(0, |last| last.term);
+        let is_behind = vote.map_or(0, |vote| vote.leader_id.term) < term;
+        let vote = if is_behind { Some(openraft::vote::Vote::new(term, 0)) } else { vote };
         let newest_vote = Arc::new(Mutex::new(vote));
         Self { wal, vote, committed_vote_pending: false, committed, newest_vote }
     }
