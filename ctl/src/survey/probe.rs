@@ -39,8 +39,8 @@ impl EndpointAnswers {
         }
     }
 
-    /// Waits until one endpoint has answered and the others had `GRACE_PERIOD` to do so, or until
-    /// all have failed.
+    /// Waits until a voter has answered and the other endpoints had `GRACE_PERIOD` to do so, or until
+    /// all probes have ended. A learner is not enough, because it does not list the members.
     pub(super) async fn wait_for_first(
         &mut self,
         probes: &mut JoinSet<ProbeResult>,
@@ -57,7 +57,7 @@ impl EndpointAnswers {
             };
             let Some(result) = result else { return Ok(()) };
             self.add(result.expect("no task panics: that ends the process")?);
-            if deadline.is_none() && !self.answers.is_empty() {
+            if deadline.is_none() && self.answers.iter().any(|it| !it.status.is_learner) {
                 deadline = Some(Instant::now() + GRACE_PERIOD);
             }
         }
