@@ -2,7 +2,8 @@
 //! `kvjepsen`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -19,6 +20,7 @@ use rand::Rng;
 
 use crate::cluster::Cluster;
 use crate::plan::{self, Plan};
+use crate::reader;
 
 /// Number of wake-ups of the clients' runtime in a burst.
 const BURST_WAKE_UPS: std::ops::Range<u32> = 4..16;
@@ -64,6 +66,14 @@ pub async fn run(
     faults: impl Future<Output = Result<()>>,
 ) -> Result<String> {
     let (faults, pause) = (throttle.during(faults), plan.client_pause);
+    // The reader has no user.
+    let endpoints = (plan.workload != plan::Workload::Auth).then(|| cluster.endpoints());
+    let faults = async {
+        match endpoints {
+            Some(endpoints) => reader::read_during(endpoints, faults).await,
+            None => faults.await,
+        }
+    };
     match plan.workload {
         plan::Workload::Mixed => run_mixed(cluster, pause, faults).await,
         plan::Workload::Append => run_workload::<AppendWorkload>(cluster, pause, faults).await,

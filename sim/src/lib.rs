@@ -6,6 +6,7 @@
 //!  run        one seed: starts the cluster, the clients and the nemesis, then checks liveness
 //!  plan       what a seed stands for: members, settings, workload, faults
 //!  clients    the workloads and checkers of kvjepsen
+//!  reader     reads all keys in several ways, and compares the responses
 //!  nemesis/   injects the faults, and changes the membership as an operator does
 //!  cluster/   the machines; each member is `server::run`; restarts them, and checks each exit
 //!  ledger     checks every election and every applied entry inside the members
@@ -24,6 +25,7 @@ mod command;
 mod ledger;
 mod nemesis;
 mod plan;
+mod reader;
 mod run;
 
 pub use command::main;

@@ -10,6 +10,7 @@ use os::{Crash, LinkFault};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use store::Thresholds;
 
 /// Time for which clients run and faults happen.
 pub const FAULT_TIME: Duration = Duration::from_secs(60);
@@ -60,6 +61,7 @@ pub struct Settings {
     /// The election timeout is five heartbeats, and at least a second.
     pub heartbeat_millis: u64,
     pub pre_vote: bool,
+    pub thresholds: Thresholds,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -232,6 +234,7 @@ impl Plan {
                 snapshot_entries: log_uniform(rng, 24, 255),
                 heartbeat_millis: pick(rng, &[100, 200, 200, 300, 300, 300]),
                 pre_vote: rng.random_ratio(7, 8),
+                thresholds: draw_thresholds(&mut StdRng::seed_from_u64(seed)),
             },
             faults: draw_faults(rng, members, bad_disk),
         }
@@ -251,6 +254,16 @@ impl MachinePlan {
             sync_time: sync_time * pick(rng, &[1, 1, 1, 3]),
         }
     }
+}
+
+/// A plan has none, a quarter, half or all of the thresholds tiny. One that is tiny may hide the code
+/// beyond another.
+fn draw_thresholds(rng: &mut StdRng) -> Thresholds {
+    let tiny_quarters = pick(rng, &[0, 1, 2, 4]);
+    Thresholds::draw(|default, tiny| match rng.random_ratio(tiny_quarters, 4) {
+        true => log_uniform(rng, *tiny.start() as u64, *tiny.end() as u64) as usize,
+        false => default,
+    })
 }
 
 fn draw_faults(rng: &mut StdRng, members: usize, bad_disk: Option<usize>) -> Vec<PlannedFault> {

@@ -41,13 +41,14 @@ pub enum Bug {
     NewLeaderEndsLeases,
     ForgetsRenewals,
     LocksWithoutWaiting,
-    // Disks that lose synced writes or sync slowly. Only `kvsim` looks for these.
+    // Disks that lose synced writes or sync slowly, and tiny thresholds. Only `kvsim` looks for these.
     IgnoresLostEntries,
     GivesUpSlowVotes,
+    EmptiesLargeResponses,
 }
 
 impl Bug {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::AcknowledgesBeforeSync,
         Self::AcknowledgesBeforeWriting,
         Self::SkipsSyncs,
@@ -79,6 +80,7 @@ impl Bug {
         Self::LocksWithoutWaiting,
         Self::IgnoresLostEntries,
         Self::GivesUpSlowVotes,
+        Self::EmptiesLargeResponses,
     ];
 }
 

@@ -34,6 +34,8 @@ impl MemberOptions {
             "--log-retention-bytes=0".to_owned(),
             "--watch-progress-notify-interval=2s".to_owned(),
             "--bcrypt-cost=4".to_owned(),
+            // The budgets then have the sizes of the thresholds.
+            "--client-memory-bytes=512MiB".to_owned(),
         ];
         Self { flags, cluster_flags: Vec::new(), settings, is_verbose }
     }
@@ -52,6 +54,7 @@ impl MemberOptions {
         let (options, observer) = (self.clone(), ledger.observer(name, self.is_verbose));
         move || {
             panics::abort_on_panic();
+            options.settings.thresholds.install();
             server::observer::observe(observer);
             let config = options.config();
             server::logging::init(&config.log).expect("the log goes to stderr");

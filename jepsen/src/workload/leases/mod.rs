@@ -43,6 +43,10 @@ const CLIENTS: u64 = 9;
 /// elections.
 const LOCKS: u64 = 5;
 const ELECTIONS: std::ops::Range<u64> = 3..LOCKS;
+/// Half of the leases are for this lock or this election, so that these have long queues.
+const CROWDED: [u64; 2] = [0, ELECTIONS.start];
+/// Sizes of the value of a candidate. The last is above what a member counts as a small response.
+const VALUE_BYTES: [usize; 4] = [1, 1, 300, 20_000];
 /// TTL of the leases, in seconds; etcd grants at least two.
 const TTL: std::ops::Range<i64> = 1..11;
 /// Time limit for a client to acquire a lock.
@@ -226,7 +230,10 @@ impl LockClient {
         lease: &mut Lease,
         ttl: Duration,
     ) -> Result<()> {
-        let lock = self.rng.random_range(0..LOCKS);
+        let lock = match self.rng.random() {
+            true => CROWDED[self.rng.random_range(0..CROWDED.len())],
+            false => self.rng.random_range(0..LOCKS),
+        };
         let owner_key = self.acquire(client, lease, ttl, lock).await?;
         let from = Moment::now();
         if !lease.must_live() {
@@ -261,9 +268,11 @@ impl LockClient {
         ttl: Duration,
         lock: u64,
     ) -> Result<OwnerKey> {
+        let width = VALUE_BYTES[self.rng.random_range(0..VALUE_BYTES.len())];
+        let value = format!("{:width$}", self.client_id).into();
         let mut waiting = std::pin::pin!(timeout(
             LOCK_WITHIN,
-            OwnerKey::acquire(client.clone(), lock, lease.id, self.client_id)
+            OwnerKey::acquire(client.clone(), lock, lease.id, value)
         ));
         loop {
             tokio::select! {
@@ -364,10 +373,9 @@ enum OwnerKey {
 }
 
 impl OwnerKey {
-    async fn acquire(mut client: Client, lock: u64, lease: i64, client_id: u64) -> Result<Self> {
+    async fn acquire(mut client: Client, lock: u64, lease: i64, value: Vec<u8>) -> Result<Self> {
         let name = name(lock);
         if ELECTIONS.contains(&lock) {
-            let value = client_id.to_string().into();
             let request = CampaignRequest { name, lease, value };
             let elected = client.election.campaign(request).await?.into_inner();
             return Ok(Self::Election(elected.leader.context("an elected leader has a key")?));

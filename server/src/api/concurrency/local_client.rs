@@ -8,6 +8,7 @@ use proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, RangeRequest, RangeResponse,
     ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use store::mutants::{Bug, injected};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
@@ -118,8 +119,10 @@ impl LocalWatch {
 }
 
 /// These responses have one key at most for each range, so their reservation is not kept.
-fn response_of<T>(result: KvResult<T>) -> Result<T, Status> {
-    result.map(|(response, _)| response).map_err(without_code)
+fn response_of<T: Default>(result: KvResult<T>) -> Result<T, Status> {
+    let (response, memory) = result.map_err(without_code)?;
+    let is_emptied = injected(Bug::EmptiesLargeResponses) && memory.bytes() > 0;
+    Ok(if is_emptied { T::default() } else { response })
 }
 
 /// Removes the code of an error. etcd implements these services with its client library, which
