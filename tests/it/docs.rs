@@ -151,6 +151,8 @@ ip link set lo up
 server=
 replace_server() {
   if [ -n "$server" ]; then kill "$server"; wait "$server" || true; fi
+  # Emptied here, because the loop may read it before the new process has opened it.
+  : >log
   eval "exec $1" >log 2>&1 &
   server=$!
   until grep -qE 'ready to serve client requests|Ctrl-C stops all members' log; do
