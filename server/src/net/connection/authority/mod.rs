@@ -5,7 +5,7 @@
 //! server rejects the request before any code of kvd sees it. Therefore the bytes of a connection
 //! pass through this filter first:
 //!
-//! 1. HTTP/1 passes unchanged, and so does HTTP/2 if the first HEADERS frame has a valid
+//! 1. A connection passes unchanged if its first HEADERS frame has a valid
 //!    authority. After that every read goes directly to the socket, so that an ordinary client has
 //!    this cost for its first request only.
 //! 2. Otherwise the filter replaces such an authority by [`hpack::REPLACEMENT`] in each HEADERS frame of
@@ -109,11 +109,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityRewriter<S> {
 /// Position of the next byte in the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StreamPosition {
-    /// In the preface, after this number of bytes.
-    Preface(usize),
     /// In a frame header, which is held back until it is complete.
     Header,
-    /// In a frame that passes unchanged, with this number of bytes left.
+    /// In the preface or a frame that passes unchanged, with this number of bytes left.
     Payload(usize),
     /// In a HEADERS frame, which is held back until it is complete. This is its length with the
     /// header.
@@ -138,11 +136,10 @@ struct AuthorityFilter {
 
 impl Default for AuthorityFilter {
     fn default() -> Self {
-        let (held, ready) = (Vec::new(), Vec::new());
         AuthorityFilter {
-            position: StreamPosition::Preface(0),
-            partial_frame: held,
-            ready,
+            position: StreamPosition::Payload(PREFACE.len()),
+            partial_frame: Vec::new(),
+            ready: Vec::new(),
             ready_read: 0,
             url_found: false,
         }
@@ -153,7 +150,6 @@ impl AuthorityFilter {
     fn push_input(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let taken = match self.position {
-                StreamPosition::Preface(seen) => self.preface(seen, bytes),
                 StreamPosition::Header => self.header(bytes),
                 StreamPosition::Payload(left) => self.payload(left, bytes),
                 StreamPosition::Headers(length) => self.headers(length, bytes),
@@ -181,18 +177,6 @@ impl AuthorityFilter {
             self.ready.clear();
             self.ready_read = 0;
         }
-    }
-
-    fn preface(&mut self, seen: usize, bytes: &[u8]) -> usize {
-        let expected = &PREFACE[seen..];
-        let count = expected.len().min(bytes.len());
-        self.ready.extend_from_slice(&bytes[..count]);
-        self.position = match seen + count {
-            _ if bytes[..count] != expected[..count] => StreamPosition::PassThrough,
-            all if all == PREFACE.len() => StreamPosition::Header,
-            some => StreamPosition::Preface(some),
-        };
-        count
     }
 
     fn header(&mut self, bytes: &[u8]) -> usize {

@@ -167,14 +167,13 @@ fn the_first_request_enables_the_filter() {
 
 #[test]
 fn ordinary_connections_bypass_the_filter() {
-    for first in [&b"GET / HTTP/1.1\r\n"[..], &[PREFACE, &frame(HEADERS, 4, b"\x82")].concat()] {
-        let mut stream = AuthorityRewriter::new(Pieces(vec![first.to_vec()].into_iter()));
-        let mut room = [0; 64];
-        let mut cx = Context::from_waker(Waker::noop());
-        let read = Pin::new(&mut stream).poll_read(&mut cx, &mut ReadBuf::new(&mut room));
-        assert!(read.is_ready());
-        assert!(stream.filter.is_none());
-    }
+    let first = [PREFACE, &frame(HEADERS, 4, b"\x82")].concat();
+    let mut stream = AuthorityRewriter::new(Pieces(vec![first].into_iter()));
+    let mut room = [0; 64];
+    let mut cx = Context::from_waker(Waker::noop());
+    let read = Pin::new(&mut stream).poll_read(&mut cx, &mut ReadBuf::new(&mut room));
+    assert!(read.is_ready());
+    assert!(stream.filter.is_none());
 }
 
 /// Bytes that resemble frames.
