@@ -8,9 +8,8 @@ use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request
 use tokio::task::JoinSet;
 
 use super::{AttackedMember, send, shut_down};
-use crate::http2::{DATA, HEADERS, PING, SETTINGS, call, field, frame};
+use crate::http2::{DATA, HEADERS, PING, SETTINGS, WINDOW_UPDATE, call, field, frame};
 
-const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 const STREAM_WINDOW: usize = 64 << 10;

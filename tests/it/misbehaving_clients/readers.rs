@@ -14,10 +14,11 @@ use proto::etcdserverpb::{
 };
 
 use super::{AttackedMember, WAIT_TIMEOUT, assert_retryable, send, shut_down, status_line};
-use crate::http2::{DATA, END_STREAM, Http2Connection, RST_STREAM, SETTINGS, call, field, frame};
+use crate::http2::{
+    DATA, END_STREAM, Http2Connection, RST_STREAM, SETTINGS, WINDOW_UPDATE, call, field, frame,
+};
 
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
-const WINDOW_UPDATE: u8 = 8;
 const VALUE_BYTES: usize = 1 << 20;
 const VALUES: usize = 40;
 /// There is memory for four responses with all values.

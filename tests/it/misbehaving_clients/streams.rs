@@ -8,7 +8,9 @@ use harness::Client;
 use proto::etcdserverpb::StatusRequest;
 
 use super::{AttackedMember, has_goaway, send, shut_down, wait_closed};
-use crate::http2::{CONTINUATION, END_HEADERS, HEADERS, RST_STREAM, call, field, frame};
+use crate::http2::{
+    CONTINUATION, END_HEADERS, HEADERS, RST_STREAM, WINDOW_UPDATE, call, field, frame,
+};
 
 const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 /// `H2_STREAMS_MAX` and `STREAMS_MAX` of `server/src/limits.rs`.
@@ -57,6 +59,22 @@ async fn half_open_streams() {
     println!("{STREAMS_MAX} half-open streams: {} MB", member.peak_bytes() >> 20);
     shut_down(connections);
     member.check_recovery("half-open streams").await;
+}
+
+/// Calls that wait for memory do not read their data. They would block the other calls of their connection,
+/// if its window were smaller than theirs together.
+#[test]
+fn the_window_of_a_connection_grows_with_its_calls() {
+    const STREAMS: u32 = 200;
+    const STREAM_WINDOW: u32 = 64 << 10;
+    let member = AttackedMember::start(&[]);
+    let mut stream = member.connect_http2(&[]);
+    assert!(send(&mut stream, &streams(STREAMS)));
+    let mut window = 0;
+    while window < STREAMS * STREAM_WINDOW {
+        let increment = read_until(&mut stream, |kind, id| kind == WINDOW_UPDATE && id == 0);
+        window += u32::from_be_bytes(increment.try_into().unwrap());
+    }
 }
 
 /// Calls with long headers and without an end. The memory of the headers is limited to 128 MiB.
