@@ -40,6 +40,7 @@ pub struct MemberMetrics {
     pub revocation_list_error: Option<String>,
     /// True if the member was started with `--force-new-cluster`.
     pub has_force_new_cluster: bool,
+    pub is_log_on_btrfs: bool,
 }
 
 /// Bytes that a member has written to its disk.
@@ -132,6 +133,7 @@ impl MemberMetrics {
                 "kvd_election_timeout_seconds" => metrics.election_timeout = Some(value),
                 "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),
                 "kvd_force_new_cluster" => metrics.has_force_new_cluster = value > 0.0,
+                "kvd_wal_on_btrfs" => metrics.is_log_on_btrfs = value > 0.0,
                 "kvd_disk_free_bytes" => disk.free = value,
                 "kvd_disk_reserve_bytes" => disk.reserve = value,
                 "kvd_disk_written_bytes_total" => metrics.wear_mut().written = value,

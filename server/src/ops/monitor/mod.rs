@@ -14,10 +14,12 @@ mod report;
 mod survey;
 pub mod wear;
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::etcdserverpb::StatusResponse;
+use rustix::fs::{FsWord, statfs};
 
 use self::notify::SentNotifications;
 use self::report::CertificateFiles;
@@ -42,6 +44,9 @@ pub struct MonitorState {
     pub acceptors: Vec<Arc<Acceptor>>,
     /// True if the member was started with `--force-new-cluster`.
     pub has_force_new_cluster: bool,
+    /// True if the log is on btrfs, which writes about 70 KB of metadata for each sync. No file attribute
+    /// changes that.
+    pub is_log_on_btrfs: bool,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,
@@ -63,6 +68,7 @@ impl MonitorState {
             notify_error: Mutex::default(),
             acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
             has_force_new_cluster: config.force_new_cluster,
+            is_log_on_btrfs: is_on_btrfs(&dir.join("wal")),
             sent: config.monitor.notify.as_ref().map(sent),
             connector: tls.to_members.clone(),
             name: config.name.clone(),
@@ -71,6 +77,11 @@ impl MonitorState {
             newest: tokio::sync::Mutex::default(),
         }
     }
+}
+
+fn is_on_btrfs(path: &Path) -> bool {
+    const BTRFS_MAGIC: FsWord = 0x9123_683e;
+    statfs(path).is_ok_and(|disk| disk.f_type == BTRFS_MAGIC)
 }
 
 /// The monitor of one client runtime. Clones share it.

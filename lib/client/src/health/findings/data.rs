@@ -231,6 +231,19 @@ pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
     survey.answering().filter_map(to_finding).collect()
 }
 
+pub(super) fn logs_on_btrfs(survey: &Survey) -> Vec<Finding> {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
+        let what = format!("the log of {} is on btrfs", member.title());
+        let why = "btrfs writes about 75 KB for each sync, ext4 and xfs about 1 KB; that wears out \
+                   an SD card";
+        let fix = "restart the member with --wal-dir DIR, where DIR is on ext4 or xfs; it prints \
+                   the command that moves the log";
+        let is_on_btrfs = answer.metrics.as_ref().ok()?.is_log_on_btrfs;
+        is_on_btrfs.then(|| Finding::new(Severity::Advice, what, why, fix))
+    };
+    survey.answering().filter_map(to_finding).collect()
+}
+
 /// Finds members of etcd with much unused space in their file. Only etcd keeps such space until it
 /// is defragmented.
 pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {

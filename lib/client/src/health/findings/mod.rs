@@ -125,6 +125,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::failed_notifications,
     security::unprotected_endpoints,
     members::even_number,
+    data::logs_on_btrfs,
     data::fragmented,
     backups::missing,
 ];

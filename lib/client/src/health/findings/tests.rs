@@ -32,6 +32,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         certificate_lifetime: None,
         revocation_list_error: None,
         has_force_new_cluster: false,
+        is_log_on_btrfs: false,
         is_kvd: true,
         kvd_version: None,
         fsync_p99: Some(0.004),
@@ -428,6 +429,15 @@ fn a_card_is_worn_by_its_total_or_by_its_rate() {
         let what = format!("the card of n2 wears out: {text}");
         expect_finding(worn, Severity::Warning, &what, "kvctl member remove 2");
     }
+}
+
+#[test]
+fn a_log_on_btrfs_gets_advice() {
+    let on_btrfs = |survey: &mut Survey| {
+        let answer = survey.members[1].answer.as_mut().unwrap();
+        answer.metrics.as_mut().unwrap().is_log_on_btrfs = true;
+    };
+    expect_finding(on_btrfs, Severity::Advice, "the log of n2 is on btrfs", "--wal-dir");
 }
 
 #[test]

@@ -159,6 +159,9 @@ impl MemberMetrics {
             text.family("kvd_notify_failed", "gauge", help);
             text.series("kvd_notify_failed", &[("reason", reason)], 1u64);
         }
+        if self.monitor.is_log_on_btrfs {
+            text.gauge("kvd_wal_on_btrfs", "1 if the log is on a btrfs file system.", 1u64);
+        }
         let Some(written) = self.monitor.wear.read() else { return };
         let help =
             "Bytes that this member has written to disks since its data began, without backups.";
