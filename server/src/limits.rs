@@ -56,6 +56,13 @@ pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of a call that waits for the memory of its response, unless the client has set a shorter one.
 pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// Time after a request for the progress in which a watch stream gets progress notifications after each write.
+pub const EARLY_PROGRESS_TIME: Duration = Duration::from_secs(1);
+
+/// Pause after these notifications, for each watcher of the stream. So a stream gets 200 a second on average
+/// at most. A longer pause would slow down `kubectl apply`, which needs one after each object.
+pub const EARLY_PROGRESS_PAUSE: Duration = Duration::from_millis(5);
+
 /// Snapshots that clients may read at the same time.
 pub const SNAPSHOT_READERS_MAX: usize = 16;
 

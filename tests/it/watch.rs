@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::{Client, Node, NodeOptions, Target};
+use harness::{Client, Cluster, Members as _, Node, NodeOptions, Target};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, PutRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    CompactionRequest, PutRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -380,4 +381,59 @@ async fn all_of(tasks: Vec<JoinHandle<Vec<Change>>>) -> Vec<Vec<Change>> {
             .push(timeout(WAIT_TIMEOUT, task).await.expect("the watchers finish in time").unwrap());
     }
     results
+}
+
+/// Watch ID in the answer to a request for the progress.
+const ALL_WATCHERS: i64 = -1;
+
+impl Reader {
+    /// Opens a stream with one watcher that wants progress notifications, of a key that does not change.
+    async fn of_quiet_key(endpoint: &str) -> Self {
+        let quiet = WatchCreateRequest { progress_notify: true, ..watcher_of("quiet", "", 0) };
+        Self::open(endpoint, vec![quiet]).await.unwrap()
+    }
+
+    /// Asks for the progress. Returns the revisions of the notifications that come before the answer.
+    async fn notified_before_progress(&mut self) -> Vec<i64> {
+        let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        self.requests.send(WatchRequest { request_union }).unwrap();
+        let mut revisions = Vec::new();
+        loop {
+            let response = self.responses.message().await.unwrap().expect("the stream continues");
+            if response.watch_id == ALL_WATCHERS {
+                return revisions;
+            }
+            revisions.push(response.header.unwrap().revision);
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_member_reports_the_writes_at_another_after_a_request_for_the_progress() {
+    let cluster = Cluster::start(Target::Kvd, 3).unwrap();
+    for member in cluster.member_indices() {
+        let mut writer = Client::connect(&cluster.endpoint((member + 1) % 3)).await.unwrap();
+        let mut reader = Reader::of_quiet_key(&cluster.endpoint(member)).await;
+        // On a busy machine, a write may take longer than the second after a request.
+        let notified = async {
+            while reader.notified_before_progress().await.is_empty() {
+                put(&mut writer, "other", Vec::new()).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, notified).await.expect("a notification follows a write");
+    }
+}
+
+#[tokio::test]
+async fn no_notification_follows_a_write_without_early_progress() {
+    let options = NodeOptions::new(Target::Kvd).arg("--watch-early-progress=false");
+    let node = Node::start(options).unwrap();
+    let mut writer = Client::connect(&node.endpoint()).await.unwrap();
+    let mut reader = Reader::of_quiet_key(&node.endpoint()).await;
+    for _ in 0..10 {
+        assert_eq!(reader.notified_before_progress().await, [0; 0]);
+        put(&mut writer, "other", Vec::new()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }

@@ -82,6 +82,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         max_concurrent_streams: max_concurrent_streams(s)?,
         grpc_keepalive: grpc_keepalive(s)?,
         watch_progress_notify_interval: progress_interval(s)?,
+        watch_early_progress: flag("watch-early-progress")?,
         auth_token: s.parse("auth-token", auth_token::parse)?,
         auth_token_ttl: auth_token::ttl(integer(s, "auth-token-ttl")?),
         bcrypt_cost: integer(s, "bcrypt-cost")? as u32,

@@ -136,6 +136,7 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     pub grpc_keepalive: GrpcKeepalive,
     pub watch_progress_notify_interval: Duration,
+    pub watch_early_progress: bool,
 
     pub auth_token: TokenKind,
     /// Time after its last use at which a simple token expires.

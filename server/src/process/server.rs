@@ -530,6 +530,7 @@ fn watch_limits(config: &Config) -> crate::watch::Limits {
     let lane_bytes = memory::scaled(defaults.lane_bytes, config.memory.client_memory_bytes);
     crate::watch::Limits {
         progress_interval: config.watch_progress_notify_interval,
+        early_progress_time: defaults.early_progress_time.filter(|_| config.watch_early_progress),
         // The ring shares most of its events with the rows that wait for a checkpoint.
         ring_bytes: config.memory.recent_bytes_max / 2,
         held_ring_bytes: memory::watcher_bytes(config.memory.client_memory_bytes),

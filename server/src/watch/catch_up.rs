@@ -358,7 +358,7 @@ impl LaneState {
         if batch.events.is_empty() {
             return Step::Advanced;
         }
-        self.watchers[key].had_events = true;
+        self.watchers[key].record_sent(&batch);
         self.signal.events.fetch_add(batch.events.len(), Ordering::Relaxed);
         let outgoing = Outgoing::events(result.published, id, batch, fragment);
         self.held_bytes += self.streams[stream].send(&outgoing);

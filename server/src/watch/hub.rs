@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use super::ring::{Ring, run_bytes};
 use crate::blocking_threads::BlockingThreads;
+use crate::limits::{EARLY_PROGRESS_PAUSE, EARLY_PROGRESS_TIME};
 use crate::storage::store_handle::StoreHandle;
 
 /// Reads of history for watchers that wait for the disk at the same time, and the same for previous values
@@ -52,6 +53,10 @@ pub struct Limits {
     /// Interval at which a watcher without events gets the revision, if it asked for that. Up to a
     /// tenth is added at random.
     pub progress_interval: Duration,
+    /// Time after a request for the progress in which such a watcher also gets the revision after each write.
+    pub early_progress_time: Option<Duration>,
+    /// Pause after these notifications, for each watcher of the stream.
+    pub early_progress_pause: Duration,
 }
 
 impl Default for Limits {
@@ -72,6 +77,8 @@ impl Default for Limits {
             step_revisions: thresholds.watch_step_revisions,
             step_bytes: thresholds.watch_step_bytes,
             progress_interval: Duration::from_secs(600),
+            early_progress_time: Some(EARLY_PROGRESS_TIME),
+            early_progress_pause: EARLY_PROGRESS_PAUSE,
         }
     }
 }

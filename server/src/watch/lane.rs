@@ -45,7 +45,7 @@ pub(super) struct LaneState {
     pub(super) held_bytes: usize,
     /// Synced watchers whose batch is not empty. Only while a run is matched.
     watchers_with_batch: Vec<usize>,
-    /// Streams whose request for the progress waits for the next run.
+    /// Streams that wait for the next run to report the progress.
     pub(super) streams_awaiting_run: BTreeSet<usize>,
     pub(super) closed: bool,
 }
@@ -190,7 +190,7 @@ impl LaneState {
                 self.signal.lagging.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            watcher.had_events = true;
+            watcher.record_sent(&batch);
             self.signal.events.fetch_add(batch.events.len(), Ordering::Relaxed);
             let (id, fragment) = (watcher.id, watcher.options.fragment);
             self.held_bytes += stream.push(Outgoing::events(batch.last, id, batch, fragment));

@@ -32,6 +32,7 @@ mod catch_up;
 mod hub;
 mod index;
 mod lane;
+mod progress;
 mod requests;
 mod ring;
 mod stream;

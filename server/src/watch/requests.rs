@@ -5,18 +5,14 @@ use std::sync::atomic::Ordering;
 
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use store::mutants::{Bug, injected};
 
 use super::lane::LaneState;
-use super::stream::{Outgoing, Stream};
+use super::stream::{NO_WATCHER, Outgoing};
 use super::watcher::{Batch, Position, WatchOptions, Watcher};
 use crate::memory::WATCHERS;
 
 /// Memory of one watcher without its keys; 780 bytes were measured.
 const WATCHER_BYTES: usize = 1 << 10;
-
-/// Watch ID for no watcher, in answers to refused requests, and for all watchers of a stream.
-const NO_WATCHER: i64 = -1;
 
 /// Reasons not to create a watcher, in etcd's words, because clients look for some of them.
 const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -69,6 +65,7 @@ impl LaneState {
             batch: Batch::default(),
             hold: None,
             had_events: false,
+            last_event: 0,
             reservation,
         });
         self.streams[stream].watchers.insert(id, key);
@@ -119,87 +116,11 @@ impl LaneState {
         self.push(stream, Outgoing::control(current, response));
     }
 
-    /// Sends the revision for all watchers of a stream, if all have started. The request waits while a
-    /// watcher is lagging, or starts at a revision that is applied but not published, or the queue is
-    /// full. All requests that wait get one response.
-    fn progress_of_all(&mut self, stream: usize) {
-        self.drain();
-        let mut watchers = self.streams[stream].watchers.values().peekable();
-        let is_lagging =
-            |key: &usize| matches!(self.watchers[*key].position, Position::Lagging { .. });
-        let applied = self.hub.source.revision();
-        let awaits_run =
-            |key: &usize| !self.is_current(*key) && self.watchers[*key].options.start <= applied;
-        let needs_run = watchers.clone().any(awaits_run);
-        let must_wait = needs_run || watchers.clone().any(is_lagging) || self.is_full(stream);
-        if watchers.peek().is_some() && watchers.all(|key| self.is_current(*key)) {
-            self.push_progress(stream, NO_WATCHER);
-        }
-        if needs_run {
-            self.streams_awaiting_run.insert(stream);
-        }
-        self.streams[stream].progress_requested = must_wait;
-    }
-
-    /// Answers a request for the progress that has waited, if it can. No step of the stream may be under way.
-    pub(super) fn answer_waiting_progress(&mut self, stream: usize) {
-        let Stream { progress_requested, lagging, .. } = &self.streams[stream];
-        if *progress_requested && lagging.is_empty() && !self.is_full(stream) {
-            self.progress_of_all(stream);
-        }
-    }
-
     pub(super) fn is_full(&self, stream: usize) -> bool {
         self.streams[stream].is_full(&self.hub.limits, self.held_bytes)
     }
 
-    /// Begins to send the revision to the watchers of a stream that asked for progress and had no events
-    /// since the last tick. An unfinished tick continues instead.
-    pub(super) fn tick(&mut self, stream: usize) {
-        self.drain();
-        self.streams[stream].tick_from.get_or_insert(i64::MIN);
-        self.continue_tick(stream);
-    }
-
-    /// Queues the notifications of a tick for which there is room. Half of the queue is left to events.
-    pub(super) fn continue_tick(&mut self, stream: usize) {
-        while let Some(from) = self.streams[stream].tick_from
-            && !self.is_full(stream)
-            && !self.streams[stream].is_half_full(&self.hub.limits)
-        {
-            let next = self.streams[stream].watchers.range(from..).next().map(|(_, key)| *key);
-            let Some(key) = next else {
-                self.streams[stream].tick_from = None;
-                return;
-            };
-            let watcher = &mut self.watchers[key];
-            let (id, is_idle) = (watcher.id, !std::mem::take(&mut watcher.had_events));
-            self.streams[stream].tick_from = id.checked_add(1);
-            if watcher.options.progress && is_idle && self.is_current(key) {
-                self.push_progress(stream, id);
-            }
-        }
-    }
-
-    /// True if the watcher has everything up to the cursor, and the cursor has reached its
-    /// requested start revision or, without one, the revision in the answer to its creation.
-    fn is_current(&self, key: usize) -> bool {
-        let watcher = &self.watchers[key];
-        let Position::Synced { from } = watcher.position else { return false };
-        from <= self.cursor + 1 && watcher.options.start <= self.cursor
-    }
-
-    /// Queues the cursor's revision behind all events up to it: they are in the queue already, or
-    /// were taken from it. Does nothing if the queue is full.
-    fn push_progress(&mut self, stream: usize, watch_id: i64) {
-        if !self.is_full(stream) {
-            let response = WatchResponse { watch_id, ..Default::default() };
-            let ahead = i64::from(injected(Bug::ProgressAheadOfEvents));
-            self.push(stream, Outgoing::control(self.cursor + ahead, response));
-        }
-    }
-
-    fn push(&mut self, stream: usize, outgoing: Outgoing) {
+    pub(super) fn push(&mut self, stream: usize, outgoing: Outgoing) {
         self.held_bytes += self.streams[stream].push(outgoing);
     }
 }

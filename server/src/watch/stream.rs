@@ -11,6 +11,9 @@ use super::hub::Limits;
 use super::watcher::Batch;
 use crate::memory::Reservation;
 
+/// Watch ID for no watcher, in answers to refused requests, and for all watchers of a stream.
+pub(super) const NO_WATCHER: i64 = -1;
+
 /// A response to a client. Its header has only the revision.
 #[derive(Debug)]
 pub struct Outgoing {
@@ -77,6 +80,22 @@ fn revision_of(event: &Event) -> i64 {
     kv.expect("the store has encoded it").mod_revision
 }
 
+/// A pass over the watchers of a stream, which sends the revision to those with `progress_notify`.
+#[derive(Clone, Copy)]
+pub(super) struct Round {
+    pub(super) kind: RoundKind,
+    /// Watch ID from which it continues.
+    pub(super) from: i64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RoundKind {
+    /// For the watchers that had no event since the last periodic round.
+    Periodic,
+    /// For the watchers that had no event in the newest revision.
+    Early,
+}
+
 /// One stream: its watchers, and the queue of responses its reader has not taken yet.
 #[derive(Default)]
 pub(super) struct Stream {
@@ -91,8 +110,8 @@ pub(super) struct Stream {
     pub(super) lagging: VecDeque<usize>,
     /// True if a request for the progress waits for lagging watchers or for room in the queue.
     pub(super) progress_requested: bool,
-    /// Watch ID from which an unfinished tick of progress notifications continues.
-    pub(super) tick_from: Option<i64>,
+    /// The round of progress notifications that waits for room in the queue.
+    pub(super) round: Option<Round>,
     /// Bytes of a lagging watcher's unfinished batch, with what a step on another thread may add.
     pub(super) reading_bytes: usize,
     queue: VecDeque<Outgoing>,

@@ -1,16 +1,15 @@
 //! A watch stream as the gRPC service sees it: takes requests, and returns responses.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::Instant;
 
 use proto::etcdserverpb::WatchRequest;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use tokio::time::{Instant, Sleep, sleep};
 
 use super::catch_up::{DiskStep, Step};
 use super::lane::Lane;
+use super::progress::RoundTimers;
 use super::stream::Outgoing;
 use crate::telemetry::metrics::METRICS;
 
@@ -21,27 +20,29 @@ const STEPS_MAX: usize = 3;
 pub struct Subscription {
     lane: Arc<Lane>,
     stream: usize,
-    /// Timer of progress responses. Set once a watcher has asked for them.
-    ticks: Option<Ticks>,
+    /// Set once a watcher has asked for progress notifications.
+    rounds: Option<RoundTimers>,
     /// The step of a lagging watcher that waits for the disk. The other lagging watchers wait for it.
     disk_step: Option<DiskStep>,
     /// The later revisions of a response that was too large.
     rest: Option<Outgoing>,
     /// When the last response was returned, and its number of events. Until the next one is polled,
     /// it waits for the connection.
-    sending: Option<(std::time::Instant, usize)>,
-}
-
-struct Ticks {
-    period: Duration,
-    next: Pin<Box<Sleep>>,
+    sending: Option<(Instant, usize)>,
 }
 
 impl Subscription {
     /// Creates a stream of a lane. Dropping it releases everything it holds.
     pub fn new(lane: &Arc<Lane>) -> Self {
         let stream = lane.state().add_stream();
-        Self { lane: lane.clone(), stream, ticks: None, disk_step: None, rest: None, sending: None }
+        Self {
+            lane: lane.clone(),
+            stream,
+            rounds: None,
+            disk_step: None,
+            rest: None,
+            sending: None,
+        }
     }
 
     /// True if requests should be taken from the client. False while it leaves responses unread.
@@ -50,16 +51,17 @@ impl Subscription {
     }
 
     pub fn handle(&mut self, request: WatchRequest) {
-        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
-            && create.progress_notify
-            && self.ticks.is_none()
-        {
-            // Random, so that watchers created together do not all get their progress at once.
-            let interval = self.lane.hub.limits.progress_interval;
-            let period = interval + interval.mul_f64(0.1 * rand::random::<f64>());
-            self.ticks = Some(Ticks { period, next: Box::pin(sleep(period)) });
+        let mut state = self.lane.state();
+        match (&request.request_union, &mut self.rounds) {
+            (Some(RequestUnion::CreateRequest(create)), None) if create.progress_notify => {
+                self.rounds = Some(RoundTimers::new(self.lane.hub.limits.progress_interval));
+            }
+            (Some(RequestUnion::ProgressRequest(_)), Some(rounds)) => {
+                rounds.progress_requested(&mut state);
+            }
+            _ => {}
         }
-        self.lane.state().handle(self.stream, request);
+        state.handle(self.stream, request);
     }
 
     /// Answers a request for a watcher that must not be created.
@@ -80,13 +82,12 @@ impl Subscription {
             },
         };
         self.rest = outgoing.split_off(self.lane.hub.limits.response_bytes);
-        self.sending = Some((std::time::Instant::now(), outgoing.response.events.len()));
+        self.sending = Some((Instant::now(), outgoing.response.events.len()));
         Poll::Ready(Some(outgoing))
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Outgoing>> {
         self.lane.state().sent(self.stream);
-        self.poll_ticks(context);
         for _ in 0..STEPS_MAX {
             match self.step(context) {
                 Step::Response(outgoing) => return Poll::Ready(Some(outgoing)),
@@ -125,7 +126,10 @@ impl Subscription {
             if self.disk_step.is_none() {
                 state.answer_waiting_progress(self.stream);
             }
-            state.continue_tick(self.stream);
+            if let Some(rounds) = &mut self.rounds {
+                rounds.poll(&mut state, self.stream, context);
+            }
+            state.continue_round(self.stream);
             state.streams[self.stream].take()
         };
         match queued {
@@ -138,16 +142,6 @@ impl Subscription {
     #[cfg(test)]
     pub(super) fn stream(&self) -> usize {
         self.stream
-    }
-
-    fn poll_ticks(&mut self, context: &mut Context<'_>) {
-        let Some(ticks) = &mut self.ticks else { return };
-        while ticks.next.as_mut().poll(context).is_ready() {
-            ticks.next.as_mut().reset(Instant::now() + ticks.period);
-            let began = std::time::Instant::now();
-            self.lane.state().tick(self.stream);
-            METRICS.watches.progress.record(began.elapsed());
-        }
     }
 }
 

@@ -62,10 +62,18 @@ pub(super) struct Watcher {
     /// Set if it lags and was synced before. It reads the ring even below a compaction, and does not wait
     /// behind reads of history for that.
     pub(super) hold: Option<Hold>,
-    /// True if it was sent events since the last progress tick.
+    /// True if it was sent events since the last periodic round of progress notifications.
     pub(super) had_events: bool,
+    /// Revision of the last event that it was sent.
+    pub(super) last_event: i64,
     /// Memory reservation of the watcher.
     pub(super) reservation: Reservation,
+}
+
+impl Watcher {
+    pub(super) fn record_sent(&mut self, batch: &Batch) {
+        (self.had_events, self.last_event) = (true, batch.last);
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

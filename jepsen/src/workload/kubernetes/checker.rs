@@ -119,7 +119,10 @@ impl WatcherState<'_> {
                 self.expect_complete(change.at, known)?;
                 self.change(change, *before, *requested_compaction)?;
             }
-            Observation::Progress(at) => self.expect_complete(at + 1, known)?,
+            Observation::Progress(at) => {
+                ensure!(*at >= self.revision, "progress to {at} comes after {}", self.revision);
+                self.expect_complete(at + 1, known)?;
+            }
             Observation::Compacted { at, requested_compaction } => {
                 ensure!(
                     at <= requested_compaction,
@@ -237,6 +240,11 @@ mod tests {
         ("an event follows the progress notification that covers it", |observations, place| {
             observations
                 .insert(place, Observation::Progress(observations[place].revision_after(0)));
+            true
+        }),
+        ("a progress notification goes back", |observations, place| {
+            let earlier = observations[place].revision_after(0) - 1;
+            observations.insert(place + 1, Observation::Progress(earlier));
             true
         }),
         ("a compaction that no client requested", |observations, place| {

@@ -6,6 +6,7 @@
 //! was read. So under all faults, every watcher
 //! - receives the updates of an object one by one: none is missing, duplicated or early;
 //! - receives the previous object with each event;
+//! - asks for the progress, and receives no notification before the events up to its revision;
 //! - has the same objects as a list of the same revision.
 
 mod checker;

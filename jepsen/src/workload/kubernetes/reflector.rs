@@ -1,16 +1,21 @@
 //! Client that keeps a copy of all objects of a kind, with a list and a watch at one member.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail};
 use harness::workload::{Connection, WorkloadClient, with_timeout};
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use proto::mvccpb;
 use proto::mvccpb::event::EventType;
 use tokio::sync::watch;
-use tokio_stream::StreamExt as _;
+use tokio_stream::{Stream, StreamExt as _};
 
 use super::history::{Change, Object, Observation};
 use super::{Fences, KINDS, KubernetesContext, list, prefix, range_end_of, read};
+
+/// Longer than the second in which kvd reports the progress after each write, so that this begins and ends often.
+const PROGRESS_REQUEST_INTERVAL: Duration = Duration::from_millis(1300);
 
 pub(super) struct Reflector {
     context: KubernetesContext,
@@ -75,9 +80,9 @@ impl Reflector {
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The stream of requests stays open, or the server would end the watch.
-        let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+        let requests = tokio_stream::once(RequestUnion::CreateRequest(create))
+            .chain(progress_requests())
+            .map(|request| WatchRequest { request_union: Some(request) });
         let Ok(stream) = with_timeout(client.watch.watch(requests)).await else { return Ok(()) };
         let mut stream = stream.into_inner();
         let mut fences = self.fences.clone();
@@ -117,6 +122,12 @@ impl Reflector {
         }
         Ok(())
     }
+}
+
+/// Returns requests for the progress without an end: one at once, and one after each interval.
+fn progress_requests() -> impl Stream<Item = RequestUnion> {
+    let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+    tokio_stream::iter(std::iter::repeat(request)).throttle(PROGRESS_REQUEST_INTERVAL)
 }
 
 fn parse(event: &mvccpb::Event, requested_compaction: i64) -> Result<Observation> {

@@ -108,6 +108,13 @@ pub static LIMITS: &[OptionSpec] = &[
     )
     .experimental(),
     option(
+        "watch-early-progress",
+        Bool,
+        "true",
+        "Send progress notifications after each write, for a second after a stream has asked for \
+         the progress. Kubernetes then answers reads sooner.",
+    ),
+    option(
         "warning-apply-duration",
         Duration,
         "100ms",

@@ -44,7 +44,7 @@ pub struct MonitorState {
     pub acceptors: Vec<Arc<Acceptor>>,
     /// True if the member was started with `--force-new-cluster`.
     pub has_force_new_cluster: bool,
-    /// True if the log is on btrfs, which writes about 70 KB of metadata for each sync. No file attribute
+    /// True if the log is on btrfs, which writes about 75 KB for each sync. No file attribute
     /// changes that.
     pub is_log_on_btrfs: bool,
     /// None without `--notify`.

@@ -56,7 +56,7 @@ fn all_idle_watchers_of_a_stream_get_a_progress_notification() {
         }
         client.read(&world.model, usize::MAX);
         world.put("b");
-        world.lane.state().tick(client.subscription.stream());
+        world.lane.state().begin_round(client.subscription.stream(), RoundKind::Periodic);
         client.read(&world.model, usize::MAX);
         assert!(client.watchers.values().all(|watcher| watcher.next == 3), "{:?}", client.watchers);
     });

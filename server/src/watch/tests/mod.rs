@@ -3,6 +3,7 @@
 //!
 //! Tasks are polled only when they were woken, so a lost wake-up shows as a missing event.
 
+mod early_progress;
 mod large_revisions;
 mod many_watchers;
 pub(crate) mod model;
@@ -28,6 +29,7 @@ use tokio::time::timeout;
 
 use self::model::{Change, Model};
 use super::hub::WATCH_DISK_READS_MAX;
+use crate::watch::stream::RoundKind;
 use crate::watch::watcher::WatchOptions;
 use crate::watch::{HistorySource, Hub, Lane, Limits, Stats, Subscription};
 
@@ -47,6 +49,8 @@ const LIMITS: Limits = Limits {
     step_revisions: 2,
     step_bytes: 300,
     progress_interval: Duration::from_secs(3600),
+    early_progress_time: Some(Duration::from_secs(3600)),
+    early_progress_pause: Duration::from_millis(1),
 };
 
 #[derive(Clone, Debug)]
@@ -65,7 +69,7 @@ enum Op {
     Create(Index, WatchCreateRequest, Start),
     Cancel(Index, i64),
     Progress(Index),
-    Tick(Index),
+    Round(Index, RoundKind),
     /// The client reads responses.
     Read(Index, usize),
     Drop(Index),
@@ -126,7 +130,8 @@ fn op() -> impl Strategy<Value = Op> {
         6 => (stream(), create(), start()).prop_map(|(at, create, start)| Op::Create(at, create, start)),
         2 => (stream(), 0..5i64).prop_map(|(at, id)| Op::Cancel(at, id)),
         3 => stream().prop_map(Op::Progress),
-        2 => stream().prop_map(Op::Tick),
+        2 => stream().prop_map(|at| Op::Round(at, RoundKind::Periodic)),
+        2 => stream().prop_map(|at| Op::Round(at, RoundKind::Early)),
         10 => (stream(), 1..8usize).prop_map(|(at, count)| Op::Read(at, count)),
         1 => stream().prop_map(Op::Drop),
     ]
@@ -234,9 +239,11 @@ impl World {
             }
             Op::Cancel(at, id) => self.with(at, |client, _| client.cancel(id)),
             Op::Progress(at) => self.with(at, |client, _| client.progress()),
-            Op::Tick(at) => {
+            Op::Round(at, kind) => {
                 let lane = self.lane.clone();
-                self.with(at, |client, _| lane.state().tick(client.subscription.stream()));
+                self.with(at, |client, _| {
+                    lane.state().begin_round(client.subscription.stream(), kind)
+                });
             }
             Op::Read(at, count) => self.with(at, |client, model| client.read(model, count)),
             Op::Drop(at) => {
@@ -339,6 +346,8 @@ struct Client {
     watchers: BTreeMap<i64, Expected>,
     /// Revision of the last progress notification for all watchers.
     progress_revision: Option<i64>,
+    /// Watch ID and revision of the notifications for single watchers.
+    notified: Vec<(i64, i64)>,
 }
 
 /// A created watcher that has received everything before `next`.
@@ -374,6 +383,7 @@ impl Client {
             answers: VecDeque::new(),
             watchers: BTreeMap::new(),
             progress_revision: None,
+            notified: Vec::new(),
         }
     }
 
@@ -508,6 +518,8 @@ impl Client {
         assert!(any);
         if watch_id == -1 {
             self.progress_revision = Some(revision);
+        } else {
+            self.notified.push((watch_id, revision));
         }
     }
 }
