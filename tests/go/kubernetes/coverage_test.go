@@ -18,7 +18,7 @@ import (
 const publishedPackage = "k8s.io/apiserver/pkg/storage/testing"
 
 func TestEveryPublishedTestIsRun(t *testing.T) {
-	output, err := exec.Command("go", "list", "-mod=readonly", "-f", "{{.Dir}}", publishedPackage).Output()
+	output, err := exec.Command("go", "list", "-mod=readonly", "-modfile="+moduleFile, "-f", "{{.Dir}}", publishedPackage).Output()
 	suite.Must(t, err)
 	notRun := map[string]bool{}
 	isTest := regexp.MustCompile(`^Run(Optional)?(Test|Watch|Send)`)

@@ -36,10 +36,6 @@ func TestStoreCreateWithKeyExist(t *testing.T) {
 	storagetesting.RunTestCreateWithKeyExist(storeTestArgs(t))
 }
 
-func TestStoreGet(t *testing.T) {
-	storagetesting.RunTestGet(storeTestArgs(t))
-}
-
 func TestStoreUnconditionalDelete(t *testing.T) {
 	storagetesting.RunTestUnconditionalDelete(storeTestArgs(t))
 }
@@ -205,7 +201,7 @@ func TestStoreStats(t *testing.T) {
 		t.Run(fmt.Sprintf("Sizes=%v", sizes), func(t *testing.T) {
 			s := newFixture(t)
 			if sizes {
-				suite.Must(t, s.store.enableSizeEstimation(s.podKeys))
+				suite.Must(t, s.store.EnableResourceSizeEstimation(s.podKeys))
 			}
 			storagetesting.RunTestStats(s.ctx, t, s.store, s.store.codec, s.store.transformer, sizes)
 		})

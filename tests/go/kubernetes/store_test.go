@@ -51,15 +51,24 @@ type fixture struct {
 // apiStore is the API server's store with a transformer that a test can replace.
 type apiStore struct {
 	storage.Interface
-	codec                runtime.Codec
-	transformer          *swappableTransformer
-	enableSizeEstimation func(storage.KeysFunc) error
+	codec       runtime.Codec
+	transformer *swappableTransformer
+}
+
+// etcdStore is the store of the package etcd3, which does not export its type.
+type etcdStore interface {
+	storage.Interface
+	Close()
 }
 
 type storeOptions struct {
 	// prefix begins every key. The default is empty.
 	prefix string
 	codec  runtime.Codec
+	// clusterScoped is true if keys have no namespace.
+	clusterScoped bool
+	// splitKey replaces the function that finds the name and the namespace in a key, which 1.38 has.
+	splitKey func(key string) (name, namespace string, err error)
 	// wrap wraps the transformer between encoded objects and stored bytes.
 	wrap func(value.Transformer) value.Transformer
 }
@@ -95,16 +104,12 @@ func newStore(t *testing.T, client *kubernetes.Client, options storeOptions) *ap
 	leases := etcd3.NewDefaultLeaseManagerConfig()
 	// Tests wait for objects with a TTL to expire, and the reuse of leases delays that.
 	leases.ReuseDurationSeconds = 1
-	versioner := storage.APIObjectVersioner{}
 	compactor := etcd3.NewCompactor(client.Client, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
-	store, err := etcd3.New(client, compactor, codec, newPod, newPodList, options.prefix, podsPrefix, podResource,
-		used, leases, etcd3.NewDefaultDecoder(codec, versioner), versioner)
+	store, err := newEtcdStore(client, compactor, codec, options, used, leases)
 	suite.Must(t, err)
 	t.Cleanup(store.Close)
-	return &apiStore{
-		Interface: store, codec: codec, transformer: transformer, enableSizeEstimation: store.EnableResourceSizeEstimation,
-	}
+	return &apiStore{Interface: store, codec: codec, transformer: transformer}
 }
 
 func newPod() runtime.Object     { return &example.Pod{} }
@@ -150,6 +155,10 @@ func (s *swappableTransformer) swap(next value.Transformer) func() {
 		defer s.mutex.Unlock()
 		s.current = before
 	}
+}
+
+func (s *apiStore) UnderlyingStorage() storage.Interface {
+	return s.Interface
 }
 
 func (s *apiStore) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {

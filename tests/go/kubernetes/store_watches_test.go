@@ -41,10 +41,6 @@ func TestStoreWatcherTimeout(t *testing.T) {
 	storagetesting.RunTestWatcherTimeout(storeTestArgs(t))
 }
 
-func TestStoreWatchDeleteEventObjectHaveLatestRV(t *testing.T) {
-	storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(storeTestArgs(t))
-}
-
 func TestStoreWatchInitializationSignal(t *testing.T) {
 	storagetesting.RunTestWatchInitializationSignal(storeTestArgs(t))
 }

@@ -19,7 +19,7 @@ use harness::{Cluster, ClusterOptions, Members, Target, build_programs};
 use tokio::signal::unix::{SignalKind, signal};
 
 const USAGE: &str = "\
-usage: tests/go/run [clients] [kubernetes] [options]
+usage: tests/go/run [clients] [kubernetes] [kubernetes-1.37] [options]
 
 Runs suites written in Go (all, if none is named), each against a new cluster on this machine.
   --members N      number of members: 1 (default) or 3
@@ -28,11 +28,21 @@ Runs suites written in Go (all, if none is named), each against a new cluster on
   --run REGEX      only tests whose names match
 Environment: KVD_BIN and KVD_ETCD are programs to run instead of those that were built.";
 
-const SUITES: [&str; 2] = ["clients", "kubernetes"];
+const SUITES: [Suite; 3] = [
+    Suite { name: "clients", dir: "clients", build_flags: &[] },
+    Suite { name: "kubernetes", dir: "kubernetes", build_flags: &[] },
+    Suite {
+        name: "kubernetes-1.37",
+        dir: "kubernetes",
+        build_flags: &["-modfile=1.37.mod", "-tags=kubernetes137"],
+    },
+];
 const KILL_EVERY: Duration = Duration::from_secs(5);
 /// Prefix of the tests that need an empty cluster. They run once, and no member is killed
 /// meanwhile.
 const FRESH_PREFIX: &str = "TestFresh";
+/// Suffix of such tests for which kvd sends progress notifications only when etcd does.
+const NO_EARLY_PROGRESS_SUFFIX: &str = "WithoutEarlyProgress";
 /// Time limit of a whole test, enforced by Go's test runner.
 const TEST_TIMEOUT_FLAG: &str = "-test.timeout=300s";
 /// Limits the attempts of a test while members are being killed.
@@ -52,8 +62,16 @@ const KILL_ERRORS: [&str; 8] = [
 /// True after SIGINT or SIGTERM. The run ends after the current test.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
+#[derive(Clone, Copy)]
+struct Suite {
+    name: &'static str,
+    /// Folder in `tests/go`.
+    dir: &'static str,
+    build_flags: &'static [&'static str],
+}
+
 struct Options {
-    suites: Vec<&'static str>,
+    suites: Vec<Suite>,
     members: usize,
     kill: bool,
     target: Target,
@@ -114,8 +132,8 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>> {
                     _ => options.run = value,
                 }
             }
-            name => match SUITES.iter().find(|suite| **suite == name) {
-                Some(suite) => options.suites.push(suite),
+            name => match SUITES.iter().find(|suite| suite.name == name) {
+                Some(suite) => options.suites.push(*suite),
                 None => bail!("unknown suite or option {name}\n{USAGE}"),
             },
         }
@@ -131,8 +149,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>> {
 /// Returns true if all tests have passed.
 fn run(options: &Options) -> Result<bool> {
     build_target(options.target)?;
-    let binaries: Vec<_> =
-        options.suites.iter().map(|suite| build_suite(suite)).collect::<Result<_>>()?;
+    let binaries: Vec<_> = options.suites.iter().map(build_suite).collect::<Result<_>>()?;
     let mut results = Vec::new();
     for (suite, binary) in options.suites.iter().zip(binaries) {
         results.push(run_suite(options, suite, &binary)?);
@@ -161,13 +178,15 @@ fn build_target(target: Target) -> Result<()> {
 }
 
 /// Compiles a suite. Called before any member runs, because compiling would slow the members down.
-fn build_suite(suite: &str) -> Result<PathBuf> {
-    let binary = go_dir().join(format!("../../target/go-suites/{suite}.test"));
+fn build_suite(Suite { name, dir, build_flags }: &Suite) -> Result<PathBuf> {
+    let binary = go_dir().join(format!("../../target/go-suites/{name}.test"));
     let mut command = Command::new("go");
-    command.args(["test", "-c", "-o"]).arg(&binary).arg(".").current_dir(go_dir().join(suite));
-    println!("compiling {suite}");
+    // With the settings of `tests/go/build`, so that shared packages compile once.
+    command.args(["test", "-trimpath", "-c", "-o"]).arg(&binary).env("CGO_ENABLED", "0");
+    command.args(*build_flags).arg(".").current_dir(go_dir().join(dir));
+    println!("compiling {name}");
     let status = command.status().context("start go, which these suites need")?;
-    ensure!(status.success(), "{suite} could not be compiled");
+    ensure!(status.success(), "{name} could not be compiled");
     Ok(fs::canonicalize(binary)?)
 }
 
@@ -204,10 +223,10 @@ impl fmt::Display for SuiteResult {
     }
 }
 
-fn run_suite(options: &Options, suite: &str, binary: &Path) -> Result<SuiteResult> {
+fn run_suite(options: &Options, suite: &Suite, binary: &Path) -> Result<SuiteResult> {
     let (target, members) = (options.target, options.members);
     let kind = if options.kill { ", one killed every 5 s" } else { "" };
-    let title = format!("{suite} on {}, members {members}{kind}", target.name());
+    let title = format!("{} on {}, members {members}{kind}", suite.name, target.name());
     println!("\n{title}");
     let (passed, failed, skipped, subtests) = (0, Vec::new(), Vec::new(), 0);
     let (kills, attempts_lost, took) = (0, 0, Duration::ZERO);
@@ -230,12 +249,15 @@ fn run_suite(options: &Options, suite: &str, binary: &Path) -> Result<SuiteResul
 fn run_tests(
     options: &Options,
     kill: bool,
-    (suite, binary): (&str, &Path),
+    (suite, binary): (&Suite, &Path),
     names: &[String],
     result: &mut SuiteResult,
 ) -> Result<()> {
     let mut cluster = ClusterOptions::new(options.target, options.members);
     cluster.links = false;
+    if options.target == Target::Kvd && names[0].ends_with(NO_EARLY_PROGRESS_SUFFIX) {
+        cluster = cluster.arg("--watch-early-progress=false");
+    }
     // Kubernetes' own API server tests use this interval.
     let cluster = Cluster::start_with(cluster.arg("--watch-progress-notify-interval=1s"))?;
     let (started, endpoints) = (Instant::now(), cluster.endpoints().join(","));
@@ -317,7 +339,7 @@ fn check_members_running(cluster: &mut Cluster) -> Result<()> {
 
 /// A compiled suite, and the arguments that all its tests get.
 struct TestRunner<'a> {
-    suite: &'a str,
+    suite: &'a Suite,
     binary: &'a Path,
     endpoints: String,
     /// True if members are being killed, which may fail a test.
@@ -356,7 +378,7 @@ impl TestRunner<'_> {
         let output = Command::new(self.binary)
             .arg(format!("-test.run=^{name}$"))
             .args(["-test.v", TEST_TIMEOUT_FLAG])
-            .current_dir(go_dir().join(self.suite))
+            .current_dir(go_dir().join(self.suite.dir))
             .env("KVD_SUITE_ENDPOINTS", &self.endpoints)
             .env("KVD_SUITE_KILLS", if self.may_fail { "1" } else { "0" })
             .stdin(Stdio::null())
