@@ -7,18 +7,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use harness::Client;
 use harness::http::HttpRequest;
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
+    CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchRequest,
 };
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const REVOKE_ATTEMPTS: u32 = 20;
+const CONCURRENT_CREATES: usize = 200;
 
 /// Returns the version of a server's program. kvd reports that of etcd's API, and its own beside it.
 pub(crate) fn version(endpoint: &str) -> Result<String> {
@@ -55,6 +58,42 @@ pub(crate) fn revision(endpoint: &str) -> Result<i64> {
         let request = RangeRequest { key: b"kvbench".to_vec(), ..RangeRequest::default() };
         let response = Client::connect(endpoint).await?.kv.range(request).await?.into_inner();
         Ok(response.header.context("a response has no header")?.revision)
+    })
+}
+
+pub(crate) fn value(endpoint: &str, key: &str) -> Result<Vec<u8>> {
+    block_on(async {
+        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
+        let response = Client::connect(endpoint).await?.kv.range(request).await?.into_inner();
+        let kv = response.kvs.first().with_context(|| format!("the store has no key {key}"))?;
+        Ok(kv.parse()?.value.to_vec())
+    })
+}
+
+/// Creates keys with the transaction of Kubernetes, which is the only kind of write that kine takes.
+pub(crate) fn create_all(
+    endpoint: &str,
+    pairs: impl Iterator<Item = (String, Vec<u8>)>,
+) -> Result<()> {
+    block_on(async {
+        let (client, mut calls) = (Client::connect(endpoint).await?, JoinSet::new());
+        for (key, value) in pairs {
+            let is_new = Compare {
+                key: key.clone().into(),
+                target: CompareTarget::Mod.into(),
+                target_union: Some(TargetUnion::ModRevision(0)),
+                ..Compare::default()
+            };
+            let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
+            let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+            let request = TxnRequest { compare: vec![is_new], success, failure: Vec::new() };
+            let mut kv = client.kv.clone();
+            calls.spawn(async move { kv.txn(request).await });
+            if calls.len() == CONCURRENT_CREATES {
+                calls.join_next().await.expect("there are calls")??;
+            }
+        }
+        calls.join_all().await.into_iter().try_for_each(|call| Ok(call.map(drop)?))
     })
 }
 

@@ -20,7 +20,10 @@ Examples:
   kvbench compare --kvd target/release/kvd --etcd target/go/etcd --markdown result.md
   kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only put-100,range --quick
   kvbench compare --kvd target/release/kvd --etcd target/go/etcd --members 3
-  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only wear --kubernetes target/go
+  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only wear \\
+      --kubernetes target/go/kubernetes-1.38
+  kvbench kubernetes --kvd target/release/kvd --etcd target/go/etcd --kine target/go/kine-release \\
+      --kubernetes target/go/kubernetes-1.38
   kvbench profile cluster-streams-put --kvd target/release/kvd
   kvbench growth --kvd target/release/kvd --only keys,watchers";
 
@@ -40,6 +43,9 @@ pub(crate) enum Command {
     /// Runs the same workloads against kvd and etcd in turn and prints the ratios
     #[command(after_help = EXAMPLES)]
     Compare(Compare),
+    /// Runs a Kubernetes control plane on kvd, etcd and kine, and prints how long its users wait
+    #[command(after_help = EXAMPLES)]
+    Kubernetes(Kubernetes),
     /// Runs one row of compare against kvd and prints its CPU time by step; needs perf
     #[command(after_help = EXAMPLES)]
     Profile(Profile),
@@ -127,7 +133,7 @@ pub(crate) struct Compare {
     /// Clients and peers use TLS with client certificates in every row
     #[arg(long)]
     pub(crate) tls: bool,
-    /// Directory with kube-apiserver, kube-controller-manager and kube-scheduler; adds the row wear
+    /// Directory with kube-apiserver, kube-controller-manager, kube-scheduler and kubectl; adds the row wear
     #[arg(long, value_name = "DIR")]
     pub(crate) kubernetes: Option<PathBuf>,
     /// Measure only these rows
@@ -145,6 +151,42 @@ pub(crate) struct Compare {
     /// Also writes the table as Markdown to this file
     #[arg(long)]
     pub(crate) markdown: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct Kubernetes {
+    /// kvd's binary
+    #[arg(long)]
+    pub(crate) kvd: PathBuf,
+    /// etcd's binary
+    #[arg(long)]
+    pub(crate) etcd: PathBuf,
+    /// kine's binary from tests/go/build; adds a column for one server with SQLite
+    #[arg(long)]
+    pub(crate) kine: Option<PathBuf>,
+    /// Directory with kube-apiserver, kube-controller-manager, kube-scheduler and kubectl
+    #[arg(long, value_name = "DIR")]
+    pub(crate) kubernetes: PathBuf,
+    /// Members of kvd and of etcd; the API server gets all of them
+    #[arg(long, default_value_t = 3)]
+    pub(crate) members: usize,
+    /// Print the tables of these disks
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,slow")]
+    pub(crate) disks: Vec<DiskSpeed>,
+    /// Measure only kubectl apply and single requests
+    #[arg(long)]
+    pub(crate) quick: bool,
+    /// Parent of the data directories; decides the device that is measured
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) dir: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum DiskSpeed {
+    /// The disk as it is
+    Plain,
+    /// Every sync takes 20 ms longer, as on an SD card; needs strace
+    Slow,
 }
 
 #[derive(Args)]

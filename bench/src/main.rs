@@ -3,7 +3,7 @@
 //! `kvbench run` runs one workload against a running server. `kvbench compare` starts kvd and etcd
 //! in turn, runs the same workloads against both, and prints one table of ratios. `kvbench profile`
 //! divides kvd's CPU time in one of these workloads by step. `kvbench growth` measures with more
-//! and more keys, watchers and members.
+//! and more keys, watchers and members. `kvbench kubernetes` times a real control plane on each store.
 
 mod h2;
 mod load;
@@ -15,6 +15,7 @@ mod scenario;
 
 mod admin;
 mod child;
+mod control_plane;
 mod endpoint;
 mod servers;
 mod snapshot;
@@ -24,6 +25,7 @@ mod wear;
 
 mod compare;
 mod growth;
+mod kubernetes;
 mod profile;
 
 mod cli;
@@ -55,6 +57,7 @@ fn run(cli: &Cli) -> Result<()> {
     match &cli.command {
         Command::Run(options) => single(options),
         Command::Compare(options) => compare(options),
+        Command::Kubernetes(options) => kubernetes::run(options),
         Command::Profile(options) => profile::run(options),
         Command::Growth(options) => growth::run(options),
     }

@@ -14,7 +14,7 @@ use crate::{admin, print, snapshot};
 
 /// Command that delays the return of each sync by 20 ms. With `-D` the server stays a child process
 /// of kvbench.
-const SLOW_DISK: [&str; 11] = [
+pub(crate) const SLOW_DISK: [&str; 11] = [
     "strace",
     "-D",
     "-f",
@@ -122,6 +122,10 @@ pub(crate) struct Servers<'a> {
 impl Servers<'_> {
     pub(crate) fn leader(&self) -> Result<Endpoint> {
         self.endpoint(self.leader)
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.cluster
     }
 
     pub(crate) fn follower(&self) -> Result<Endpoint> {
@@ -233,6 +237,22 @@ impl Servers<'_> {
             Ok((admin::first_read(&self.url(), RESTART_TIMEOUT)?, 1))
         })?;
         Ok(start.elapsed().as_secs_f64())
+    }
+
+    /// Kills the leader. If it is the only member, this starts it again and returns at once.
+    pub(crate) fn kill_leader(&mut self) -> Result<Instant> {
+        self.leader = admin::block_on(self.cluster.leader())?;
+        let killed = Instant::now();
+        self.cluster.kill(self.leader)?;
+        if self.cluster.running_members().is_empty() {
+            self.cluster.spawn(self.leader)?;
+        }
+        Ok(killed)
+    }
+
+    /// Starts the members that were killed, and waits until they are ready.
+    pub(crate) fn start_all(&mut self) -> Result<()> {
+        self.cluster.start_all()
     }
 
     /// Saves a snapshot. Returns the seconds that this took.

@@ -19,6 +19,8 @@ pub(crate) struct GroupStats {
     pub(crate) unsent: u64,
     /// Streams that the server confirmed.
     pub(crate) opened: u64,
+    /// Progress notifications that watchers received.
+    pub(crate) notifications: u64,
     /// Bytes of response messages.
     pub(crate) bytes: u64,
     pub(crate) elapsed: Duration,
@@ -44,6 +46,7 @@ impl GroupStats {
             failed: 0,
             unsent: 0,
             opened: 0,
+            notifications: 0,
             bytes: 0,
             elapsed: Duration::ZERO,
             latency,

@@ -26,7 +26,7 @@ use crate::measure::{Machine, OtherProcesses};
 use crate::rows::metrics::{METRICS, Metric};
 use crate::rows::{self, Figures, Row, RunSize};
 use crate::servers::{ServerOptions, ServerProgram};
-use crate::{cli, print, wear};
+use crate::{cli, control_plane, print, wear};
 use report::{Server, Verdict};
 
 /// Result of one run of a server in a row.
@@ -42,7 +42,7 @@ pub(crate) fn run(options: &cli::Compare) -> Result<Report> {
     if rows.contains(&Row::Wear) {
         let programs =
             options.kubernetes.as_ref().context("the row wear needs --kubernetes DIR")?;
-        kubernetes = Some(wear::kubernetes_version(programs)?);
+        kubernetes = Some(control_plane::version(programs)?);
         wear::check_support()?;
     }
     let dir = options.dir.canonicalize().with_context(|| options.dir.display().to_string())?;

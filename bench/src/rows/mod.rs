@@ -89,6 +89,7 @@ fn measure(row: Row, servers: &mut Servers<'_>, size: &RunSize) -> Result<Figure
         Row::SlowDisk => return requests::slow_disk(servers, size),
         Row::Kubernetes | Row::ClusterKubernetes => return kubernetes::mix(servers, size),
         Row::Watch => return watchers::fan_out(servers, size),
+        Row::Progress => return watchers::progress(servers, size),
         Row::Resume => return watchers::resume(servers, size),
         Row::Keys => return bulk::keys(servers, size),
         Row::Bulk => return bulk::overwrite_and_delete(servers, size),

@@ -34,6 +34,8 @@ pub(crate) enum Row {
     Kubernetes,
     /// 100 watchers of every put: as many puts as possible, then 500 per second
     Watch,
+    /// 5000 puts per second, alone and beside 100 streams that watch other keys and ask for the progress
+    Progress,
     /// 1000 watchers of keys, then of prefixes, start 100,000 revisions back; then without page cache
     Resume,
     /// Every fsync takes 20 ms longer: puts, and reads at the same time

@@ -1,4 +1,4 @@
-//! Rows with many watchers: of current puts, and from a past revision.
+//! Rows with many watchers: of current puts, of their progress, and from a past revision.
 
 use anyhow::{Result, ensure};
 
@@ -6,11 +6,12 @@ use super::bulk::{BulkResult, with_background_load};
 use super::requests::{at_leader, measure};
 use super::{Figures, RunSize};
 use crate::admin;
-use crate::load::{Engine, GroupStats};
+use crate::load::{Engine, GroupStats, Limit};
 use crate::scenario::{Kind, Scenario};
 use crate::servers::Servers;
 use crate::workload::{KeySpace, Order, Watchers};
 
+const ASKING_STREAMS: u32 = 100;
 const RESUMING_WATCHERS: u32 = 1000;
 const HISTORY_PREFIX: &str = "/registry/history/";
 const HISTORY_KEYS: u32 = 10_000;
@@ -30,6 +31,32 @@ pub(super) fn fan_out(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> 
         ("p50", paced.stats.latencies().p50),
         ("p99", paced.stats.latencies().p99),
         ("paced-cpu", paced.cpu),
+    ])
+}
+
+pub(super) fn progress(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
+    let mut engine = Engine::new(&servers.leader()?)?;
+    let puts = engine.add(Scenario::new(Kind::Put).rate(5000.0).group())?;
+    let measure = |engine: &mut Engine, operation| {
+        engine.run(Limit::Time(size.warm_up))?;
+        servers.cpu_per(operation, || {
+            let all_stats = engine.run(Limit::Time(size.measured))?;
+            servers.check(all_stats.iter().map(|stats| stats.failed).sum())?;
+            let answered = all_stats[puts].operations;
+            Ok((all_stats, answered))
+        })
+    };
+    let (_, cpu_alone) = measure(&mut engine, "put")?;
+    let quiet = Watchers::of_prefixes(["/registry/quiet/"]).like_watch_cache();
+    let streams = engine.add(quiet.group(ASKING_STREAMS))?;
+    engine.open_streams()?;
+    let (all_stats, cpu) = measure(&mut engine, "put beside the streams")?;
+    let notifications = all_stats[streams].notifications as f64 / f64::from(ASKING_STREAMS);
+    Ok(vec![
+        ("cpu-alone", cpu_alone),
+        ("cpu", cpu),
+        ("rate", all_stats[puts].per_second()),
+        ("notifications", notifications / size.measured.as_secs_f64()),
     ])
 }
 

@@ -4,9 +4,7 @@
 //! requests of three kubelets. The member's data directory is alone on an ext4 image, so that the
 //! journal counts and the writes of other processes do not. Its log output is not on the image.
 
-mod control_plane;
 mod image;
-mod nodes;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,16 +12,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use harness::{Cluster, ClusterOptions};
 
-pub(crate) use control_plane::version as kubernetes_version;
 pub(crate) use image::check_support;
 
 use crate::admin;
+use crate::control_plane::{self, ControlPlane, Nodes};
 use crate::measure::{Probe, Process};
 use crate::rows::Figures;
 use crate::servers::ServerProgram;
-use control_plane::ControlPlane;
 use image::Image;
-use nodes::Nodes;
 
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
@@ -44,7 +40,7 @@ pub(crate) fn run(
     options.dir = Some(dir.path().to_owned());
     options.program = Some(program.program.to_owned());
     let store = Cluster::start_with(options)?;
-    let mut control_plane = ControlPlane::start(kubernetes, dir.path(), &store)?;
+    let mut control_plane = ControlPlane::start(kubernetes, control_plane::store_flags(&store))?;
     let mut nodes = Nodes::register(control_plane.api())?;
     nodes.run(settling)?;
 

@@ -112,6 +112,7 @@ impl Workload for Watchers {
         match count(message) {
             Some(ResponseSummary { canceled: false, created, events }) => {
                 stats.opened += u64::from(created);
+                stats.notifications += u64::from(!created && events == 0);
                 stats.operations += events;
             }
             Some(ResponseSummary { canceled: true, .. }) | None => stats.failed += 1,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::control_plane::ApiClient;
+use super::ApiClient;
 use crate::measure::date;
 
 const NODES: u32 = 3;
@@ -14,7 +14,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const RENEWALS_PER_STATUS: u32 = 30;
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
-pub(super) struct Nodes<'a> {
+pub(crate) struct Nodes<'a> {
     api: &'a ApiClient,
     registered_at: Instant,
     /// Renewals of all nodes so far. The nodes take turns at equal distances.
@@ -23,28 +23,27 @@ pub(super) struct Nodes<'a> {
 
 impl<'a> Nodes<'a> {
     /// Creates the Node and Lease objects.
-    pub(super) fn register(api: &'a ApiClient) -> Result<Self> {
+    pub(crate) fn register(api: &'a ApiClient) -> Result<Self> {
         for name in (0..NODES).map(name) {
-            let resources = json!({"cpu": "4", "memory": "4Gi", "pods": "110"});
+            let resources = json!({"cpu": "4", "memory": "4Gi", "pods": "500"});
             let node = json!({
                 "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
                 "status": {"capacity": resources, "images": images(), "conditions": conditions()},
             });
-            let node: Value =
-                serde_json::from_str(&api.send("POST", "/api/v1/nodes", Some(node))?)?;
+            let node: Value = serde_json::from_str(&api.post("/api/v1/nodes", &node)?)?;
             let uid = &node["metadata"]["uid"];
             let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
             let lease = json!({
                 "metadata": {"name": name, "ownerReferences": [owner]},
                 "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": now()},
             });
-            api.send("POST", LEASES, Some(lease))?;
+            api.post(LEASES, &lease)?;
         }
         Ok(Self { api, registered_at: Instant::now(), renewals: 0 })
     }
 
     /// Sends the requests that are due within `time`, and returns after it.
-    pub(super) fn run(&mut self, time: Duration) -> Result<()> {
+    pub(crate) fn run(&mut self, time: Duration) -> Result<()> {
         let end = Instant::now() + time;
         loop {
             let due = self.registered_at + RENEW_INTERVAL * self.renewals / NODES;
@@ -54,11 +53,11 @@ impl<'a> Nodes<'a> {
             }
             let (round, node) = (self.renewals / NODES, self.renewals % NODES);
             let lease = json!({"spec": {"renewTime": now()}});
-            self.api.send("PATCH", &format!("{LEASES}/{}", name(node)), Some(lease))?;
+            self.api.patch(&format!("{LEASES}/{}", name(node)), &lease)?;
             if round % RENEWALS_PER_STATUS == node * RENEWALS_PER_STATUS / NODES {
                 let path = format!("/api/v1/nodes/{}/status", name(node));
                 let status = json!({"status": {"conditions": conditions()}});
-                self.api.send("PATCH", &path, Some(status))?;
+                self.api.patch(&path, &status)?;
             }
             self.renewals += 1;
         }

@@ -1,0 +1,197 @@
+//! The steps that are timed, in their order.
+
+use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::store::Store;
+use super::{Figure, beside};
+use crate::admin;
+use crate::control_plane::{ApiClient, ControlPlane};
+use crate::measure::Probe;
+use crate::stats::GroupStats;
+use crate::table::Unit;
+
+const NAMESPACE: &str = "/api/v1/namespaces/default";
+
+const APPLIED_KINDS: [&str; 4] = ["ConfigMap", "Secret", "ServiceAccount", "LimitRange"];
+const APPLIED_OBJECTS: usize = 200;
+
+/// Requests of each kind, and the pause after each.
+const REQUESTS: u32 = 100;
+const REQUEST_PAUSE: Duration = Duration::from_millis(60);
+/// Interval at which another resource changes meanwhile.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(50);
+
+const DEPLOYMENTS: usize = 100;
+const REPLICAS: usize = 10;
+/// Time after the last Pod for which costs still count, because controllers and stores defer work.
+const AFTERMATH: Duration = Duration::from_secs(5);
+
+const STORED_OBJECTS: u32 = 30_000;
+const STORED_BYTES: usize = 1000;
+
+/// Elections take a random time, so the leader is killed several times.
+const KILLS: usize = 3;
+/// Time in which the API server connects to a server that is back.
+const RECONNECT_TIME: Duration = Duration::from_secs(3);
+/// Time between two attempts to write after the leader was killed, and the time for all of them.
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+fn named(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
+}
+
+/// Applies new objects with kubectl, and then the same again.
+pub(super) fn apply(plane: &ControlPlane) -> Result<Vec<Figure>> {
+    let object = |(number, kind)| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": format!("applied-{number}")}});
+    let items: Vec<_> =
+        (0..APPLIED_OBJECTS).zip(APPLIED_KINDS.iter().cycle()).map(object).collect();
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+    plane.write_file("objects.json", &list.to_string())?;
+    // The first command fills kubectl's cache of the API.
+    plane.kubectl(&["get", "configmaps"])?;
+    let apply = |row| {
+        let start = Instant::now();
+        plane.kubectl(&[
+            "apply",
+            "--namespace=kube-public",
+            "--validate=false",
+            "-f",
+            "objects.json",
+        ])?;
+        Ok(Figure::seconds(row, start.elapsed()))
+    };
+    ["kubectl apply of 200 new objects", "- the same again"].into_iter().map(apply).collect()
+}
+
+/// Times single requests while another resource changes 20 times a second.
+pub(super) fn requests(api: &ApiClient) -> Result<Vec<Figure>> {
+    for (resource, name) in
+        [("configmaps", "busy"), ("secrets", "quiet"), ("serviceaccounts", "patched")]
+    {
+        api.post(&format!("{NAMESPACE}/{resource}"), &named(name))?;
+    }
+    let change = |object: &str| {
+        let labels = json!({"changed": rand::random::<u64>().to_string()});
+        api.patch(&format!("{NAMESPACE}/{object}"), &json!({"metadata": {"labels": labels}}))
+    };
+    let keep_changing = || {
+        let start = Instant::now();
+        change("configmaps/busy")?;
+        thread::sleep(CHANGE_INTERVAL.saturating_sub(start.elapsed()));
+        Ok(())
+    };
+    beside(keep_changing, || {
+        let get = latency("GET of a Secret", || api.get(&format!("{NAMESPACE}/secrets/quiet")))?;
+        let list = latency("LIST of Secrets", || api.get(&format!("{NAMESPACE}/secrets")))?;
+        let patch = latency("PATCH", || change("serviceaccounts/patched"))?;
+        Ok([get, list, patch].into_iter().flatten().collect())
+    })
+}
+
+fn latency(name: &str, request: impl Fn() -> Result<String>) -> Result<[Figure; 2]> {
+    let mut stats = GroupStats::new();
+    for _ in 0..REQUESTS {
+        let start = Instant::now();
+        request()?;
+        stats.record(start.elapsed());
+        thread::sleep(REQUEST_PAUSE);
+    }
+    let latencies = stats.latencies();
+    Ok([
+        Figure::new(format!("{name}, median"), latencies.p50, Unit::Micros),
+        Figure::new("- p99", latencies.p99, Unit::Micros),
+    ])
+}
+
+/// Creates Deployments, and waits until the scheduler has given each of their Pods a node.
+pub(super) fn deployments(api: &ApiClient, store: &Probe) -> Result<Vec<Figure>> {
+    let (before, start) = (store.counters()?, Instant::now());
+    for number in 0..DEPLOYMENTS {
+        let name = format!("app-{number}");
+        let labels = json!({"app": name});
+        let containers = json!([{"name": "app", "image": "registry.example/app:v1"}]);
+        let template = json!({"metadata": {"labels": labels}, "spec": {"containers": containers}});
+        let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template});
+        let deployment = json!({"metadata": {"name": name}, "spec": spec});
+        api.post("/apis/apps/v1/namespaces/default/deployments", &deployment)?;
+    }
+    let scheduled = format!("{NAMESPACE}/pods?watch=1&fieldSelector=spec.nodeName!=");
+    let mut events = api.watch(&scheduled)?;
+    let mut pods = 0;
+    while pods < DEPLOYMENTS * REPLICAS {
+        let event =
+            events.next().with_context(|| format!("the watch ends after {pods} Pods"))??;
+        pods += usize::from(event.starts_with(r#"{"type":"ADDED""#));
+    }
+    let time = Figure::seconds("100 Deployments have their 1000 Pods", start.elapsed());
+    drop(events);
+    thread::sleep(AFTERMATH);
+    let mut figures = vec![time, Figure::seconds("- CPU of the store", store.cpu_since(&before)?)];
+    if let Some(written) = store.written_since(&before)? {
+        figures.push(Figure::new("- written", written.bytes as f64 / 1e6, Unit::Megabytes));
+    }
+    Ok(figures)
+}
+
+/// Stops the control plane, and stores copies of a ConfigMap. Then starts the API server alone, and waits
+/// until its cache has them.
+pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store_url: &str) -> Result<Figure> {
+    let name = |number: u32| format!("stored-{number:08}");
+    let mut first = named(&name(0));
+    first["data"] = json!({"text": "x".repeat(STORED_BYTES)});
+    plane.api().post(&format!("{NAMESPACE}/configmaps"), &first)?;
+    plane.kill_all();
+
+    // Through the API server, this would take minutes. All names have one length, so the encoding stays valid.
+    let key = |number| format!("/registry/configmaps/default/{}", name(number));
+    let (template, first_name) = (admin::value(store_url, &key(0))?, name(0));
+    let at = template.windows(first_name.len()).position(|bytes| bytes == first_name.as_bytes());
+    let at = at.context("the stored ConfigMap does not have its name")?;
+    let copy = |number| {
+        let mut value = template.clone();
+        value[at..at + first_name.len()].copy_from_slice(name(number).as_bytes());
+        (key(number), value)
+    };
+    admin::create_all(store_url, (1..STORED_OBJECTS).map(copy))?;
+
+    let start = Instant::now();
+    plane.start_api_server()?;
+    plane.wait_for(&format!(
+        "{NAMESPACE}/configmaps/{}?resourceVersion=0",
+        name(STORED_OBJECTS - 1)
+    ))?;
+    Ok(Figure::seconds("start of the API server on 30,000 objects", start.elapsed()))
+}
+
+pub(super) fn leader_loss(api: &ApiClient, store: &mut dyn Store) -> Result<Figure> {
+    let mut outages = Vec::new();
+    for _ in 0..KILLS {
+        store.wait_complete()?;
+        thread::sleep(RECONNECT_TIME);
+        outages.push(outage(api, store)?);
+    }
+    outages.sort();
+    Ok(Figure::seconds("no writes after the leader is killed, median", outages[KILLS / 2]))
+}
+
+/// Kills the leader, and waits for a write. An attempt may wait for the dead member, so each has its own thread.
+fn outage(api: &ApiClient, store: &mut dyn Store) -> Result<Duration> {
+    let object = json!({"metadata": {"generateName": "written-"}});
+    let write = || api.post(&format!("{NAMESPACE}/configmaps?timeout=2s"), &object);
+    write()?;
+    let (killed, outage) = (store.kill_leader()?, OnceLock::new());
+    thread::scope(|scope| {
+        while outage.get().is_none() {
+            ensure!(killed.elapsed() < OUTAGE_MAX, "no write succeeds after the leader was killed");
+            scope.spawn(|| write().map(|_| outage.get_or_init(|| killed.elapsed())));
+            thread::sleep(WRITE_INTERVAL);
+        }
+        Ok(*outage.wait())
+    })
+}

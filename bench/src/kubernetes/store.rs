@@ -1,0 +1,113 @@
+//! The stores under a control plane: members of kvd or etcd, or kine.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use harness::free_port;
+use tempfile::TempDir;
+
+use crate::child::ChildGuard;
+use crate::measure::{Probe, Process};
+use crate::servers::{SLOW_DISK, Servers};
+use crate::{admin, control_plane};
+
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) trait Store {
+    /// Returns the flags with which an API server of this version uses the store.
+    fn flags(&self, version: &str) -> Vec<String>;
+
+    /// Returns the URL of one server.
+    fn url(&self) -> String;
+
+    fn probe(&self) -> Result<Probe>;
+
+    /// Kills the leader, and returns when that was. A single server is started again at once.
+    fn kill_leader(&mut self) -> Result<Instant>;
+
+    /// Starts the servers that do not run, and waits until they answer.
+    fn wait_complete(&mut self) -> Result<()>;
+}
+
+impl Store for Servers<'_> {
+    fn flags(&self, _version: &str) -> Vec<String> {
+        control_plane::store_flags(self.cluster())
+    }
+
+    fn url(&self) -> String {
+        self.url()
+    }
+
+    fn probe(&self) -> Result<Probe> {
+        self.probe()
+    }
+
+    fn kill_leader(&mut self) -> Result<Instant> {
+        self.kill_leader()
+    }
+
+    fn wait_complete(&mut self) -> Result<()> {
+        self.start_all()
+    }
+}
+
+/// kine with SQLite, on a new directory. Dropping this kills it.
+pub(super) struct Kine {
+    child: ChildGuard,
+    command: Command,
+    address: String,
+    dir: TempDir,
+}
+
+impl Kine {
+    pub(super) fn start(program: &Path, parent: &Path, slow_disk: bool) -> Result<Self> {
+        let program = program.canonicalize().with_context(|| program.display().to_string())?;
+        let dir = tempfile::Builder::new().prefix("kvbench-").tempdir_in(parent)?;
+        let address = format!("127.0.0.1:{}", free_port());
+        let mut command = Command::new(if slow_disk { Path::new(SLOW_DISK[0]) } else { &program });
+        if slow_disk {
+            command.args(&SLOW_DISK[1..]).arg(&program);
+        }
+        let log = File::create(dir.path().join("kine.log"))?;
+        command.arg(&address).current_dir(&dir);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let child = ChildGuard(command.spawn().context("start kine")?);
+        let mut kine = Self { child, command, address, dir };
+        kine.wait_complete()?;
+        Ok(kine)
+    }
+}
+
+impl Store for Kine {
+    fn flags(&self, version: &str) -> Vec<String> {
+        let mut flags = vec![format!("--etcd-servers={}", self.url())];
+        // With this gate, which 1.38 has brought, updates have no else branch. kine refuses them.
+        if !version.contains("v1.37.") {
+            flags.push("--feature-gates=ConsistentGetFromCache=false".to_owned());
+        }
+        flags
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    fn probe(&self) -> Result<Probe> {
+        Probe::new(vec![Process::new(self.child.0.id())], Some(self.dir.path()))
+    }
+
+    fn kill_leader(&mut self) -> Result<Instant> {
+        let killed = Instant::now();
+        self.child.0.kill()?;
+        self.child.0.wait()?;
+        self.child = ChildGuard(self.command.spawn().context("start kine")?);
+        Ok(killed)
+    }
+
+    fn wait_complete(&mut self) -> Result<()> {
+        admin::first_read(&self.url(), START_TIMEOUT)
+    }
+}
