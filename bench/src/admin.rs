@@ -21,7 +21,6 @@ use tokio_stream::StreamExt as _;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const REVOKE_ATTEMPTS: u32 = 20;
-const CONCURRENT_CREATES: usize = 200;
 
 /// Returns the version of a server's program. kvd reports that of etcd's API, and its own beside it.
 pub(crate) fn version(endpoint: &str) -> Result<String> {
@@ -74,6 +73,7 @@ pub(crate) fn value(endpoint: &str, key: &str) -> Result<Vec<u8>> {
 pub(crate) fn create_all(
     endpoint: &str,
     pairs: impl Iterator<Item = (String, Vec<u8>)>,
+    calls_max: usize,
 ) -> Result<()> {
     block_on(async {
         let (client, mut calls) = (Client::connect(endpoint).await?, JoinSet::new());
@@ -89,7 +89,7 @@ pub(crate) fn create_all(
             let request = TxnRequest { compare: vec![is_new], success, failure: Vec::new() };
             let mut kv = client.kv.clone();
             calls.spawn(async move { kv.txn(request).await });
-            if calls.len() == CONCURRENT_CREATES {
+            if calls.len() == calls_max {
                 calls.join_next().await.expect("there are calls")??;
             }
         }

@@ -93,7 +93,7 @@ fn measure(store: &mut dyn Store, version: &str, options: &cli::Kubernetes) -> R
     })?;
     plane.check_running()?;
     if !options.quick {
-        figures.push(steps::start_on_many_objects(&mut plane, &store.url())?);
+        figures.push(steps::start_on_many_objects(&mut plane, store)?);
         let resident = probe.memory()?.resident as f64 / 1e6;
         figures.push(Figure::new("- memory of the store", resident, Unit::Megabytes));
         figures.push(steps::leader_loss(plane.api(), store)?);

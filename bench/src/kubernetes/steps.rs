@@ -141,7 +141,7 @@ pub(super) fn deployments(api: &ApiClient, store: &Probe) -> Result<Vec<Figure>>
 
 /// Stops the control plane, and stores copies of a ConfigMap. Then starts the API server alone, and waits
 /// until its cache has them.
-pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store_url: &str) -> Result<Figure> {
+pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store: &dyn Store) -> Result<Figure> {
     let name = |number: u32| format!("stored-{number:08}");
     let mut first = named(&name(0));
     first["data"] = json!({"text": "x".repeat(STORED_BYTES)});
@@ -150,7 +150,7 @@ pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store_url: &str) -
 
     // Through the API server, this would take minutes. All names have one length, so the encoding stays valid.
     let key = |number| format!("/registry/configmaps/default/{}", name(number));
-    let (template, first_name) = (admin::value(store_url, &key(0))?, name(0));
+    let (template, first_name) = (admin::value(&store.url(), &key(0))?, name(0));
     let at = template.windows(first_name.len()).position(|bytes| bytes == first_name.as_bytes());
     let at = at.context("the stored ConfigMap does not have its name")?;
     let copy = |number| {
@@ -158,7 +158,7 @@ pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store_url: &str) -
         value[at..at + first_name.len()].copy_from_slice(name(number).as_bytes());
         (key(number), value)
     };
-    admin::create_all(store_url, (1..STORED_OBJECTS).map(copy))?;
+    admin::create_all(&store.url(), (1..STORED_OBJECTS).map(copy), store.concurrent_writes())?;
 
     let start = Instant::now();
     plane.start_api_server()?;

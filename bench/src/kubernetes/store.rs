@@ -23,6 +23,9 @@ pub(super) trait Store {
     /// Returns the URL of one server.
     fn url(&self) -> String;
 
+    /// Returns how many writes at a time fill it quickly.
+    fn concurrent_writes(&self) -> usize;
+
     fn probe(&self) -> Result<Probe>;
 
     /// Kills the leader, and returns when that was. A single server is started again at once.
@@ -39,6 +42,10 @@ impl Store for Servers<'_> {
 
     fn url(&self) -> String {
         self.url()
+    }
+
+    fn concurrent_writes(&self) -> usize {
+        200
     }
 
     fn probe(&self) -> Result<Probe> {
@@ -93,6 +100,11 @@ impl Store for Kine {
 
     fn url(&self) -> String {
         format!("http://{}", self.address)
+    }
+
+    /// SQLite has one writer. On a slow disk, many that wait for it get "database is locked".
+    fn concurrent_writes(&self) -> usize {
+        2
     }
 
     fn probe(&self) -> Result<Probe> {
