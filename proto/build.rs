@@ -11,6 +11,7 @@ fn main() {
         "election.proto",
         "health.proto",
         "usage.proto",
+        "history.proto",
         "join.proto",
         "backup.proto",
         "certificate.proto",

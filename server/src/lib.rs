@@ -45,6 +45,8 @@ mod lease;
 
 mod watch;
 
+mod history;
+
 mod auth;
 
 mod storage;

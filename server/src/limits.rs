@@ -126,3 +126,9 @@ pub const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Time after which a backup counts as failed, and another member may make one.
 pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Difference between the clocks of members up to which the times of their changes are reliable.
+pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5 * 60);
+
+/// Purges of the history that the cluster remembers. One replaces the earlier ones that it covers.
+pub const PURGES_MAX: usize = 256;

@@ -92,6 +92,17 @@ pub enum Fatal {
     Engine(String),
 }
 
+impl From<bolt::Error> for Fatal {
+    fn from(error: bolt::Error) -> Self {
+        match error {
+            bolt::Error::Io { operation, path, source } => Self::Io { operation, path, source },
+            bolt::Error::Damaged { path, offset, what, remedy } => {
+                Self::Damaged { path, offset, what, remedy }
+            }
+        }
+    }
+}
+
 impl Fatal {
     pub fn io(operation: &'static str, path: impl Into<PathBuf>, source: std::io::Error) -> Self {
         Self::Io { operation, path: path.into(), source }

@@ -10,7 +10,7 @@ use prost::encoding::decode_varint;
 const DIGIT_BYTES: usize = 7;
 
 /// Returns the key of an encoded `KeyValue`, which is its first field. Empty if there is none.
-pub(crate) fn key_in(kv: &[u8]) -> &[u8] {
+pub fn key_in(kv: &[u8]) -> &[u8] {
     let key = kv.strip_prefix(&[0x0a]).and_then(|mut field| {
         let length = decode_varint(&mut field).ok()?;
         field.get(..usize::try_from(length).ok()?)

@@ -113,6 +113,15 @@ thresholds! {
     watch_crowded_bytes: 32 * KIB, 128..=512;
     watch_step_revisions: 250, 1..=4;
     watch_step_bytes: 128 * KIB, 1..=KIB;
+
+    // The history beyond compactions.
+
+    /// Bytes of changes that are compressed together.
+    history_block_bytes: 256 * KIB, 64..=4 * KIB;
+    /// Bytes of a segment, which is in memory until it is complete.
+    history_segment_bytes: MIB, 4 * KIB..=32 * KIB;
+    /// Bytes of keys and values in a response. A diff has twice as many.
+    history_page_bytes: MIB, 256..=8 * KIB;
 }
 
 static THRESHOLDS: OnceLock<Thresholds> = OnceLock::new();

@@ -49,7 +49,11 @@ impl Auth {
     /// Proposes a change for a client.
     async fn change(&self, client: &Client, op: Op) -> Result<Option<ResponseHeader>, Status> {
         let caller = self.authorizer().caller(client).await?;
-        let done = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
+        let done = self
+            .replica
+            .propose_as(caller, &client.origin, op)
+            .await
+            .map_err(status::unavailable)?;
         let StoreResponse::Auth(header) = done.map_err(status::refused)? else { wrong_response() };
         let mut header = Some(header);
         self.identity.complete(&self.replica, &mut header);

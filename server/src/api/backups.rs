@@ -1,6 +1,7 @@
 //! `kvdpb.Backups`: the reports of the members that make backups, and backups on request. The list needs
 //! no other member, because it matters most when the cluster has no quorum.
 
+use base::panics::lock;
 use base::text;
 use proto::kvdpb::{
     BackupFile, BackupTarget, CreateBackupRequest, CreateBackupResponse, ForgetBackupsRequest,
@@ -37,11 +38,17 @@ impl backups_server::Backups for Backups {
         _: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
         let reports = records::reports(&self.replica.store()).into_iter();
-        let targets = reports.map(|(member, report)| BackupTarget {
-            member_name: member.name,
-            files: report.files.iter().map(describe).collect(),
-            directory: report.directory,
-            error: report.error.unwrap_or_default(),
+        let own_stretch = self.task.as_ref().and_then(|task| *lock(&task.state.stretch));
+        let targets = reports.map(|(member, report)| {
+            let stretch = own_stretch.filter(|_| member.id == self.identity.member_id);
+            BackupTarget {
+                member_name: member.name,
+                files: report.files.iter().map(describe).collect(),
+                error: report.failure().unwrap_or_default(),
+                directory: report.directory,
+                log_from: stretch.map_or(0, |it| it.from),
+                log_until: stretch.map_or(0, |it| it.until),
+            }
         });
         let header = Some(self.identity.header(&self.replica, 0));
         Ok(Response::new(ListBackupsResponse { header, targets: targets.collect() }))
@@ -69,7 +76,8 @@ impl backups_server::Backups for Backups {
             return Err(Status::aborted(message));
         }
         let files = report.files.iter().take(1).map(describe).collect();
-        let target = Some(BackupTarget { member_name, directory, files, error: String::new() });
+        let target =
+            Some(BackupTarget { member_name, directory, files, ..BackupTarget::default() });
         let header = Some(self.identity.header(&self.replica, 0));
         Ok(Response::new(CreateBackupResponse { header, target }))
     }

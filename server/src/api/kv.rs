@@ -147,7 +147,11 @@ impl Kv {
         let caller = authorize_proposal(&self.replica, client, &op).await?;
         let expected_bytes = self.replica.store().command_response_bytes(&op);
         let memory = responses::for_write(expected_bytes).await?;
-        let applied = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
+        let applied = self
+            .replica
+            .propose_as(caller, &client.origin, op)
+            .await
+            .map_err(status::unavailable)?;
         let response = applied.map_err(status::refused)?;
         responses::settle(&memory, response.held_bytes()).await;
         Ok((response, memory))

@@ -100,7 +100,11 @@ impl lease_server::Lease for Lease {
         authorizer.check_user(&client).await?;
         let op = Op::LeaseRevoke(request.into_inner());
         let caller = authorize_proposal(&self.replica, &client, &op).await?;
-        let revoked = self.replica.propose_as(caller, op).await.map_err(status::unavailable)?;
+        let revoked = self
+            .replica
+            .propose_as(caller, &client.origin, op)
+            .await
+            .map_err(status::unavailable)?;
         let StoreResponse::LeaseRevoke(mut response) = revoked.map_err(status::refused)? else {
             wrong_response()
         };

@@ -1,10 +1,13 @@
 //! Converts errors to etcd's codes and texts. Clients compare the texts.
 
+use proto::kvdpb::Gap;
 use store::{ReadError, Refusal};
 use tonic::{Code, Status};
 
 use crate::auth::{Denied, PasswordError};
 use crate::consensus::Unavailable;
+use crate::history::query::Unanswered;
+use crate::limits;
 use crate::raft::ChangeError;
 use crate::raft::proposals::requests::AdminError;
 
@@ -81,9 +84,40 @@ pub fn no_room_for_snapshot() -> Status {
     etcd(Code::ResourceExhausted, why)
 }
 
+pub fn no_history() -> Status {
+    Status::failed_precondition(
+        "this member keeps no history; see --history-retention and --history-bytes",
+    )
+}
+
+pub fn unanswered(why: Unanswered) -> Status {
+    match why {
+        Unanswered::Gap(gap) => {
+            let Gap { first, last } = gap.revisions();
+            Status::out_of_range(format!("the history lacks revisions {first} to {last}"))
+        }
+        Unanswered::Omitted => Status::out_of_range(
+            "the history lacks changes of these keys: they are in --history-exclude, or were purged",
+        ),
+        Unanswered::FutureRevision => refused(Refusal::FutureRevision),
+    }
+}
+
+pub fn diff_goes_back() -> Status {
+    Status::invalid_argument("the first moment is after the second one; swap them")
+}
+
+pub fn too_many_purges() -> Status {
+    Status::resource_exhausted(format!(
+        "the cluster remembers {} purges for members that are away; one for a common prefix, or for all \
+         keys before a later time, replaces them",
+        limits::PURGES_MAX
+    ))
+}
+
 /// etcd has no text for this.
 pub fn name_too_long() -> Status {
-    let max = crate::limits::NAME_BYTES_MAX;
+    let max = limits::NAME_BYTES_MAX;
     etcd(Code::InvalidArgument, format!("the name is longer than {max} bytes"))
 }
 

@@ -70,8 +70,12 @@ const TABLE: &[(&str, Access)] = &[
     ("/v3electionpb.Election/Leader", Fields),
     ("/v3electionpb.Election/Observe", Fields),
     ("/v3electionpb.Election/Resign", Fields),
-    // Needs the same permissions as a range of these keys.
+    // These four need the same permissions as a range of these keys.
     ("/kvdpb.Usage/Prefixes", Fields),
+    ("/kvdpb.History/Changes", Fields),
+    ("/kvdpb.History/Range", Fields),
+    ("/kvdpb.History/Diff", Fields),
+    ("/kvdpb.History/Purge", Root),
     ("/kvdpb.Backups/List", Root),
     ("/kvdpb.Backups/Create", Root),
     ("/kvdpb.Backups/Forget", Root),

@@ -13,6 +13,7 @@ use tonic::Request;
 
 use super::devices::{self, DeviceAccess, DeviceRecord};
 use super::{Access, Passwords, Tokens};
+use crate::net::connection::Origin;
 use crate::net::tls::Device;
 use crate::storage::store_handle::StoreHandle;
 
@@ -248,6 +249,7 @@ pub struct Client {
     pub common_name: Option<Arc<str>>,
     /// Set if the connection has the certificate of a device, also with a token or through the gateway.
     pub device: Option<Arc<Device>>,
+    pub origin: Origin,
 }
 
 impl Client {
@@ -258,7 +260,8 @@ impl Client {
     /// A token has priority over a certificate. The certificate of a gateway does not authenticate its users.
     pub fn new(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let device = extensions.get::<Arc<Device>>().cloned();
-        Self { device, ..Self::with_name(headers, extensions.get::<CommonName>()) }
+        let origin = extensions.get::<Origin>().cloned().unwrap_or_default();
+        Self { device, origin, ..Self::with_name(headers, extensions.get::<CommonName>()) }
     }
 
     /// Like [`Self::new`], for a call without extensions that is not from a device.
@@ -271,7 +274,7 @@ impl Client {
         });
         let through_gateway = headers.contains_key("grpcgateway-accept");
         let name = name.filter(|_| !through_gateway && token.is_none());
-        Self { token, common_name: name.map(|name| name.0.clone()), device: None }
+        Self { token, common_name: name.map(|name| name.0.clone()), ..Self::default() }
     }
 }
 

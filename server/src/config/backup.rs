@@ -14,6 +14,9 @@ use super::{Error, value};
 /// The names of backups have whole seconds.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Each request to S3 has a price.
+const S3_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupConfig {
@@ -22,6 +25,8 @@ pub struct BackupConfig {
     /// None: backups are not encrypted.
     pub recipients: Option<Recipients>,
     pub interval: Duration,
+    /// Interval at which the log follows the backups; None: it does not.
+    pub log_interval: Option<Duration>,
     pub keep: BackupsKept,
     /// The options as they were given, for a member that replaces this one.
     pub given: BTreeMap<String, String>,
@@ -69,13 +74,25 @@ impl BackupConfig {
         let (hourly, daily) = (count("backup-keep-hourly")?, count("backup-keep-daily")?);
         let keep = BackupsKept { hourly, daily, weekly: count("backup-keep-weekly")? };
         let interval = s.parse("backup-every", interval)?;
+        let log_interval = s.parse_changed("backup-log-every", log_interval)?;
         let (s3, recipients) =
             (S3Options::parse(s)?, s.parse_changed("backup-encrypt-to", recipients)?);
         match s.parse_changed("backup-to", Location::parse)? {
             Some(location) => {
                 let mut given = s.given_with_prefix("backup-");
                 given.insert("backup-to".to_owned(), location.to_string());
-                Ok(Some(BackupConfig { location, s3, recipients, interval, keep, given }))
+                let is_s3 = matches!(location, Location::S3 { .. });
+                let default = if is_s3 { S3_LOG_INTERVAL } else { LOG_INTERVAL };
+                let log_interval = log_interval.unwrap_or(Some(default));
+                Ok(Some(BackupConfig {
+                    location,
+                    s3,
+                    recipients,
+                    interval,
+                    log_interval,
+                    keep,
+                    given,
+                }))
             }
             None if s.parse_changed("backup-every", value::duration)?.is_some() => {
                 Err(s.error("backup-every", "needs a directory", "add --backup-to"))
@@ -159,6 +176,10 @@ fn interval(text: &str) -> Result<Duration, String> {
         true => Ok(interval),
         false => Err(format!("must be from {INTERVAL_MIN:?} to a year, not {text}")),
     }
+}
+
+fn log_interval(text: &str) -> Result<Option<Duration>, String> {
+    if value::duration(text)?.is_zero() { Ok(None) } else { interval(text).map(Some) }
 }
 
 #[cfg(test)]

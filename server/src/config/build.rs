@@ -8,8 +8,9 @@ use super::origin::Origin;
 use super::settings::{Settings, bytes, words};
 use super::{
     AutoCompaction, BackupConfig, CampaignOptions, ClusterState, Config, Discovery, Error,
-    GrpcKeepalive, HttpConfig, InitialMember, JoinConfig, MonitorConfig, PeerTimeouts, Retention,
-    TracingConfig, Url, auth_token, discovery, gates, log, security, value,
+    GrpcKeepalive, HistoryConfig, HttpConfig, InitialMember, JoinConfig, MonitorConfig,
+    PeerTimeouts, Retention, TracingConfig, Url, auth_token, discovery, gates, log, security,
+    value,
 };
 use crate::config::memory;
 use crate::limits;
@@ -91,6 +92,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         fsync: !flag("unsafe-no-fsync")?,
         retention: Retention::parse(s)?,
         backup: BackupConfig::parse(s)?,
+        history: HistoryConfig::parse(s)?,
         compaction_batch: positive_integer(s, "compaction-batch-limit")?.map(|n| n as usize),
         compaction_pause: positive(duration("compaction-sleep-interval")?),
         defragment_threshold: defragment_threshold(s)?,

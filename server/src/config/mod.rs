@@ -33,6 +33,7 @@ mod file;
 pub(crate) mod flags;
 mod gates;
 mod help;
+mod history;
 mod join;
 mod log;
 mod man;
@@ -65,6 +66,7 @@ pub use auth_token::TokenKind;
 pub use backup::{BackupConfig, BackupsKept, Location, Recipients, S3Options};
 pub use discovery::Discovery;
 pub use error::Error;
+pub use history::HistoryConfig;
 pub use join::JoinConfig;
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use monitor::{MonitorConfig, NotifyConfig, NotifyFormat};
@@ -150,6 +152,8 @@ pub struct Config {
     pub retention: Retention,
     /// None: this member makes no backups.
     pub backup: Option<BackupConfig>,
+    /// None: this member keeps no history beyond compactions.
+    pub history: Option<HistoryConfig>,
     /// Number of revisions that a compaction removes at a time; None: the store's default.
     pub compaction_batch: Option<usize>,
     /// Pause between two steps of a compaction; None: no pause.

@@ -12,6 +12,7 @@ use proto::healthpb::health_server::HealthServer;
 use proto::internal::MemberAttributes;
 use proto::kvdpb::backups_server::BackupsServer;
 use proto::kvdpb::certificates_server::CertificatesServer;
+use proto::kvdpb::history_server::HistoryServer;
 use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -23,8 +24,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::watch::{Headers, LeaderLost, PermissionCheck, WatchService};
 use crate::api::{
-    Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Kv, KvService, Lease,
-    LocalClient, Lock, Maintenance, Usage,
+    Auth, Backups, Certificates, Cluster, Election, Health, History, JoinTokens, Kv, KvService,
+    Lease, LocalClient, Lock, Maintenance, Usage,
 };
 use crate::config::{Config, Url};
 use crate::http::pages::Pages;
@@ -36,7 +37,7 @@ use crate::limits;
 use crate::maintenance::{compaction, events, slow_disk, startup};
 use crate::net::connection::{self, AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::tls::{Connector, Stream};
-use crate::ops::backup::{self, BackupLock, BackupTask};
+use crate::ops::backup::{self, BackupState, BackupTask};
 use crate::ops::join;
 use crate::ops::monitor::{self, Monitor, MonitorState};
 use crate::raft::Identity;
@@ -58,7 +59,8 @@ pub struct ClientRuntime {
     pub wal: Wal,
     pub snapshots: Arc<Snapshots>,
     pub defragmenter: Defragmenter,
-    pub backup_lock: BackupLock,
+    pub history: Arc<crate::history::History>,
+    pub backup_state: Arc<BackupState>,
     pub monitor: Arc<MonitorState>,
     pub config: Config,
     pub connections: mpsc::UnboundedReceiver<AcceptedConnection>,
@@ -117,6 +119,7 @@ impl ClientRuntime {
             tokio::spawn(self.defragmenter.clone().run_if_unused(bytes));
         }
         if let Some(task) = self.backup_task(replica) {
+            tokio::spawn(backup::log::follow(task.clone(), self.config.force_new_cluster));
             tokio::spawn(task.run());
         }
     }
@@ -127,7 +130,8 @@ impl ClientRuntime {
             replica: replica.clone(),
             identity: self.identity,
             snapshots: self.snapshots.clone(),
-            lock: self.backup_lock.clone(),
+            wal: self.wal.clone(),
+            state: self.backup_state.clone(),
         })
     }
 
@@ -232,6 +236,11 @@ impl ClientRuntime {
                 .max_decoding_message_size(message_bytes_max),
             health: HealthServer::new(Health::new(is_busy, self.stop.clone())),
             usage: UsageServer::new(Usage::new(replica.clone(), identity)),
+            history: HistoryServer::new(History::new(
+                replica.clone(),
+                identity,
+                self.history.clone(),
+            )),
             backups: BackupsServer::new(Backups::new(
                 replica.clone(),
                 identity,

@@ -37,6 +37,7 @@ impl ConnectionHandler for Router {
         if let Some(device) = info.device() {
             request.extensions_mut().insert(device.clone());
         }
+        request.extensions_mut().insert(info.origin());
         let serves_grpc =
             matches!(info.listener_config.protocols, ServedProtocols::All | ServedProtocols::Grpc);
         if !serves_grpc || !is_grpc(request.headers()) {

@@ -15,6 +15,7 @@ use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::healthpb::health_server::HealthServer;
 use proto::kvdpb::backups_server::BackupsServer;
 use proto::kvdpb::certificates_server::CertificatesServer;
+use proto::kvdpb::history_server::HistoryServer;
 use proto::kvdpb::join_tokens_server::JoinTokensServer;
 use proto::kvdpb::usage_server::UsageServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -26,7 +27,7 @@ use tonic::{Code, Status};
 
 use crate::api::watch::WatchService;
 use crate::api::{
-    self, Auth, Backups, Certificates, Cluster, Election, Health, JoinTokens, Lease, Lock,
+    self, Auth, Backups, Certificates, Cluster, Election, Health, History, JoinTokens, Lease, Lock,
     Maintenance, Usage, status,
 };
 use crate::auth::{Client, CommonName};
@@ -57,6 +58,7 @@ pub struct Services {
     pub election: ElectionServer<Election>,
     pub health: HealthServer<Health>,
     pub usage: UsageServer<Usage>,
+    pub history: HistoryServer<History>,
     pub backups: BackupsServer<Backups>,
     pub certificates: CertificatesServer<Certificates>,
     pub join_tokens: JoinTokensServer<JoinTokens>,
@@ -204,6 +206,7 @@ impl Services {
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "kvdpb.Backups" => self.backups.clone().call(request),
             "kvdpb.Certificates" => self.certificates.clone().call(request),
+            "kvdpb.History" => self.history.clone().call(request),
             "kvdpb.JoinTokens" => self.join_tokens.clone().call(request),
             "kvdpb.Usage" => self.usage.clone().call(request),
             _ => return error_response(status::unknown_method(request.uri().path())),
@@ -244,7 +247,7 @@ const STATUS_PATHS: [&str; 3] = [
 
 /// Calls that a member answers before it knows the current users and roles. Writes are checked when
 /// they are applied, and the others only use the state that their permissions belong to.
-const LOCAL_PATHS: [&str; 12] = [
+const LOCAL_PATHS: [&str; 15] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.KV/Put",
@@ -256,6 +259,9 @@ const LOCAL_PATHS: [&str; 12] = [
     "/etcdserverpb.Maintenance/HashKV",
     "/etcdserverpb.Cluster/MemberList",
     "/kvdpb.Backups/List",
+    "/kvdpb.History/Changes",
+    "/kvdpb.History/Range",
+    "/kvdpb.History/Diff",
     "/kvdpb.Usage/Prefixes",
 ];
 
@@ -268,7 +274,7 @@ const LEARNER_PATHS: [&str; 4] = [
 ];
 
 /// Calls that a member refuses when its data differs from that of the others.
-const DATA_PATHS: [&str; 7] = [
+const DATA_PATHS: [&str; 8] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/",
@@ -276,6 +282,7 @@ const DATA_PATHS: [&str; 7] = [
     "/v3lockpb.Lock/",
     "/v3electionpb.Election/",
     "/kvdpb.Usage/",
+    "/kvdpb.History/",
 ];
 
 pub(super) fn error_response(status: Status) -> Answer {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
 use proto::internal::Command;
+use proto::internal::Stamp;
 use proto::internal::command::Op;
 use proto::peer::{LeaseAnswer, LeaseQuestion};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -272,7 +273,8 @@ impl<C: LeaseConsensus> LeaseContext<C> {
 
     /// Proposes a command that is valid in this term only. Returns true if it was applied.
     async fn propose(&self, op: Op, term: u64) -> bool {
-        self.consensus.propose(Command { only_in_term: term, ..Command::from(op) }).await
+        let stamp = Some(Stamp { time_ms: base::text::now_ms(), ..Stamp::default() });
+        self.consensus.propose(Command { only_in_term: term, stamp, ..Command::from(op) }).await
     }
 
     /// Answers requests as the leader. Returns those of local clients that cannot be answered yet, and

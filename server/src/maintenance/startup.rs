@@ -14,6 +14,7 @@ use store::mvcc::ROOT;
 
 use crate::auth::PasswordError;
 use crate::consensus::Unavailable;
+use crate::net::connection::Origin;
 use crate::replica::Replica;
 
 /// Time between two attempts.
@@ -107,7 +108,7 @@ async fn change_password(replica: &Replica, password: String) -> Result<(), Stri
         let caller = Caller { user: ROOT.to_owned(), auth_revision: auth.revision() };
         let (name, password_hash) = (ROOT.to_owned(), password_hash.clone());
         let op = Op::UserChangePassword(NewPassword { name, password_hash });
-        match replica.propose_as(Some(caller), op).await {
+        match replica.propose_as(Some(caller), &Origin::default(), op).await {
             Ok(Ok(_)) => return Ok(()),
             // Users or roles have changed meanwhile.
             Ok(Err(Refusal::OldAuthRevision)) => {}

@@ -14,11 +14,12 @@ use tokio::sync::watch;
 
 use crate::allocator::release_free_memory;
 use crate::config::{LogGrowth, Retention};
+use crate::history::History;
 use crate::raft::proposals::admission::RECENT_PERCENT_OVERDUE;
 use crate::replica::ReplicaContext;
 use crate::storage::maintenance_waker::{MAINTENANCE_INTERVAL, MaintenanceSignals};
 use crate::storage::snapshots::{SNAPSHOT_RETRY_INTERVAL, Snapshots};
-use crate::storage::space::{DiskLevel, checkpoint_bytes};
+use crate::storage::space::{DiskLevel, checkpoint_bytes, sufficient_bytes};
 use crate::telemetry::metrics::METRICS;
 
 /// Time without a checkpoint after which an engine that was kept open for the next one is closed.
@@ -28,6 +29,7 @@ pub struct MaintenanceThread {
     pub wal: Wal,
     pub shared: Arc<ReplicaContext>,
     pub snapshots: Arc<Snapshots>,
+    pub history: Arc<History>,
     /// Returns the free bytes that only the log may use, for a disk of the given size.
     pub disk_reserve: Box<dyn Fn(u64) -> u64 + Send>,
     pub retention: Retention,
@@ -124,9 +126,19 @@ impl MaintenanceThread {
         self.snapshots.newest(self.store().applied()).map_or(0, |newest| newest.applied.index)
     }
 
+    /// The history gives way before the disk is low, or lacks the room for a checkpoint.
+    fn free_space_of_history(&self) {
+        let space = self.snapshots.space();
+        let Some(disk) = space.data_disk() else { return };
+        let needed = space.needed_bytes(checkpoint_bytes(&self.store()));
+        let wanted = needed.max(sufficient_bytes((self.disk_reserve)(disk.size)));
+        self.history.free_disk_space(wanted.saturating_sub(disk.free));
+    }
+
     /// Measures the free disk space. Writes that grow the data are refused while only the log's reserve is
     /// left.
     fn check_disk_space(&mut self) {
+        self.free_space_of_history();
         let Some(disk) = self.snapshots.space().disk() else { return };
         let reserve = (self.disk_reserve)(disk.size);
         let (store, space) = (self.store(), self.snapshots.space());
@@ -196,7 +208,10 @@ impl MaintenanceThread {
             return Ok(false);
         }
         let began = Instant::now();
-        self.store().checkpoint_if(|applied| self.wal.wait_flushed(applied.index))?;
+        self.store().checkpoint_if(|applied| {
+            self.history.save_soon(self.store().revision());
+            self.wal.wait_flushed(applied.index)
+        })?;
         METRICS.disk.checkpoints.record(began.elapsed());
         Ok(true)
     }

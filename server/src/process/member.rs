@@ -13,6 +13,7 @@ use store::mvcc::{Store, StoreOptions};
 use store::wal::{Recovered, Wal, WalOptions};
 
 use crate::config::{Config, Url};
+use crate::history::History;
 use crate::process::bootstrap::{self, Origin, PeerTransport};
 use crate::process::{new_cluster, takeover};
 use crate::raft::membership::request::Node;
@@ -127,6 +128,7 @@ pub struct Member {
     pub store_handle: Arc<StoreHandle>,
     pub versions: Arc<Versions>,
     pub snapshots: Arc<Snapshots>,
+    pub history: Arc<History>,
 }
 
 impl Member {
@@ -198,6 +200,7 @@ impl Member {
             founders,
             log: raft::Log::new(wal.clone(), vote, recovered.committed),
             wal,
+            history: Arc::new(history(config, &data_dir, &store)),
             store_handle: Arc::new(StoreHandle::new(store)),
             versions: Arc::new(Versions::new(config.server_version.clone())),
             snapshots: Arc::new(snapshots),
@@ -270,6 +273,17 @@ fn open_log(
         tracing::info!(bytes = recovered.cut_bytes, "truncated a torn write at the end of the log");
     }
     Ok((wal, recovered))
+}
+
+fn history(config: &Config, data_dir: &DataDir, store: &Store) -> History {
+    // Its events share their memory with the rows that wait for a checkpoint.
+    let queue_bytes_max = 2 * config.memory.recent_bytes_max;
+    History::new(
+        config.history.clone(),
+        data_dir.member().join("history"),
+        store.revision(),
+        queue_bytes_max,
+    )
 }
 
 fn store_options(config: &Config) -> boot::Options {

@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::auth::{Authorizer, Passwords, Tokens};
 use crate::config::{Config, Url};
 use crate::consensus::RaftStatus;
+use crate::history::{History, Recorder};
 use crate::http::client_runtime::{ClientRuntime, MemberTasks, runtime};
 use crate::lease::Lessor;
 use crate::maintenance::thread::MaintenanceThread;
@@ -39,7 +40,7 @@ use crate::telemetry::{metrics, slow};
 use crate::watch::Hub;
 use crate::{limits, memory, stop};
 
-/// Longest time for which a stop waits for the last checkpoint and the file of the wear counter.
+/// Longest time for which a stop waits for the last checkpoint, the history and the file of the wear counter.
 const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Clean shutdown: time limit for the transfer of leadership.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -51,6 +52,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let started = Instant::now();
     metrics::record_start_time();
     slow::configure(&config);
+    memory::divide(config.memory.client_memory_bytes);
+    memory::responses::set_bytes_max(config.memory.max_response_bytes);
     crate::remedy::configure(config.join.pki_dir.is_some());
     if config.lock_memory {
         lock_memory()?;
@@ -152,7 +155,7 @@ impl Member {
             thread.join().map_err(|_| anyhow!("a gRPC thread panicked"))?;
         }
         stop_raft.send_replace(true);
-        parts.join()?;
+        parts.join(&self.history)?;
         self.wal.close();
         stopped?;
         stop::exit_if_removed();
@@ -179,7 +182,7 @@ impl Member {
             self.wal.clone(),
             parts.waker.clone(),
         );
-        let backup_lock = crate::ops::backup::BackupLock::default();
+        let backup_state = Arc::<crate::ops::backup::BackupState>::default();
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();
@@ -192,8 +195,9 @@ impl Member {
                 compacted: parts.compacted.clone(),
                 wal: self.wal.clone(),
                 snapshots: self.snapshots.clone(),
+                history: self.history.clone(),
                 defragmenter: defragmenter.clone(),
-                backup_lock: backup_lock.clone(),
+                backup_state: backup_state.clone(),
                 monitor: parts.monitor.clone(),
                 config: config.clone(),
                 connections,
@@ -223,8 +227,6 @@ impl Member {
         let lessor = Arc::new(Lessor::new(self.store_handle.clone()));
         let lease_requests = mpsc::unbounded_channel();
         let admission = Arc::new(admission(config, &self.store_handle));
-        memory::divide(config.memory.client_memory_bytes);
-        memory::responses::set_bytes_max(config.memory.max_response_bytes);
         let shared = Arc::new(ReplicaContext {
             member_id: self.identity.member_id,
             quota: Quota::new(config.quota_backend_bytes, config.strict_etcd_quota),
@@ -282,8 +284,13 @@ impl Member {
             raft_runtime,
             raft,
             maintenance: maintenance.spawn(signals)?,
+            recorder: self.spawn_recorder(&waker)?,
             waker,
         })
+    }
+
+    fn spawn_recorder(&self, waker: &MaintenanceWaker) -> std::io::Result<JoinHandle<()>> {
+        Recorder::spawn(self.history.clone(), self.store_handle.clone(), waker.clone())
     }
 
     fn hub(&self, config: &Config) -> Arc<Hub> {
@@ -305,6 +312,7 @@ impl Member {
         raft::StateMachine {
             store_handle: self.store_handle.clone(),
             hub: hub.clone(),
+            history: self.history.clone(),
             lessor: shared.lessor.clone(),
             authorizer: shared.authorizer.clone(),
             completion_queues: shared.completion_queues.clone(),
@@ -386,6 +394,7 @@ impl Member {
             wal: self.wal.clone(),
             shared,
             snapshots: self.snapshots.clone(),
+            history: self.history.clone(),
             disk_reserve: Box::new(move |disk_bytes| owned_config.disk_reserve_bytes(disk_bytes)),
             retention: config.retention.clone(),
             compaction_pause: config.compaction_pause,
@@ -503,6 +512,7 @@ struct MemberParts {
     raft_runtime: Handle,
     raft: JoinHandle<anyhow::Result<()>>,
     maintenance: JoinHandle<()>,
+    recorder: JoinHandle<()>,
     /// Wakes and stops the maintenance thread.
     waker: MaintenanceWaker,
     monitor: Arc<MonitorState>,
@@ -511,15 +521,15 @@ struct MemberParts {
 
 impl MemberParts {
     /// Waits for the raft thread, which is stopping, and for a short time for the disk.
-    fn join(self) -> anyhow::Result<()> {
+    fn join(self, history: &History) -> anyhow::Result<()> {
         self.raft.join().map_err(|_| anyhow!("the raft thread panicked"))??;
+        history.stop();
         self.waker.stop();
         let monitor = self.monitor;
         let saving = std::thread::Builder::new().spawn(move || monitor.wear.save());
         let began = Instant::now();
-        wait_bounded(self.maintenance, STOP_WRITES_WAIT_MAX);
-        if let Ok(saving) = saving {
-            wait_bounded(saving, STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
+        for thread in [self.maintenance, self.recorder].into_iter().chain(saving) {
+            wait_bounded(thread, STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
         }
         Ok(())
     }

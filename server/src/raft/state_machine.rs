@@ -25,6 +25,7 @@ use super::proposals::forwarded::ForwardedProposals;
 use super::proposals::requests::{CompletionQueues, ProposalWaiter};
 use super::types::{self, Types};
 use crate::auth::Authorizer;
+use crate::history::History;
 use crate::lease::Lessor;
 use crate::memory::responses;
 use crate::observer;
@@ -52,6 +53,7 @@ pub struct SnapshotFile {
 pub struct StateMachine {
     pub store_handle: Arc<StoreHandle>,
     pub hub: Arc<Hub>,
+    pub history: Arc<History>,
     pub lessor: Arc<Lessor>,
     pub authorizer: Arc<Authorizer>,
     pub completion_queues: Arc<CompletionQueues>,
@@ -103,7 +105,12 @@ impl StateMachine {
             return Ok(());
         }
         let entries = log.entries_stream(unapplied).await;
-        self.apply(pin!(entries.map(|entry| Ok((entry?, None))))).await
+        let history = &*self.history.clone();
+        let paced = entries.then(|entry| async move {
+            history.wait_for_room().await;
+            Ok((entry?, None))
+        });
+        self.apply(pin!(paced)).await
     }
 
     /// Applies an entry, and adds its results to the batch.
@@ -170,6 +177,7 @@ impl StateMachine {
         slow::log_slow_command(&command, &applied, took);
         self.lessor.applied(&command, &applied.outcome);
         self.authorizer.applied(id, &command, &applied.outcome);
+        self.history.applied(store, command, applied.events.as_ref());
         Ok(applied)
     }
 }
@@ -285,7 +293,9 @@ impl StateMachine {
         }
         self.forwarded.on_snapshot_installed();
         self.snapshots.installed(path, &store);
+        self.history.skip_to(revision);
         let old_store = self.store_handle.replace(store);
+        self.history.purge_soon();
         self.authorizer.refresh();
         if !injected(Bug::SnapshotSkipsEvents) {
             self.hub.reset_to_revision(revision);

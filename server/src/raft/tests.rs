@@ -154,6 +154,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
             watch::Limits::default(),
             Box::new(|fatal| panic!("{fatal}")),
         ),
+        history: Arc::new(crate::history::History::new(None, data_dir.member(), 1, 0)),
         store_handle,
         completion_queues,
         forwarded,

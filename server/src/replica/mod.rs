@@ -9,13 +9,14 @@ mod batcher;
 pub mod quota;
 pub mod records;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use proto::etcdserverpb::AlarmType;
-use proto::internal::{Caller, Command, command};
+use proto::internal::{Caller, Command, Stamp, command};
 use store::mvcc::{Response, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -23,6 +24,7 @@ use crate::auth::Authorizer;
 use crate::consensus::{RaftStatus, Unavailable};
 use crate::lease::{self, Lessor};
 use crate::limits;
+use crate::net::connection::Origin;
 use crate::raft::ReachablePeers;
 use crate::raft::proposals::admission::AdmissionControl;
 use crate::raft::proposals::command::Proposal;
@@ -209,7 +211,7 @@ impl Replica {
         &self,
         op: command::Op,
     ) -> Result<Result<Response, store::Refusal>, Unavailable> {
-        self.propose_as(None, op).await
+        self.propose_as(None, &Origin::default(), op).await
     }
 
     /// Replicates a command of a client. The rare waits are boxed, because thousands of these futures
@@ -217,10 +219,11 @@ impl Replica {
     pub async fn propose_as(
         &self,
         caller: Option<Caller>,
+        origin: &Origin,
         op: command::Op,
     ) -> Result<Completion, Unavailable> {
         let ReplicaContext { admission, quota, completion_queues, .. } = &*self.shared;
-        let command = Command { caller, ..Command::from(op) };
+        let mut command = Command { caller, ..Command::from(op) };
         let op = command.op.as_ref().expect("a proposed command has an operation");
         let mut decision = quota.check(&self.store(), admission.waiting_bytes(), op);
         if matches!(decision, QuotaDecision::Full(_)) {
@@ -238,6 +241,8 @@ impl Replica {
             (Unavailable::TooManyRequests, 0) => Unavailable::NeverProposed,
             _ => why,
         })?;
+        // Added after the checks: the limit for a request is that of etcd.
+        command.stamp = Some(stamp(origin, command.caller.is_some()));
         let proposal = Proposal::new(&command);
         drop(command);
 
@@ -385,5 +390,19 @@ impl Replica {
         let mut compacted = self.compacted.clone();
         let result = compacted.wait_for(|finished| *finished >= revision).await;
         result.map(|_| ()).map_err(|_| Unavailable::Stopped)
+    }
+}
+
+fn stamp(origin: &Origin, has_caller: bool) -> Stamp {
+    let name = origin.certificate_name.as_deref().filter(|_| !has_caller);
+    let address = match origin.address {
+        Some(IpAddr::V4(address)) => address.octets().to_vec(),
+        Some(IpAddr::V6(address)) => address.octets().to_vec(),
+        None => Vec::new(),
+    };
+    Stamp {
+        time_ms: base::text::now_ms(),
+        certificate_name: name.unwrap_or_default().to_owned(),
+        address,
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 pub mod defragment;
+pub mod frame;
 pub mod maintenance_waker;
 pub mod snapshots;
 pub mod space;

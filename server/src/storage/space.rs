@@ -85,6 +85,12 @@ impl DiskLevel {
 /// Free space below which a disk is low, in multiples of the reserve. `kvctl doctor` has the same bound.
 const LOW_RESERVES: u64 = 2;
 
+/// Returns the free bytes at which any level of a disk ends.
+pub fn sufficient_bytes(reserve: u64) -> u64 {
+    let low = reserve.saturating_mul(LOW_RESERVES);
+    low.saturating_add(low / 8)
+}
+
 /// Last measurement of the data directory's disk by the maintenance thread. Reading it never waits
 /// for the disk.
 #[derive(Debug, Default)]
@@ -163,6 +169,15 @@ impl Space {
         disks.min_by_key(|disk| disk.free)
     }
 
+    pub fn data_disk(&self) -> Option<Disk> {
+        Disk::of(&self.dir)
+    }
+
+    /// Returns the free bytes that writing `bytes` needs.
+    pub fn needed_bytes(&self, bytes: u64) -> u64 {
+        bytes.saturating_add(self.log_bytes())
+    }
+
     /// Checks that the data's disk has room for `bytes` beside what the log needs next. If the disk
     /// cannot be measured, the write is attempted.
     ///
@@ -170,7 +185,7 @@ impl Space {
     /// The log's needs always count, because two file systems may share their space.
     pub fn check(&self, bytes: u64) -> Result<(), NoRoom> {
         let Some(Disk { free, .. }) = Disk::of(&self.dir) else { return Ok(()) };
-        let needed = bytes.saturating_add(self.log_bytes());
+        let needed = self.needed_bytes(bytes);
         match free >= needed {
             true => Ok(()),
             false => Err(NoRoom { dir: self.dir.clone(), needed, free }),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// While a pin exists, compactions above its revision do not remove rows. It is taken under the
 /// state's lock, so that no row is removed between the look-up in the index and the pin.
 #[derive(Debug)]
-pub(crate) struct Pin {
+pub struct Pin {
     revision: i64,
     pins: Arc<Pins>,
 }

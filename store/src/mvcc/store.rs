@@ -174,7 +174,8 @@ impl Store {
         self.apply_position.lock().expect("a panic ends the process")
     }
 
-    pub(crate) fn pin(&self, revision: i64) -> Pin {
+    /// Keeps the rows that were live at `revision`, if no compaction above it has been applied.
+    pub fn pin(&self, revision: i64) -> Pin {
         self.pins.pin(revision)
     }
 

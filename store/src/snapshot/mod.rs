@@ -11,7 +11,6 @@
 //! - Only the small tables are held in memory. Files are written and read in one pass.
 //! - Readers trust nothing in a file. Damage anywhere is [`crate::Fatal::Damaged`], never a panic.
 
-mod bolt;
 mod buckets;
 mod load;
 mod read;

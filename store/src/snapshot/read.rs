@@ -7,11 +7,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::bolt::{BoltImage, BucketRoot, Item, Rows};
 use super::buckets::{self, meta};
 use super::{Change, Source, State};
 use crate::mvcc::{Lease, Member, Tables};
 use crate::{Fatal, LogId, Revision};
+use bolt::{BoltImage, BucketRoot, Item, Rows};
 
 /// Bytes that a row takes in addition to its value: for its key and its position.
 const ROW_OVERHEAD_BYTES: u64 = 34;
@@ -90,7 +90,7 @@ impl Snapshot {
     }
 
     pub(crate) fn damaged(&self, what: &str) -> Fatal {
-        self.bolt.damaged(0, what.into())
+        self.bolt.damaged(0, what.into()).into()
     }
 
     /// Returns the members of the cluster from which the file comes.
@@ -197,7 +197,7 @@ impl Changes<'_> {
                 Ok(Some(Change { revision, tombstone, value }))
             }
             Some(Item::Bucket { .. }) => {
-                Err(self.bolt.damaged(0, "the bucket key contains another bucket".into()))
+                Err(self.bolt.damaged(0, "the bucket key contains another bucket".into()).into())
             }
         }
     }
@@ -218,7 +218,7 @@ fn read_table(bolt: &BoltImage, root: BucketRoot) -> Result<BTreeMap<Bytes, Byte
 fn state_of(bolt: &BoltImage, rows: &BTreeMap<Bytes, Bytes>) -> Result<State, Fatal> {
     let damaged = |key: &[u8]| {
         let key = String::from_utf8_lossy(key);
-        bolt.damaged(0, format!("the value of {key} is malformed"))
+        Fatal::from(bolt.damaged(0, format!("the value of {key} is malformed")))
     };
     let number = |key: &'static [u8]| -> Result<u64, Fatal> {
         match rows.get(key) {

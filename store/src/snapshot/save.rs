@@ -8,13 +8,14 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::bolt::{self, BoltImage, SHA_BYTES};
 use super::buckets::{self, meta};
 use super::read::{Checksum, Snapshot};
 use super::{Source, State};
+use crate::disk::UNSYNCED_BYTES_MAX;
 use crate::disk::{drop_cached_pages, remove_in_steps};
 use crate::mutants::{Bug, injected};
 use crate::{Fatal, LogId, Revision};
+use bolt::{BoltImage, SHA_BYTES};
 
 /// Maximum rows and bytes between two reports of progress.
 const PROGRESS_ROWS: u64 = 1024;
@@ -69,7 +70,7 @@ fn write(
     let io = |source| Fatal::io("write", path, source);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(true).mode(0o600);
-    let mut file = bolt::ImageFile::new(options.open(path).map_err(io)?);
+    let mut file = bolt::ImageFile::new(options.open(path).map_err(io)?, UNSYNCED_BYTES_MAX);
     let Some((image, changes)) = write_pages(source, &mut file, path, progress)? else {
         return Ok(None);
     };
@@ -80,7 +81,9 @@ fn write(
     let written = BoltImage::open(path)?;
     let (sha, crc) = written.digest()?;
     if crc != image.crc || written.image_bytes() != image.bytes {
-        return Err(written.damaged(0, "the file differs from the data that was written".into()));
+        return Err(written
+            .damaged(0, "the file differs from the data that was written".into())
+            .into());
     }
     io::Seek::seek(&mut file, io::SeekFrom::End(0)).map_err(io)?;
     file.write_all(&sha).map_err(io)?;

@@ -6,9 +6,9 @@ use std::path::Path;
 use prost::Message;
 use proto::KeyValue;
 
-use super::bolt::{BoltImage, BucketRoot, Item};
 use super::buckets::{self, meta};
 use crate::Fatal;
+use bolt::{BoltImage, BucketRoot, Item};
 
 /// Figures about the contents of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Status {
         let mut root = bolt.root()?;
         while let Some(item) = root.next()? {
             let Item::Bucket { name, root } = item else {
-                return Err(bolt.damaged(0, "there is a row outside of all buckets".into()));
+                return Err(bolt.damaged(0, "there is a row outside of all buckets".into()).into());
             };
             status.add(name);
             if name == buckets::KEY.as_bytes() {
@@ -67,7 +67,9 @@ impl Status {
         let mut rows = bolt.rows(root)?;
         while let Some(item) = rows.next()? {
             let Item::Row { key, value } = item else {
-                return Err(bolt.damaged(0, "the bucket key contains another bucket".into()));
+                return Err(bolt
+                    .damaged(0, "the bucket key contains another bucket".into())
+                    .into());
             };
             self.add(key);
             self.add(value);

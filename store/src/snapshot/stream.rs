@@ -11,9 +11,9 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use ring::digest::{Context, SHA256};
 
 use super::Source;
-use super::bolt::Image;
 use super::save::write_pages;
 use crate::Fatal;
+use bolt::Image;
 
 /// Stands for the path in errors.
 const NAME: &str = "a snapshot stream";

@@ -12,7 +12,7 @@ use super::*;
 use crate::join::WorkDir;
 
 /// Makes a key of age. Returns its file and its public key.
-fn age_key(dir: &Path, name: &str) -> (String, String) {
+pub(super) fn age_key(dir: &Path, name: &str) -> (String, String) {
     let file = dir.join(name).display().to_string();
     let keygen = |flag: &str| {
         Command::new("age-keygen").args([flag, &file]).output().expect("apt install age")
@@ -51,7 +51,8 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     next_backup(&cluster).await;
     cluster.stop(0).unwrap();
     let contains = |bytes: &[u8]| bytes.windows(7).any(|window| window == b"hunter2");
-    let all = names(directory.path());
+    let mut all = names(directory.path());
+    all.retain(|name| !name.starts_with("kvd-log-"));
     assert!(all.iter().all(|name| !contains(&fs::read(directory.path().join(name)).unwrap())));
     let file = directory.path().join(all.iter().rfind(|name| name.ends_with(".db.age")).unwrap());
     let plain = Command::new("age").args(["-d", "-i", &one.0]).arg(&file).output().unwrap();
@@ -235,6 +236,25 @@ async fn a_backup_of_several_parts_in_s3_is_restored() {
 }
 
 #[tokio::test]
+async fn the_log_in_s3_is_restored() {
+    let Some(s3) = S3Server::start() else { return };
+    let [endpoint, credentials] = s3.options();
+    let options = [&*endpoint, &credentials, "--backup-every=6h", "--backup-log-every=1s"];
+    let cluster = start(3, Path::new("s3://backups/kvd"), &options);
+    for value in 1..=3 {
+        continuous::wait_shipped(&cluster).await;
+        kvctl(&cluster, &format!("put key {value}"));
+    }
+    continuous::wait_shipped(&cluster).await;
+    let work_dir = WorkDir::new();
+    for (name, goal, value) in [("a", "", "3"), ("b", " --revision 3", "2")] {
+        let restored = work_dir
+            .start(name, &format!("restore s3://backups/kvd {endpoint} {credentials}{goal}"));
+        assert_eq!(restored.kvctl("get key --print-value-only"), value);
+    }
+}
+
+#[tokio::test]
 async fn old_backups_in_s3_are_removed_and_failures_keep_the_last() {
     let Some(mut s3) = S3Server::start() else { return };
     let [endpoint, credentials] = s3.options();
@@ -247,7 +267,8 @@ async fn old_backups_in_s3_are_removed_and_failures_keep_the_last() {
 
     s3.set_secret("expired");
     wait_for_failure(&cluster, "the access key is wrong or has expired").await;
-    let left = names(&s3.folder("kvd"));
+    let mut left = names(&s3.folder("kvd"));
+    left.retain(|name| !name.starts_with("kvd-log-"));
     assert!(left.iter().all(|name| !first.ends_with(name)), "{left:?}");
     assert!(left.len() == 2 && left.iter().any(|name| name.ends_with(".db")), "{left:?}");
     s3.set_secret("right");

@@ -1,11 +1,12 @@
 //! Text that users write and read: the encodings of files, the variables of a service, durations,
-//! sizes, days, the texts of errors, and the escapes for terminals, logs and shells.
+//! sizes, times, the texts of errors, and the escapes for terminals, logs and shells.
 //!
 //! `kvctl` and `kvutl` accept more spellings of durations than `kvd`, and the programs word their
 //! errors differently.
 
 mod encoding;
 mod escape;
+mod moment;
 mod quantity;
 mod service_file;
 
@@ -13,6 +14,7 @@ use std::error::Error;
 
 pub use encoding::{InvalidUtf16, decode, into_string, read, reader};
 pub use escape::{printable, printable_lines, shell_word};
+pub use moment::{Period, Zone, format_time, now_ms, parse_time};
 pub use quantity::{
     day, duration_error, humanize_bytes, humanize_duration, humanize_measured_duration,
     parse_bytes, parse_duration, parse_size, parse_sum, time_unit,

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use chrono::{DateTime, NaiveDate, NaiveDateTime};
+use base::text::{self, Zone};
 
 use crate::config::flags::{self, CommandLine};
 use crate::config::settings::Settings;
-use crate::config::{Error, Location};
+use crate::config::{Error, Location, value};
 use crate::ops::join::address::Address;
 
 const INIT_HELP: &str = "\
@@ -81,30 +81,67 @@ Examples:
 const RESTORE_HELP: &str = "\
 kvd restore: start a new cluster from a backup
 
-Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--check] [--time TIME] [--identity FILE]
-                   [options of kvd init]
+Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME | --revision N] [--identity FILE]
+                   [--check | --output FILE] [options of kvd init]
 
-Checks the newest backup at the place of --backup-to, or any snapshot file, and makes it the data
-of this machine's member. Its old data is moved aside; its settings and its CA stay. The other machines
-then join again with the command that is printed. Revisions continue 1,000,000,000 later, so that
-clients with a cache, such as Kubernetes, notice the change.
+Checks the newest backup at the place of --backup-to, applies the log that follows it, and makes the
+result the data of this machine's member. Given any snapshot file, it restores that file alone. The
+member's old data is moved aside; its settings and its CA stay. The other machines then join again with
+the command that is printed. Revisions continue 1,000,000,000 later, so that clients with a cache, such
+as Kubernetes, notice the change.
 
 Options:
-  --check
-      Only check the settings, the key, the checksum and the free space. The member goes on running.
   --time <time>
-      Take the newest backup that is not later, such as 2027-03-01 or \"2027-03-01 14:30\". The time is
-      in UTC, as in the names of the files. A day or a minute stands for its end.
+      Restore this moment, such as 2027-03-01T14:30:05+01:00, \"2027-03-01 14:30\" or \"10m ago\". A time
+      without a zone is in UTC, as in the names of the files. A day or a minute stands for its end.
+  --revision <number>
+      Restore the state of this revision.
   --identity <file>
       File with the secret key of age, for a backup that is encrypted.
+  --check
+      Only check the settings, the key, the checksums and the free space. The member goes on running.
+  --output <file>
+      Only write the moment to a new snapshot file, for kvutl snapshot restore or kvctl undo
+      --from-backup. This needs no member.
 For S3, the options --backup-s3-* of kvd apply: those of this machine's member, or those given here.
 
 Examples:
   sudo kvd restore /mnt/usb/kvd --check
   sudo kvd restore /mnt/usb/kvd
-  sudo kvd restore /mnt/usb/kvd --time 2027-03-01
+  sudo kvd restore /mnt/usb/kvd --time 2027-03-01T14:30:05+01:00
+  kvd restore /mnt/usb/kvd --revision 48929 --output before.db
   sudo kvd restore s3://backups/kvd --backup-s3-credentials s3.ini --identity key.txt
 ";
+
+/// The moment that `kvd restore` is to reach.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Goal {
+    #[default]
+    Newest,
+    /// Unix time in milliseconds.
+    Time(i64),
+    Revision(i64),
+}
+
+impl Goal {
+    pub(super) fn option(self) -> &'static str {
+        if matches!(self, Self::Time(_)) { "--time" } else { "--revision" }
+    }
+
+    /// Parses the value of `--time` or `--revision`, which is to replace `self`.
+    fn parse(self, option: &str, text: &str) -> Result<Self, String> {
+        let goal = match option {
+            "time" => Self::Time(text::parse_time(text, Zone::Utc, text::now_ms())?.last_ms),
+            _ => Self::Revision(value::integer(text, 1, i64::MAX)?),
+        };
+        match (self, goal) {
+            (Self::Time(_), Self::Revision(_)) | (Self::Revision(_), Self::Time(_)) => {
+                Err("give either --time or --revision".to_owned())
+            }
+            _ => Ok(goal),
+        }
+    }
+}
 
 pub(super) enum Parsed {
     Help(&'static str),
@@ -115,9 +152,10 @@ pub(super) enum Parsed {
 pub(super) struct Arguments {
     /// The member that `kvd join` asks. None for the other commands.
     pub(super) member: Option<Address>,
-    /// The place or file of `kvd restore`, its `--time` in Unix seconds, and its `--identity`.
+    /// The place or file of `kvd restore`, and its options.
     pub(super) backup: Option<Location>,
-    pub(super) time: Option<i64>,
+    pub(super) goal: Goal,
+    pub(super) output: Option<PathBuf>,
     pub(super) identity: Option<PathBuf>,
     /// `kvd restore --check`.
     pub(super) only_checks: bool,
@@ -157,9 +195,11 @@ impl Arguments {
                     parsed.peers.extend(peers.collect::<Result<Vec<_>, _>>()?);
                 }
                 Some("token") if is_join => parsed.token = Some(value()?),
-                Some("time") if is_restore => {
-                    parsed.time = Some(parse_time(&value()?).map_err(|why| usage(name, &why))?);
+                Some(option @ ("time" | "revision")) if is_restore => {
+                    parsed.goal =
+                        parsed.goal.parse(option, &value()?).map_err(|why| usage(name, &why))?;
                 }
+                Some("output") if is_restore => parsed.output = Some(value()?.into()),
                 None if is_restore && parsed.backup.is_none() => {
                     parsed.backup = Some(Location::parse(word).map_err(|why| usage(word, &why))?);
                 }
@@ -185,31 +225,26 @@ impl Arguments {
             _ if is_restore => return Ok(Parsed::Help(RESTORE_HELP)),
             _ => return Ok(Parsed::Help(if is_join { JOIN_HELP } else { INIT_HELP })),
         }
-        if is_restore && parsed.backup.is_none() {
-            return Err(usage("kvd restore", "needs a directory with backups, or a file"));
+        match parsed.problem(command) {
+            Some(why) => Err(usage(&format!("kvd {command}"), why)),
+            None => Ok(Parsed::Run(Box::new(parsed))),
         }
-        if is_join && parsed.member.is_none() {
-            return Err(usage("kvd join", "needs the address of a member"));
-        }
-        if is_join && parsed.token.is_some() == parsed.token_file.is_some() {
-            return Err(usage("kvd join", "needs either --token or --token-file"));
-        }
-        Ok(Parsed::Run(Box::new(parsed)))
     }
-}
 
-/// Parses the value of `--time`, which is in UTC unless it has an offset. A day or a minute stands for
-/// its last second.
-pub(super) fn parse_time(text: &str) -> Result<i64, String> {
-    let text = text.trim().replacen(' ', "T", 1);
-    let bare = text.trim_end_matches("UTC").trim_end().trim_end_matches('Z');
-    let utc = |time: NaiveDateTime| time.and_utc().timestamp();
-    let in_format = |format| NaiveDateTime::parse_from_str(bare, format).ok().map(utc);
-    let day = || NaiveDate::parse_from_str(bare, "%F").ok()?.and_hms_opt(23, 59, 59).map(utc);
-    let with_offset = DateTime::parse_from_rfc3339(&text).ok().map(|time| time.timestamp());
-    let second = with_offset.or(in_format("%FT%T")).or(in_format("%Y%m%dT%H%M%S"));
-    let found = second.or(in_format("%FT%R").map(|minute| minute + 59)).or_else(day);
-    found.ok_or_else(|| "must be like 2027-03-01 or \"2027-03-01 14:30\"".to_owned())
+    /// Returns what is missing or too much for the command.
+    fn problem(&self, command: &str) -> Option<&'static str> {
+        match command {
+            "restore" if self.backup.is_none() => Some("needs a directory with backups, or a file"),
+            "restore" if self.only_checks && self.output.is_some() => {
+                Some("takes either --check or --output")
+            }
+            "join" if self.member.is_none() => Some("needs the address of a member"),
+            "join" if self.token.is_some() == self.token_file.is_some() => {
+                Some("needs either --token or --token-file")
+            }
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -239,6 +274,22 @@ mod tests {
     }
 
     #[test]
+    fn the_time_of_a_restore_is_in_utc_and_stands_for_its_end() {
+        for (text, seconds) in [
+            ("1970-01-01", 86_399),
+            ("1970-01-01 01:00", 3659),
+            ("1970-01-01 01:00:01 UTC", 3601),
+            ("1970-01-01T03:00:00+02:00", 3600),
+            ("19700101T010000Z", 3600),
+        ] {
+            assert!(
+                Goal::Newest.parse("time", text) == Ok(Goal::Time(seconds * 1000 + 999)),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn a_wrong_command_line_names_the_remedy() {
         for (line, error) in [
             ("join --token T", "2 kvd join: needs the address of a member; see kvd join --help"),
@@ -246,6 +297,7 @@ mod tests {
             ("init --address", "2 --address: needs a value; see kvd init --help"),
             ("init --token T", "2 --token: there is no such option"),
             ("init --peers pi1,,pi3", "2 --peers: must be HOST or HOST:PORT"),
+            ("restore d --time 2h --revision 5", "2 --revision: give either --time or --revision"),
             ("init --check", "2 --check: there is no such option"),
             ("init pi1", "2 \"pi1\": kvd takes options only"),
             ("join -h", "kvd join: start a further member of a cluster"),

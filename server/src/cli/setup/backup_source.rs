@@ -10,6 +10,7 @@ use anyhow::{Context, anyhow, ensure};
 use base::text;
 use etcd_data::check_free_space;
 
+use super::arguments::Goal;
 use crate::config::{Location, S3Options};
 use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
 use crate::ops::backup::target::{Bucket, Directory, Target};
@@ -24,7 +25,9 @@ pub(super) const OLDER_BACKUP_HINT: &str = "--time chooses an older backup";
 pub(super) struct BackupSource {
     /// As the user would write it.
     pub(super) shown: String,
-    target: Box<dyn Target>,
+    pub(super) target: Box<dyn Target>,
+    /// False if the user has named the file, which is then restored without the log after it.
+    pub(super) is_chosen: bool,
     name: String,
     bytes: u64,
     /// None for S3.
@@ -34,7 +37,7 @@ pub(super) struct BackupSource {
 /// A snapshot file. If it is a copy, it is removed when this is dropped.
 pub(super) struct LocalFile {
     pub(super) path: PathBuf,
-    is_copy: bool,
+    pub(super) is_copy: bool,
 }
 
 impl Drop for LocalFile {
@@ -47,34 +50,45 @@ impl Drop for LocalFile {
 }
 
 impl BackupSource {
-    /// Returns the file that `from` names, or the newest backup there that is not after `time`.
-    pub(super) fn find(from: &Location, time: Option<i64>, s3: &S3Options) -> anyhow::Result<Self> {
-        let time_needs_directory =
-            || format!("--time chooses among several backups; {from} is a file");
+    /// Returns the file that `from` names, or the newest backup there that is not after the goal.
+    pub(super) fn find(from: &Location, goal: Goal, s3: &S3Options) -> anyhow::Result<Self> {
+        let option = goal.option();
+        let needs_directory =
+            || format!("{option} chooses among several backups; {from} is a file");
         match from {
             Location::Directory(path) => {
                 let metadata = path.metadata().with_context(|| format!("cannot open {from}"))?;
                 if metadata.is_dir() {
-                    let file = choose(&Directory::new(path.clone()), from, time)?;
-                    return Ok(Self::local(path.join(file.name()), file.bytes));
+                    let file = choose(&Directory::new(path.clone()), from, goal)?;
+                    return Ok(Self {
+                        is_chosen: true,
+                        ..Self::local(path.join(file.name()), file.bytes)
+                    });
                 }
-                ensure!(time.is_none(), time_needs_directory());
+                ensure!(goal == Goal::Newest, needs_directory());
                 Ok(Self::local(path.clone(), metadata.len()))
             }
             Location::S3 { bucket, prefix } => {
                 let (parent, last) = prefix.rsplit_once('/').unwrap_or(("", prefix));
                 let is_file = BackupFile::parse(last, 0).is_some();
-                ensure!(!is_file || time.is_none(), time_needs_directory());
+                ensure!(!is_file || goal == Goal::Newest, needs_directory());
                 let target = Bucket::new(bucket, if is_file { parent } else { prefix }, s3)?;
                 let (file, shown) = if is_file {
                     let file = target.list()?.into_iter().find(|file| file.name() == last);
                     (file.with_context(|| format!("there is no backup {from}"))?, from.to_string())
                 } else {
-                    let file = choose(&target, from, time)?;
+                    let file = choose(&target, from, goal)?;
                     (file, format!("{from}/{}", file.name()))
                 };
                 let target = Box::new(target);
-                Ok(Self { shown, target, name: file.name(), bytes: file.bytes, path: None })
+                Ok(Self {
+                    shown,
+                    target,
+                    is_chosen: !is_file,
+                    name: file.name(),
+                    bytes: file.bytes,
+                    path: None,
+                })
             }
         }
     }
@@ -82,7 +96,14 @@ impl BackupSource {
     fn local(path: PathBuf, bytes: u64) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let target = Box::new(Directory::new(path.parent().unwrap_or(&path).to_owned()));
-        Self { shown: super::quoted(&path), target, name, bytes, path: Some(path) }
+        Self {
+            shown: super::quoted(&path),
+            target,
+            is_chosen: false,
+            name,
+            bytes,
+            path: Some(path),
+        }
     }
 
     pub(super) fn is_encrypted(&self) -> bool {
@@ -102,9 +123,7 @@ impl BackupSource {
         }
         let mut content = self.target.open(&self.name)?;
         if is_encrypted {
-            let why =
-                "the backup is encrypted; add --identity FILE, with the key that age-keygen made";
-            content = decrypt(content, identity.context(why)?)?;
+            content = SecretKeys::read(identity)?.decrypt(content)?;
         }
         let copy = LocalFile { path: data_dir.join(LOCAL_COPY), is_copy: true };
         let _ = fs::remove_file(&copy.path);
@@ -124,43 +143,67 @@ impl BackupSource {
     }
 }
 
-fn decrypt(content: Box<dyn Read>, identity: &Path) -> anyhow::Result<Box<dyn Read>> {
-    let shown = identity.display();
-    let is_key = shown.to_string().starts_with("AGE-SECRET-KEY");
-    ensure!(!is_key, "--identity takes the name of a file with the key, not the key itself");
-    let text = text::read(identity).with_context(|| format!("--identity: cannot read {shown}"))?;
-    let keys = IdentityFile::from_buffer(BufReader::new(text.as_bytes())).ok();
-    let keys = keys.and_then(|keys| keys.into_identities().ok()).filter(|keys| !keys.is_empty());
-    let keys = keys.with_context(|| {
-        format!(
-            "--identity: {shown} has no line AGE-SECRET-KEY-...; give the file that age-keygen made"
-        )
-    })?;
-    let keys = keys.iter().map(|key| key.as_ref() as &dyn age::Identity);
-    match Decryptor::new(content).and_then(|decryptor| decryptor.decrypt(keys)) {
-        Ok(plain) => Ok(Box::new(plain)),
-        Err(DecryptError::NoMatchingKeys) => Err(anyhow!(
-            "the backup is not encrypted for the key in {shown}; give the secret key of a public key in --backup-encrypt-to"
-        )),
-        Err(error) => Err(anyhow!("cannot decrypt the backup: {error}; {OLDER_BACKUP_HINT}")),
+/// The keys in the file of `--identity`.
+pub(super) struct SecretKeys {
+    keys: Vec<Box<dyn age::Identity + Send + Sync>>,
+    file: PathBuf,
+}
+
+impl SecretKeys {
+    pub(super) fn read(identity: Option<&Path>) -> anyhow::Result<Self> {
+        let why = "the backup is encrypted; add --identity FILE, with the key that age-keygen made";
+        let file = identity.context(why)?.to_owned();
+        let shown = file.display();
+        let is_key = shown.to_string().starts_with("AGE-SECRET-KEY");
+        ensure!(!is_key, "--identity takes the name of a file with the key, not the key itself");
+        let text = text::read(&file).with_context(|| format!("--identity: cannot read {shown}"))?;
+        let keys = IdentityFile::from_buffer(BufReader::new(text.as_bytes())).ok();
+        let keys =
+            keys.and_then(|keys| keys.into_identities().ok()).filter(|keys| !keys.is_empty());
+        let keys = keys.with_context(|| {
+            format!(
+                "--identity: {shown} has no line AGE-SECRET-KEY-...; give the file that age-keygen made"
+            )
+        })?;
+        Ok(Self { keys, file })
+    }
+
+    pub(super) fn open(&self, content: Box<dyn Read>) -> Result<Box<dyn Read>, DecryptError> {
+        let keys = self.keys.iter().map(|key| key.as_ref() as &dyn age::Identity);
+        Ok(Box::new(Decryptor::new(content)?.decrypt(keys)?))
+    }
+
+    fn decrypt(&self, backup: Box<dyn Read>) -> anyhow::Result<Box<dyn Read>> {
+        self.open(backup).map_err(|error| match error {
+            DecryptError::NoMatchingKeys => anyhow!(
+                "the backup is not encrypted for the key in {}; give the secret key of a public key in --backup-encrypt-to",
+                self.file.display()
+            ),
+            error => anyhow!("cannot decrypt the backup: {error}; {OLDER_BACKUP_HINT}"),
+        })
     }
 }
 
-/// Returns the newest backup that is not after `time`.
-fn choose(target: &dyn Target, from: &Location, time: Option<i64>) -> anyhow::Result<BackupFile> {
+/// Returns the newest backup that is not after the goal.
+fn choose(target: &dyn Target, from: &Location, goal: Goal) -> anyhow::Result<BackupFile> {
     let all = target.list().with_context(|| format!("cannot read {from}"))?;
     let oldest = all.last().with_context(|| {
         format!(
             "{from} has no backups of kvd; give the whole value of --backup-to, or a snapshot file"
         )
     })?;
-    let chosen = all.iter().find(|file| time.is_none_or(|time| file.time <= time));
+    let chosen = all.iter().find(|file| match goal {
+        Goal::Newest => true,
+        Goal::Time(time_ms) => file.time <= time_ms.div_euclid(1000),
+        Goal::Revision(revision) => file.revision <= revision,
+    });
+    let option = goal.option();
     let chosen = chosen.with_context(|| {
-        format!("--time: no backup is that old; the oldest is {}", oldest.name())
+        format!("{option}: no backup is that old; the oldest is {}", oldest.name())
     })?;
     let highest = all.iter().max_by_key(|file| file.revision).unwrap_or(chosen);
     ensure!(
-        time.is_some() || highest.revision == chosen.revision,
+        goal != Goal::Newest || highest.revision == chosen.revision,
         "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
          clock was wrong; name the file to restore",
         chosen.name(),

@@ -9,6 +9,7 @@ mod init;
 mod join;
 mod machine;
 mod member_settings;
+mod replay;
 mod restore;
 
 use std::path::Path;
@@ -32,6 +33,9 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
         }
         Parsed::Run(arguments) => *arguments,
     };
+    if let Some((backup, output)) = arguments.backup.as_ref().zip(arguments.output.as_ref()) {
+        return restore::to_file(&arguments, backup, output);
+    }
     let machine = Machine::examine(&arguments)?;
     match (&arguments.member, &arguments.backup) {
         (Some(member), _) => join::run(&arguments, &machine, member),

@@ -5,6 +5,7 @@
 use std::fmt::Display;
 use std::fs;
 use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -21,7 +22,7 @@ use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevis
 use super::arguments::Arguments;
 use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT};
 use super::machine::Machine;
-use super::{init, member_settings, print_line};
+use super::{init, member_settings, print_line, replay};
 use crate::config::{Config, Location, S3Options};
 use crate::net::tls::pki::{self, Authority};
 use crate::ops::backup::target::{Directory, Target as _};
@@ -34,7 +35,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     let settings = member_settings::merge(arguments, machine, &address)?;
     let config = member_settings::check(&settings)?;
     check_is_no_data_dir(from, &config)?;
-    let source = BackupSource::find(from, arguments.time, &S3Options::parse(&settings)?)?;
+    let source = BackupSource::find(from, arguments.goal, &S3Options::parse(&settings)?)?;
     if arguments.only_checks {
         return only_check(arguments, machine, &config, &source);
     }
@@ -127,12 +128,7 @@ fn open_checked(
         source.shown
     );
     check_other_files(arguments, machine, config)?;
-    let file = source.fetch(arguments.identity.as_deref(), &machine.data_dir)?;
-    let damaged = |error: &dyn Display| {
-        anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER_BACKUP_HINT}.")
-    };
-    let database = Database::open(&file.path, Checksum::Verify);
-    let snapshot = database.map_err(|error| damaged(&error))?.snapshot;
+    let (file, snapshot) = open_goal(arguments, source, &machine.data_dir)?;
     let bytes = snapshot.packed_bytes().map_err(|error| damaged(&error))?;
     check_free_space(&machine.data_dir, needed_bytes(bytes))?;
     match &config.backup {
@@ -145,6 +141,56 @@ fn open_checked(
         Some(_) => {}
     }
     Ok((file, snapshot))
+}
+
+/// Returns a checked snapshot file with the state to restore. `dir` takes the copies that this needs.
+fn open_goal(
+    arguments: &Arguments,
+    source: &BackupSource,
+    dir: &Path,
+) -> anyhow::Result<(LocalFile, Snapshot)> {
+    let file = source.fetch(arguments.identity.as_deref(), dir)?;
+    let backup =
+        Database::open(&file.path, Checksum::Verify).map_err(|error| damaged(&error))?.snapshot;
+    match replay::reach_goal(source, &backup, arguments, dir)? {
+        Some(replayed) => {
+            Ok(Snapshot::open(&replayed.path, Checksum::Verify).map(|it| (replayed, it))?)
+        }
+        None => Ok((file, backup)),
+    }
+}
+
+fn damaged(error: &dyn Display) -> anyhow::Error {
+    anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER_BACKUP_HINT}.")
+}
+
+/// `--output`. It works on any machine, and changes nothing else.
+pub(super) fn to_file(arguments: &Arguments, from: &Location, output: &Path) -> anyhow::Result<()> {
+    let s3 = match from {
+        Location::Directory(_) => S3Options::parse(&arguments.settings)?,
+        Location::S3 { .. } => {
+            let machine = Machine::examine(arguments)?;
+            let address = init::own_address(arguments, &machine)?;
+            S3Options::parse(&member_settings::merge(arguments, &machine, &address)?)?
+        }
+    };
+    let (output, shown) = (std::path::absolute(output)?, super::quoted(output));
+    ensure!(!output.exists(), "{shown} exists; give --output a new file");
+    let dir = output.parent().context("--output needs the name of a file")?;
+    check_writable("--output", dir)?;
+    let source = BackupSource::find(from, arguments.goal, &s3)?;
+    print_line(&format!("Reading {}.", source.shown));
+    let scratch =
+        replay::Scratch::create(dir.join(format!("kvd-restore-{:x}", rand::random::<u64>())))?;
+    let (file, snapshot) = open_goal(arguments, &source, &scratch.0)?;
+    let copy = || {
+        let mut new = fs::File::options().write(true).create_new(true).mode(0o600).open(&output)?;
+        std::io::copy(&mut fs::File::open(&file.path)?, &mut new).and_then(|_| new.sync_all())
+    };
+    let written = if file.is_copy { fs::rename(&file.path, &output) } else { copy() };
+    written.with_context(|| format!("cannot write {shown}"))?;
+    print_line(&format!("{shown} has revision {}.", snapshot.revision()?));
+    Ok(())
 }
 
 /// Checks the CA, and the places of the log and the token.
@@ -214,24 +260,4 @@ fn build(
     builder.complete(Identity { cluster: cluster.cluster_id, member })?;
     builder.finish()?;
     Ok(keys)
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::cli::setup::arguments::parse_time;
-
-    #[test]
-    fn times_are_read_as_people_and_kvctl_write_them() {
-        for (text, seconds) in [
-            ("1970-01-01", 86_399),
-            ("1970-01-01 01:00", 3659),
-            ("1970-01-01 01:00:01", 3601),
-            ("1970-01-01 01:00:01 UTC", 3601),
-            ("1970-01-01T03:00:00+02:00", 3600),
-            ("19700101T010000Z", 3600),
-        ] {
-            assert_eq!(parse_time(text), Ok(seconds), "{text}");
-        }
-        assert!(parse_time("yesterday").is_err() && parse_time("1970-13-01").is_err());
-    }
 }

@@ -85,6 +85,7 @@ pub static GROUPS: &[Group] = &[
     Group { title: "Disk and memory", options: resources::OPTIONS },
     Group { title: "Logging", options: operations::LOGGING },
     Group { title: "Operation", options: operations::OPTIONS },
+    Group { title: "History", options: operations::HISTORY },
     Group { title: "Backups", options: operations::BACKUPS },
     Group { title: "Notifications and wear", options: operations::MONITORING },
     Group { title: "Security", options: security::OPTIONS },

@@ -1,6 +1,6 @@
 //! Options for logging, compaction, integrity checks and tracing.
 
-use super::Kind::{Bool, Choice, Duration, Gates, Integer, List, Text};
+use super::Kind::{Bool, Bytes, Choice, Duration, Gates, Integer, List, Text};
 use super::{OptionSpec, option};
 
 pub static LOGGING: &[OptionSpec] = &[
@@ -119,6 +119,28 @@ pub static OPTIONS: &[OptionSpec] = &[
     .experimental(),
 ];
 
+pub static HISTORY: &[OptionSpec] = &[
+    option(
+        "history-retention",
+        Duration,
+        "7d",
+        "Time for which changes are kept for kvctl history and kvctl undo, whatever is compacted; 0 \
+         turns the history off, and removes it.",
+    ),
+    option(
+        "history-bytes",
+        Bytes,
+        "256MiB",
+        "Disk space of the history, outside of the quota; 0 turns the history off, and removes it.",
+    ),
+    option(
+        "history-exclude",
+        List,
+        "/registry/leases/,/registry/masterleases/,/registry/events/,compact_rev_key",
+        "Prefixes of the keys whose changes the history does not keep.",
+    ),
+];
+
 pub static BACKUPS: &[OptionSpec] = &[
     option(
         "backup-to",
@@ -128,6 +150,13 @@ pub static BACKUPS: &[OptionSpec] = &[
          an NFS mount. The bucket or directory must exist.",
     ),
     option("backup-every", Duration, "6h", "Time between two backups of the cluster."),
+    option(
+        "backup-log-every",
+        Text,
+        "",
+        "Interval at which new changes follow the last backup, so that any second can be restored; 0 \
+         turns that off. Default: 10s, and 1m for S3.",
+    ),
     option(
         "backup-keep-hourly",
         Integer(0, 200),

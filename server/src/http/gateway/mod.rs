@@ -1,5 +1,5 @@
 //! JSON gateway: etcd's calls as JSON over HTTP, as in etcd. A client sends the request with POST.
-//! `RangeStream`, the services of `kvdpb` and the health service have no JSON form.
+//! `RangeStream`, the health service and those of `kvdpb` other than `History` have no JSON form.
 //!
 //! ```text
 //!  POST /v3/kv/range  {"key":"YQ=="}        finds the gRPC method of the path in `ROUTES`
@@ -40,7 +40,7 @@ use self::messages::{GatewayCall, JsonValues, call, framed};
 use crate::http::deadline::{deadline_exceeded, deadline_of};
 use crate::http::services::Services;
 use crate::memory::{self, TooManyRequests};
-use crate::net::connection::AboveStreamLimit;
+use crate::net::connection::{AboveStreamLimit, Origin};
 use crate::net::incoming::Incoming;
 use crate::net::page::Answer;
 use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
@@ -125,6 +125,9 @@ async fn call_service(
     *request.headers_mut() = metadata(&parts.headers);
     if let Some(device) = parts.extensions.get::<Arc<Device>>() {
         request.extensions_mut().insert(device.clone());
+    }
+    if let Some(origin) = parts.extensions.get::<Origin>() {
+        request.extensions_mut().insert(origin.clone());
     }
     let method = metrics::Method::of(path).expect("each route has a method");
     let Ok(response) = services.call(method, request, memory).await;
@@ -254,6 +257,10 @@ const ROUTES: &[(&str, &str)] = &[
     ("election/leader", "/v3electionpb.Election/Leader"),
     ("election/resign", "/v3electionpb.Election/Resign"),
     ("election/observe", "/v3electionpb.Election/Observe"),
+    ("history/changes", "/kvdpb.History/Changes"),
+    ("history/range", "/kvdpb.History/Range"),
+    ("history/diff", "/kvdpb.History/Diff"),
+    ("history/purge", "/kvdpb.History/Purge"),
 ];
 
 /// Returns the gRPC path for a path of the gateway, and the message types of the call.

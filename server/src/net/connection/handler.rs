@@ -1,6 +1,7 @@
 //! The interface between a connection and the services: what serves requests, and what it knows of them.
 
 use std::future::ready;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,13 +43,26 @@ pub struct ConnectionInfo {
     pub is_tls: bool,
     /// Certificate that the client presented.
     pub certificate: Option<ClientCertificate>,
+    pub remote_address: Option<IpAddr>,
     /// Counts the bytes of the connection.
     pub meter: TrafficMeter,
     /// Address of this member. None unless spans are recorded.
     pub local_address: Option<LocalAddress>,
 }
 
+/// The client of a request as the history names it. It grants no permission.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    pub address: Option<IpAddr>,
+    pub certificate_name: Option<Arc<str>>,
+}
+
 impl ConnectionInfo {
+    pub fn origin(&self) -> Origin {
+        let certificate_name = self.certificate.as_ref().map(|it| it.common_name.clone());
+        Origin { address: self.remote_address, certificate_name }
+    }
+
     /// Set if the client's certificate is that of a device.
     pub fn device(&self) -> Option<&Arc<Device>> {
         self.certificate.as_ref()?.device.as_ref()

@@ -25,8 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use self::frames::PREFACE;
 use self::handler::ConnectionResult;
 pub use self::handler::{
-    ConnectionHandler, ConnectionInfo, ConnectionOptions, ListenerConfig, Remote, ServedProtocols,
-    wait_stopped,
+    ConnectionHandler, ConnectionInfo, ConnectionOptions, ListenerConfig, Origin, Remote,
+    ServedProtocols, wait_stopped,
 };
 pub use self::http2_call::AboveStreamLimit;
 use self::rewound::Rewound;
@@ -89,7 +89,15 @@ async fn connection<S: ConnectionHandler>(
     };
     let (meter, is_tls) = (S::meter(), !matches!(stream, Stream::Plain(_)));
     let mut stream = MeteredStream::new(stream, meter.clone());
-    let info = ConnectionInfo { listener_config, is_tls, certificate, meter, local_address };
+    let remote_address = peer.map(|peer| peer.ip());
+    let info = ConnectionInfo {
+        listener_config,
+        is_tls,
+        certificate,
+        remote_address,
+        meter,
+        local_address,
+    };
     let first = match tokio::time::timeout(limits::PREFACE_TIMEOUT, preface(&mut stream)).await {
         Ok(Ok(first)) => first,
         Ok(Err(error)) => return log_end(peer, &error),

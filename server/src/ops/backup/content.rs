@@ -9,8 +9,10 @@ use anyhow::{Context, ensure};
 use prost::Message as _;
 use proto::KeyValue;
 use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
+use store::LogId;
 use store::snapshot::{Checksum, Snapshot};
 
+use super::log::pieces::Timeline;
 use crate::config::Recipients;
 use crate::storage::snapshots::SnapshotReader;
 
@@ -22,6 +24,9 @@ pub struct Content {
     /// The last bytes of the file: the hash of all before them.
     checksum: Sha256,
     pub revision: i64,
+    pub applied: LogId,
+    /// The timeline of the log that may follow.
+    pub timeline: Option<Timeline>,
     encryption: Option<Encryption>,
 }
 
@@ -48,6 +53,21 @@ impl Encryption {
             }
         }
     }
+
+    fn copy(&self, source: &mut dyn Read, target: &mut dyn Write) -> io::Result<()> {
+        let recipients = self.recipients.iter().map(Box::as_ref);
+        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
+        let mut encrypted = encryptor.wrap_output(target)?;
+        io::copy(source, &mut encrypted)?;
+        encrypted.finish().map(drop)
+    }
+}
+
+/// Returns the bytes as they are if there are no recipients.
+pub(super) fn encrypted(plain: Vec<u8>, recipients: Option<&Recipients>) -> io::Result<Vec<u8>> {
+    let Some(encryption) = recipients.map(Encryption::new) else { return Ok(plain) };
+    let mut encrypted = Vec::new();
+    encryption.copy(&mut &plain[..], &mut encrypted).map(|()| encrypted)
 }
 
 impl Content {
@@ -69,7 +89,8 @@ impl Content {
             .get_ref()
             .read_exact_at(&mut checksum, source.bytes - SHA256_OUTPUT_LEN as u64)?;
         let (revision, encryption) = (snapshot.revision()?, recipients.map(Encryption::new));
-        Ok(Content { source, checksum, revision, encryption })
+        let (applied, timeline) = (snapshot.state().applied, Timeline::of(&snapshot));
+        Ok(Content { source, checksum, revision, applied, timeline, encryption })
     }
 
     /// Size of the snapshot file. Encryption adds 16 bytes to each 64 KiB.
@@ -82,14 +103,10 @@ impl Content {
     }
 
     pub fn write_to(&mut self, target: &mut dyn Write) -> io::Result<()> {
-        let Some(encryption) = &self.encryption else {
-            return io::copy(&mut self.source.file, target).map(drop);
-        };
-        let recipients = encryption.recipients.iter().map(Box::as_ref);
-        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
-        let mut encrypted = encryptor.wrap_output(target)?;
-        io::copy(&mut self.source.file, &mut encrypted)?;
-        encrypted.finish().map(drop)
+        match &self.encryption {
+            Some(encryption) => encryption.copy(&mut self.source.file, target),
+            None => io::copy(&mut self.source.file, target).map(drop),
+        }
     }
 
     /// Checks that a copy has the bytes whose rows were checked.
@@ -179,7 +196,14 @@ mod tests {
         std::fs::write(&file, [&image[..], &checksum].concat()).unwrap();
         let source = SnapshotReader::open(file.path()).unwrap();
         let encryption = recipients.as_ref().map(Encryption::new);
-        let mut content = Content { source, checksum, revision: 1, encryption };
+        let mut content = Content {
+            source,
+            checksum,
+            revision: 1,
+            applied: LogId::default(),
+            timeline: None,
+            encryption,
+        };
         let mut copy = Vec::new();
         content.write_to(&mut copy).unwrap();
         (content, copy)

@@ -8,6 +8,7 @@ use anyhow::Context;
 
 use super::content::Content;
 use super::files::{self, BackupFile};
+use super::log::pieces::{Kind, LogFile};
 use super::target::{Bucket, Directory, Target};
 use crate::config::{BackupConfig, BackupsKept, Location};
 use crate::raft::Identity;
@@ -43,9 +44,8 @@ impl Job {
         // A target that does not work is found before a snapshot file is written to the member's own disk.
         match self.config.location.clone() {
             Location::Directory(path) => {
-                let is_own_disk = self.snapshots.space().shares_disk_with(&path);
-                let reserve = if is_own_disk { self.reserve } else { 0 };
-                let directory = Directory::new(path).with_reserve(reserve);
+                let directory =
+                    Directory::new(path).with_reserve(self.snapshots.space(), self.reserve);
                 let mount_point = directory.mount_point(self.mount_point.as_deref())?;
                 let used_bytes = self.store_handle.load().used_bytes();
                 directory.prepare(self.identity.member_id, used_bytes)?;
@@ -61,9 +61,10 @@ impl Job {
 
     fn copy_to(self, target: &dyn Target) -> anyhow::Result<JobResult> {
         let Job { store_handle, snapshots, config, identity, spared, .. } = self;
-        let time = now();
         let snapshot = snapshots.open_current(&store_handle.load())?;
         let snapshot = snapshot.context("the member's own disk has no room for a snapshot file")?;
+        // After the snapshot, so that the backup has no change of a later time.
+        let time = now();
         let mut content = Content::new(snapshot, config.recipients.as_ref())
             .context("the snapshot file on the member's own disk is damaged")?;
         let mut file = BackupFile {
@@ -74,6 +75,15 @@ impl Job {
             is_encrypted: content.is_encrypted(),
         };
         file.bytes = target.add(&file.name(), identity.member_id, &mut content)?;
+        if let Some(timeline) = content.timeline.filter(|_| config.log_interval.is_some()) {
+            let mark = LogFile { last: content.applied, kind: Kind::Backup { time } };
+            let created = target.create_folder(&timeline.folder());
+            if let Err(error) =
+                created.and_then(|()| target.put(&timeline.path(&mark), identity.member_id, &[]))
+            {
+                tracing::warn!("the log may not follow the new backup: {error:#}");
+            }
+        }
         let shown = format!("{}/{}", config.location, file.name());
         tracing::info!(file = %shown, bytes = file.bytes, "made and checked a backup");
         Ok(remove_old(target, config.keep, spared, file))

@@ -5,6 +5,8 @@
 //! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
 //! failed pauses, so that another one tries, and then tries again.
 //!
+//! Between two backups, the [log] follows.
+//!
 //! A client may also [request](BackupTask::back_up_now) a backup from a member. That needs no claim.
 //!
 //! # Invariants
@@ -16,6 +18,7 @@
 mod content;
 pub mod files;
 mod job;
+pub mod log;
 pub mod records;
 pub mod target;
 
@@ -23,9 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::text;
+use store::wal::Wal;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use self::log::pieces::Timeline;
 use self::records::{Claim, Report};
 use crate::config::BackupConfig;
 use crate::consensus::Unavailable;
@@ -49,8 +54,13 @@ const LEADER_DELAY_CHECKS: u32 = 3;
 /// Pause between two attempts to store a report, which needs a leader.
 const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Held while the member makes a backup or changes its report. All client runtimes share it.
-pub type BackupLock = Arc<Mutex<()>>;
+/// What the tasks of all client runtimes share.
+#[derive(Default)]
+pub struct BackupState {
+    /// Held while the member makes a backup or changes its report.
+    lock: Arc<Mutex<()>>,
+    pub stretch: std::sync::Mutex<Option<log::Stretch>>,
+}
 
 #[derive(Clone)]
 pub struct BackupTask {
@@ -58,7 +68,8 @@ pub struct BackupTask {
     pub identity: Identity,
     pub snapshots: Arc<Snapshots>,
     pub config: BackupConfig,
-    pub lock: BackupLock,
+    pub wal: Wal,
+    pub state: Arc<BackupState>,
 }
 
 impl BackupTask {
@@ -92,7 +103,7 @@ impl BackupTask {
     /// Makes a backup after the one that is in progress, and returns the report. Once it has begun, it
     /// goes on if the future is dropped.
     pub async fn back_up_now(self) -> Report {
-        let guard = self.lock.clone().lock_owned().await;
+        let guard = self.state.lock.clone().lock_owned().await;
         let task = tokio::spawn(async move {
             // Two backups of one second may have the same name, and a failure would remove both.
             if records::newest_backup(&self.replica.store()) == Some(now()) {
@@ -108,7 +119,7 @@ impl BackupTask {
 
     /// Returns `None` if the backup that was due is not this member's to make.
     async fn claim_and_back_up(&self) -> Option<Report> {
-        let _guard = self.lock.lock().await;
+        let _guard = self.state.lock.lock().await;
         match self.claim().await {
             Ok(true) => Some(self.back_up(0).await),
             _ => None,
@@ -126,7 +137,7 @@ impl BackupTask {
         while self.replica.read_barrier().await.is_err_and(|why| why != Unavailable::Stopped) {
             sleep(REPORT_RETRY_PAUSE).await;
         }
-        let _guard = self.lock.lock().await;
+        let _guard = self.state.lock.lock().await;
         self.report(&self.own_report()).await;
     }
 
@@ -136,7 +147,8 @@ impl BackupTask {
         let stored = records::report(&self.replica.store(), self.identity.member_id).value;
         let before = stored.filter(|it| it.directory == directory).unwrap_or_default();
         let (settings, interval) = (self.config.given.clone(), Some(self.config.interval));
-        Report { directory, settings, interval, ..before }
+        let log_error = before.log_error.filter(|_| self.config.log_interval.is_some());
+        Report { directory, settings, interval, log_error, ..before }
     }
 
     async fn is_due(&self) -> Result<bool, Unavailable> {
@@ -172,6 +184,9 @@ impl BackupTask {
 
     /// Makes a backup and reports it. The newest `spared` backups stay in any case.
     async fn back_up(&self, spared: usize) -> Report {
+        if self.config.log_interval.is_some() {
+            self.begin_timeline().await;
+        }
         let before = self.own_report();
         let job = job::Job {
             store_handle: self.replica.store_handle(),
@@ -208,6 +223,14 @@ impl BackupTask {
         };
         self.report(&report).await;
         report
+    }
+
+    /// Gives the cluster a timeline if it has none. If that fails, no log follows the backup.
+    async fn begin_timeline(&self) {
+        let timeline = records::timeline(&self.replica.store());
+        if timeline.value.is_none() {
+            let _ = timeline.swap(&self.replica, Some(&Timeline(rand::random()))).await;
+        }
     }
 
     fn failed(&self, before: Report, why: String) -> Report {

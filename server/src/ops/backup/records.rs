@@ -1,5 +1,5 @@
 //! The replicated records about backups: a report of each member, the claim of the one that makes a
-//! backup, and a mark that a member has stopped making them.
+//! backup, the timeline of the log, and a mark that a member has stopped making them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,12 +9,14 @@ use serde::{Deserialize, Serialize};
 use store::mvcc::{Member, Store};
 
 use super::files::BackupFile;
+use super::log::pieces::Timeline;
 use crate::consensus::Unavailable;
 use crate::replica::Replica;
 use crate::replica::records::Record;
 
 const CLAIM: &str = "backup/claim";
 const ENDED: &str = "backup/ended";
+pub const TIMELINE: &str = "backup/timeline";
 const REPORT_PREFIX: &str = "backup/member/";
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -39,6 +41,20 @@ pub struct Report {
     pub files: Vec<BackupFile>,
     /// Reason why the last attempt failed.
     pub error: Option<String>,
+    /// Reason why the log does not follow the backups.
+    pub log_error: Option<String>,
+}
+
+impl Report {
+    pub fn failure(&self) -> Option<String> {
+        let of_log =
+            || self.log_error.as_ref().map(|why| format!("the log does not follow it: {why}"));
+        self.error.clone().or_else(of_log)
+    }
+}
+
+pub(super) fn timeline(store: &Store) -> Record<Timeline> {
+    Record::read(store, TIMELINE.to_owned())
 }
 
 pub(super) fn claim(store: &Store) -> Record<Claim> {

@@ -8,7 +8,7 @@ use crate::mvcc::Store;
 use crate::mvcc::state::State;
 
 /// Name of the table, and of its bucket in a snapshot file.
-pub(crate) const RECORDS: &str = "kvd_records";
+pub const RECORDS: &str = "kvd_records";
 
 /// Sets a record if it has the expected value, and returns true if so. An empty value stands for a
 /// record that does not exist.

@@ -128,7 +128,7 @@ impl MemberMetrics {
         let failed = &METRICS.disk.failed_backups;
         text.counter("kvd_backup_failures_total", "Backups of this member that failed.", failed);
         let report = records::report(&store, self.identity.member_id).value;
-        if let Some(reason) = report.and_then(|report| report.error) {
+        if let Some(reason) = report.and_then(|report| report.failure()) {
             text.family(
                 "kvd_backup_failed",
                 "gauge",

@@ -1,8 +1,8 @@
 //! Backups in a directory, such as one on a USB stick or an NFS mount.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, Read, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -13,6 +13,7 @@ use store::disk::{SyncingWriter, drop_cached_pages, remove_in_steps};
 use super::{Target, mounts};
 use crate::ops::backup::content::Content;
 use crate::ops::backup::files::{self, BackupFile};
+use crate::storage::space::Space;
 use crate::telemetry::metrics::METRICS;
 
 const READ_BYTES: usize = 1 << 18;
@@ -28,9 +29,15 @@ impl Directory {
         Directory { path, reserve: 0 }
     }
 
+    /// The reserve applies only if the directory is on a disk of the member.
     #[must_use]
-    pub fn with_reserve(self, reserve: u64) -> Directory {
-        Directory { reserve, ..self }
+    pub fn with_reserve(self, own: &Space, reserve: u64) -> Directory {
+        Directory { reserve: if own.shares_disk_with(&self.path) { reserve } else { 0 }, ..self }
+    }
+
+    #[must_use]
+    pub fn leaving(self, bytes: u64) -> Directory {
+        Directory { reserve: self.reserve.saturating_add(bytes), ..self }
     }
 
     /// Returns the mount point of its disk, which was `last_mount_point` at the last backup.
@@ -45,6 +52,10 @@ impl Directory {
     /// Removes what a crash has left, and checks that there is room for a backup of this size.
     pub fn prepare(&self, member_id: u64, bytes: u64) -> anyhow::Result<()> {
         let _ = remove_in_steps(&self.unfinished(member_id));
+        self.check_room(bytes)
+    }
+
+    fn check_room(&self, bytes: u64) -> anyhow::Result<()> {
         let disk = statvfs(&self.path).context("cannot read the free space")?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(self.reserve);
         ensure!(
@@ -101,6 +112,46 @@ impl Target for Directory {
             removed => Ok(removed?),
         }
     }
+
+    fn create_folder(&self, folder: &str) -> anyhow::Result<()> {
+        match DirBuilder::new().mode(0o700).create(self.path.join(folder)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => created.with_context(|| format!("cannot create the folder {folder}")),
+        }
+    }
+
+    fn put(&self, path: &str, member_id: u64, content: &[u8]) -> anyhow::Result<()> {
+        self.check_room(content.len() as u64)?;
+        let path = self.path.join(path);
+        let folder = path.parent().expect("it is below the directory");
+        // A backup's mark may be written at the same time as a piece, and an empty file is always whole.
+        let unfinished = if content.is_empty() {
+            path.clone()
+        } else {
+            folder.join(format!("{member_id:x}.unfinished"))
+        };
+        let write = || {
+            let mut options = File::options();
+            let file =
+                options.write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+            let mut writer = CountingWriter(SyncingWriter::new(file));
+            writer.write_all(content)?;
+            writer.0.into_file().sync_data()?;
+            if unfinished != path {
+                fs::rename(&unfinished, &path)?;
+            }
+            File::open(folder)?.sync_all()
+        };
+        write().with_context(|| format!("cannot write to {}", folder.display()))
+    }
+
+    fn names_after(&self, folder: &str, start: &str) -> anyhow::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(self.path.join(folder))? {
+            names.extend(entry?.file_name().into_string().ok().filter(|name| **name > *start));
+        }
+        Ok(names)
+    }
 }
 
 /// Returns the size of the new file.
@@ -137,7 +188,8 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let directory = || Directory::new(temporary.path().to_owned());
         directory().prepare(1, 1).unwrap();
-        let error = directory().with_reserve(u64::MAX).prepare(1, 1).unwrap_err().to_string();
+        let error =
+            Directory { reserve: u64::MAX, ..directory() }.prepare(1, 1).unwrap_err().to_string();
         assert!(error.starts_with("its disk is full: 0 B are free for backups"), "{error}");
     }
 }

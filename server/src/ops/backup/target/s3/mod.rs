@@ -82,9 +82,21 @@ impl Bucket {
 
     /// Returns the names and sizes of the objects that may be backups.
     fn objects(&self) -> anyhow::Result<Vec<(String, u64)>> {
+        self.objects_with(files::NAME_PREFIX, None)
+    }
+
+    /// Returns the names and sizes of the objects with a prefix, but not below a further slash. A server may
+    /// leave out those up to `start`.
+    fn objects_with(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+    ) -> anyhow::Result<Vec<(String, u64)>> {
         let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-        action.with_prefix(self.key(files::NAME_PREFIX));
-        // Objects below further slashes are no backups.
+        action.with_prefix(self.key(prefix));
+        if let Some(start) = start {
+            action.with_start_after(self.key(start));
+        }
         action.with_delimiter("/");
         let (mut sizes, mut tokens) = (Vec::new(), BTreeSet::new());
         loop {
@@ -253,6 +265,22 @@ impl Target for Bucket {
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         let key = self.key(name);
         self.send_final(&self.bucket.delete_object(Some(&self.credentials), &key), &[])
+    }
+
+    /// S3 has no folders, only names with slashes.
+    fn create_folder(&self, _: &str) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn put(&self, path: &str, _: u64, content: &[u8]) -> anyhow::Result<()> {
+        self.send(&self.bucket.put_object(Some(&self.credentials), &self.key(path)), content)
+            .map(drop)
+    }
+
+    fn names_after(&self, folder: &str, start: &str) -> anyhow::Result<Vec<String>> {
+        let objects =
+            self.objects_with(&format!("{folder}/"), Some(&format!("{folder}/{start}")))?;
+        Ok(objects.into_iter().map(|(name, _)| name).collect())
     }
 }
 

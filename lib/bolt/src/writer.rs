@@ -8,7 +8,6 @@ use std::os::unix::fs::FileExt;
 use super::{
     BRANCH, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, META, Meta, PAGE_HEADER_BYTES, SUB_BUCKET,
 };
-use crate::disk::UNSYNCED_BYTES_MAX;
 
 const PAGE_BYTES: usize = 4096;
 /// Minimum number of elements of a branch page, as in bbolt. If they do not fit, the page gets
@@ -19,7 +18,7 @@ const LEAF_UNUSED_DIVISOR: usize = 16;
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Writes all pages of an image but the first two. Buckets must come in the order of their names.
-pub(in crate::snapshot) struct Writer<'o> {
+pub struct Writer<'o> {
     out: Output<'o>,
     /// The root bucket, with the names of the finished buckets.
     root: Tree,
@@ -27,7 +26,7 @@ pub(in crate::snapshot) struct Writer<'o> {
 }
 
 /// A bucket being written. Rows must come in ascending order.
-pub(in crate::snapshot) struct Bucket<'a, 'o> {
+pub struct Bucket<'a, 'o> {
     writer: &'a mut Writer<'o>,
     name: Vec<u8>,
     tree: Tree,
@@ -35,16 +34,16 @@ pub(in crate::snapshot) struct Bucket<'a, 'o> {
 
 /// Size and checksum of a finished image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::snapshot) struct Image {
+pub struct Image {
     /// The first two pages, which depend on all others.
-    pub(in crate::snapshot) metas: Vec<u8>,
-    pub(in crate::snapshot) bytes: u64,
+    pub metas: Vec<u8>,
+    pub bytes: u64,
     /// CRC-32C of all bytes passed to the file, so that a reader can verify what was written.
-    pub(in crate::snapshot) crc: u32,
+    pub crc: u32,
 }
 
 impl<'o> Writer<'o> {
-    pub(in crate::snapshot) fn new(pages: &'o mut dyn Write) -> Self {
+    pub fn new(pages: &'o mut dyn Write) -> Self {
         let out = Output {
             pages,
             buffer: Vec::with_capacity(BUFFER_BYTES + PAGE_BYTES),
@@ -55,18 +54,18 @@ impl<'o> Writer<'o> {
         Self { out, root: Tree::new(), last_name: None }
     }
 
-    pub(in crate::snapshot) fn bucket(&mut self, name: &[u8]) -> Bucket<'_, 'o> {
+    pub fn bucket(&mut self, name: &[u8]) -> Bucket<'_, 'o> {
         assert!(self.last_name.as_deref().is_none_or(|last| last < name), "buckets out of order");
         self.last_name = Some(name.to_vec());
         Bucket { name: name.to_vec(), tree: Tree::new(), writer: self }
     }
 
-    pub(in crate::snapshot) fn bytes_written(&self) -> u64 {
+    pub fn bytes_written(&self) -> u64 {
         self.out.written + self.out.buffer.len() as u64
     }
 
     /// Writes the last pages.
-    pub(in crate::snapshot) fn finish(mut self) -> io::Result<Image> {
+    pub fn finish(mut self) -> io::Result<Image> {
         let root = match self.root.finish(&mut self.out)? {
             0 => self.out.page(LEAF, 0, [&[], &[]])?,
             root => root,
@@ -93,15 +92,15 @@ impl<'o> Writer<'o> {
 }
 
 impl Bucket<'_, '_> {
-    pub(in crate::snapshot) fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.tree.put(&mut self.writer.out, 0, key, value)
     }
 
-    pub(in crate::snapshot) fn bytes_written(&self) -> u64 {
+    pub fn bytes_written(&self) -> u64 {
         self.writer.bytes_written()
     }
 
-    pub(in crate::snapshot) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         let root = self.tree.finish(&mut self.writer.out)?;
         let mut value = Vec::with_capacity(BUCKET_HEADER_BYTES + PAGE_HEADER_BYTES);
         value.extend_from_slice(&root.to_le_bytes());
@@ -306,19 +305,20 @@ impl Output<'_> {
 }
 
 /// An empty file that receives the pages of a [`Writer`].
-pub(in crate::snapshot) struct ImageFile {
+pub struct ImageFile {
     file: File,
     position: u64,
     synced: u64,
+    unsynced_bytes_max: u64,
 }
 
 impl ImageFile {
-    pub(in crate::snapshot) fn new(file: File) -> Self {
-        Self { file, position: (2 * PAGE_BYTES) as u64, synced: 0 }
+    pub fn new(file: File, unsynced_bytes_max: u64) -> Self {
+        Self { file, position: (2 * PAGE_BYTES) as u64, synced: 0, unsynced_bytes_max }
     }
 
     /// Adds the first two pages. Returns the file, which is fully written but not fully synced.
-    pub(in crate::snapshot) fn finish(self, image: &Image) -> io::Result<File> {
+    pub fn finish(self, image: &Image) -> io::Result<File> {
         self.file.write_all_at(&image.metas, 0).map(|()| self.file)
     }
 }
@@ -327,7 +327,7 @@ impl Write for ImageFile {
     fn write(&mut self, pages: &[u8]) -> io::Result<usize> {
         self.file.write_all_at(pages, self.position)?;
         self.position += pages.len() as u64;
-        if self.position - self.synced >= UNSYNCED_BYTES_MAX {
+        if self.position - self.synced >= self.unsynced_bytes_max {
             self.flush()?;
         }
         Ok(pages.len())

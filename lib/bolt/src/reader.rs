@@ -11,7 +11,7 @@ use super::{
     BRANCH, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, META, META_BYTES, Meta, PAGE_HEADER_BYTES,
     PAGE_SIZES, SHA_BYTES, SUB_BUCKET, u16_at, u32_at, u64_at,
 };
-use crate::Fatal;
+use crate::Error;
 
 /// Maximum depth of a tree: one with 2^64 rows and two children per page is not deeper.
 const DEPTH_MAX: usize = 64;
@@ -23,7 +23,7 @@ const CHECKSUM_REMEDY: &str = "Use another snapshot. If 'etcdutl hashkv' has rea
      changes the file, use 'kvutl snapshot restore --skip-hash-check'";
 
 /// An open image.
-pub(in crate::snapshot) struct BoltImage {
+pub struct BoltImage {
     file: File,
     path: PathBuf,
     /// Without the SHA-256 after it.
@@ -34,14 +34,14 @@ pub(in crate::snapshot) struct BoltImage {
 
 /// Position of a bucket.
 #[derive(Clone, Debug)]
-pub(in crate::snapshot) enum BucketRoot {
+pub enum BucketRoot {
     Page(u64),
     /// The only page of the bucket.
     Inline(Vec<u8>),
 }
 
 /// An element of a bucket.
-pub(in crate::snapshot) enum Item<'a> {
+pub enum Item<'a> {
     Row { key: &'a [u8], value: &'a [u8] },
     Bucket { name: &'a [u8], root: BucketRoot },
 }
@@ -51,13 +51,13 @@ const AGE_HEADER: &[u8; 18] = b"age-encryption.org";
 
 impl BoltImage {
     /// Opens a file and reads only its metas.
-    pub(in crate::snapshot) fn open(path: &Path) -> Result<Self, Fatal> {
-        Self::from_file(File::open(path).map_err(|error| Fatal::io("open", path, error))?, path)
+    pub fn open(path: &Path) -> Result<Self, Error> {
+        Self::from_file(File::open(path).map_err(|error| Error::io("open", path, error))?, path)
     }
 
     /// As [`Self::open`], for a file that is open. `path` is used only in errors.
-    pub(in crate::snapshot) fn from_file(file: File, path: &Path) -> Result<Self, Fatal> {
-        let io = |source| Fatal::io("open", path, source);
+    pub fn from_file(file: File, path: &Path) -> Result<Self, Error> {
+        let io = |source| Error::io("open", path, source);
         let bytes = file.metadata().map_err(io)?.len();
         let has_sha = bytes % 512 == SHA_BYTES;
         let image_bytes = if has_sha { bytes - SHA_BYTES } else { bytes };
@@ -100,21 +100,21 @@ impl BoltImage {
         Ok(Self { file, path: path.to_owned(), image_bytes, has_sha, meta })
     }
 
-    pub(in crate::snapshot) fn has_sha(&self) -> bool {
+    pub fn has_sha(&self) -> bool {
         self.has_sha
     }
 
-    pub(in crate::snapshot) fn image_bytes(&self) -> u64 {
+    pub fn image_bytes(&self) -> u64 {
         self.image_bytes
     }
 
     /// Returns the size of the pages in use. A database file may have more than these.
-    pub(in crate::snapshot) fn used_bytes(&self) -> u64 {
+    pub fn used_bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
     /// Reads the whole image and computes its SHA-256 and CRC-32C.
-    pub(in crate::snapshot) fn digest(&self) -> Result<([u8; 32], u32), Fatal> {
+    pub fn digest(&self) -> Result<([u8; 32], u32), Error> {
         let mut sha = Context::new(&SHA256);
         let mut crc = 0;
         let mut buffer = vec![0; HASH_STEP_BYTES];
@@ -131,14 +131,14 @@ impl BoltImage {
     }
 
     /// Compares the image with the SHA-256 after it.
-    pub(in crate::snapshot) fn verify_sha(&self) -> Result<(), Fatal> {
+    pub fn verify_sha(&self) -> Result<(), Error> {
         if !self.has_sha {
             return Err(self.damaged(self.image_bytes, "there is no checksum at its end".into()));
         }
         let mut expected = [0; 32];
         self.read_exact(&mut expected, self.image_bytes)?;
         if self.digest()?.0 != expected {
-            return Err(Fatal::Damaged {
+            return Err(Error::Damaged {
                 path: self.path.clone(),
                 offset: self.image_bytes,
                 what: "the checksum does not match".into(),
@@ -149,12 +149,12 @@ impl BoltImage {
     }
 
     /// Returns the root bucket, which holds the others.
-    pub(in crate::snapshot) fn root(&self) -> Result<Rows<'_>, Fatal> {
+    pub fn root(&self) -> Result<Rows<'_>, Error> {
         self.rows(BucketRoot::Page(self.meta.root))
     }
 
     /// Returns the rows of a bucket.
-    pub(in crate::snapshot) fn rows(&self, root: BucketRoot) -> Result<Rows<'_>, Fatal> {
+    pub fn rows(&self, root: BucketRoot) -> Result<Rows<'_>, Error> {
         let mut rows = Rows {
             bolt: self,
             path: Vec::new(),
@@ -176,11 +176,7 @@ impl BoltImage {
     }
 
     /// Returns the rows of a bucket from `key` on.
-    pub(in crate::snapshot) fn rows_from(
-        &self,
-        root: BucketRoot,
-        key: &[u8],
-    ) -> Result<Rows<'_>, Fatal> {
+    pub fn rows_from(&self, root: BucketRoot, key: &[u8]) -> Result<Rows<'_>, Error> {
         let mut rows = self.rows(root)?;
         loop {
             let (page, at) = rows.path.last_mut().expect("a bucket has a page");
@@ -202,7 +198,7 @@ impl BoltImage {
     }
 
     /// Returns the last key of a bucket, without reading the rest of it.
-    pub(in crate::snapshot) fn last_key(&self, root: BucketRoot) -> Result<Option<Vec<u8>>, Fatal> {
+    pub fn last_key(&self, root: BucketRoot) -> Result<Option<Vec<u8>>, Error> {
         let mut page = match root {
             BucketRoot::Page(id) => self.page(id)?,
             BucketRoot::Inline(bytes) => {
@@ -221,7 +217,7 @@ impl BoltImage {
         Err(self.damaged(page.offset, "its pages form a cycle".into()))
     }
 
-    fn page(&self, id: u64) -> Result<Page, Fatal> {
+    fn page(&self, id: u64) -> Result<Page, Error> {
         let page_bytes = u64::from(self.meta.page_bytes);
         let offset = id.saturating_mul(page_bytes);
         if !(2..self.meta.pages).contains(&id) {
@@ -243,23 +239,23 @@ impl BoltImage {
         Ok(page)
     }
 
-    fn read_exact(&self, buffer: &mut [u8], offset: u64) -> Result<(), Fatal> {
+    fn read_exact(&self, buffer: &mut [u8], offset: u64) -> Result<(), Error> {
         match self.file.read_exact_at(buffer, offset) {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(self.damaged(offset, "the file ends early".into()))
             }
-            Err(source) => Err(Fatal::io("read", &self.path, source)),
+            Err(source) => Err(Error::io("read", &self.path, source)),
         }
     }
 
-    pub(in crate::snapshot) fn damaged(&self, offset: u64, what: String) -> Fatal {
+    pub fn damaged(&self, offset: u64, what: String) -> Error {
         damaged(&self.path, offset, what)
     }
 }
 
 /// A cursor over a bucket, in key order.
-pub(in crate::snapshot) struct Rows<'a> {
+pub struct Rows<'a> {
     bolt: &'a BoltImage,
     /// The pages from the root down to the current leaf, each with its next element.
     path: Vec<(Page, usize)>,
@@ -270,8 +266,8 @@ pub(in crate::snapshot) struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    // The items borrow from the cursor, so this cannot be an `Iterator`.
-    pub(in crate::snapshot) fn next(&mut self) -> Result<Option<Item<'_>>, Fatal> {
+    #[expect(clippy::should_implement_trait, reason = "the items borrow from the cursor")]
+    pub fn next(&mut self) -> Result<Option<Item<'_>>, Error> {
         loop {
             let Some((page, at)) = self.path.last_mut() else { return Ok(None) };
             let index = *at;
@@ -307,7 +303,7 @@ impl Rows<'_> {
         Ok(Some(Item::Bucket { name: key, root }))
     }
 
-    fn descend(&mut self, id: u64) -> Result<(), Fatal> {
+    fn descend(&mut self, id: u64) -> Result<(), Error> {
         let page = self.bolt.page(id)?;
         // Counts overflow pages too, as no page belongs to two others. So all that is read of a
         // bucket, and held at a time, is no larger than the file.
@@ -399,6 +395,6 @@ fn read_meta(file: &File, offset: u64) -> io::Result<Option<Meta>> {
     Ok(bytes.last_chunk().filter(|_| is_meta).and_then(Meta::decode))
 }
 
-fn damaged(path: &Path, offset: u64, what: String) -> Fatal {
-    Fatal::Damaged { path: path.to_owned(), offset, what, remedy: REMEDY.into() }
+fn damaged(path: &Path, offset: u64, what: String) -> Error {
+    Error::Damaged { path: path.to_owned(), offset, what, remedy: REMEDY.into() }
 }

@@ -25,14 +25,32 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub(super) use reader::{BoltImage, BucketRoot, Item, Rows};
-pub(super) use writer::{Bucket, Image, ImageFile, Writer};
+use std::path::PathBuf;
+
+pub use reader::{BoltImage, BucketRoot, Item, Rows};
+pub use writer::{Bucket, Image, ImageFile, Writer};
+
+/// Reason why an image cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    // With `r#`, the field is no source for thiserror, and a chain of errors has its text once.
+    #[error("{operation} {}: {source}", path.display())]
+    Io { operation: &'static str, path: PathBuf, r#source: std::io::Error },
+    #[error("{} is damaged at offset {offset}: {what}. {remedy}", path.display())]
+    Damaged { path: PathBuf, offset: u64, what: String, remedy: String },
+}
+
+impl Error {
+    fn io(operation: &'static str, path: impl Into<PathBuf>, source: std::io::Error) -> Self {
+        Self::Io { operation, path: path.into(), source }
+    }
+}
 
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 const META_BYTES: usize = 64;
 const BUCKET_HEADER_BYTES: usize = 16;
-pub(super) const SHA_BYTES: u64 = 32;
+pub const SHA_BYTES: u64 = 32;
 
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;

@@ -9,13 +9,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{BoltImage, Item, Meta, Writer};
-use crate::Fatal;
+use crate::Error;
 
 type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 fn write(path: &Path, buckets: &Buckets) {
     let file = File::create(path).unwrap();
-    let mut file = super::ImageFile::new(file);
+    let mut file = super::ImageFile::new(file, u64::MAX);
     let mut writer = Writer::new(&mut file);
     for (name, rows) in buckets {
         let mut bucket = writer.bucket(name);
@@ -30,7 +30,7 @@ fn write(path: &Path, buckets: &Buckets) {
     assert_eq!(BoltImage::open(path).unwrap().digest().unwrap().1, image.crc);
 }
 
-fn read(path: &Path) -> Result<Buckets, Fatal> {
+fn read(path: &Path) -> Result<Buckets, Error> {
     let bolt = BoltImage::open(path)?;
     let mut buckets = Buckets::new();
     let mut root = bolt.root()?;
@@ -139,7 +139,7 @@ fn the_second_meta_page_is_used_if_the_first_is_damaged() {
     assert_eq!(read(&path).unwrap(), buckets);
     bytes[4096 + 20] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
-    assert!(matches!(read(&path), Err(Fatal::Damaged { .. })));
+    assert!(matches!(read(&path), Err(Error::Damaged { .. })));
 }
 
 #[test]

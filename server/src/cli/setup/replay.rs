@@ -1,0 +1,325 @@
+//! Applies the log that follows a backup, up to the goal of `kvd restore`, and writes the result to a
+//! snapshot file.
+//!
+//! The entries are applied as a member applies them, with no timer and no client. So a lease expires exactly
+//! where the log says so, however long the restore takes.
+
+use std::fs::{self, DirBuilder};
+use std::io::{IsTerminal as _, Read as _};
+use std::ops::ControlFlow;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use base::text::{self, Zone};
+use etcd_data::check_free_space;
+use store::disk::remove_all;
+use store::engine::{Engine, SledEngine, SledOptions};
+use store::entry::Entry;
+use store::mvcc::{Store, StoreOptions};
+use store::snapshot::{self, Snapshot};
+
+use super::arguments::{Arguments, Goal};
+use super::backup_source::{BackupSource, LocalFile, SecretKeys};
+use super::print_line;
+use crate::history::timeline::{self, Found, Run};
+use crate::ops::backup::log;
+use crate::ops::backup::log::pieces::{self, Kind, LogFile, Timeline};
+
+/// Names of the folder for the pieces and the engine, and of the result.
+const SCRATCH_DIR: &str = "restoring-log";
+const RESULT_FILE: &str = "restoring-log.db";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns a snapshot file of the goal in `dir`, or `None` if the backup is the result.
+pub(super) fn reach_goal(
+    source: &BackupSource,
+    backup: &Snapshot,
+    arguments: &Arguments,
+    dir: &Path,
+) -> anyhow::Result<Option<LocalFile>> {
+    let (goal, revision) = (arguments.goal, backup.revision()?);
+    if !source.is_chosen || goal == Goal::Revision(revision) {
+        return Ok(None);
+    }
+    let scratch = Scratch::create(dir.join(SCRATCH_DIR))?;
+    let Some(log) = FetchedLog::fetch(source, backup, arguments, &scratch.0)? else {
+        print_line("No log follows this backup, so it is restored as it is.");
+        // Scripts have always got the backup before their time.
+        let asks = matches!(goal, Goal::Time(_))
+            && Timeline::of(backup).is_some()
+            && std::io::stdin().is_terminal();
+        let gap = asks.then_some("it was removed for its age, so the data is older than --time");
+        return check_reached(goal, revision, gap).map(|()| None);
+    };
+    let bytes = backup.packed_bytes()?;
+    check_free_space(dir, 2 * bytes)?;
+    let store = open_store(backup, &scratch.0)?;
+    let is_at_goal = log.apply(&store, goal)?;
+    print_line(&format!(
+        "With the log that follows it, the data has revision {}.",
+        store.revision()
+    ));
+    check_reached(goal, store.revision(), log.gap.as_deref().filter(|_| !is_at_goal))?;
+    let sizes = store.sizes();
+    check_free_space(dir, sizes.live_bytes + sizes.history_bytes)?;
+    let result = LocalFile { path: dir.join(RESULT_FILE), is_copy: true };
+    snapshot::save(&store.snapshot_source(), &result.path, &mut |_| ControlFlow::Continue(()))?;
+    Ok(Some(result))
+}
+
+/// Asks if less than the goal is to be restored.
+fn check_reached(goal: Goal, revision: i64, gap: Option<&str>) -> anyhow::Result<()> {
+    let why = match (gap, goal) {
+        (Some(gap), _) => format!("the log cannot be read any further: {gap}"),
+        (None, Goal::Revision(wanted)) if revision < wanted => {
+            format!("there is no log up to revision {wanted}")
+        }
+        (None, _) => return Ok(()),
+    };
+    if std::io::stdin().is_terminal() {
+        print_line(&format!("Warning: {why}.\nGo on with revision {revision}? [y/N]"));
+        let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+        if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+            return Ok(());
+        }
+    }
+    bail!(
+        "{why}. Nothing was changed. To restore as far as that is possible, give --revision {revision}"
+    )
+}
+
+/// A folder that is removed when this is dropped.
+pub(super) struct Scratch(pub(super) PathBuf);
+
+impl Scratch {
+    pub(super) fn create(path: PathBuf) -> anyhow::Result<Self> {
+        let created = remove_all(&path).and_then(|()| DirBuilder::new().mode(0o700).create(&path));
+        created.with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // The next restore removes it otherwise.
+        let _ = remove_all(&self.0);
+    }
+}
+
+fn open_store(backup: &Snapshot, scratch: &Path) -> anyhow::Result<Arc<Store>> {
+    let engine: Arc<dyn Engine> =
+        Arc::new(SledEngine::open(&scratch.join("db"), SledOptions::default())?);
+    snapshot::load(backup, &engine)?;
+    Ok(Store::open(engine, StoreOptions::default())?)
+}
+
+/// The pieces that follow a backup without a gap. They are checked, and are local files without encryption.
+struct FetchedLog<'a> {
+    timeline: Timeline,
+    dir: &'a Path,
+    pieces: Vec<LogFile>,
+    /// The times of their commands, by index.
+    runs: Vec<Run>,
+    /// Reason why they end before the entries that the target knows of.
+    gap: Option<String>,
+}
+
+impl<'a> FetchedLog<'a> {
+    /// `None` if the backup never had a log, or if that was removed for its age.
+    fn fetch(
+        source: &BackupSource,
+        backup: &Snapshot,
+        arguments: &Arguments,
+        dir: &'a Path,
+    ) -> anyhow::Result<Option<Self>> {
+        let (Some(timeline), mut index) = (Timeline::of(backup), backup.state().applied.index)
+        else {
+            return Ok(None);
+        };
+        let files = log::list(&*source.target, timeline, index)?;
+        if !files.iter().any(|file| file.last.index == index || file.continues(index)) {
+            return Ok(None);
+        }
+        let is_encrypted =
+            |file: &LogFile| matches!(file.kind, Kind::Piece { is_encrypted: true, .. });
+        let keys =
+            files.iter().any(is_encrypted).then(|| SecretKeys::read(arguments.identity.as_deref()));
+        let (keys, mut progress) = (keys.transpose()?, Progress::new("Reading the log"));
+        let mut log = Self { timeline, dir, pieces: Vec::new(), runs: Vec::new(), gap: None };
+        for (number, file) in files.iter().enumerate() {
+            if !file.continues(index) {
+                continue;
+            }
+            progress.update(number, files.len());
+            let path = timeline.path(file);
+            // An error of the target is no gap: the next attempt may succeed.
+            let content =
+                source.target.open(&path).with_context(|| format!("cannot open {path}"))?;
+            let mut plain = Vec::new();
+            let read = match keys.as_ref().filter(|_| is_encrypted(file)) {
+                Some(keys) => keys.open(content).map_err(anyhow::Error::from),
+                None => Ok(content),
+            };
+            let read = read.and_then(|mut content| Ok(content.read_to_end(&mut plain)?));
+            match read.and_then(|_| log.add_times(file, &plain, index)) {
+                // Another piece may overlap it.
+                Err(error) => log.gap = Some(format!("{path} cannot be used: {error}")),
+                Ok(()) => {
+                    fs::write(dir.join(file.to_string()), plain)
+                        .context("cannot keep a copy of the log")?;
+                    log.pieces.push(*file);
+                    (index, log.gap) = (file.last.index, None);
+                }
+            }
+        }
+        if log.gap.is_none() && files.last().is_some_and(|file| file.last.index > index) {
+            log.gap =
+                Some(format!("{} lacks the piece with entry {}", timeline.folder(), index + 1));
+        }
+        Ok(Some(log))
+    }
+
+    /// Checks a piece, and notes the times of its entries after `index`.
+    fn add_times(&mut self, file: &LogFile, content: &[u8], index: u64) -> anyhow::Result<()> {
+        let entries = pieces::decode(self.timeline, file, content)?
+            .into_iter()
+            .filter(|(id, _)| id.index > index);
+        let times = entries.map(|(id, payload)| Ok((id.index, time_of(&decode(&payload)?))));
+        for (index, time_ms) in times.collect::<anyhow::Result<Vec<_>>>()? {
+            if let Some(time_ms) = time_ms {
+                timeline::extend(&mut self.runs, index as i64, time_ms);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the entries up to the goal. Returns false if they end before it.
+    fn apply(&self, store: &Store, goal: Goal) -> anyhow::Result<bool> {
+        let (stop, mut progress) = (self.stop_of(goal), Progress::new("Applying the log"));
+        let mut last_change_ms = None;
+        let mut apply_all = || {
+            for (number, file) in self.pieces.iter().enumerate() {
+                progress.update(number, self.pieces.len());
+                let content = fs::read(self.dir.join(file.to_string()))?;
+                for (id, payload) in pieces::decode(self.timeline, file, &content)? {
+                    let entry = decode(&payload)?;
+                    if id.index <= store.applied().index {
+                        continue;
+                    }
+                    if stop.is_before(store, id.index as i64, time_of(&entry)) {
+                        return Ok(());
+                    }
+                    ensure!(id > store.applied(), "{file} does not continue the entries before it");
+                    if store.apply_within(id, entry.input(), None)?.events.is_some() {
+                        last_change_ms = time_of(&entry).filter(|time_ms| *time_ms != 0);
+                    }
+                }
+                // As the maintenance thread does, so that memory and disk stay bounded.
+                while store.compact_step()? {}
+                if store.checkpoint_due() {
+                    store.checkpoint()?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        apply_all()?;
+        if let Some(time_ms) = last_change_ms {
+            print_line(&format!(
+                "The last change of a key was at {}.",
+                text::format_time(time_ms, Zone::Utc)
+            ));
+        }
+        Ok(stop.is_reached(store))
+    }
+
+    fn stop_of(&self, goal: Goal) -> Stop {
+        let time_ms = match goal {
+            Goal::Newest => return Stop::Never,
+            Goal::Revision(revision) => return Stop::AtRevision(revision),
+            Goal::Time(time_ms) => time_ms,
+        };
+        // The clock of a machine that has just been set up may be behind.
+        let now_ms = text::now_ms().max(time_ms);
+        match timeline::Timeline::new(self.runs.clone(), now_ms).find(time_ms) {
+            Found::Within(run) => Stop::InRun { first: run.first, time_ms },
+            Found::Between { earlier, later, undated } => {
+                if undated > 0 {
+                    print_line(&format!(
+                        "Warning: the next {undated} commands have no reliable time, and are left out; \
+                         --revision can reach them."
+                    ));
+                }
+                Stop::After { index: earlier.unwrap_or(0), has_later: later.is_some() }
+            }
+        }
+    }
+}
+
+/// The place in the log at which a goal is reached.
+#[derive(Clone, Copy)]
+enum Stop {
+    Never,
+    AtRevision(i64),
+    /// Before the first entry from `first` on that is later.
+    InRun {
+        first: i64,
+        time_ms: i64,
+    },
+    /// `has_later` is false if no entry shows that the log goes beyond the time.
+    After {
+        index: i64,
+        has_later: bool,
+    },
+}
+
+impl Stop {
+    /// True if the entry with this index and time is not to be applied.
+    fn is_before(self, store: &Store, index: i64, entry_ms: Option<i64>) -> bool {
+        match self {
+            Self::Never => false,
+            Self::AtRevision(revision) => store.revision() >= revision,
+            Self::InRun { first, time_ms } => index >= first && entry_ms > Some(time_ms),
+            Self::After { index: last, .. } => index > last,
+        }
+    }
+
+    fn is_reached(self, store: &Store) -> bool {
+        match self {
+            Self::Never => false,
+            Self::AtRevision(revision) => store.revision() >= revision,
+            Self::InRun { .. } => true,
+            Self::After { has_later, .. } => has_later,
+        }
+    }
+}
+
+fn decode(payload: &[u8]) -> anyhow::Result<Entry> {
+    Entry::decode(payload).map_err(|why| anyhow!("an entry cannot be decoded, because {why}"))
+}
+
+/// `None` if the entry is no command, and 0 if a member of an earlier release has proposed it.
+fn time_of(entry: &Entry) -> Option<i64> {
+    let Entry::Command(command) = entry else { return None };
+    Some(command.stamp.as_ref().map_or(0, |stamp| stamp.time_ms))
+}
+
+struct Progress {
+    what: &'static str,
+    last_line: Instant,
+}
+
+impl Progress {
+    fn new(what: &'static str) -> Self {
+        Self { what, last_line: Instant::now() }
+    }
+
+    fn update(&mut self, done: usize, all: usize) {
+        if self.last_line.elapsed() >= PROGRESS_INTERVAL {
+            print_line(&format!("{}: {done} of {all} pieces", self.what));
+            self.last_line = Instant::now();
+        }
+    }
+}
