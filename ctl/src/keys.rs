@@ -41,6 +41,17 @@ impl Keys {
         })
     }
 
+    /// Returns the keys for `[key]` with `--prefix`. No key means all.
+    pub(crate) fn or_all(key: Option<&OsString>, prefix: bool) -> Result<Self, Failure> {
+        match key {
+            Some(key) if key.is_empty() && !prefix => {
+                Err(Failure::bad_arguments("the key is empty; --prefix '' names all keys"))
+            }
+            Some(key) => Self::of(std::slice::from_ref(key), prefix, false),
+            None => Ok(Self::below(b"")),
+        }
+    }
+
     /// Returns all keys in a directory, whose name ends with a slash. The root contains all keys.
     pub(crate) fn below(directory: &[u8]) -> Self {
         match directory {
@@ -48,10 +59,24 @@ impl Keys {
             _ => Self { key: directory.to_vec(), range_end: prefix_end(directory) },
         }
     }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        match &self.range_end[..] {
+            [] => *self.key == *key,
+            end => *self.key <= *key && (end == ZERO || key < end),
+        }
+    }
 }
 
 pub(crate) fn bytes(argument: &OsStr) -> &[u8] {
     argument.as_bytes()
+}
+
+/// Returns the arguments that name a key or a prefix, for a command that a message proposes.
+pub(crate) fn key_words(key: &OsStr, is_prefix: bool) -> String {
+    let flag = if is_prefix { "--prefix " } else { "" };
+    let separator = if bytes(key).starts_with(b"-") { "-- " } else { "" };
+    format!("{flag}{separator}{}", base::text::shell_word(key))
 }
 
 /// Returns the end of the level that begins at `start`: the position behind its slash. As in the

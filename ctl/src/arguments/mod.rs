@@ -3,6 +3,7 @@
 
 pub(crate) mod etcdctl;
 pub(crate) mod extensions;
+pub(crate) mod moment;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

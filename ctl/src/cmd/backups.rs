@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use base::text::{self, printable};
+use base::text::{self, Zone, printable};
 use clap::{Args, Subcommand};
 use proto::kvdpb::{BackupTarget, CreateBackupRequest, ForgetBackupsRequest, ListBackupsRequest};
 use tonic::{Code, Response, Status};
@@ -17,7 +17,8 @@ use crate::session::{CallKind, Session};
 #[command(
     after_help = "Shows what each member had in its directory after its last backup, newest first.
 Each backup was checked when it was made. 'kvd restore' brings one back. Backups
-of other clusters, such as the one before a restore, are not listed.
+of other clusters, such as the one before a restore, are not listed. A note
+says between which times any second can be restored.
 
 Examples:
   kvctl backups
@@ -56,7 +57,8 @@ impl Backups {
         let mut session = Session::open(options.clone()).await?;
         let targets = match self.command {
             None => {
-                let targets = list(&mut session).await?;
+                let mut targets = list(&mut session).await?;
+                add_stretches(&mut session, &mut targets).await;
                 print_notes(&targets);
                 targets
             }
@@ -94,6 +96,21 @@ async fn list(session: &mut Session) -> Result<Vec<BackupTarget>, Failure> {
         with_own_errors(to.backups().list(ListBackupsRequest {}).await)
     });
     Ok(call.await?.map_err(failure)?.targets)
+}
+
+/// Asks the other members how far the log follows their backups, which only each one itself knows.
+async fn add_stretches(session: &mut Session, targets: &mut [BackupTarget]) {
+    if targets.iter().all(|target| target.log_until != 0 || target.files.is_empty()) {
+        return;
+    }
+    for mut other in session.open_others().await {
+        let reported = list(&mut other).await.unwrap_or_default();
+        for own in reported.into_iter().filter(|target| target.log_until != 0) {
+            if let Some(target) = targets.iter_mut().find(|it| it.member_name == own.member_name) {
+                (target.log_from, target.log_until) = (own.log_from, own.log_until);
+            }
+        }
+    }
 }
 
 async fn forget(session: &mut Session) -> Result<(), Failure> {
@@ -155,7 +172,7 @@ async fn create(
     }
 }
 
-/// Says why a list is empty or old.
+/// Says what can be restored, and why a list is empty or old.
 fn print_notes(targets: &[BackupTarget]) {
     if targets.is_empty() {
         print::note("No member has made a backup. The option --backup-to of kvd schedules them.");
@@ -163,7 +180,14 @@ fn print_notes(targets: &[BackupTarget]) {
     if !targets.is_empty() && targets.iter().all(|it| it.files.is_empty() && it.error.is_empty()) {
         print::note("The first backup is not finished yet.");
     }
-    for BackupTarget { member_name, directory, error, .. } in targets {
+    for BackupTarget { member_name, directory, error, log_from, log_until, .. } in targets {
+        if *log_until != 0 {
+            let [from, until] =
+                [log_from, log_until].map(|time| text::format_time(time * 1000, Zone::Local));
+            print::note(&printable(format!(
+                "Any second from {from} to {until} can be restored from {directory} of {member_name}."
+            )));
+        }
         if !error.is_empty() {
             let text =
                 format!("The last backup of {member_name} to {directory} has failed: {error}");
@@ -180,18 +204,26 @@ fn listing(targets: &[BackupTarget], is_json: bool) -> Listing {
     // Members that share a directory report the same files.
     files.sort_by_key(|(target, file)| (Reverse(file.time), &file.name, &target.directory));
     files.dedup_by_key(|(target, file)| (&file.name, &target.directory));
-    let mut listing = Listing::new(&["time", "revision", "size", "member", "file"]);
+    let columns = ["time", "revision", "size", "member", "file", "log_until"];
+    let columns = &columns[..columns.len() - usize::from(!is_json)];
+    let mut listing = Listing::new(columns);
     for (target, file) in files {
         let (day, second) = (text::day(file.time), file.time.rem_euclid(24 * 3600));
         let time =
             format!("{day} {:02}:{:02}:{:02} UTC", second / 3600, second / 60 % 60, second % 60);
-        let cells = vec![
+        let is_followed = |it: &&BackupTarget| {
+            it.directory == target.directory && it.log_until != 0 && it.log_from <= file.time
+        };
+        let log_until = targets.iter().filter(is_followed).map(|it| it.log_until).max();
+        let mut cells = vec![
             if is_json { Cell::Count(file.time) } else { Cell::Text(time) },
             Cell::Count(file.revision),
             Cell::Bytes(file.bytes),
             Cell::Text(target.member_name.clone()),
             Cell::Text(format!("{}/{}", target.directory, file.name)),
+            log_until.map_or(Cell::Missing, Cell::Count),
         ];
+        cells.truncate(columns.len());
         listing.push(RowStyle::Plain, cells);
     }
     listing

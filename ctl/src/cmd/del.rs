@@ -9,8 +9,9 @@ use proto::etcdserverpb::DeleteRangeRequest;
 use crate::cmd::get::one_of;
 use crate::failure::Failure;
 use crate::format::{Answer, AnswerKind};
-use crate::keys::{self, Keys};
+use crate::keys::{self, Keys, key_words};
 use crate::operations::delete_confirmation::DeleteConfirmation;
+use crate::operations::undo;
 use crate::options::GlobalArgs;
 use crate::session::{CallKind, Session};
 use crate::{go, print};
@@ -21,7 +22,8 @@ const RANGE_WARNING: Duration = Duration::from_secs(2);
 #[derive(Args, Debug)]
 #[command(
     override_usage = "kvctl del [OPTIONS] <KEY> [RANGE_END]",
-    after_help = "On a terminal, deleting more than three keys must be confirmed.
+    after_help = "On a terminal, deleting more than three keys must be confirmed, and the command
+that undoes the deletion is printed.
 
 Examples:
   kvctl del name
@@ -61,14 +63,21 @@ impl Del {
         style.check(AnswerKind::Keys)?;
         let mut session = Session::open(options).await?;
         let keys = Keys { key: request.key.clone(), range_end: request.range_end.clone() };
-        if !self.confirmation.allows(&mut session, &[keys]).await? {
+        if !self.confirmation.allows(&mut session, std::slice::from_ref(&keys)).await? {
             return Ok(());
         }
         let response = session.call(CallKind::Write, |to| {
             let request = request.clone();
             async move { to.kv().delete_range(request).await }
         });
-        print::answer(style, &Answer::Delete(&response.await?))
+        let response = response.await?;
+        print::answer(style, &Answer::Delete(&response))?;
+        if let Some(header) = response.header.filter(|_| response.deleted > 0) {
+            let is_range = self.from_key || self.args.len() > 1;
+            let words = (!is_range).then(|| key_words(&self.args[0], self.prefix));
+            undo::print_hint(&session, header.revision, keys, words).await;
+        }
+        Ok(())
     }
 
     fn validated_request(&self) -> Result<DeleteRangeRequest, Failure> {

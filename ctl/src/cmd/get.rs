@@ -2,14 +2,19 @@
 
 use std::ffi::OsString;
 
+use bytes::Bytes;
 use clap::Args;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::{EncodedKeyValue, KeyValue};
 
+use crate::arguments::extensions::EXTENSION_HEADING;
+use crate::arguments::moment::When;
 use crate::cmd::int;
 use crate::failure::{Exit, Failure};
-use crate::format::{Answer, AnswerKind, Format, Style};
+use crate::format::{Answer, AnswerKind, Format, Style, parse};
 use crate::keys::Keys;
+use crate::operations::history::HistoryReader;
 use crate::options::GlobalArgs;
 use crate::session::{CallKind, Session};
 use crate::{go, print};
@@ -21,7 +26,8 @@ use crate::{go, print};
   kvctl get name                        one key
   kvctl get --prefix /app/ --keys-only  all keys below /app/
   kvctl get a d -w json                 the keys a <= key < d
-  kvctl get name --rev 17               its value at revision 17"
+  kvctl get name --rev 17               its value at revision 17
+  kvctl get name --at '10m ago'         its value then, even if that is compacted"
 )]
 pub(crate) struct Get {
     /// Key, and the end of the range if it is one
@@ -73,6 +79,10 @@ pub(crate) struct Get {
     /// without holding all in memory
     #[arg(long)]
     stream: bool,
+    /// Read the keys from the history, as they were at a time or a revision
+    #[arg(long, value_name = "MOMENT", value_parser = When::parse_past, help_heading = EXTENSION_HEADING,
+        conflicts_with_all = ["rev", "stream", "order", "sort_by", "min_create_rev", "max_create_rev", "min_mod_rev", "max_mod_rev"])]
+    at: Option<When>,
 }
 
 impl Get {
@@ -81,6 +91,15 @@ impl Get {
         let options = globals.resolve()?;
         let style = self.style(options.style)?;
         let mut session = Session::open(options).await?;
+        if let Some(at) = self.at {
+            let mut reader = HistoryReader::new(&mut session);
+            print::answer(style, &Answer::Get(&from_history(&mut reader, request, at).await?))?;
+            return if reader.has_left_out() {
+                Err(Failure::already_reported(Exit::Error))
+            } else {
+                Ok(())
+            };
+        }
         if self.stream {
             return stream(&session, request, style).await;
         }
@@ -173,6 +192,25 @@ impl Get {
             ))),
         }
     }
+}
+
+async fn from_history(
+    reader: &mut HistoryReader<'_>,
+    request: RangeRequest,
+    at: When,
+) -> Result<RangeResponse, Failure> {
+    let RangeRequest { key, range_end, limit, keys_only, count_only, serializable, .. } = request;
+    let mut response = reader.range(Keys { key, range_end }, at.at(), serializable).await?;
+    if count_only {
+        response.kvs.clear();
+    } else if (1..response.count).contains(&limit) {
+        response.kvs.truncate(limit as usize);
+        response.more = true;
+    }
+    for kv in response.kvs.iter_mut().filter(|_| keys_only) {
+        *kv = EncodedKeyValue::new(&KeyValue { value: Bytes::new(), ..parse(kv)? });
+    }
+    Ok(response)
 }
 
 /// Prints a range in the pieces that the server sends. Formats that enclose the whole result are

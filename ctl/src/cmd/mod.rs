@@ -11,11 +11,13 @@ pub(crate) mod check;
 pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod del;
+pub(crate) mod diff;
 pub(crate) mod du;
 pub(crate) mod elect;
 pub(crate) mod endpoint;
 pub(crate) mod get;
 pub(crate) mod help;
+pub(crate) mod history;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod ls;
@@ -30,6 +32,7 @@ pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod txn;
+pub(crate) mod undo;
 pub(crate) mod user;
 pub(crate) mod v2;
 pub(crate) mod watch;
@@ -80,6 +83,12 @@ pub(crate) enum Command {
     Txn(txn::Txn),
     /// Watches events on keys or prefixes
     Watch(watch::Watch),
+    /// Lists changes of keys with their times and authors, or purges them
+    History(history::History),
+    /// Shows how keys differ between two moments
+    Diff(diff::Diff),
+    /// Puts keys back as they were before a change, at a moment, or in a backup
+    Undo(undo::Undo),
     /// Compacts the event history up to a revision
     Compaction(maintenance::Compaction),
     /// Lease related commands: grant, revoke, timetolive, list, keep-alive
@@ -176,6 +185,9 @@ impl Command {
             Self::Del(command) => command.run(globals).await,
             Self::Txn(command) => command.run(globals).await,
             Self::Watch(command) => command.run(globals).await,
+            Self::History(command) => command.run(globals).await,
+            Self::Diff(command) => command.run(globals).await,
+            Self::Undo(command) => command.run(globals).await,
             Self::Compaction(command) => command.run(globals).await,
             Self::Lease(command) => command.run(globals).await,
             Self::Status(command) => command.run(globals).await,

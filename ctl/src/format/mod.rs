@@ -9,6 +9,7 @@
 //! the call, [`Style::check`] before it, so that a `put -w table` that fails has not written
 //! anything. The exit codes are the same.
 
+pub(crate) mod changes;
 mod fields;
 mod json;
 mod listing;

@@ -88,7 +88,7 @@ impl DeleteConfirmation {
             (Ok(preview), _) if preview.count <= UNCONFIRMED_KEYS_MAX => {}
             (Ok(preview), _) => {
                 print::note(&preview.describe("this deletes"));
-                confirm(session).await?;
+                confirm_deletion(session).await?;
             }
             (Err(failure), PreDeleteStep::PreviewOnly) => return Err(failure),
             // A user may have permission to delete keys, and none to read them.
@@ -97,7 +97,7 @@ impl DeleteConfirmation {
                     "cannot count the keys that this deletes: {}",
                     failure.text()
                 ));
-                confirm(session).await?;
+                confirm_deletion(session).await?;
             }
         }
         Ok(true)
@@ -160,14 +160,24 @@ impl DeletePreview {
     }
 }
 
-/// Asks the user, and fails unless the answer is yes.
-async fn confirm(session: &mut Session) -> Result<(), Failure> {
-    print::prompt(&format!("Delete them at {}? [y/N] ", session.endpoint()))?;
-    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next());
-    let answer = answer.await.ok().flatten().and_then(Result::ok).unwrap_or_default();
+async fn confirm_deletion(session: &mut Session) -> Result<(), Failure> {
+    confirm(session, "Delete them", "nothing was deleted; answer y, or pass --yes, to delete").await
+}
+
+/// Asks the user, and fails with `refusal` unless the answer is yes. Without a terminal there is no answer.
+pub(crate) async fn confirm(
+    session: &mut Session,
+    question: &str,
+    refusal: &str,
+) -> Result<(), Failure> {
+    let mut answer = String::new();
+    if std::io::stdin().is_terminal() {
+        print::prompt(&format!("{question} at {}? [y/N] ", session.endpoint()))?;
+        let line = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next());
+        answer = line.await.ok().flatten().and_then(Result::ok).unwrap_or_default();
+    }
     if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-        let why = "nothing was deleted; answer y, or pass --yes, to delete";
-        return Err(Failure::new(Exit::Error, why));
+        return Err(Failure::new(Exit::Error, refusal));
     }
     // The member may have failed while the user decided. This read is repeated at another endpoint,
     // which the deletion then uses; the deletion itself could not be repeated. Other errors are

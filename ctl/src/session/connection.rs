@@ -13,6 +13,7 @@ use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::kvdpb::backups_client::BackupsClient;
 use proto::kvdpb::certificates_client::CertificatesClient;
+use proto::kvdpb::history_client::HistoryClient;
 use proto::kvdpb::join_tokens_client::JoinTokensClient;
 use proto::kvdpb::usage_client::UsageClient;
 use proto::v3electionpb::election_client::ElectionClient;
@@ -98,6 +99,7 @@ impl Connection {
     service!(lock, LockClient);
     service!(election, ElectionClient);
     service!(usage, UsageClient);
+    service!(history, HistoryClient);
     service!(backups, BackupsClient);
     service!(certificates, CertificatesClient);
     service!(join_tokens, JoinTokensClient);

@@ -93,6 +93,10 @@ impl Session {
         &self.options.endpoints[self.dialed.at]
     }
 
+    pub(crate) fn command_timeout(&self) -> Duration {
+        self.options.command_timeout
+    }
+
     pub(crate) fn connection(&self) -> &Connection {
         &self.dialed.connection
     }
@@ -248,6 +252,26 @@ impl Session {
         let call =
             self.call(CallKind::Read, |to| async move { to.cluster().member_list(request).await });
         call.await
+    }
+
+    /// Connects to the other members that respond, at the endpoints of the options and at their client URLs.
+    pub(crate) async fn open_others(&mut self) -> Vec<Session> {
+        let listed = self.members(false).await.unwrap_or_default();
+        let own = listed.header.map(|header| header.member_id);
+        let others = listed.members.into_iter().filter(|it| Some(it.id) != own && !it.is_learner);
+        let mut endpoints: Vec<Vec<String>> = others.map(|member| member.client_ur_ls).collect();
+        let is_new = |given: &&String| {
+            *given != self.endpoint()
+                && !endpoints.iter().flatten().any(|url| url.ends_with(*given))
+        };
+        let given: Vec<_> =
+            self.options.endpoints.iter().filter(is_new).map(|it| vec![it.clone()]).collect();
+        endpoints.extend(given);
+        let options = self.authenticated_options();
+        let endpoints = endpoints.into_iter().filter(|urls| !urls.is_empty());
+        let opened =
+            endpoints.map(|endpoints| Self::reach(Options { endpoints, ..options.clone() }));
+        join_ordered(opened).await.into_iter().flatten().collect()
     }
 
     /// Returns the error of a call to the endpoint in use that ended with `status`.

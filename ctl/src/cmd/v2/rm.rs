@@ -15,6 +15,7 @@ use crate::format::{Answer, AnswerKind, printable};
 use crate::keys::{Keys, after, bytes};
 use crate::operations::delete_confirmation::{DeleteConfirmation, DeletePreview, PreDeleteStep};
 use crate::operations::key_tree::directory;
+use crate::operations::undo;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
@@ -135,7 +136,10 @@ async fn remove(
         _ if deleted > 0 => {
             let response =
                 DeleteRangeResponse { header: done.header, deleted, ..Default::default() };
-            return print::answer(style, &Answer::Delete(&response));
+            print::answer(style, &Answer::Delete(&response))?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            undo::print_hint(&session, revision, single_key(key), None).await;
+            return Ok(());
         }
         _ if !done.succeeded && is_conditional => "it does not match --with-value or --with-index",
         Extent::EmptyDirectory if !done.succeeded => {

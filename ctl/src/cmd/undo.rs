@@ -1,0 +1,285 @@
+//! `undo`: puts keys back as they were before some revisions, at a moment, or in a backup.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ffi::OsString;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::arguments::moment::{ABOUT_MOMENTS, When, after_revision};
+use crate::failure::{Exit, Failure};
+use crate::format::{Cell, Listing, RowStyle, Style, key_in_json, parse};
+use crate::keys::{Keys, key_words};
+use crate::operations::backup_file;
+use crate::operations::delete_confirmation::confirm;
+use crate::operations::history::HistoryReader;
+use crate::operations::pages::Pages;
+use crate::operations::undo::{self, Action, Plan, Target, are_same};
+use crate::options::GlobalArgs;
+use crate::print;
+use crate::session::Session;
+
+/// Writes that a plan shows, unless it is a dry run or JSON.
+const SHOWN_WRITES_MAX: usize = 20;
+
+#[derive(Args, Debug)]
+#[command(
+    override_usage = "kvctl undo [OPTIONS] <REVISIONS> [KEY]
+       kvctl undo [OPTIONS] --to <MOMENT> <KEY>
+       kvctl undo [OPTIONS] --from-backup <FILE> <KEY>",
+    after_help = format!("Shows its plan and asks. The keys are written as new revisions, so watchers see
+ordinary changes. A key that was changed since is left alone, and the exit code
+is 1. A key whose lease has ended is left out. After an interruption, the same
+command does the rest.
+
+{ABOUT_MOMENTS}
+
+Examples:
+  kvctl undo 48930                            one revision of 'kvctl history'
+  kvctl undo 48930-48935,48940 --prefix /app/  several, for some of their keys
+  kvctl undo --prefix /app/ --to 14:30        all changes since then
+  kvctl undo --prefix /app/ --from-backup kvd.db --dry-run")
+)]
+pub(crate) struct Undo {
+    /// The revisions, and the key
+    #[arg(value_name = "REVISIONS [KEY]", hide = true)]
+    args: Vec<OsString>,
+    /// All keys with this prefix
+    #[arg(long)]
+    prefix: bool,
+    /// Make the keys as they were at this moment; newer ones are deleted
+    #[arg(long, value_name = "MOMENT", value_parser = When::parse_past)]
+    to: Option<When>,
+    /// Make the keys as they are in this snapshot file; others are deleted
+    #[arg(long, value_name = "FILE", conflicts_with = "to")]
+    from_backup: Option<PathBuf>,
+    /// Also overwrite keys that were changed since
+    #[arg(long)]
+    force: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Show the whole plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Undo {
+    pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+        let (revisions, key) = self.revisions_and_key()?;
+        let keys = Keys::or_all(key, self.prefix)?;
+        let options = globals.resolve()?;
+        let style = options.style;
+        style.is_json()?;
+        let session = &mut Session::open(options).await?;
+        let targets = match (self.to, &self.from_backup) {
+            (Some(to), _) => targets_at(session, keys, to).await?,
+            (_, Some(file)) => {
+                let wanted = backup_file::read_keys(file, &keys)?;
+                undo::targets_of_backup(wanted, read_all(session, keys).await?)
+            }
+            _ => targets_before(session, &keys, &revisions).await?,
+        };
+        let mut plan = Plan::new(session, targets, self.force).await?;
+        let (writes, mut changed) = print_plan(&plan, style, self.dry_run)?;
+        if self.dry_run {
+            return Ok(());
+        }
+        if writes > 0 {
+            if !self.yes {
+                confirm(
+                    session,
+                    "Do this",
+                    "nothing was changed; answer y, or pass --yes, to undo",
+                )
+                .await?;
+            }
+            let applied = plan.apply(session).await;
+            print_result(&plan, key.map(|key| key_words(key, self.prefix)));
+            applied.map_err(|failure| {
+                Failure::new(
+                    Exit::Error,
+                    format!("{}; the same command does the rest", failure.text()),
+                )
+            })?;
+            if !plan.targets.is_empty() {
+                changed += print_plan(&plan, style, true)?.1;
+            }
+        }
+        match changed {
+            0 => Ok(()),
+            _ => Err(Failure::new(
+                Exit::Error,
+                format!("left alone: {} changed since; --force overwrites that", count(changed)),
+            )),
+        }
+    }
+
+    fn revisions_and_key(&self) -> Result<(Vec<RangeInclusive<i64>>, Option<&OsString>), Failure> {
+        let problem = match (&self.args[..], self.to.is_some() || self.from_backup.is_some()) {
+            ([key], true) => return Ok((Vec::new(), Some(key))),
+            (_, true) => {
+                "with --to or --from-backup, undo takes one key or prefix; --prefix '' names all keys"
+            }
+            ([_], false) if self.prefix => {
+                "undo needs revisions, --to or --from-backup beside the prefix"
+            }
+            ([revisions, key @ ..], false) if key.len() < 2 => {
+                match revisions.to_str().and_then(parse_revisions) {
+                    Some(revisions) => return Ok((revisions, key.first())),
+                    None => {
+                        "undo takes revisions such as 48930 or 48930-48935,48940; for a key, add --to"
+                    }
+                }
+            }
+            _ => {
+                "undo needs a revision, or a key with --to or --from-backup; see 'kvctl undo --help'"
+            }
+        };
+        Err(Failure::bad_arguments(problem))
+    }
+}
+
+/// Returns ascending ranges that do not overlap. Revision 1 is no change.
+fn parse_revisions(text: &str) -> Option<Vec<RangeInclusive<i64>>> {
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
+        (*range.start() > 1 && !range.is_empty()).then_some(range)
+    };
+    Some(merged(text.split(',').map(range).collect::<Option<_>>()?))
+}
+
+fn merged(mut ranges: Vec<RangeInclusive<i64>>) -> Vec<RangeInclusive<i64>> {
+    ranges.sort_by_key(|range| *range.start());
+    ranges.dedup_by(|next, range| {
+        let touches = *next.start() - 1 <= *range.end();
+        if touches {
+            *range = *range.start()..=*range.end().max(next.end());
+        }
+        touches
+    });
+    ranges
+}
+
+async fn targets_at(session: &mut Session, keys: Keys, to: When) -> Result<Vec<Target>, Failure> {
+    let diff = HistoryReader::new(session).diff(keys, to.at(), None).await?;
+    if matches!(to, When::Time(_)) {
+        // For a second run, at which a time such as '10m ago' is another moment.
+        print::kvctl_note(&format!("that time is the same as --to {}", diff.from));
+    }
+    diff.keys.iter().map(Target::of).collect()
+}
+
+async fn targets_before(
+    session: &mut Session,
+    keys: &Keys,
+    revisions: &[RangeInclusive<i64>],
+) -> Result<Vec<Target>, Failure> {
+    let (mut reader, mut targets) =
+        (HistoryReader::new(session), BTreeMap::<Vec<u8>, Target>::new());
+    for range in revisions {
+        let (from, to) = (after_revision(range.start() - 1), after_revision(*range.end()));
+        for diff in reader.diff(keys.clone(), from, Some(to)).await?.keys {
+            let later = Target::of(&diff)?;
+            match targets.entry(later.key.clone()) {
+                Entry::Vacant(entry) => drop(entry.insert(later)),
+                // After a change between the ranges, the key counts as changed since the first one.
+                Entry::Occupied(entry) if !are_same(&entry.get().left, &later.wanted) => {}
+                Entry::Occupied(mut entry) => entry.get_mut().left = later.left,
+            }
+        }
+    }
+    let mut targets: Vec<Target> = targets.into_values().collect();
+    undo::read_present(session, &mut targets).await.map(|()| targets)
+}
+
+async fn read_all(session: &mut Session, keys: Keys) -> Result<Vec<proto::KeyValue>, Failure> {
+    let (mut pages, mut all) = (Pages::with_values(keys), Vec::new());
+    while let Some(page) = pages.next(session).await? {
+        all.extend(page.kvs.iter().map(parse).collect::<Result<Vec<_>, _>>()?);
+    }
+    Ok(all)
+}
+
+/// Returns the number of writes, and that of the keys that were changed since.
+fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<(usize, usize), Failure> {
+    let mut steps: Vec<(Action, &Target)> =
+        plan.targets.iter().map(|it| (plan.action(it), it)).collect();
+    steps.retain(|(action, _)| *action != Action::Nothing);
+    steps.sort_by_key(|(action, _)| *action);
+    let number = |wanted: Action| steps.iter().filter(|(action, _)| *action == wanted).count();
+    let (puts, deletions, is_json) =
+        (number(Action::Put), number(Action::Delete), style.is_json()?);
+    let shown = if is_whole || is_json { usize::MAX } else { SHOWN_WRITES_MAX };
+    let mut listing = Listing::new(&["action", "key", "size"]);
+    for (_, (action, target)) in
+        steps.iter().enumerate().filter(|(at, it)| *at < shown || !it.0.writes())
+    {
+        let name = match action {
+            Action::Put => "put",
+            Action::Delete => "delete",
+            Action::LeaseEnded => "skip: lease ended",
+            Action::ChangedSince | Action::Nothing => "skip: changed since",
+        };
+        let size =
+            target.wanted.as_ref().map_or(Cell::Missing, |kv| Cell::Bytes(kv.value.len() as u64));
+        listing.push(
+            RowStyle::Plain,
+            vec![Cell::text(name), Cell::Text(key_in_json(&target.key)), size],
+        );
+    }
+    if !steps.is_empty() || is_json {
+        print::listing(style, &listing)?;
+    }
+    let more = if puts + deletions > shown { " --dry-run lists all." } else { "" };
+    print::note(&match (puts, deletions) {
+        (0, 0) if steps.is_empty() => {
+            "There is nothing to undo in the keys that were compared.".to_owned()
+        }
+        (0, 0) => "None of these keys is written.".to_owned(),
+        (puts, 0) => format!("This puts back {}.{more}", count(puts)),
+        (0, deletions) => format!("This deletes {}.{more}", count(deletions)),
+        _ => format!("This puts back {} and deletes {}.{more}", count(puts), count(deletions)),
+    });
+    Ok((puts + deletions, number(Action::ChangedSince)))
+}
+
+/// Names each revision, because other clients may have written between them.
+fn print_result(plan: &Plan, key_words: Option<String>) {
+    let ranges = merged(plan.revisions.iter().map(|revision| *revision..=*revision).collect());
+    let ranges = ranges.into_iter().map(RangeInclusive::into_inner);
+    let words =
+        ranges.map(
+            |(first, last)| {
+                if first == last { first.to_string() } else { format!("{first}-{last}") }
+            },
+        );
+    let revisions = words.collect::<Vec<_>>().join(",");
+    if !revisions.is_empty() {
+        let keys = key_words.map(|words| format!(" {words}")).unwrap_or_default();
+        print::note(&format!(
+            "Wrote {}. To take this back: kvctl undo {revisions}{keys}",
+            count(plan.written_keys)
+        ));
+    }
+}
+
+fn count(keys: usize) -> String {
+    format!("{keys} key{}", if keys == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revisions_are_sorted_and_merged() {
+        assert_eq!(parse_revisions("9-12,5, 10,13,7"), Some(vec![5..=5, 7..=7, 9..=13]));
+        for text in ["", "1", "-5", "5-", "7-6", "/app", "5,,6"] {
+            assert_eq!(parse_revisions(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Changes of the history: a table with a row for each revision, lines of JSON, and diffs of values.
+
+use std::time::Duration;
+
+use base::text::{self, Zone, printable};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use proto::KeyValue;
+use proto::kvdpb::{Author, Change};
+use proto::mvccpb::event::EventType;
+use serde_json::{Value, json};
+use similar::TextDiff;
+
+use super::{key_in_json, lease_id, parse};
+use crate::failure::Failure;
+use crate::go::humanize_bytes;
+
+/// A row names up to this many keys, and counts more.
+const NAMED_KEYS_MAX: usize = 3;
+/// Time after which a line diff is completed with larger hunks than necessary.
+const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
+/// Follows a time that is far out of line with the others.
+pub(crate) const UNRELIABLE_MARK: &str = " (?)";
+
+/// The key of a change, and its versions before and after it.
+pub(crate) struct Versions {
+    pub(crate) key: Vec<u8>,
+    pub(crate) before: Option<KeyValue>,
+    pub(crate) after: Option<KeyValue>,
+}
+
+impl Versions {
+    pub(crate) fn of(change: &Change) -> Result<Self, Failure> {
+        let event = change.event.clone().unwrap_or_default();
+        let (is_put, kv) =
+            (event.r#type() == EventType::Put, parse(&event.kv.unwrap_or_default())?);
+        let before = event.prev_kv.as_ref().map(parse).transpose()?;
+        Ok(Self { key: kv.key.to_vec(), before, after: is_put.then_some(kv) })
+    }
+
+    /// Returns a unified diff of the two values, or their sizes if one is no text.
+    pub(crate) fn diff(&self) -> String {
+        let label = |version: &Option<KeyValue>| match version {
+            Some(kv) if kv.lease != 0 => {
+                format!("revision {}, lease {}", kv.mod_revision, lease_id(kv.lease))
+            }
+            Some(kv) => format!("revision {}", kv.mod_revision),
+            None => "does not exist".to_owned(),
+        };
+        let key = printable(&self.key);
+        let head =
+            format!("--- {key} ({})\n+++ {key} ({})\n", label(&self.before), label(&self.after));
+        let [old, new] =
+            [&self.before, &self.after].map(|it| it.as_ref().map_or(&[][..], |kv| &kv.value));
+        head + &match as_text(old).zip(as_text(new)) {
+            Some((old, new)) => line_diff(old, new),
+            None => format!("not text: {} before, {} after\n", size(old.len()), size(new.len())),
+        }
+    }
+
+    /// Values are in base64, as in the JSON of `get`.
+    pub(crate) fn json(&self, with_values: bool) -> Value {
+        let version = |kv: &KeyValue| {
+            let mut version = json!({ "mod_revision": kv.mod_revision, "version": kv.version, "lease": kv.lease });
+            if with_values {
+                version["value"] = BASE64_STANDARD.encode(&kv.value).into();
+            }
+            version
+        };
+        let (before, after) = (self.before.as_ref().map(version), self.after.as_ref().map(version));
+        json!({ "key": key_in_json(&self.key), "before": before, "after": after })
+    }
+}
+
+fn size(bytes: usize) -> String {
+    humanize_bytes(bytes as u64)
+}
+
+fn as_text(value: &[u8]) -> Option<&str> {
+    let is_text = |text: &&str| !text.contains(|c: char| c.is_control() && !"\n\r\t".contains(c));
+    str::from_utf8(value).ok().filter(is_text)
+}
+
+/// Returns the hunks of a unified diff.
+pub(crate) fn line_diff(old: &str, new: &str) -> String {
+    // Most values end without a line break, which is worth a remark only if the other has one.
+    let has_break = old.ends_with('\n') || new.ends_with('\n');
+    let [old, new] = [old, new]
+        .map(|it| if has_break || it.is_empty() { it.to_owned() } else { format!("{it}\n") });
+    TextDiff::configure().timeout(DIFF_TIME_MAX).diff_lines(&old, &new).unified_diff().to_string()
+}
+
+pub(crate) fn json_line(change: &Change, with_values: bool) -> Result<String, Failure> {
+    let mut object = Versions::of(change)?.json(with_values);
+    let author = change.author.as_ref();
+    object["revision"] = change.revision.into();
+    object["time"] =
+        (change.time_ms != 0).then(|| text::format_time(change.time_ms, Zone::Local)).into();
+    object["is_time_unreliable"] = change.is_time_unreliable.into();
+    object["user"] = author.map(|it| it.user.clone()).filter(|it| !it.is_empty()).into();
+    object["address"] = author.map(|it| it.address.clone()).filter(|it| !it.is_empty()).into();
+    object["expired_lease"] = author.map(|it| it.expired_lease).filter(|id| *id != 0).into();
+    object["value_bytes"] = change.value_bytes.into();
+    Ok(format!("{object}\n"))
+}
+
+pub(crate) fn time_of(change: &Change) -> String {
+    let mark = if change.is_time_unreliable { UNRELIABLE_MARK } else { "" };
+    if change.time_ms == 0 {
+        "-".to_owned()
+    } else {
+        text::format_time(change.time_ms, Zone::Local) + mark
+    }
+}
+
+pub(crate) fn author_of(change: &Change) -> String {
+    let Author { user, address, expired_lease } = change.author.clone().unwrap_or_default();
+    match (printable(user), printable(address)) {
+        _ if expired_lease != 0 => format!("expired lease {}", lease_id(expired_lease)),
+        (user, address) if user.is_empty() && address.is_empty() => "-".to_owned(),
+        (user, address) if user.is_empty() || address.is_empty() => user + &address,
+        (user, address) => format!("{user} ({address})"),
+    }
+}
+
+/// The changes of one revision.
+pub(crate) struct Row {
+    pub(crate) revision: i64,
+    time: String,
+    author: String,
+    puts: usize,
+    deletions: usize,
+    /// The first changes in words.
+    named: Vec<String>,
+    /// The beginning that all keys share.
+    prefix: Option<Vec<u8>>,
+    diffs: String,
+}
+
+impl Row {
+    /// The row has no change yet.
+    pub(crate) fn new(change: &Change) -> Self {
+        let (revision, time, author) = (change.revision, time_of(change), author_of(change));
+        Self {
+            revision,
+            time,
+            author,
+            puts: 0,
+            deletions: 0,
+            named: Vec::new(),
+            prefix: None,
+            diffs: String::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, change: &Change, with_values: bool) -> Result<(), Failure> {
+        let versions = Versions::of(change)?;
+        let (key, is_put) = (&versions.key, versions.after.is_some());
+        *(if is_put { &mut self.puts } else { &mut self.deletions }) += 1;
+        if self.named.len() < NAMED_KEYS_MAX {
+            self.named.push(match is_put {
+                true => format!("put {} ({})", printable(key), humanize_bytes(change.value_bytes)),
+                false => format!("deleted {}", printable(key)),
+            });
+        }
+        let prefix = self.prefix.get_or_insert_with(|| key.clone());
+        prefix.truncate(prefix.iter().zip(key).take_while(|(one, other)| one == other).count());
+        if with_values {
+            self.diffs.extend(versions.diff().lines().map(|line| format!("    {line}\n")));
+        }
+        Ok(())
+    }
+
+    fn cells(&self) -> [String; 4] {
+        [self.revision.to_string(), self.time.clone(), self.author.clone(), self.summary()]
+    }
+
+    fn summary(&self) -> String {
+        if self.puts + self.deletions <= NAMED_KEYS_MAX {
+            return self.named.join(", ");
+        }
+        let counts = match (self.puts, self.deletions) {
+            (puts, 0) => format!("put {puts} keys"),
+            (0, deletions) => format!("deleted {deletions} keys"),
+            (puts, deletions) => format!("put {puts} and deleted {deletions} keys"),
+        };
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        match prefix.iter().rposition(|byte| *byte == b'/') {
+            Some(slash) => format!("{counts} below {}", printable(&prefix[..=slash])),
+            None => counts,
+        }
+    }
+}
+
+/// A table that is printed in parts. Its columns widen when a part needs that.
+#[derive(Default)]
+pub(crate) struct Table {
+    /// `None` until the titles are printed.
+    widths: Option<[usize; 3]>,
+}
+
+impl Table {
+    pub(crate) fn render(&mut self, rows: &[Row]) -> String {
+        let titles = ["REVISION", "TIME", "BY", "CHANGE"].map(str::to_owned);
+        let titles = (self.widths.is_none() && !rows.is_empty()).then_some((titles, ""));
+        let lines: Vec<_> = titles
+            .into_iter()
+            .chain(rows.iter().map(|row| (row.cells(), &row.diffs[..])))
+            .collect();
+        for (cells, _) in &lines {
+            let widths = self.widths.get_or_insert_default().iter_mut();
+            widths.zip(cells).for_each(|(width, cell)| *width = cell.chars().count().max(*width));
+        }
+        let mut text = String::new();
+        for ([cells @ .., last], diffs) in lines {
+            for (cell, width) in cells.iter().zip(self.widths.unwrap_or_default()) {
+                text.extend([cell, &*" ".repeat(width + 2 - cell.chars().count())]);
+            }
+            text.extend([&last, "\n", diffs]);
+        }
+        text
+    }
+}

@@ -1,0 +1,248 @@
+//! Reads the history page by page. What the member of the session lacks is requested from the others.
+
+use proto::etcdserverpb::RangeResponse;
+use proto::kvdpb::{
+    Change, ChangesRequest, ChangesResponse, DiffRequest, Gap, HistoryRangeRequest, KeyDiff,
+    KeyRange, Moment, PurgeRequest,
+};
+use tonic::{Code, Response, Status};
+
+use crate::arguments::moment::after_revision;
+use crate::failure::{Exit, Failure};
+use crate::format::printable;
+use crate::keys::{Keys, after, prefix_end};
+use crate::print;
+use crate::session::{CallKind, Connection, Session};
+
+pub(crate) struct HistoryReader<'a> {
+    session: &'a mut Session,
+    /// `None` until one of them is needed.
+    others: Option<Vec<Session>>,
+    /// The keys that a note has named as left out.
+    noted: Vec<KeyRange>,
+}
+
+/// The keys that differ between two revisions.
+pub(crate) struct Diff {
+    pub(crate) from: i64,
+    pub(crate) keys: Vec<KeyDiff>,
+}
+
+/// The pages of a list of changes.
+pub(crate) struct ChangePages {
+    /// `None` after the last page.
+    request: Option<ChangesRequest>,
+    /// The current revision when the first page was read.
+    pub(crate) revision: Option<i64>,
+    /// Changes that no member has.
+    pub(crate) gaps: Vec<Gap>,
+}
+
+impl ChangePages {
+    /// The limit of the request applies to the first page only.
+    pub(crate) fn new(request: ChangesRequest) -> Self {
+        Self { request: Some(request), revision: None, gaps: Vec::new() }
+    }
+
+    pub(crate) async fn next(
+        &mut self,
+        reader: &mut HistoryReader<'_>,
+    ) -> Result<Option<Vec<Change>>, Failure> {
+        let Some(request) = self.request.take() else { return Ok(None) };
+        let call = |to: Connection| {
+            let request = request.clone();
+            async move { to.history().changes(request).await }
+        };
+        let lacking = |page: &ChangesResponse| page.gap.map_or(0, |gap| gap.last - gap.first + 1);
+        let page = reader.ask(CallKind::Read, call, lacking).await?;
+        let revision =
+            *self.revision.get_or_insert(page.header.map_or(0, |header| header.revision));
+        self.gaps.extend(page.gap);
+        reader.note_left_out(page.left_out);
+        let until = request.until.or(Some(after_revision(revision)));
+        self.request =
+            page.next.map(|from| ChangesRequest { from: Some(from), until, limit: 0, ..request });
+        Ok(Some(page.changes))
+    }
+}
+
+impl<'a> HistoryReader<'a> {
+    pub(crate) fn new(session: &'a mut Session) -> Self {
+        Self { session, others: None, noted: Vec::new() }
+    }
+
+    /// Returns the keys as they were at a moment. The header has its revision.
+    pub(crate) async fn range(
+        &mut self,
+        keys: Keys,
+        at: Moment,
+        serializable: bool,
+    ) -> Result<RangeResponse, Failure> {
+        let Keys { key, range_end } = keys;
+        let mut request = HistoryRangeRequest { key, range_end, at: Some(at), serializable };
+        let mut whole = RangeResponse::default();
+        while !request.key.is_empty() {
+            let call = |to: Connection| {
+                let request = request.clone();
+                async move { to.history().range(request).await }
+            };
+            let mut page = self.ask(CallKind::Read, call, |_| 0).await?;
+            self.note_left_out(page.left_out);
+            note_undated(page.undated_changes);
+            whole.kvs.extend(page.kvs);
+            page.header.get_or_insert_default().revision = page.revision;
+            (whole.header, whole.count) = (page.header, whole.kvs.len() as i64);
+            (request.key, request.at) = (page.next_key, Some(after_revision(page.revision)));
+        }
+        Ok(whole)
+    }
+
+    /// Without `to`, it compares with the present.
+    pub(crate) async fn diff(
+        &mut self,
+        keys: Keys,
+        from: Moment,
+        to: Option<Moment>,
+    ) -> Result<Diff, Failure> {
+        let Keys { key, range_end } = keys;
+        let mut request = DiffRequest { key, range_end, from: Some(from), to, serializable: false };
+        let mut diff = Diff { from: 0, keys: Vec::new() };
+        while !request.key.is_empty() {
+            let call = |to: Connection| {
+                let request = request.clone();
+                async move { to.history().diff(request).await }
+            };
+            let page = self.ask(CallKind::Read, call, |_| 0).await?;
+            self.note_left_out(page.left_out);
+            note_undated(page.undated_changes);
+            diff.keys.extend(page.diffs);
+            (diff.from, request.key) = (page.from_revision, page.next_key);
+            (request.from, request.to) =
+                (Some(after_revision(diff.from)), Some(after_revision(page.to_revision)));
+        }
+        Ok(diff)
+    }
+
+    /// Returns the revision up to which the changes are removed.
+    pub(crate) async fn purge(
+        &mut self,
+        keys: Keys,
+        until: Option<Moment>,
+    ) -> Result<i64, Failure> {
+        let request = PurgeRequest { key: keys.key, range_end: keys.range_end, until };
+        let call = |to: Connection| {
+            let request = request.clone();
+            async move { to.history().purge(request).await }
+        };
+        let purged = self.ask(CallKind::UnboundedWrite, call, |_| 0);
+        Ok(print::while_waiting("rewriting the history", purged).await?.revision)
+    }
+
+    /// Returns the first response that lacks nothing, or else the one that lacks the fewest revisions.
+    async fn ask<T, F, Fut>(
+        &mut self,
+        kind: CallKind,
+        make: F,
+        lacking: impl Fn(&T) -> i64,
+    ) -> Result<T, Failure>
+    where
+        F: Fn(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let make = |to| {
+            let call = make(to);
+            async move { with_own_errors(call.await) }
+        };
+        let rank = |answer: &Result<T, Status>| match answer {
+            Ok(response) => lacking(response),
+            Err(status) => i64::MAX - i64::from(status.code() == Code::OutOfRange),
+        };
+        let mut best = self.session.call(kind, make).await?;
+        if rank(&best) > 0 && self.others.is_none() {
+            self.others = Some(self.session.open_others().await);
+        }
+        for other in self.others.iter_mut().flatten() {
+            if rank(&best) == 0 {
+                break;
+            }
+            match other.call(kind, make).await {
+                Ok(answer) if rank(&answer) < rank(&best) => best = answer,
+                _ => {}
+            }
+        }
+        best.map_err(|status| failure(&status))
+    }
+
+    /// True if an answer has lacked keys that are excluded or purged.
+    pub(crate) fn has_left_out(&self) -> bool {
+        !self.noted.is_empty()
+    }
+
+    fn note_left_out(&mut self, mut left_out: Vec<KeyRange>) {
+        left_out.retain(|keys| !self.noted.contains(keys));
+        if !left_out.is_empty() {
+            let names: Vec<String> = left_out.iter().map(describe).collect();
+            let names = names.join(", ");
+            print::kvctl_note(&format!(
+                "left out, because their changes are excluded or purged: {names}"
+            ));
+        }
+        self.noted.extend(left_out);
+    }
+}
+
+/// Moves the errors after which another member may answer into the response, where the session leaves them
+/// alone.
+fn with_own_errors<T>(
+    result: Result<Response<T>, Status>,
+) -> Result<Response<Result<T, Status>>, Status> {
+    let is_own = |status: &Status| {
+        let codes = [
+            Code::Unimplemented,
+            Code::FailedPrecondition,
+            Code::OutOfRange,
+            Code::InvalidArgument,
+        ];
+        codes.contains(&status.code()) && !status.message().starts_with("etcdserver: ")
+    };
+    match result {
+        Ok(response) => Ok(response.map(Ok)),
+        Err(status) if is_own(&status) => Ok(Response::new(Err(status))),
+        Err(status) => Err(status),
+    }
+}
+
+fn failure(status: &Status) -> Failure {
+    let message = match status.code() {
+        Code::Unimplemented => {
+            "the server keeps no history: it is an etcd, or a kvd that is too old; \
+                                'kvctl get --rev' reads revisions that are not compacted"
+                .to_owned()
+        }
+        Code::OutOfRange => format!(
+            "{}; no member that responds has them. 'kvctl history' shows what is there, and 'kvctl undo \
+             --from-backup' takes keys from a backup",
+            status.message()
+        ),
+        _ => status.message().to_owned(),
+    };
+    Failure::new(Exit::Error, message)
+}
+
+fn note_undated(changes: u64) {
+    if changes > 0 {
+        print::kvctl_note(&format!(
+            "{changes} changes near that time have no reliable time, and count as later; give a revision \
+             to be exact"
+        ));
+    }
+}
+
+fn describe(KeyRange { key, range_end }: &KeyRange) -> String {
+    match (&key[..], &range_end[..]) {
+        ([0], [0]) => "all keys".to_owned(),
+        _ if *range_end == after(key) => printable(key),
+        _ if *range_end == prefix_end(key) => format!("{}*", printable(key)),
+        _ => format!("{} to {}", printable(key), printable(range_end)),
+    }
+}
