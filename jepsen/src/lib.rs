@@ -2,5 +2,6 @@
 //! of histories, and the reduction of faults.
 
 pub mod export;
+pub mod recall;
 pub mod shrink;
 pub mod workload;

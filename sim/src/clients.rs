@@ -11,6 +11,7 @@ use harness::Members;
 use harness::history::cluster_test::{ClusterTest, Violation};
 use harness::history::write_generator::ClientOptions;
 use harness::workload::ClientPool;
+use kvjepsen::recall::{Recall, Recalled};
 use kvjepsen::workload::Workload;
 use kvjepsen::workload::append::AppendWorkload;
 use kvjepsen::workload::auth::AuthWorkload;
@@ -20,7 +21,7 @@ use rand::Rng;
 
 use crate::cluster::Cluster;
 use crate::plan::{self, Plan};
-use crate::reader;
+use crate::{reader, restore};
 
 /// Number of wake-ups of the clients' runtime in a burst.
 const BURST_WAKE_UPS: std::ops::Range<u32> = 4..16;
@@ -66,15 +67,17 @@ pub async fn run(
     faults: impl Future<Output = Result<()>>,
 ) -> Result<String> {
     let (faults, pause) = (throttle.during(faults), plan.client_pause);
-    // The reader has no user.
+    // The reader and the clients that check the history have no user.
     let endpoints = (plan.workload != plan::Workload::Auth).then(|| cluster.endpoints());
+    let recall = endpoints.clone().map(Recall::start);
     let faults = async {
         match endpoints {
             Some(endpoints) => reader::read_during(endpoints, faults).await,
             None => faults.await,
         }
     };
-    match plan.workload {
+    let members = cluster.clone();
+    let summary = match plan.workload {
         plan::Workload::Mixed => run_mixed(cluster, pause, faults).await,
         plan::Workload::Append => run_workload::<AppendWorkload>(cluster, pause, faults).await,
         plan::Workload::Kubernetes => {
@@ -85,7 +88,14 @@ pub async fn run(
             cluster.leader().await?;
             run_workload::<AuthWorkload>(cluster, pause, faults).await
         }
-    }
+    }?;
+    let Some(recall) = recall else { return Ok(summary) };
+    let Recalled { revisions, compared_reads, reads } = Box::pin(recall.check(&members)).await?;
+    let restores =
+        if plan.settings.makes_backups { restore::check(&members, &reads).await? } else { 0 };
+    Ok(format!(
+        "{summary}; recalled {revisions} revisions, {compared_reads} reads and {restores} restores"
+    ))
 }
 
 async fn run_mixed(

@@ -26,6 +26,7 @@ mod ledger;
 mod nemesis;
 mod plan;
 mod reader;
+mod restore;
 mod run;
 
 pub use command::main;

@@ -61,6 +61,7 @@ pub struct Settings {
     /// The election timeout is five heartbeats, and at least a second.
     pub heartbeat_millis: u64,
     pub pre_vote: bool,
+    pub makes_backups: bool,
     pub thresholds: Thresholds,
 }
 
@@ -234,6 +235,7 @@ impl Plan {
                 snapshot_entries: log_uniform(rng, 24, 255),
                 heartbeat_millis: pick(rng, &[100, 200, 200, 300, 300, 300]),
                 pre_vote: rng.random_ratio(7, 8),
+                makes_backups: seed % 3 == 1,
                 thresholds: draw_thresholds(&mut StdRng::seed_from_u64(seed)),
             },
             faults: draw_faults(rng, members, bad_disk),

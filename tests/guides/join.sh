@@ -201,6 +201,44 @@ back_to_backup_after() {
   on pi1 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
 }
 
+to_a_second_before() {
+  joined 2
+  on pi2 "mkdir -p /mnt/usb/kvd && printf 'backup-to: /mnt/usb/kvd\nbackup-log-every: 1s\n' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
+  until_true pi1 "kvctl backups | grep /mnt/usb"
+  on pi1 "kvctl put /app/a one && kvctl put /app/b two && kvctl put /app/c three && kvctl del --prefix /app/"
+  until_true pi2 "kvd restore /mnt/usb/kvd --revision 6 --check"
+}
+
+to_a_second_after() {
+  on pi1 "kvctl get --prefix /app/ | grep three"
+}
+
+undo_deletion_before() {
+  joined 1
+  on pi1 "kvctl put /app/a 1 && kvctl put /app/db/password 2 && kvctl put /app/db/url 3 && kvctl del --prefix /app/"
+}
+
+undo_deletion_after() {
+  on pi1 "kvctl get /app/db/url | grep 3"
+}
+
+looking_back_before() {
+  undo_deletion_before
+}
+
+looking_back_after() {
+  on pi1 "kvctl get /app/db/url --at 5 | grep 3"
+}
+
+purge_secret_before() {
+  joined 1
+  on pi1 "kvctl put /app/db/password hunter2"
+}
+
+purge_secret_after() {
+  on pi1 "kvctl history --values >listed && grep hello listed && ! grep hunter2 listed"
+}
+
 encrypted_backups_before() {
   joined 2
   on pi2 "mkdir /mnt/kvd && printf 'backup-to: /mnt/kvd\nbackup-every: 2s\n' >>/etc/kvd/kvd.yaml"

@@ -25,7 +25,7 @@ mod own_confirmation;
 mod own_input;
 mod own_key_commands;
 mod shells;
-mod terminal;
+pub(crate) mod terminal;
 mod watch_process;
 
 use std::cell::RefCell;

@@ -19,6 +19,7 @@ mod gateway;
 mod guides;
 mod headers;
 mod histories;
+mod history;
 mod http2;
 mod join;
 mod lease;

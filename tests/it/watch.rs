@@ -393,6 +393,11 @@ impl Reader {
         Self::open(endpoint, vec![quiet]).await.unwrap()
     }
 
+    /// Its event shows that the member has published a write to its streams.
+    async fn of_other_key(endpoint: &str) -> Self {
+        Self::open(endpoint, vec![watcher_of("other", "", 0)]).await.unwrap()
+    }
+
     /// Asks for the progress. Returns the revisions of the notifications that come before the answer.
     async fn notified_before_progress(&mut self) -> Vec<i64> {
         let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -414,11 +419,12 @@ async fn each_member_reports_the_writes_at_another_after_a_request_for_the_progr
     for member in cluster.member_indices() {
         let mut writer = Client::connect(&cluster.endpoint((member + 1) % 3)).await.unwrap();
         let mut reader = Reader::of_quiet_key(&cluster.endpoint(member)).await;
+        let mut of_writes = Reader::of_other_key(&cluster.endpoint(member)).await;
         // On a busy machine, a write may take longer than the second after a request.
         let notified = async {
             while reader.notified_before_progress().await.is_empty() {
                 put(&mut writer, "other", Vec::new()).await.unwrap();
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                of_writes.next().await.unwrap();
             }
         };
         timeout(WAIT_TIMEOUT, notified).await.expect("a notification follows a write");
@@ -431,9 +437,10 @@ async fn no_notification_follows_a_write_without_early_progress() {
     let node = Node::start(options).unwrap();
     let mut writer = Client::connect(&node.endpoint()).await.unwrap();
     let mut reader = Reader::of_quiet_key(&node.endpoint()).await;
-    for _ in 0..10 {
+    let mut of_writes = Reader::of_other_key(&node.endpoint()).await;
+    for _ in 0..100 {
         assert_eq!(reader.notified_before_progress().await, [0; 0]);
         put(&mut writer, "other", Vec::new()).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        of_writes.next().await.unwrap();
     }
 }

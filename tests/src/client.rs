@@ -13,6 +13,7 @@ use proto::etcdserverpb::{
     AuthenticateRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, StatusRequest,
 };
 use proto::healthpb::health_client::HealthClient;
+use proto::kvdpb::history_client::HistoryClient;
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -57,6 +58,7 @@ pub struct Client {
     pub lock: LockClient<AuthenticatedChannel>,
     pub election: ElectionClient<AuthenticatedChannel>,
     pub health: HealthClient<AuthenticatedChannel>,
+    pub history: HistoryClient<AuthenticatedChannel>,
     pub channel: Channel,
 }
 
@@ -88,6 +90,8 @@ impl Client {
             auth: AuthClient::new(service.clone()),
             lock: LockClient::new(service.clone()),
             election: ElectionClient::new(service.clone()),
+            history: HistoryClient::new(service.clone())
+                .max_decoding_message_size(RECEIVE_BYTES_MAX),
             health: HealthClient::new(service),
             channel,
         }

@@ -2,15 +2,17 @@
 //! several at a time, while clients read and write.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use harness::Members;
 use harness::history::check::Summary;
 use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
+use harness::{Cluster, Members, Target};
+use kvjepsen::recall::{self, Recall, Recalled};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -27,7 +29,7 @@ const EXAMPLES: &str = "\
 Examples:
   kvjepsen mixed                                  a minute, a new seed
   kvjepsen mixed --minutes 30 --seed 42
-  kvjepsen mixed --members 5
+  kvjepsen mixed --members 5 --recall
   kvjepsen mixed --only CorruptBytes --only Kill
   kvjepsen mixed --history rounds && kvjepsen history rounds/1.jsonl --html round.html
   kvjepsen mixed --target etcd                    test etcd instead, to check the checker";
@@ -52,6 +54,9 @@ pub(crate) struct Mixed {
     /// Pause of each client between two calls in ms, for several runs on one machine
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pause: u64,
+    /// Also check the members' history, and restores from continuous backups
+    #[arg(long, conflicts_with_all = ["target", "other_program", "join"])]
+    recall: bool,
 }
 
 #[derive(Default)]
@@ -64,6 +69,8 @@ struct Total {
     damages: u64,
     /// Longest time until a write succeeded after all faults were healed.
     longest_recovery: Duration,
+    /// Revisions and reads that were compared with a history, and reads that were compared with a restore.
+    recalled: [usize; 3],
 }
 
 impl Mixed {
@@ -77,14 +84,22 @@ impl Mixed {
         if let Some(dir) = &self.history {
             fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         }
+        let backups = tempfile::tempdir()?;
+        let backup_to = format!("--backup-to={}", backups.path().display());
+        let flags = [&*backup_to, "--backup-every=30s", "--backup-log-every=1s"];
+        let flags = if self.recall { &flags[..] } else { &[] };
         let ((cluster, mut nemesis), mut total) =
-            (self.fault_run.start_cluster(&[]).await?, Total::default());
+            (self.fault_run.start_cluster(flags).await?, Total::default());
         let mut test = ClusterTest::new(cluster, seed);
         let end = self.fault_run.deadline();
         while Instant::now() < end {
             total.rounds += 1;
             let rng = round_rng(seed, total.rounds);
-            let checked = self.round(&mut test, &mut nemesis, rng, &mut total).await;
+            let recall = self.recall.then(|| Recall::start(test.cluster.endpoints()));
+            let mut checked = self.round(&mut test, &mut nemesis, rng, &mut total).await;
+            if let Some(recall) = recall.filter(|_| checked.is_ok()) {
+                checked = check_recall(recall, &test.cluster, backups.path(), &mut total).await;
+            }
             test.abandon().await;
             if let Some(dir) = &self.history {
                 test.record(&dir.join(format!("{}.jsonl", total.rounds)))?;
@@ -97,6 +112,15 @@ impl Mixed {
                 return Err(error.context(describe_round(total.rounds, seed)));
             }
         }
+        self.summarize(&test, total, seed)
+    }
+
+    fn summarize(&self, test: &ClusterTest, total: Total, seed: u64) -> Result<String> {
+        let [revisions, reads, restores] = total.recalled;
+        let recalled =
+            format!("; recalled {revisions} revisions, {reads} reads and {restores} restores");
+        ensure!(!self.recall || !total.recalled.contains(&0), "too little for a result{recalled}");
+        let recalled = if self.recall { recalled } else { String::new() };
         let received = |member| test.cluster.snapshots_received(member);
         let snapshots: usize = test.cluster.member_indices().map(received).sum();
         let renewals = match test.cluster.renewals() {
@@ -113,7 +137,7 @@ impl Mixed {
         self.fault_run.expect_faults(rounds, &fault_counts)?;
         Ok(format!(
             "{rounds} rounds, {} writes acknowledged, {} unanswered ({} of them happened), {} \
-             revisions; {:?}; {fault_counts}, files damaged {damages}, {snapshots} snapshots sent{renewals}; \
+             revisions; {:?}; {fault_counts}, files damaged {damages}, {snapshots} snapshots sent{renewals}{recalled}; \
              first write at most {longest_recovery:.1?} after all faults ended; seed {seed}",
             s.acknowledged, s.unknown, s.unknown_found, s.revisions, test.tally
         ))
@@ -180,4 +204,39 @@ impl Mixed {
         ));
         Ok(())
     }
+}
+
+async fn check_recall(
+    recall: Recall,
+    cluster: &Cluster,
+    backups: &Path,
+    total: &mut Total,
+) -> Result<()> {
+    let Recalled { revisions, compared_reads, reads } = recall.check(cluster).await?;
+    let mut restores = 0;
+    // The newest reads are the most likely to be after the oldest backup.
+    for (revision, read) in reads.iter().rev().step_by(2).take(2) {
+        let scratch = tempfile::tempdir()?;
+        let file = scratch.path().join("restored.db");
+        let mut restore = Command::new(Target::Kvd.binary()?);
+        restore
+            .arg("restore")
+            .arg(backups)
+            .arg(format!("--revision={revision}"))
+            .arg("--output")
+            .arg(&file);
+        let output = restore.output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() {
+            recall::check_restored(&file, read)
+                .with_context(|| format!("revision {revision}"))
+                .map_err(Violation::of)?;
+            restores += 1;
+        } else {
+            ensure!(recall::is_out_of_reach(&error), Violation(vec![error.into_owned()]));
+        }
+    }
+    let counts = total.recalled.iter_mut().zip([revisions, compared_reads, restores]);
+    counts.for_each(|(sum, count)| *sum += count);
+    Ok(())
 }

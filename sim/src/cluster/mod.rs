@@ -14,7 +14,7 @@ use os::{Crash, DiskImage, Machine, Process};
 use crate::ledger::Ledger;
 use crate::plan::{MachinePlan, Plan};
 pub use end::End;
-pub use process::DATA_DIR;
+pub use process::{BACKUP_DIR, DATA_DIR};
 use process::{CLIENT_PORT, MemberOptions, PEER_PORT};
 
 /// Shortest sync.

@@ -7,6 +7,7 @@ use crate::ledger::Ledger;
 use crate::plan::Settings;
 
 pub const DATA_DIR: &str = "/var/lib/kvd";
+pub const BACKUP_DIR: &str = "/backups";
 pub const CLIENT_PORT: u16 = 2379;
 pub const PEER_PORT: u16 = 2380;
 
@@ -21,7 +22,7 @@ pub struct MemberOptions {
 
 impl MemberOptions {
     pub fn new(name: &str, settings: Settings, is_verbose: bool) -> Self {
-        let flags = vec![
+        let mut flags = vec![
             format!("--name={name}"),
             format!("--data-dir={DATA_DIR}"),
             format!("--listen-client-urls=http://0.0.0.0:{CLIENT_PORT}"),
@@ -37,6 +38,13 @@ impl MemberOptions {
             // The budgets then have the sizes of the thresholds.
             "--client-memory-bytes=512MiB".to_owned(),
         ];
+        if settings.makes_backups {
+            flags.extend([
+                format!("--backup-to={BACKUP_DIR}"),
+                "--backup-every=40s".to_owned(),
+                "--backup-log-every=3s".to_owned(),
+            ]);
+        }
         Self { flags, cluster_flags: Vec::new(), settings, is_verbose }
     }
 
@@ -56,6 +64,10 @@ impl MemberOptions {
             panics::abort_on_panic();
             options.settings.thresholds.install();
             server::observer::observe(observer);
+            if options.settings.makes_backups {
+                // On a full disk, the backups fail.
+                let _ = std::fs::create_dir(BACKUP_DIR);
+            }
             let config = options.config();
             server::logging::init(&config.log).expect("the log goes to stderr");
             if let Err(error) = server::run(config) {

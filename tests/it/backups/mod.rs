@@ -1,6 +1,7 @@
 //! Scheduled backups: which member makes them, which are kept, and what a failure leaves. `guides` and
 //! [`restore`] have their restoration.
 
+mod continuous;
 mod on_request;
 mod restore;
 mod s3_dialects;

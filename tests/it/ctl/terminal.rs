@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 
-pub(super) struct Terminal {
+pub(crate) struct Terminal {
     child: Child,
     terminal: File,
     /// All output on the screen, including the input.
@@ -15,7 +15,7 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    pub(super) fn start(mut command: Command) -> Self {
+    pub(crate) fn start(mut command: Command) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
         let master = openpt(flags).unwrap();
         unlockpt(&master).unwrap();
@@ -28,22 +28,22 @@ impl Terminal {
     }
 
     /// Waits until these words are on the screen.
-    pub(super) fn wait_for(&mut self, words: &str) {
+    pub(crate) fn wait_for(&mut self, words: &str) {
         while !self.screen.contains(words) {
             assert!(self.read(), "no {words:?} in\n{}", self.screen);
         }
     }
 
-    pub(super) fn type_line(&mut self, line: &str) {
+    pub(crate) fn type_line(&mut self, line: &str) {
         self.terminal.write_all(format!("{line}\n").as_bytes()).unwrap();
     }
 
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     /// Waits until the process ends. Returns all output on the screen, and the exit status.
-    pub(super) fn end(mut self) -> (String, ExitStatus) {
+    pub(crate) fn end(mut self) -> (String, ExitStatus) {
         while self.read() {}
         let status = self.child.wait().unwrap();
         (std::mem::take(&mut self.screen).replace("\r\n", "\n"), status)
