@@ -24,6 +24,7 @@ Examples:
       --kubernetes target/go/kubernetes-1.38
   kvbench kubernetes --kvd target/release/kvd --etcd target/go/etcd --kine target/go/kine-release \\
       --kubernetes target/go/kubernetes-1.38
+  kvbench history --kvd target/release/kvd --kubernetes target/go/kubernetes-1.38
   kvbench profile cluster-streams-put --kvd target/release/kvd
   kvbench growth --kvd target/release/kvd --only keys,watchers";
 
@@ -46,6 +47,9 @@ pub(crate) enum Command {
     /// Runs a Kubernetes control plane on kvd, etcd and kine, and prints how long its users wait
     #[command(after_help = EXAMPLES)]
     Kubernetes(Kubernetes),
+    /// Runs kvd with and without its history, and measures queries of a full one
+    #[command(after_help = EXAMPLES)]
+    History(History),
     /// Runs one row of compare against kvd and prints its CPU time by step; needs perf
     #[command(after_help = EXAMPLES)]
     Profile(Profile),
@@ -365,4 +369,20 @@ mod tests {
         let Command::Run(run) = cli.command else { panic!("the command is not run") };
         assert_eq!((run.scenario().keys, run.scenario().clients), (1000, 7));
     }
+}
+
+#[derive(Args)]
+pub(crate) struct History {
+    /// kvd's binary
+    #[arg(long)]
+    pub(crate) kvd: PathBuf,
+    /// Folder with the programs of Kubernetes, to measure the wear, too; needs root
+    #[arg(long, value_name = "DIR")]
+    pub(crate) kubernetes: Option<PathBuf>,
+    /// Short runs: for a first look, not for conclusions
+    #[arg(long)]
+    pub(crate) quick: bool,
+    /// Parent of the data directories
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) dir: PathBuf,
 }

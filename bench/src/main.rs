@@ -25,6 +25,7 @@ mod wear;
 
 mod compare;
 mod growth;
+mod history;
 mod kubernetes;
 mod profile;
 
@@ -58,6 +59,7 @@ fn run(cli: &Cli) -> Result<()> {
         Command::Run(options) => single(options),
         Command::Compare(options) => compare(options),
         Command::Kubernetes(options) => kubernetes::run(options),
+        Command::History(options) => history::run(options),
         Command::Profile(options) => profile::run(options),
         Command::Growth(options) => growth::run(options),
     }

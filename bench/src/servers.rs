@@ -41,6 +41,8 @@ pub(crate) struct ServerProgram<'a> {
     pub(crate) program: &'a Path,
     /// Parent directory of its data directories.
     pub(crate) parent: &'a Path,
+    /// Flags of each member.
+    pub(crate) flags: &'a [&'a str],
 }
 
 #[derive(Clone, Copy)]
@@ -64,7 +66,7 @@ impl<'a> ServerProgram<'a> {
     pub(crate) fn new(target: Target, program: &'a Path, parent: &'a Path) -> Result<Self> {
         ensure!(program.is_file(), "no program at {}", program.display());
         ensure!(parent.is_dir(), "no directory at {}", parent.display());
-        Ok(Self { target, program, parent })
+        Ok(Self { target, program, parent, flags: &[] })
     }
 
     /// Starts the members, calls `measure`, then kills them and deletes their directory.
@@ -83,6 +85,7 @@ impl<'a> ServerProgram<'a> {
         (cluster.peer_tls, cluster.client_tls) = (options.tls, options.tls);
         cluster.dir = Some(dir.path().to_owned());
         cluster.program = Some(self.program.to_owned());
+        cluster.args.extend(self.flags.iter().map(|flag| (*flag).to_owned()));
         cluster.args.extend(options.large_quota.then(|| LARGE_QUOTA.to_owned()));
         if options.slow_disk {
             cluster.wrapper = SLOW_DISK.map(str::to_owned).into();

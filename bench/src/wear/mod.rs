@@ -38,6 +38,7 @@ pub(crate) fn run(
         ClusterOptions::new(program.target, 1).arg(format!("--data-dir={}", data_dir.display()));
     (options.links, options.client_tls) = (false, tls);
     options.dir = Some(dir.path().to_owned());
+    options.args.extend(program.flags.iter().map(|flag| (*flag).to_owned()));
     options.program = Some(program.program.to_owned());
     let store = Cluster::start_with(options)?;
     let mut control_plane = ControlPlane::start(kubernetes, control_plane::store_flags(&store))?;
