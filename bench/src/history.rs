@@ -30,6 +30,10 @@ const KEY: &[u8] = b"kvbench";
 const QUERIES: usize = 5;
 
 pub(crate) fn run(options: &cli::History) -> Result<()> {
+    // It may start this program again, in namespaces.
+    if options.kubernetes.is_some() {
+        wear::check_support()?;
+    }
     let dir = options.dir.canonicalize().with_context(|| options.dir.display().to_string())?;
     let with = ServerProgram::new(Target::Kvd, &options.kvd, &dir)?;
     let without = ServerProgram { flags: &["--history-bytes=0"], ..with };
@@ -50,7 +54,6 @@ pub(crate) fn run(options: &cli::History) -> Result<()> {
         }
     }
     if let Some(kubernetes) = &options.kubernetes {
-        wear::check_support()?;
         let run = |program| wear::run(program, kubernetes, false, options.quick);
         std::thread::scope(|scope| {
             let other = scope.spawn(|| run(&without));

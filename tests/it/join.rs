@@ -558,7 +558,7 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
     wait("a backup of the empty cluster is the newest", || {
         let names = fs::read_dir(&backups).unwrap().map(|it| it.unwrap().file_name());
         let ends = names.filter_map(|it| Some(it.to_str()?.splitn(3, '-').nth(2)?.to_owned()));
-        ends.max().filter(|newest| newest.ends_with("-r1.db"))
+        ends.filter(|end| end.ends_with(".db")).max().filter(|newest| newest.ends_with("-r1.db"))
     });
     drop(empty);
     assert!(work_dir.refused("a", "new", "restore backups").contains("has a lower revision than"));

@@ -19,7 +19,7 @@ use crate::join::{Member, WorkDir};
 const STATUS: &str = "Health/Check Health/List Health/Watch Maintenance/Status Alarm MemberList \
     AuthStatus Authenticate";
 const READ: &str = "KV/Range RangeStream Txn Watch/Watch LeaseTimeToLive LeaseLeases \
-    Election/Leader Observe Prefixes";
+    Election/Leader Observe Prefixes History/Changes History/Range History/Diff";
 const WRITE: &str = "Put DeleteRange LeaseGrant LeaseRevoke LeaseKeepAlive Lock/Lock Unlock \
     Campaign Proclaim Resign";
 

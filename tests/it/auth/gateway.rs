@@ -59,6 +59,10 @@ const PATHS: &[(&str, &str)] = &[
     ("/v3electionpb.Election/Proclaim", "election/proclaim"),
     ("/v3electionpb.Election/Leader", "election/leader"),
     ("/v3electionpb.Election/Resign", "election/resign"),
+    ("/kvdpb.History/Changes", "history/changes"),
+    ("/kvdpb.History/Range", "history/range"),
+    ("/kvdpb.History/Diff", "history/diff"),
+    ("/kvdpb.History/Purge", "history/purge"),
 ];
 
 /// Returns the path of a method. `None` if the gateway does not have the method, or if the method

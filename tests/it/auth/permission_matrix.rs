@@ -30,11 +30,17 @@ const CALLERS: [&str; 9] = [
 const RANGE_STREAM_AND_RANGE: (&str, &str) =
     ("/etcdserverpb.KV/RangeStream", "/etcdserverpb.KV/Range");
 
-/// A method of kvd only. It needs the same permissions as a range of the same keys.
-const KVD_METHOD: &str = "/kvdpb.Usage/Prefixes";
+/// Methods of kvd only. They need the same permissions as a range of the same keys.
+const KVD_METHODS: [&str; 4] = [
+    "/kvdpb.Usage/Prefixes",
+    "/kvdpb.History/Changes",
+    "/kvdpb.History/Range",
+    "/kvdpb.History/Diff",
+];
 
-/// Services of kvd only, for root alone, and a method of etcd with the same rule.
-const ROOT_SERVICES: [&str; 3] = ["/kvdpb.JoinTokens/", "/kvdpb.Certificates/", "/kvdpb.Backups/"];
+/// Services and methods of kvd only, for root alone, and a method of etcd with the same rule.
+const ROOT_SERVICES: [&str; 4] =
+    ["/kvdpb.JoinTokens/", "/kvdpb.Certificates/", "/kvdpb.Backups/", "/kvdpb.History/Purge"];
 const ROOT_METHOD: &str = "/etcdserverpb.Maintenance/Hash";
 
 /// etcd does not refuse this method without permission for the election, but lets the client wait.
@@ -131,8 +137,9 @@ impl AuthServer {
 
 /// Describes a difference. Ignores the methods that only one of the servers has.
 fn compare(what: &str, ours: &Verdict, theirs: &Verdict) -> Option<String> {
-    let may_differ = [RANGE_STREAM_AND_RANGE.0, KVD_METHOD, WAITING_METHOD]
+    let may_differ = [RANGE_STREAM_AND_RANGE.0, WAITING_METHOD]
         .iter()
+        .chain(&KVD_METHODS)
         .chain(&ROOT_SERVICES)
         .any(|path| what.contains(path));
     (!may_differ && ours != theirs).then(|| format!("{what}: kvd {ours:?}, etcd {theirs:?}"))
@@ -170,8 +177,9 @@ async fn every_rpc_and_field_is_guarded_as_in_etcd() {
             let is_refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(_));
             assert_eq!(is_refused(verdict), is_refused(&verdicts_of(ROOT_METHOD)[0]), "{what}");
         }
-        for (what, verdict) in kvd.iter().filter(|(what, _)| what.contains(KVD_METHOD)) {
-            let range = what.replace(KVD_METHOD, RANGE_STREAM_AND_RANGE.1);
+        for (what, verdict) in &kvd {
+            let Some(method) = KVD_METHODS.iter().find(|it| what.contains(*it)) else { continue };
+            let range = what.replace(method, RANGE_STREAM_AND_RANGE.1);
             let ranged = kvd.iter().find(|(what, _)| *what == range);
             assert_eq!(Some(verdict), ranged.map(|(_, verdict)| verdict), "{what}");
         }

@@ -6,7 +6,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::kvdpb::PrefixesRequest;
+use proto::kvdpb::{ChangesRequest, PrefixesRequest};
 use proto::{authpb, v3electionpb, v3lockpb};
 
 /// A lease whose keys are all in `[k, l)`.
@@ -51,6 +51,7 @@ pub(super) fn of(path: &str) -> Vec<Variant> {
             one("", &())
         }
         "kvdpb.Usage" => prefixes(),
+        "kvdpb.History" => history(),
         _ => lock_and_election(path),
     }
 }
@@ -120,6 +121,16 @@ fn prefixes() -> Vec<Variant> {
         (format!("range {range} whole"), request.encode_to_vec())
     };
     [("k", r#""k" "l""#), ("", r#""\0" "\0""#)].map(variant).into()
+}
+
+/// The requests of all its methods begin with the keys, and a moment follows.
+fn history() -> Vec<Variant> {
+    let variant = |(name, key, range_end)| {
+        let after = Some(proto::kvdpb::Moment { revision: 1, time_ms: 0 });
+        let request = ChangesRequest { key, range_end, after, ..Default::default() };
+        (format!("range {name} whole"), request.encode_to_vec())
+    };
+    ranges().map(variant).collect()
 }
 
 fn keys(method: &str) -> Vec<Variant> {

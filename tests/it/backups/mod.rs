@@ -136,7 +136,7 @@ async fn only_old_backups_of_this_cluster_are_removed() {
     // With a backup of last week, at the change of the week, the oldest of these would be removed, too.
     let recent = names(directory.path())
         .into_iter()
-        .filter(|it| !removed.contains(it) && !kept.contains(it));
+        .filter(|it| it.ends_with(".db") && !removed.contains(it) && !kept.contains(it));
     recent.for_each(|name| fs::remove_file(directory.path().join(name)).unwrap());
     cluster.node_mut(0).options_mut().args.push("--backup-every=3s".into());
     cluster.start_again(0).unwrap();

@@ -182,7 +182,8 @@ async fn expect_backups(quirks: &[Quirk]) {
         let bucket = bucket.lock().unwrap();
         let key = output.lines().find_map(|line| line.split_once("s3://backups/")).unwrap().1;
         assert!(bucket.objects.contains_key(key), "{quirk:?}: {output}");
-        assert!(bucket.objects.keys().all(|key| key.ends_with(".db")), "{quirk:?}");
+        let is_wanted = |key: &String| key.ends_with(".db") || key.contains("kvd-log-");
+        assert!(bucket.objects.keys().all(is_wanted), "{quirk:?}");
         let is_left = matches!(bucket.quirk, Some(Quirk::FailsOnce(..) | Quirk::CutOnce(_)));
         assert!(!is_left, "{quirk:?} did not happen");
     }

@@ -300,7 +300,7 @@ async fn an_unsent_write_is_sent_to_another_member() {
     terminal.type_line("y");
     terminal.signal(Signal::CONT);
     let (screen, status) = terminal.end();
-    assert!(screen.ends_with("\n4\n") && status.success(), "{screen}");
+    assert!(screen.contains("\n4\nTo take this back") && status.success(), "{screen}");
 }
 
 /// If no endpoint works, the error describes each of them.

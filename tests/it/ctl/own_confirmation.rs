@@ -33,14 +33,17 @@ fn deleting_many_keys_needs_a_confirmation() {
         assert_eq!(text(&session, "ctl ls /app").lines().count(), 5, "{args:?}");
     }
     let (screen, code) = answered(&session, &["del", "--prefix", "/app/"], "y");
-    assert!(screen.ends_with("\n5\n") && code == Some(0), "{screen}");
+    assert!(screen.contains("\n5\nTo take this back") && code == Some(0), "{screen}");
     assert_eq!(text(&session, "ctl get --prefix /app/"), "");
 }
 
 #[test]
 fn scripts_and_single_keys_need_no_confirmation() {
     let session = start();
-    let on_terminal = |args: &[&str]| Terminal::start(command(&session, args)).end().0;
+    let on_terminal = |args: &[&str]| {
+        let (screen, _) = Terminal::start(command(&session, args)).end();
+        screen.split("To take this back").next().unwrap().to_owned()
+    };
     put_five(&session);
     assert_eq!(on_terminal(&["del", "--prefix", "/app/", "--yes"]), "5\n");
     put_five(&session);

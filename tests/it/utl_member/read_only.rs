@@ -108,7 +108,7 @@ async fn wal_dump_prints_the_entries_of_the_log() {
             format!("{} {} {}", entry["index"], entry["term"], entry["kind"].as_str().unwrap());
         assert!(words.starts_with(&first), "{line}");
         if entry["kind"] == "user-add" {
-            assert_eq!(entry["content"], serde_json::json!({ "user_add": { "name": "needle" } }));
+            assert_eq!(entry["content"]["user_add"], serde_json::json!({ "name": "needle" }));
         }
         if words.contains("\"app/1/7\" =") && !words.contains("lease") {
             assert_eq!(entry["content"]["put"]["key"], "YXBwLzEvNw==");
