@@ -22,6 +22,7 @@ mod histories;
 mod history;
 mod http2;
 mod join;
+mod kube;
 mod lease;
 mod long_keys;
 mod members;

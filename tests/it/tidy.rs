@@ -225,6 +225,11 @@ fn black_box_tests_link_no_internal_crate() {
 }
 
 #[test]
+fn the_server_knows_nothing_of_kubernetes_objects() {
+    check_dependencies("kvd-server", &["kvd-kube"], &[]);
+}
+
+#[test]
 fn the_offline_tool_brings_no_server() {
     check_dependencies("kvutl", &["kvd-server", "openraft"], &[]);
 }

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::format::changes::Versions;
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
-use crate::operations::undo::{Target, are_same};
+use crate::operations::undo::are_same;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
@@ -48,9 +48,8 @@ impl Diff {
             .diff(keys, self.from.at(), self.to.map(When::at))
             .await?;
         for key_diff in &diff.keys {
-            let Target { key, wanted: before, left: after, .. } = Target::of(key_diff)?;
-            if !are_same(&before, &after) {
-                let versions = Versions { key, before, after };
+            let versions = Versions::of_diff(key_diff)?;
+            if !are_same(&versions.before, &versions.after) {
                 let text =
                     if is_json { format!("{}\n", versions.json(true)) } else { versions.diff() };
                 print::data(text.as_bytes())?;

@@ -1,6 +1,7 @@
 //! `get`: reads a key, a range or a prefix, also filtered, sorted, or at an old revision.
 
 use std::ffi::OsString;
+use std::io::IsTerminal as _;
 
 use bytes::Bytes;
 use clap::Args;
@@ -107,7 +108,13 @@ impl Get {
             let request = request.clone();
             async move { to.kv().range(request).await }
         });
-        print::answer(style, &Answer::Get(&response.await?))
+        let response = response.await?;
+        print::answer(style, &Answer::Get(&response))?;
+        let is_object = |kv| parse(kv).is_ok_and(|kv| kube::is_object(&kv.value));
+        if std::io::stdout().is_terminal() && response.kvs.iter().any(is_object) {
+            print::kvctl_note("'kvctl kube get' shows the objects of Kubernetes as YAML");
+        }
+        Ok(())
     }
 
     /// Checks the output format, since some flags are valid with one format only.

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use proto::kvdpb::{Change, ChangesRequest, Gap};
+use proto::kvdpb::{Change, ChangesRequest};
 
 use crate::arguments::moment::{ABOUT_MOMENTS, When, after_revision};
 use crate::failure::{Exit, Failure};
@@ -12,7 +12,7 @@ use crate::format::changes::{Row, Table, UNRELIABLE_MARK, json_line};
 use crate::format::printable;
 use crate::keys::{self, Keys};
 use crate::operations::delete_confirmation::confirm;
-use crate::operations::history::{ChangePages, HistoryReader};
+use crate::operations::history::{ChangePages, HistoryReader, note_gaps};
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
@@ -168,22 +168,6 @@ impl History {
         );
         Ok(())
     }
-}
-
-/// Returns true if the list is not what was asked for. Without a start, it may begin anywhere.
-fn note_gaps(gaps: &[Gap], has_start: bool) -> bool {
-    let mut is_incomplete = false;
-    for Gap { first, last } in gaps {
-        // Revision 1 is the empty store.
-        print::kvctl_note(&match first {
-            2 => format!("the history begins after revision {last}"),
-            _ => format!(
-                "this list is incomplete: no member that responds has revisions {first} to {last}"
-            ),
-        });
-        is_incomplete |= has_start || *first != 2;
-    }
-    is_incomplete
 }
 
 #[derive(Default)]

@@ -18,6 +18,7 @@ pub(crate) mod endpoint;
 pub(crate) mod get;
 pub(crate) mod help;
 pub(crate) mod history;
+pub(crate) mod kube;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod ls;
@@ -89,6 +90,8 @@ pub(crate) enum Command {
     Diff(diff::Diff),
     /// Puts keys back as they were before a change, at a moment, or in a backup
     Undo(undo::Undo),
+    /// Objects of Kubernetes: get, history, diff, deleted, undelete, rollback, edit, delete
+    Kube(kube::Kube),
     /// Compacts the event history up to a revision
     Compaction(maintenance::Compaction),
     /// Lease related commands: grant, revoke, timetolive, list, keep-alive
@@ -188,6 +191,7 @@ impl Command {
             Self::History(command) => command.run(globals).await,
             Self::Diff(command) => command.run(globals).await,
             Self::Undo(command) => command.run(globals).await,
+            Self::Kube(command) => command.run(globals).await,
             Self::Compaction(command) => command.run(globals).await,
             Self::Lease(command) => command.run(globals).await,
             Self::Status(command) => command.run(globals).await,

@@ -6,7 +6,7 @@ use base::text::{self, Zone, printable};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use proto::KeyValue;
-use proto::kvdpb::{Author, Change};
+use proto::kvdpb::{Author, Change, KeyDiff};
 use proto::mvccpb::event::EventType;
 use serde_json::{Value, json};
 use similar::TextDiff;
@@ -38,8 +38,16 @@ impl Versions {
         Ok(Self { key: kv.key.to_vec(), before, after: is_put.then_some(kv) })
     }
 
-    /// Returns a unified diff of the two values, or their sizes if one is no text.
-    pub(crate) fn diff(&self) -> String {
+    pub(crate) fn of_diff(diff: &KeyDiff) -> Result<Self, Failure> {
+        let [before, after] =
+            [&diff.before, &diff.after].map(|kv| kv.as_ref().map(parse).transpose());
+        let (before, after) = (before?, after?);
+        let key = before.as_ref().or(after.as_ref()).map(|kv| kv.key.to_vec()).unwrap_or_default();
+        Ok(Self { key, before, after })
+    }
+
+    /// Returns the first two lines of a unified diff.
+    pub(crate) fn head(&self, name: &str) -> String {
         let label = |version: &Option<KeyValue>| match version {
             Some(kv) if kv.lease != 0 => {
                 format!("revision {}, lease {}", kv.mod_revision, lease_id(kv.lease))
@@ -47,9 +55,12 @@ impl Versions {
             Some(kv) => format!("revision {}", kv.mod_revision),
             None => "does not exist".to_owned(),
         };
-        let key = printable(&self.key);
-        let head =
-            format!("--- {key} ({})\n+++ {key} ({})\n", label(&self.before), label(&self.after));
+        format!("--- {name} ({})\n+++ {name} ({})\n", label(&self.before), label(&self.after))
+    }
+
+    /// Returns a unified diff of the two values, or their sizes if one is no text.
+    pub(crate) fn diff(&self) -> String {
+        let head = self.head(&printable(&self.key));
         let [old, new] =
             [&self.before, &self.after].map(|it| it.as_ref().map_or(&[][..], |kv| &kv.value));
         head + &match as_text(old).zip(as_text(new)) {

@@ -229,6 +229,22 @@ fn failure(status: &Status) -> Failure {
     Failure::new(Exit::Error, message)
 }
 
+/// Returns true if the list is not what was asked for. Without a start, it may begin anywhere.
+pub(crate) fn note_gaps(gaps: &[Gap], has_start: bool) -> bool {
+    let mut is_incomplete = false;
+    for Gap { first, last } in gaps {
+        // Revision 1 is the empty store.
+        print::kvctl_note(&match first {
+            2 => format!("the history begins after revision {last}"),
+            _ => format!(
+                "this list is incomplete: no member that responds has revisions {first} to {last}"
+            ),
+        });
+        is_incomplete |= has_start || *first != 2;
+    }
+    is_incomplete
+}
+
 fn note_undated(changes: u64) {
     if changes > 0 {
         print::kvctl_note(&format!(

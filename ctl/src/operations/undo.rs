@@ -15,6 +15,7 @@ use proto::kvdpb::{ChangesRequest, KeyDiff};
 
 use crate::arguments::moment::after_revision;
 use crate::failure::Failure;
+use crate::format::changes::Versions;
 use crate::format::parse;
 use crate::keys::Keys;
 use crate::print::{self, Progress, Unit};
@@ -55,9 +56,7 @@ impl Action {
 impl Target {
     /// The newer version of the diff counts as the present one.
     pub(crate) fn of(diff: &KeyDiff) -> Result<Self, Failure> {
-        let wanted = diff.before.as_ref().map(parse).transpose()?;
-        let left = diff.after.as_ref().map(parse).transpose()?;
-        let key = wanted.as_ref().or(left.as_ref()).map(|kv| kv.key.to_vec()).unwrap_or_default();
+        let Versions { key, before: wanted, after: left } = Versions::of_diff(diff)?;
         Ok(Self { key, wanted, present: left.clone(), left })
     }
 

@@ -40,7 +40,7 @@ impl Ran {
 }
 
 /// The words of `line` are separated by blanks; `~` stands for a blank in a word.
-fn command(endpoint: &str, line: &str) -> Command {
+pub(crate) fn command(endpoint: &str, line: &str) -> Command {
     let mut command = Command::new(workspace_binary("kvctl").unwrap());
     command.env("TZ", "<+01>-1").args(["--endpoints", endpoint, "--command-timeout=60s"]);
     command.args(line.split(' ').map(|word| word.replace('~', " ")));

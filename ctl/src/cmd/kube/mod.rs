@@ -1,0 +1,72 @@
+//! `kube`: reads, restores and repairs the objects of Kubernetes without its API server. The crate `kube`
+//! understands the values; these modules find the keys.
+
+mod changes;
+mod get;
+mod repair;
+mod selection;
+mod store;
+mod undelete;
+
+use clap::{Args, Subcommand};
+
+use self::store::StorageArgs;
+use crate::failure::{Exit, Failure};
+use crate::options::GlobalArgs;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "These commands need no API server. get, edit and delete also work with an etcd.
+
+Examples:
+  kvctl kube get deployment web -n shop -o yaml
+  kvctl kube history deployment web -n shop
+  kvctl kube deleted --since 1h
+  kvctl kube undelete namespace shop | kubectl apply -f -"
+)]
+pub(crate) struct Kube {
+    #[command(flatten)]
+    storage: StorageArgs,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Lists or prints objects, as they are, were, or are in a backup
+    Get(get::Get),
+    /// Shows each change of objects as a diff
+    History(changes::History),
+    /// Shows how objects differ between two moments
+    Diff(changes::Diff),
+    /// Lists deleted objects
+    Deleted(changes::Deleted),
+    /// Prints the manifests that bring back a deleted object and what was deleted with it
+    Undelete(undelete::Undelete),
+    /// Prints the manifest that makes an object as it was
+    Rollback(undelete::Rollback),
+    /// Changes a stored object, without the checks of the API server
+    Edit(repair::Edit),
+    /// Removes a stored object at once, without its finalizers
+    Delete(repair::Delete),
+}
+
+impl Kube {
+    pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+        let storage = &self.storage;
+        match self.command {
+            Command::Get(command) => command.run(storage, globals).await,
+            Command::History(command) => command.run(storage, globals).await,
+            Command::Diff(command) => command.run(storage, globals).await,
+            Command::Deleted(command) => command.run(storage, globals).await,
+            Command::Undelete(command) => command.run(storage, globals).await,
+            Command::Rollback(command) => command.run(storage, globals).await,
+            Command::Edit(command) => command.run(storage, globals).await,
+            Command::Delete(command) => command.run(storage, globals).await,
+        }
+    }
+}
+
+fn failed(message: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Error, message)
+}

@@ -1,0 +1,250 @@
+//! `kube edit` and `kube delete`: change one stored object, if it is still as the preview has shown it.
+
+use std::io::Write as _;
+use std::process::Command;
+
+use base::text;
+use clap::Args;
+use kube::view::{self, Shown};
+use kube::{Detail, Object};
+use proto::KeyValue;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use serde_json::Value;
+use tempfile::NamedTempFile;
+
+use super::failed;
+use super::selection::{Selection, Target};
+use super::store::{Decoder, Source, StorageArgs};
+use crate::failure::Failure;
+use crate::format::changes::line_diff;
+use crate::operations::delete_confirmation::confirm;
+use crate::options::GlobalArgs;
+use crate::print;
+use crate::session::CallKind;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = r#"Without --patch, it opens $KUBE_EDITOR or $EDITOR. An object whose deletion has
+begun is removed with its last finalizer, as the API server would do.
+
+Examples:
+  kvctl kube edit validatingwebhookconfiguration policy
+  kvctl kube edit secret db -n shop --patch '{"metadata":{"finalizers":null}}'"#
+)]
+pub(super) struct Edit {
+    #[command(flatten)]
+    repair: Repair,
+    /// A merge patch in JSON or YAML, as for 'kubectl patch --type merge'
+    #[arg(short, long, value_name = "PATCH")]
+    patch: Option<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Only this object is removed. A running control plane then deletes those that it
+owns, but not those in a namespace or of a CustomResourceDefinition.
+
+Examples:
+  kvctl kube delete validatingwebhookconfiguration policy"
+)]
+pub(super) struct Delete {
+    #[command(flatten)]
+    repair: Repair,
+}
+
+#[derive(Args, Debug)]
+struct Repair {
+    #[command(flatten)]
+    selection: Selection,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Show the preview, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Show the values of a Secret in the preview
+    #[arg(long)]
+    show_secrets: bool,
+}
+
+impl Edit {
+    pub(super) async fn run(
+        self,
+        storage: &StorageArgs,
+        globals: &GlobalArgs,
+    ) -> Result<(), Failure> {
+        let (decoder, mut source) = (storage.decoder()?, Source::cluster(globals).await?);
+        let target = self.repair.selection.one(&mut source, &decoder).await?;
+        let kv = target.require(&mut source, None).await?;
+        let object = decoder.require(&kv, Detail::All)?;
+        object
+            .warnings
+            .iter()
+            .for_each(|warning| print::kvctl_note(&format!("{target}: {warning}")));
+        if let Some(patch) = &self.patch {
+            let patch = view::parse_yaml(patch)
+                .map_err(|error| Failure::bad_arguments(format!("--patch: {error}")))?;
+            let mut edited = object.json.clone();
+            kube::merge_patch(&mut edited, &patch);
+            return self.store(&target, (&kv, &object), edited, &mut source, &decoder).await;
+        }
+        let file = run_editor(&decoder.require(&kv, Detail::WithoutManagedFields)?)?;
+        let stored = async {
+            let mut edited =
+                view::parse_yaml(&text::read(file.path()).map_err(failed)?).map_err(failed)?;
+            let managed = object.json["metadata"].get("managedFields");
+            if let Some((metadata, managed)) =
+                edited.get_mut("metadata").and_then(Value::as_object_mut).zip(managed)
+            {
+                metadata.entry("managedFields").or_insert(managed.clone());
+            }
+            self.store(&target, (&kv, &object), edited, &mut source, &decoder).await
+        };
+        stored.await.inspect_err(|_| {
+            if let Ok((_, path)) = file.keep() {
+                print::kvctl_note(&format!("your text is kept in {}", path.display()));
+            }
+        })
+    }
+
+    async fn store(
+        &self,
+        target: &Target,
+        (kv, object): (&KeyValue, &Object),
+        edited: Value,
+        source: &mut Source,
+        decoder: &Decoder,
+    ) -> Result<(), Failure> {
+        let value = object.encode_edited(&kv.key, &kv.value, edited, &decoder.keyring);
+        let value = value.map_err(|error| failed(format!("cannot change {target}: {error}")))?;
+        // The preview shows what the API server will read.
+        let new = KeyValue { value: value.into(), ..kv.clone() };
+        let result = decoder.require(&new, Detail::All)?;
+        if result.json == object.json {
+            print::kvctl_note("nothing was changed");
+            return Ok(());
+        }
+        self.repair.preview([Some(object), Some(&result)])?;
+        if result.is_finalized() {
+            print::kvctl_note("its deletion waits for nothing more, so it is removed");
+        }
+        self.repair.write(target, kv, (!result.is_finalized()).then_some(new), source).await
+    }
+}
+
+impl Delete {
+    pub(super) async fn run(
+        self,
+        storage: &StorageArgs,
+        globals: &GlobalArgs,
+    ) -> Result<(), Failure> {
+        let (decoder, mut source) = (storage.decoder()?, Source::cluster(globals).await?);
+        let target = self.repair.selection.one(&mut source, &decoder).await?;
+        let kv = target.require(&mut source, None).await?;
+        // A value that the API server cannot read either is a reason to delete it.
+        match decoder.require(&kv, Detail::WithoutManagedFields) {
+            Ok(object) => self.repair.preview([Some(&object), None])?,
+            Err(failure) => print::kvctl_note(failure.text()),
+        }
+        self.repair.write(&target, &kv, None, &mut source).await
+    }
+}
+
+impl Repair {
+    fn preview(&self, versions: [Option<&Object>; 2]) -> Result<(), Failure> {
+        let shown = Shown { status: true, managed_fields: true, secrets: self.show_secrets };
+        let [before, after] = view::comparable(versions, shown);
+        if versions[0].is_some_and(|it| it.is("PersistentVolumeClaim"))
+            && versions[1].is_none_or(Object::is_finalized)
+        {
+            print::kvctl_note(
+                "warning: this releases its volume, whose data is then deleted unless its policy is Retain",
+            );
+        }
+        print::data(line_diff(&before, &after).as_bytes())
+    }
+
+    /// Without a new version, it deletes the key.
+    async fn write(
+        &self,
+        target: &Target,
+        old: &KeyValue,
+        new: Option<KeyValue>,
+        source: &mut Source,
+    ) -> Result<(), Failure> {
+        let (verb, session) = (if new.is_some() { "Change" } else { "Delete" }, source.session());
+        if self.dry_run {
+            return Ok(());
+        } else if !self.yes {
+            confirm(
+                session,
+                &format!("{verb} {target}"),
+                "nothing was changed; answer y, or pass --yes",
+            )
+            .await?;
+        }
+        let key = old.key.to_vec();
+        let unchanged = Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key: key.clone(),
+            target_union: Some(TargetUnion::ModRevision(old.mod_revision)),
+            ..Compare::default()
+        };
+        let request = match new {
+            Some(KeyValue { value, lease, .. }) => Request::RequestPut(PutRequest {
+                key,
+                value: value.to_vec(),
+                lease,
+                ..PutRequest::default()
+            }),
+            None => Request::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
+        };
+        let txn = TxnRequest {
+            compare: vec![unchanged],
+            success: vec![RequestOp { request: Some(request) }],
+            failure: Vec::new(),
+        };
+        let done = session.call(CallKind::Write, |to| {
+            let txn = txn.clone();
+            async move { to.kv().txn(txn).await }
+        });
+        let done = done.await?;
+        if !done.succeeded {
+            return Err(failed(format!(
+                "{target} was changed meanwhile, and is left alone; run this again"
+            )));
+        }
+        print::line(&format!(
+            "{verb}d {target} in revision {}.",
+            done.header.map_or(0, |header| header.revision)
+        ))
+    }
+}
+
+/// Only its owner may read the file, which may have a Secret.
+fn run_editor(object: &Object) -> Result<NamedTempFile, Failure> {
+    let unwritable = |error| failed(format!("cannot write a file for the editor: {error}"));
+    let mut file =
+        tempfile::Builder::new().prefix("kvctl-").suffix(".yaml").tempfile().map_err(unwritable)?;
+    file.write_all(view::yaml(&object.json).as_bytes()).map_err(unwritable)?;
+    let named = ["KUBE_EDITOR", "EDITOR"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
+    let editor = named.unwrap_or_else(|| "vi".to_owned());
+    let status = Command::new("sh")
+        .args(["-c", &format!("{editor} \"$1\""), "sh"])
+        .arg(file.path())
+        .status();
+    match status {
+        Ok(status) if status.success() => Ok(file),
+        _ => Err(failed(format!(
+            "the editor {editor} has failed, and nothing was changed; set EDITOR, or use --patch"
+        ))),
+    }
+}

@@ -1,0 +1,42 @@
+//! The objects that a Kubernetes API server stores: reads and writes their values, and makes manifests of
+//! them. The crate does no I/O; `kvctl kube` gives it keys and values.
+//!
+//! ```text
+//!  stored value --decrypt--> --decompress--> protobuf, JSON or CBOR --> Object (JSON) --> YAML, manifest
+//!              `encryption`      `stored`    `protobuf` with `schema`                 `view`, `undelete`
+//! ```
+//! Values are not trusted: a damaged one is an error, and what is not understood is shown with a warning.
+
+mod definition;
+mod encryption;
+mod manifest;
+mod object;
+mod protobuf;
+pub mod resources;
+mod schema;
+pub mod selector;
+mod stored;
+pub mod undelete;
+pub mod view;
+
+pub use encryption::Keyring;
+pub use manifest::rollback;
+pub use object::{Object, merge_patch};
+pub use stored::{Detail, is_object};
+
+/// Reason why a value cannot be read or written. The text follows the name of the object and a colon.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("it is encrypted; add --encryption-config FILE, with the file that the API server has")]
+    Encrypted,
+    #[error(
+        "it is encrypted with KMS, so only the API server can read it; 'kvctl history' and 'kvctl undo' work on its key"
+    )]
+    Kms,
+    #[error("{0}")]
+    Invalid(String),
+}
+
+fn invalid(why: impl std::fmt::Display) -> Error {
+    Error::Invalid(why.to_string())
+}
