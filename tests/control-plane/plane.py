@@ -1,0 +1,115 @@
+"""Three members, an API server, a controller manager and a scheduler, all on 127.0.0.1. There are no nodes."""
+
+import contextlib
+import json
+import secrets
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+KVD = ROOT / "target/debug"
+KUBERNETES = ROOT / "target/go/kubernetes-1.38"
+STORE_PORT, API_PORT = 12379, 16443
+ENDPOINTS = ",".join(f"http://127.0.0.1:{STORE_PORT + 100 * member}" for member in range(3))
+API_SERVER_FLAGS = f"""--etcd-servers={ENDPOINTS} --bind-address=127.0.0.1 --secure-port={API_PORT}
+    --advertise-address=192.0.2.1 --service-cluster-ip-range=10.96.0.0/16 --authorization-mode=Node,RBAC
+    --tls-cert-file=api.pem --tls-private-key-file=api-key.pem --token-auth-file=tokens.csv
+    --service-account-issuer=https://localhost --service-account-key-file=api.pem
+    --service-account-signing-key-file=api-key.pem""".split()
+CLIENT_FLAGS = ["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false"]
+CONTROLLER_FLAGS = ["--root-ca-file=api.pem", "--service-account-private-key-file=api-key.pem", "--flex-volume-plugin-dir=plugins"]
+
+
+def wait(what, condition):
+    deadline = time.monotonic() + 300
+    while not condition():
+        assert time.monotonic() < deadline, f"timeout: {what}"
+        time.sleep(1)
+
+
+class ControlPlane(contextlib.ExitStack):
+    def __init__(self, storage_settings=None):
+        """`storage_settings` is a folder with encryption.yaml and compression.yaml."""
+        super().__init__()
+        self.settings = storage_settings
+
+    def __enter__(self):
+        self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kvd-control-plane-")))
+        try:
+            self.write_credentials()
+            self.start(KVD / "kvd-cluster", "--dir", "store", "--port", str(STORE_PORT))
+            self.start_api_server()
+            self.start(KUBERNETES / "kube-controller-manager", *CLIENT_FLAGS, *CONTROLLER_FLAGS)
+            self.start(KUBERNETES / "kube-scheduler", *CLIENT_FLAGS)
+            wait("the controllers run", lambda: self.kubectl("get serviceaccount default", may_fail=True))
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def write_credentials(self):
+        request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName=IP:127.0.0.1"
+        self.run(["openssl", *request.split(), "-keyout", "api-key.pem", "-out", "api.pem"])
+        token = secrets.token_hex()
+        (self.dir / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
+        cluster = {"server": f"https://127.0.0.1:{API_PORT}", "certificate-authority": "api.pem"}
+        config = {
+            "clusters": [{"name": "local", "cluster": cluster}],
+            "users": [{"name": "admin", "user": {"token": token}}],
+            "contexts": [{"name": "local", "context": {"cluster": "local", "user": "admin"}}],
+            "current-context": "local",
+        }
+        (self.dir / "kubeconfig").write_text(json.dumps(config))
+
+    def start(self, program, *flags):
+        log = self.enter_context(open(self.dir / f"{program.name}.log", "ab"))
+        # Variables could name a proxy, or another cluster.
+        process = subprocess.Popen([program, *flags], cwd=self.dir, env={}, stdout=log, stderr=log)
+        self.callback(process.wait)
+        # The API server takes a minute to stop by itself.
+        self.callback(process.terminate if program.parent == KVD else process.kill)
+        return process
+
+    def start_api_server(self):
+        flags = [
+            f"--encryption-provider-config={self.settings}/encryption.yaml",
+            f"--storage-compression-config={self.settings}/compression.yaml",
+            "--min-compatibility-version=1.38",
+        ]
+        self.api_server = self.start(KUBERNETES / "kube-apiserver", *API_SERVER_FLAGS, *(flags if self.settings else []))
+
+        def is_ready():
+            assert self.api_server.poll() is None, (self.dir / "kube-apiserver.log").read_text()[-2000:]
+            return self.kubectl("get --raw /readyz", may_fail=True) == "ok"
+
+        wait("the API server is ready", is_ready)
+
+    def stop_api_server(self):
+        self.api_server.kill()
+        self.api_server.wait()
+
+    def run(self, command, text=None, may_fail=False):
+        done = subprocess.run(command, cwd=self.dir, env={"PATH": "/usr/bin"}, input=text or "", capture_output=True, text=True, errors="replace", timeout=300)
+        assert may_fail or done.returncode == 0, f"{command}: {done.stderr}\n{text or ''}"
+        return done
+
+    def kubectl(self, words, text=None, may_fail=False):
+        words = words.split() if isinstance(words, str) else words
+        return self.run([KUBERNETES / "kubectl", "--kubeconfig=kubeconfig", "--cache-dir=cache", *words], text, may_fail).stdout
+
+    def get(self, words):
+        return json.loads(self.kubectl(f"get {words} -o json"))
+
+    def kvctl(self, words):
+        config = [f"--encryption-config={self.settings}/encryption.yaml"] if self.settings and words.startswith("kube") else []
+        done = self.run([KVD / "kvctl", "--endpoints", ENDPOINTS, "--command-timeout=60s", *words.split(), *config])
+        print(done.stderr, end="", flush=True)
+        return done.stdout
+
+    def revision(self):
+        return json.loads(self.kvctl("get none -w json"))["header"]["revision"]
+
+    def compact(self):
+        self.kvctl(f"compaction --physical {self.revision()}")
