@@ -137,10 +137,11 @@ pub(crate) fn columns(rows: &[Vec<String>], is_number: impl Fn(usize) -> bool) -
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
+    let are_numbers: Vec<bool> = (0..count).map(is_number).collect();
     let aligned = |(column, cell): (usize, &String)| {
         // `format!` panics for a width above 65535, and keys can be longer.
         let padding = " ".repeat(widths[column] - cell.chars().count());
-        if is_number(column) { padding + cell } else { format!("{cell}{padding}") }
+        if are_numbers[column] { padding + cell } else { format!("{cell}{padding}") }
     };
     let line = |row: &Vec<String>| {
         let cells: Vec<String> = row.iter().enumerate().map(aligned).collect();
