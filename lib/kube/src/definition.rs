@@ -1,4 +1,4 @@
-//! The API server stores a CustomResourceDefinition in the version v1beta1, which it no longer serves.
+//! The API server stores a CustomResourceDefinition in the version v1beta1, which it does not serve.
 
 use serde_json::{Map, Value};
 

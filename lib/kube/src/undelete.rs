@@ -188,6 +188,10 @@ impl Plan {
                 "{name} is incomplete, because {warning}; a newer kvctl has all of it"
             ));
         }
+        let version = object.text("/apiVersion");
+        if version.contains("beta") && crate::schema::find_kind(version, object.kind()).is_some() {
+            self.notes.push(format!("{name} is stored as {version}; if kubectl does not know that, remove its beta suffix"));
+        }
         if object.is("Service") {
             self.free_addresses(&name, &mut json, &now.services);
         } else if object.is("PersistentVolumeClaim") && !object.text("/spec/volumeName").is_empty()
