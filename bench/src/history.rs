@@ -24,7 +24,7 @@ const LINES: [(Row, &str, &str, Unit); 6] = [
     (Row::Wear, "write-bytes", "idle Kubernetes: device bytes per revision", Unit::Bytes),
 ];
 /// Sizes of the history at which it is queried. The last is nearly the default limit.
-const SIZES: [u64; 3] = [32 << 20, 128 << 20, 254 << 20];
+const SIZES: [u64; 3] = [32 << 20, 128 << 20, 240 << 20];
 /// A key that is written once each second, beside the others.
 const KEY: &[u8] = b"kvbench";
 const QUERIES: usize = 5;
@@ -98,8 +98,8 @@ fn costs(results: &[(Row, bool, Figures)]) -> String {
 fn queries(servers: &Servers<'_>) -> Result<String> {
     let titles = ["history", "changes", "history KEY", "get KEY --at", "RSS"];
     let mut table = Table::new(&titles.map(|title| (title, Align::Right)));
-    let puts =
-        Scenario { compressible: true, ..Scenario::new(Kind::Put) }.keys(10_000).value_bytes(1024);
+    // Values that compress well would take millions of puts.
+    let puts = Scenario::new(Kind::Put).keys(10_000).value_bytes(512);
     let (url, mut load) = (servers.url(), puts.rate(10_000.0).prepare(&servers.leader()?)?);
     let folder = servers.cluster().node(0).member_dir().join("history");
     let bytes = || {
