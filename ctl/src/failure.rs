@@ -207,6 +207,7 @@ fn has_http_code(status: &Status, code: &str) -> bool {
     message.contains(&format!(" {code} ")) && message.contains("HTTP")
         || message.ends_with(&format!("HTTP status code {code}"))
         || message.starts_with(&format!("{code} "))
+        || message.contains(&format!("response with status: {code} "))
 }
 
 fn no_answer_message(endpoint: &str, reason: &str) -> String {

@@ -47,6 +47,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), Failure> {
+    client::transport::use_proxy_of_environment();
     let mut args: Vec<_> = std::env::args_os().collect();
     if let Some(words) = completion::completion_args(&args) {
         return completion::print_candidates(words);

@@ -39,7 +39,7 @@ impl Drop for Member {
 }
 
 /// Returns an address whose port and the next one are free.
-fn free_address() -> String {
+pub(crate) fn free_address() -> String {
     let mut port = free_port();
     loop {
         match free_port() {

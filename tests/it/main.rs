@@ -29,6 +29,7 @@ mod members;
 mod metrics;
 mod migrate;
 mod misbehaving_clients;
+mod mistakes;
 mod monitor;
 mod pings;
 mod process;

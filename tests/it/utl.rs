@@ -119,10 +119,12 @@ fn damage(original: &[u8], dir: &Path) {
         for file in ["cut.db", "flipped.db"] {
             for args in [&["snapshot", "status", file][..], &["hashkv", file]] {
                 let stderr = refusal(args, dir);
-                assert!(
-                    stderr.starts_with(&format!("kvutl: {file} is damaged at ")),
-                    "{at}: {stderr}"
-                );
+                let expected = match (file, at) {
+                    ("cut.db", 0) => "kvutl: cannot open cut.db: it is empty",
+                    ("cut.db", _) => "kvutl: cannot open cut.db: it is cut off",
+                    _ => "kvutl: flipped.db is damaged at ",
+                };
+                assert!(stderr.starts_with(expected), "{at}: {stderr}");
             }
         }
     }
@@ -142,11 +144,8 @@ fn files_that_are_no_snapshots_are_refused() {
             vec!["snapshot", "status", "."],
             "kvutl: cannot open .: is a directory; name a file in it",
         ),
-        (
-            vec!["snapshot", "status", "empty"],
-            "kvutl: empty is damaged at offset 0: it is not a snap",
-        ),
-        (vec!["hashkv", "text"], "kvutl: text is damaged at offset 0: it is not a snapshot, or"),
+        (vec!["snapshot", "status", "empty"], "kvutl: cannot open empty: it is empty"),
+        (vec!["hashkv", "text"], "kvutl: cannot open text: it is not a snapshot, or"),
         (vec!["snapshto"], "kvutl: unrecognized subcommand 'snapshto'; a similar subcommand"),
         (
             vec!["hashkv", "text", "-w", "xml"],

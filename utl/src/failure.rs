@@ -99,6 +99,10 @@ pub(crate) fn io_error_message(operation: &str, path: &Path, source: &std::io::E
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space",
         ErrorKind::IsADirectory => "name a file in it",
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists => "name a directory",
+        // The text has its own remedy.
+        _ if source.get_ref().is_some() && text.contains("; ") => {
+            return format!("cannot {operation} {}: {text}", path.display());
+        }
         _ => "check the disk",
     };
     format!("cannot {operation} {}: {text}; {advice}", path.display())

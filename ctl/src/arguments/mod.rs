@@ -49,7 +49,7 @@ fn with_go_syntax(arg: Arg) -> Arg {
         .require_equals(true)
         .default_value("false")
         .default_missing_value("true")
-        .value_parser(go::parse_bool)
+        .value_parser(base::text::parse_bool)
 }
 
 /// True if the error is a request for help or for the version.

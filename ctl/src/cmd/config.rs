@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::{Args, Subcommand};
+use client::transport::split_login;
 
 use crate::failure::{Exit, Failure};
 use crate::format::{Cell, Listing, RowStyle};
@@ -129,6 +130,11 @@ fn set(globals: &GlobalArgs, name: String) -> Result<(), Failure> {
 
 /// Makes file names absolute, since kvctl may run in another directory later.
 fn saved_value(flag: &Flag, value: String) -> Result<String, Failure> {
+    if flag.name == "endpoints" && value.split(',').any(|url| split_login(url.trim()).1.is_some()) {
+        return Err(Failure::bad_arguments(
+            "an endpoint has a user or a password; pass them with --user",
+        ));
+    }
     if !flag.is_file {
         return Ok(value);
     }
@@ -166,6 +172,9 @@ fn show(globals: &GlobalArgs, name: Option<String>) -> Result<(), Failure> {
         let value = match (flag, value.split_once(':')) {
             _ if is_secret(flag) => "(not shown)".to_owned(),
             ("user", Some((name, _))) => format!("{name}:(not shown)"),
+            ("endpoints", _) => {
+                value.split(',').map(|url| split_login(url).0).collect::<Vec<_>>().join(",")
+            }
             _ => value,
         };
         listing

@@ -21,7 +21,6 @@ use proto::mvccpb::event::EventType;
 use super::get::one_of;
 use super::int;
 use crate::failure::{Exit, Failure};
-use crate::go;
 use crate::keys::Keys;
 use crate::operations::lease::call_with_reconnect;
 use crate::operations::watch_stream::{WatchUpdate, Watches};
@@ -82,7 +81,7 @@ struct Destination {
     dest_cacert: String,
     /// Connect without TLS unless the destination begins with https://
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
-        default_missing_value = "true", value_parser = go::parse_bool, value_name = "BOOL")]
+        default_missing_value = "true", value_parser = base::text::parse_bool, value_name = "BOOL")]
     dest_insecure_transport: bool,
     /// User name, or name:password; a missing password is prompted for
     #[arg(long, default_value = "", value_name = "NAME[:PASSWORD]", hide_default_value = true)]
@@ -94,7 +93,7 @@ struct Destination {
 
 /// Parses a count. 0 means no limit, as in etcdctl.
 fn count(text: &str) -> Result<usize, String> {
-    match usize::try_from(go::parse_int(text, 0)?) {
+    match usize::try_from(int(text)?) {
         Ok(0) => Ok(usize::MAX),
         Ok(count) => Ok(count),
         Err(_) => Err("it cannot be negative".to_owned()),
@@ -152,7 +151,10 @@ impl Destination {
             }
         };
         Ok(Options {
-            endpoints: endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
+            endpoints: endpoints
+                .split(',')
+                .map(|endpoint| client::transport::split_login(endpoint.trim()).0)
+                .collect(),
             tls: checked_tls(tls, "dest-")?,
             login,
             token: None,

@@ -243,7 +243,7 @@ fn note_ignored(args: &[String], advice: &str) {
     }
 }
 
-/// Parses an integer flag like Go's flag package (`0x10` is 16).
+/// Parses an integer flag. As in etcdctl, `010` is 8.
 fn int(text: &str) -> Result<i64, String> {
-    crate::go::parse_int(text, 0)
+    crate::go::parse_int(text, 0).or_else(|_| base::text::parse_integer(text))
 }

@@ -42,7 +42,7 @@ pub(crate) struct Top {
     #[command(flatten)]
     prefix_args: PrefixArgs,
     /// Interval over which rates are measured
-    #[arg(long, default_value = "2s", value_parser = go::parse_duration, value_name = "TIME")]
+    #[arg(long, default_value = "2s", value_parser = text::parse_duration, value_name = "TIME")]
     interval: Duration,
     /// Print one table and exit
     #[arg(long)]

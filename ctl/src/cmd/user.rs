@@ -11,8 +11,8 @@ use crate::format::{Answer, AnswerKind, AuthAnswer};
 use crate::operations::delete_confirmation::DryRun;
 use crate::operations::dry_run;
 use crate::options::{GlobalArgs, password};
+use crate::print;
 use crate::session::CallKind;
-use crate::{go, print};
 
 #[derive(Args, Debug)]
 #[command(
@@ -92,7 +92,7 @@ enum UserCommand {
 struct PasswordArgs {
     /// Ask for the password twice; false: read it from standard input
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
-        default_missing_value = "true", value_parser = go::parse_bool, value_name = "BOOL")]
+        default_missing_value = "true", value_parser = base::text::parse_bool, value_name = "BOOL")]
     interactive: bool,
 }
 

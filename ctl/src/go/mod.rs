@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::failure::root_cause;
 
-pub(crate) use base::text::{duration_error, humanize_bytes, parse_duration};
+pub(crate) use base::text::{duration_error, humanize_bytes};
 pub(crate) use strconv::{parse_bool, parse_int, parse_uint, quote, scan_quoted};
 
 /// Formats a duration: `1m30s`, `1.5s`, `1.992452ms`, `870ns`.

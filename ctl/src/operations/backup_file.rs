@@ -21,7 +21,7 @@ pub(crate) fn read_keys(path: &Path, keys: &Keys) -> Result<BTreeMap<Vec<u8>, Ke
 }
 
 fn read(path: &Path, keys: &Keys) -> Result<BTreeMap<Vec<u8>, KeyValue>, bolt::Error> {
-    let image = BoltImage::open(path)?;
+    let image = BoltImage::from_file(bolt::open_given(path)?, path)?;
     // A copy of etcd's database has no checksum.
     if image.has_sha() {
         image.verify_sha()?;

@@ -20,8 +20,8 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::arguments::extensions::EXTENSION_HEADING;
 use crate::failure::{Exit, Failure, connection_error, is_unavailable, server_text};
 use crate::options::Options;
+use crate::print;
 use crate::session::{CallKind, Connection, Session, is_token_error};
-use crate::{go, print};
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -280,7 +280,7 @@ fn parse_ttl(text: &str) -> Result<i64, String> {
     if let Ok(seconds) = text.parse::<u32>() {
         return Ok(seconds.into());
     }
-    let time = go::parse_duration(text)?;
+    let time = base::text::parse_duration(text)?;
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     i64::try_from(seconds).map_err(|_| "that is too long".to_owned())
 }

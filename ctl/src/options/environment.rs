@@ -30,8 +30,12 @@ pub(crate) struct Environment {
 
 impl Environment {
     pub(crate) fn of_process() -> Self {
+        // A shell leaves the CR of a file from Windows in each value.
         Self::new(std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
+            Some((
+                name.into_string().ok()?,
+                value.to_string_lossy().trim_end_matches('\r').to_owned(),
+            ))
         }))
     }
 

@@ -10,9 +10,8 @@ pub(crate) mod password;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use base::text::parse_bytes;
 use clap::Args;
-use client::transport::{Keepalive, TlsOptions};
+use client::transport::{Keepalive, TlsOptions, split_login};
 
 use self::discovery::Discovery;
 use crate::arguments::extensions;
@@ -36,18 +35,18 @@ pub(crate) struct GlobalArgs {
     )]
     endpoints: Option<Vec<String>>,
     /// Time limit for a connection [default: 2s]
-    #[arg(long, global = true, value_parser = go::parse_duration, value_name = "TIME", help_heading = "Connection")]
+    #[arg(long, global = true, value_parser = base::text::parse_duration, value_name = "TIME", help_heading = "Connection")]
     dial_timeout: Option<Duration>,
     /// Time limit for an answer once connected (txn and watch have none) [default: 5s]
-    #[arg(long, global = true, value_parser = go::parse_duration, value_name = "TIME", help_heading = "Connection")]
+    #[arg(long, global = true, value_parser = base::text::parse_duration, value_name = "TIME", help_heading = "Connection")]
     command_timeout: Option<Duration>,
     /// Time without traffic after which a keepalive ping is sent; less than 10s counts as 10s
     /// [default: 2s]
-    #[arg(long, global = true, value_parser = go::parse_duration, value_name = "TIME", help_heading = "Connection")]
+    #[arg(long, global = true, value_parser = base::text::parse_duration, value_name = "TIME", help_heading = "Connection")]
     keepalive_time: Option<Duration>,
     /// Time without an answer to a keepalive ping after which the connection counts as lost
     /// [default: 6s]
-    #[arg(long, global = true, value_parser = go::parse_duration, value_name = "TIME", help_heading = "Connection")]
+    #[arg(long, global = true, value_parser = base::text::parse_duration, value_name = "TIME", help_heading = "Connection")]
     keepalive_timeout: Option<Duration>,
     /// Maximum size of a request in bytes [default: 2 MiB]
     #[arg(long, global = true, value_parser = parse_limit, value_name = "BYTES", help_heading = "Connection")]
@@ -61,11 +60,11 @@ pub(crate) struct GlobalArgs {
     write_out: Option<String>,
     /// Print keys and values (simple) or IDs (fields) in hex
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-        value_parser = go::parse_bool, value_name = "BOOL", help_heading = "Output")]
+        value_parser = base::text::parse_bool, value_name = "BOOL", help_heading = "Output")]
     hex: Option<bool>,
     /// Print the options in effect on stderr
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-        value_parser = go::parse_bool, value_name = "BOOL", help_heading = "Output")]
+        value_parser = base::text::parse_bool, value_name = "BOOL", help_heading = "Output")]
     debug: Option<bool>,
 
     /// CA certificates (PEM) to verify the server's certificate with
@@ -79,11 +78,11 @@ pub(crate) struct GlobalArgs {
     key: Option<String>,
     /// Connect without TLS unless the endpoint begins with https:// [default: true]
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-        value_parser = go::parse_bool, value_name = "BOOL", help_heading = "TLS")]
+        value_parser = base::text::parse_bool, value_name = "BOOL", help_heading = "TLS")]
     insecure_transport: Option<bool>,
     /// Do not verify the server's certificate (for tests only)
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-        value_parser = go::parse_bool, value_name = "BOOL", help_heading = "TLS")]
+        value_parser = base::text::parse_bool, value_name = "BOOL", help_heading = "TLS")]
     insecure_skip_tls_verify: Option<bool>,
 
     /// User name, or name:password; a missing password is prompted for
@@ -108,7 +107,7 @@ pub(crate) struct GlobalArgs {
     discovery_srv_name: Option<String>,
     /// Accept endpoints without TLS from the SRV records, too [default: true]
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-        value_parser = go::parse_bool, value_name = "BOOL", help_heading = "Discovery")]
+        value_parser = base::text::parse_bool, value_name = "BOOL", help_heading = "Discovery")]
     insecure_discovery: Option<bool>,
 }
 
@@ -117,7 +116,7 @@ fn parse_limit(text: &str) -> Result<usize, String> {
     let number = match go::parse_int(text, 0) {
         Ok(number) => number,
         Err(why) if program::is_etcdctl() => return Err(why),
-        Err(_) => return usize::try_from(parse_bytes(text)?).map_err(|error| error.to_string()),
+        Err(_) => return base::text::parse_size(text),
     };
     usize::try_from(number).map_err(|_| "a limit cannot be negative".to_owned())
 }
@@ -174,20 +173,20 @@ impl GlobalArgs {
     fn style_in(&self, env: &mut Environment) -> Result<Style, Failure> {
         let format = env.option("write-out", self.write_out.clone(), text)?;
         let format = format.map_or(Ok(Format::Simple), |name| Format::parse(&name))?;
-        let hex = env.option("hex", self.hex, go::parse_bool)?.unwrap_or(false);
+        let hex = env.option("hex", self.hex, base::text::parse_bool)?.unwrap_or(false);
         Ok(Style { format, hex, value_only: false })
     }
 
     fn resolve_in(&self, env: &mut Environment) -> Result<Options, Failure> {
         let list = |text: &str| Ok(text.split(',').map(str::to_owned).collect::<Vec<_>>());
-        let debug = env.option("debug", self.debug, go::parse_bool)?.unwrap_or(false);
+        let debug = env.option("debug", self.debug, base::text::parse_bool)?.unwrap_or(false);
         let (discovered, server_name) = self.discover(env)?;
         let endpoints = env.option("endpoints", self.endpoints.clone(), list)?;
         let endpoints = match discovered.is_empty() {
             true => endpoints.unwrap_or_else(|| vec![ENDPOINT.to_owned()]),
             false => discovered,
         };
-        let time = go::parse_duration;
+        let time = base::text::parse_duration;
         let limit = |given: Option<usize>, default| given.filter(|n| *n > 0).unwrap_or(default);
         let request_bytes = env.option("max-request-bytes", self.max_request_bytes, parse_limit)?;
         let answer_bytes = env.option("max-recv-bytes", self.max_recv_bytes, parse_limit)?;
@@ -200,16 +199,16 @@ impl GlobalArgs {
         let keepalive_time = env.option("keepalive-time", self.keepalive_time, time)?;
         let keepalive_timeout = env.option("keepalive-timeout", self.keepalive_timeout, time)?;
         let tls = TlsOptions { server_name, ..self.tls(env)? };
-        let login = self.login(env)?;
+        let (endpoints, logins): (Vec<_>, Vec<_>) =
+            endpoints.iter().map(|url| split_login(url.trim())).unzip();
+        let in_url =
+            logins.into_iter().flatten().map(|(name, password)| Login { name, password }).next();
+        let login = self.login(env)?.or(in_url.filter(|_| !program::is_etcdctl()));
         let token = env.option("auth-jwt-token", self.auth_jwt_token.clone(), text)?;
         let style = self.style_in(env)?;
         env.warn_unknown();
         let options = Options {
-            endpoints: endpoints
-                .iter()
-                .map(|e| e.trim().to_owned())
-                .filter(|e| !e.is_empty())
-                .collect(),
+            endpoints: endpoints.into_iter().filter(|endpoint| !endpoint.is_empty()).collect(),
             style,
             debug,
             dial_timeout: match seconds(dial_timeout, 2) {
@@ -240,7 +239,8 @@ impl GlobalArgs {
     fn discover(&self, env: &mut Environment) -> Result<(Vec<String>, Option<String>), Failure> {
         let domain = env.option("discovery-srv", self.discovery_srv.clone(), text)?;
         let name = env.option("discovery-srv-name", self.discovery_srv_name.clone(), text)?;
-        let insecure = env.option("insecure-discovery", self.insecure_discovery, go::parse_bool)?;
+        let insecure =
+            env.option("insecure-discovery", self.insecure_discovery, base::text::parse_bool)?;
         let Some(domain) = domain.filter(|domain| !domain.is_empty()) else {
             return Ok((Vec::new(), None));
         };
@@ -262,8 +262,10 @@ impl GlobalArgs {
         let cert = file("cert", &self.cert)?;
         let key = file("key", &self.key)?;
         let skip = self.insecure_skip_tls_verify;
-        let skip = env.option("insecure-skip-tls-verify", skip, go::parse_bool)?.unwrap_or(false);
-        let plain = env.option("insecure-transport", self.insecure_transport, go::parse_bool)?;
+        let skip =
+            env.option("insecure-skip-tls-verify", skip, base::text::parse_bool)?.unwrap_or(false);
+        let plain =
+            env.option("insecure-transport", self.insecure_transport, base::text::parse_bool)?;
         let by_default = plain == Some(false);
         let tls =
             TlsOptions { cacert, cert, key, skip_verify: skip, server_name: None, by_default };

@@ -124,7 +124,10 @@ async fn repeat_call(
     deadline: Instant,
 ) -> Result<Option<StatusResponse>, Diagnosis> {
     let address = transport::address(&options.tls, endpoint);
-    if let Some((address, _)) = &address {
+    if let Some((address, _)) = &address
+        // Only a proxy may know the name.
+        && !matches!(timeout_at(deadline - DIAGNOSIS_TIMEOUT / 2, transport::connect(address)).await, Ok(Ok(_)))
+    {
         connect(address, deadline).await?;
     }
     // Errors of the certificate are known from the call that failed.
@@ -143,10 +146,37 @@ async fn repeat_call(
                 let advice = "write https:// before the address and pass --cacert";
                 Diagnosis::new("it requires TLS, and the connection did not use it", advice)
             } else {
-                of_reason(&reason)
+                timeout_at(deadline, other_server(&unchecked, endpoint))
+                    .await
+                    .ok()
+                    .flatten()
+                    .unwrap_or_else(|| of_reason(&reason))
             })
         }
     }
+}
+
+/// Asks with HTTP/1 what a server is that does not answer gRPC.
+async fn other_server(options: &Options, endpoint: &str) -> Option<Diagnosis> {
+    let get = async |path| {
+        transport::connect_for_page(&options.tls, endpoint).await.ok()?.get(path).await.ok()
+    };
+    let members = get("/members").await?;
+    Some(if members.text.contains("\"peerURLs\"") {
+        Diagnosis::new(
+            "it is the peer port, which is for members",
+            "use the client port, by default 2379",
+        )
+    } else if get("/version").await?.text.contains("\"etcdserver\"") {
+        let advice =
+            "use a port of --listen-client-urls; a proxy before it must pass HTTP/2 or TCP";
+        Diagnosis::new("it serves HTTP, but not gRPC", advice)
+    } else {
+        Diagnosis::new(
+            "it is a web server, and neither kvd nor etcd",
+            "check the port in --endpoints",
+        )
+    })
 }
 
 async fn speaks_tls(options: &Options, endpoint: &str, deadline: Instant) -> bool {

@@ -122,7 +122,12 @@ pub(super) fn non_member(answer: MemberAnswer, cluster: u64) -> UnreachableEndpo
     let theirs = answer.header.cluster_id;
     let cause = if answer.status.leader == 0 && answer.status.raft_applied_index == 0 {
         let reason = "its cluster has not started: a majority of the members must run";
-        Diagnosis::new(reason, "start the other members of its --initial-cluster")
+        let peers = answer.metrics.iter().flat_map(|metrics| &metrics.unreachable_peers);
+        let peers: String = peers.map(|peer| format!(". It cannot reach {peer}")).collect();
+        Diagnosis::new(
+            format!("{reason}{peers}"),
+            "start the other members of its --initial-cluster",
+        )
     } else if theirs != cluster {
         let reason = format!("it is a member of another cluster, {theirs:x}");
         Diagnosis::new(reason, "pass the endpoints of one cluster in --endpoints")

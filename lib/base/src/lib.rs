@@ -1,4 +1,5 @@
 //! What all programs share: the handling of panics and of the text that users write and read.
 
+pub mod addresses;
 pub mod panics;
 pub mod text;

@@ -19,6 +19,7 @@
 //! A snapshot file is such an image followed by its 32-byte SHA-256. That is why its length leaves
 //! a remainder of 32 when divided by 512.
 
+mod given;
 mod reader;
 mod writer;
 
@@ -27,6 +28,7 @@ mod tests;
 
 use std::path::PathBuf;
 
+pub use given::open_given;
 pub use reader::{BoltImage, BucketRoot, Item, Rows};
 pub use writer::{Bucket, Image, ImageFile, Writer};
 

@@ -46,9 +46,6 @@ pub enum Item<'a> {
     Bucket { name: &'a [u8], root: BucketRoot },
 }
 
-/// First bytes of an encrypted backup.
-const AGE_HEADER: &[u8; 18] = b"age-encryption.org";
-
 impl BoltImage {
     /// Opens a file and reads only its metas.
     pub fn open(path: &Path) -> Result<Self, Error> {
@@ -80,11 +77,6 @@ impl BoltImage {
         };
         let meta = [first, second].into_iter().flatten().max_by_key(|meta| meta.transaction);
         let Some(meta) = meta else {
-            let mut start = [0; AGE_HEADER.len()];
-            if file.read_exact_at(&mut start, 0).is_ok() && start == *AGE_HEADER {
-                let why = "it is encrypted; decrypt it with age -d -i KEYFILE, or use kvd restore";
-                return Err(io(io::Error::other(why)));
-            }
             return Err(damaged(
                 path,
                 0,

@@ -56,9 +56,9 @@ impl Search<'_> {
     ) -> Option<Vec<OsString>> {
         let is_group = command.get_subcommands().next().is_some();
         let Some((word, rest)) = words.split_first().filter(|_| is_group) else {
-            return line.finish(command, words);
+            return line.finish(words);
         };
-        if let Some(takes_next) = flags(self.program, word).next() {
+        if let Some(takes_next) = flags(self.program, word).chain(flags(command, word)).next() {
             let (flag, rest) = words.split_at(words.len().min(if takes_next { 2 } else { 1 }));
             line.ordered_args.extend_from_slice(flag);
             return self.from(command, rest, line);
@@ -81,24 +81,28 @@ impl Search<'_> {
         match word.to_str().and_then(|word| (self.find)(command, word)) {
             Some(found) => {
                 line.ordered_args.push(found.get_name().into());
+                line.place_flags_of(found);
                 self.from(found, rest, line)
             }
-            None => line.finish(command, words),
+            None => line.finish(words),
         }
     }
 }
 
 impl ReorderedArgs {
-    /// Returns the whole command line, or `None` if the command lacks a flag found before its name.
-    fn finish(self, command: &Command, rest: &[OsString]) -> Option<Vec<OsString>> {
-        let Self { ordered_args: mut args, pending_flags: flags_to_move } = self;
-        for (flag, value) in flags_to_move {
-            flags(command, &flag).find(|takes_next| *takes_next == value.is_some())?;
-            args.push(flag);
-            args.extend(value);
+    /// Puts the pending flags that this command has behind its name.
+    fn place_flags_of(&mut self, command: &Command) {
+        let is_own = |(flag, value): &mut (OsString, Option<OsString>)| {
+            flags(command, flag).any(|takes_next| takes_next == value.is_some())
+        };
+        for (flag, value) in self.pending_flags.extract_if(.., is_own) {
+            self.ordered_args.extend([flag].into_iter().chain(value));
         }
-        args.extend_from_slice(rest);
-        Some(args)
+    }
+
+    /// Returns the whole command line, or `None` if no command has a flag found before its name.
+    fn finish(self, rest: &[OsString]) -> Option<Vec<OsString>> {
+        self.pending_flags.is_empty().then(|| [&self.ordered_args, rest].concat())
     }
 }
 

@@ -14,20 +14,22 @@ const NEWEST_ETCD: (u32, u32) = (3, 7);
 /// An open file, which etcd cannot change meanwhile.
 pub struct Database {
     pub snapshot: Snapshot,
-    pub(crate) lock: File,
+    pub(crate) lock: Option<File>,
 }
 
 impl Database {
     pub fn open(path: &Path, checksum: Checksum) -> Result<Self, Error> {
-        let lock = File::open(path).map_err(|error| Fatal::io("open", path, error))?;
+        // A pipe must be opened only once.
+        let lock = path.is_file().then(|| File::open(path)).transpose();
+        let lock = lock.map_err(|error| Fatal::io("open", path, error))?;
         // If the file system does not support locks, no etcd runs on it.
-        if let Err(TryLockError::WouldBlock) = lock.try_lock_shared() {
+        if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock_shared) {
             return Err(Error::InUse(format!(
                 "{} is in use by a running etcd; stop it, or use its endpoint instead",
                 path.display()
             )));
         }
-        let snapshot = Snapshot::open(path, checksum)?;
+        let snapshot = Snapshot::open_given(path, checksum)?;
         check_version(path, &snapshot)?;
         Ok(Self { snapshot, lock })
     }

@@ -1,9 +1,11 @@
 //! Readers of PEM files.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fmt;
 use std::io::ErrorKind;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use base::text;
 use rustls::Error;
@@ -35,17 +37,75 @@ impl fmt::Display for FileError {
 
 impl std::error::Error for FileError {}
 
+/// A pipe can be read only once, so its content is kept.
+fn read_once(path: &Path) -> std::io::Result<Vec<u8>> {
+    static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+    if path.is_file() {
+        return std::fs::read(path);
+    }
+    match base::panics::lock(&PIPES).entry(path.to_owned()) {
+        Entry::Occupied(known) => Ok(known.get().clone()),
+        Entry::Vacant(new) => Ok(new.insert(std::fs::read(path)?).clone()),
+    }
+}
+
+/// Names what a file has in the place of the `wanted` part.
+fn other_content(path: &Path, bytes: &[u8], wanted: &str, otherwise: &'static str) -> FileError {
+    let has = |text: &str| bytes.windows(text.len()).any(|part| part == text.as_bytes());
+    let (what, remedy) = match bytes {
+        [] => ("it is empty", otherwise),
+        [0x30, 0x81..=0x83, ..] => (
+            "it is in DER or PKCS #12",
+            "convert it with openssl x509, openssl pkey or openssl pkcs12",
+        ),
+        _ if bytes.starts_with(b"LS0tLS1CRUdJT") => {
+            ("it is in base64, as in a Secret", "decode it with base64 -d")
+        }
+        _ if has("CERTIFICATE REQUEST-") => {
+            ("it has a request for one", "name the certificate that the CA has issued")
+        }
+        _ if has("OPENSSH PRIVATE KEY-") => ("it has a key of SSH", otherwise),
+        _ if has("PRIVATE KEY-") && wanted == "certificate" => {
+            ("it has a key", "check if the two files are swapped")
+        }
+        _ if has("CERTIFICATE-") && wanted != "certificate" => ("it has a certificate", otherwise),
+        _ if has("PUBLIC KEY-") => ("it has a public key", otherwise),
+        _ => {
+            return FileError::new(
+                format!("{} holds no {wanted} (PEM)", path.display()),
+                otherwise,
+            );
+        }
+    };
+    FileError::new(format!("{} holds no {wanted} (PEM): {what}", path.display()), remedy)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
+    let bytes = read_pem(path)?;
+    let text = String::from_utf8_lossy(&bytes);
+    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        let reason = format!("{} is protected by a passphrase", path.display());
+        return Err(FileError::new(
+            reason,
+            "write a copy without it: openssl pkey -in FILE -out COPY",
+        ));
+    }
+    let remedy = "name the PEM file of the key that belongs to the certificate";
+    PrivateKeyDer::from_pem_slice(&bytes)
+        .map_err(|_| other_content(path, &bytes, "private key", remedy))
+}
+
 /// Reads a PEM file in any encoding of an editor.
 ///
 /// # Errors
 /// If the file cannot be read.
 pub fn read_pem(path: &Path) -> Result<Vec<u8>, FileError> {
-    let read = std::fs::read(path).and_then(|bytes| Ok(text::decode(bytes)?));
+    let read = read_once(path).and_then(|bytes| Ok(text::decode(bytes)?));
     read.map_err(|error| {
         let remedy = match error.kind() {
             ErrorKind::NotFound => "check the path",
             ErrorKind::PermissionDenied => {
-                "run this program as a user that may read it, or name another file"
+                "run this program with sudo, or as another user that may read it"
             }
             ErrorKind::InvalidData => "save it as UTF-8",
             _ => "name a PEM file",
@@ -62,12 +122,11 @@ pub fn read_pem(path: &Path) -> Result<Vec<u8>, FileError> {
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     const REMEDY: &str = "name a PEM file with certificates, which begin with -----BEGIN \
          CERTIFICATE-----";
-    let parsed = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
+    let bytes = read_pem(path)?;
+    let parsed = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
     match parsed {
         Ok(parsed) if !parsed.is_empty() => Ok(parsed),
-        Ok(_) => {
-            Err(FileError::new(format!("{} holds no certificate (PEM)", path.display()), REMEDY))
-        }
+        Ok(_) => Err(other_content(path, &bytes, "certificate", REMEDY)),
         Err(error) => {
             let reason = format!("{} is not a valid PEM file: {error}", path.display());
             Err(FileError::new(reason, REMEDY))
@@ -82,10 +141,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileErr
 pub fn key_pair(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, FileError> {
     let chain = certificates(cert)?;
     let (cert, key_file) = (cert.display(), key.display());
-    let private = PrivateKeyDer::from_pem_slice(&read_pem(key)?).map_err(|error| {
-        let reason = format!("{key_file} holds no private key (PEM): {error}");
-        FileError::new(reason, "name the PEM file of the key that belongs to the certificate")
-    })?;
+    let private = private_key(key)?;
     let key = provider().key_provider.load_private_key(private).map_err(|error| match error {
         // The library returns this error for a key that it does not support.
         Error::General(_) => {
@@ -103,7 +159,18 @@ pub fn key_pair(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, FileEr
     let certified_public_key = public_key(&chain[0]).ok_or_else(|| {
         FileError::new(format!("{cert} contains an invalid certificate"), "issue a new one")
     })?;
-    if key.public_key().is_some_and(|public| public.as_ref() != certified_public_key) {
+    if let Some(public) = key.public_key().filter(|public| public.as_ref() != certified_public_key)
+    {
+        if chain
+            .iter()
+            .any(|later| public_key(later).is_some_and(|theirs| public.as_ref() == theirs))
+        {
+            let reason = format!("{cert} has its certificates in the wrong order");
+            return Err(FileError::new(
+                reason,
+                "put the one of the key first, and those of the CAs after it",
+            ));
+        }
         let reason = format!("{key_file} is not the key of {cert}");
         return Err(FileError::new(reason, "name a certificate and its own key"));
     }

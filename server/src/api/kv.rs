@@ -49,7 +49,7 @@ impl Kv {
         client: &Client,
         range: &RangeRequest,
     ) -> KvResult<RangeResponse> {
-        if !range.serializable && self.replica.status().is_learner {
+        if !range.serializable && self.replica.is_learner().await {
             return Err(status::not_for_learner());
         }
         check::range(range).map_err(status::refused)?;

@@ -20,11 +20,11 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 const QUOTA_BYTES_RECOMMENDED: u64 = 8 << 30;
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
 /// A request of this size, with the entries before it, fits into a message to a peer.
-const REQUEST_BYTES_MAX: i64 = limits::PEER_MESSAGE_BYTES_MAX as i64 / 2;
+pub(super) const REQUEST_BYTES_MAX: i64 = limits::PEER_MESSAGE_BYTES_MAX as i64 / 2;
 /// 1 TiB: more than any cache needs, and within the range of `usize` on 64-bit machines.
 const MEMORY_BYTES_MAX: i64 = 1 << 40;
 const PROGRESS_NOTIFY_DEFAULT: Duration = Duration::from_secs(600);
-const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
+pub(super) const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between the server's pings. More frequent ones would drain the batteries of
 /// clients; gRPC raises shorter intervals, too.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -132,7 +132,8 @@ fn campaigns(s: &Settings) -> Result<CampaignOptions, Error> {
 }
 
 fn progress_interval(s: &Settings) -> Result<Duration, Error> {
-    s.parse("watch-progress-notify-interval", progress_notify)
+    Ok(positive(s.parse("watch-progress-notify-interval", value::duration)?)
+        .unwrap_or(PROGRESS_NOTIFY_DEFAULT))
 }
 
 fn memory_limits(s: &Settings) -> Result<memory::MemoryLimits, Error> {
@@ -264,16 +265,18 @@ fn positive(duration: Duration) -> Option<Duration> {
 fn auto_compaction(s: &Settings) -> Result<Option<AutoCompaction>, Error> {
     let mode = s.text("auto-compaction-mode");
     s.parse("auto-compaction-retention", |text| {
-        let number = text.parse::<u32>().ok();
+        let number = base::text::parse_integer::<i64>(text).ok().filter(|number| *number >= 0);
         Ok(match (mode, number) {
             (_, Some(0)) => None,
             (_, None) if text.is_empty() => None,
             ("", _) => return Err("needs --auto-compaction-mode=periodic or revision".into()),
-            ("revision", Some(revisions)) => Some(AutoCompaction::Revisions(revisions.into())),
+            ("revision", Some(revisions)) => Some(AutoCompaction::Revisions(revisions)),
             ("revision", None) => {
                 return Err(format!("must be a number of revisions, not \"{text}\""));
             }
-            (_, Some(hours)) => Some(AutoCompaction::Periodic(Duration::from_secs(3600) * hours)),
+            (_, Some(hours)) => Some(AutoCompaction::Periodic(
+                Duration::from_secs(3600) * u32::try_from(hours).unwrap_or(u32::MAX),
+            )),
             (_, None) => positive(value::duration(text)?).map(AutoCompaction::Periodic),
         })
     })
@@ -292,16 +295,6 @@ fn quota(text: &str) -> Result<Option<u64>, String> {
         0 => Some(QUOTA_BYTES_DEFAULT),
         number => u64::try_from(number).ok(),
     })
-}
-
-fn progress_notify(text: &str) -> Result<Duration, String> {
-    match value::duration(text)? {
-        Duration::ZERO => Ok(PROGRESS_NOTIFY_DEFAULT),
-        interval if interval < PROGRESS_NOTIFY_MIN => {
-            Err(format!("must be at least {PROGRESS_NOTIFY_MIN:?}, not {text}"))
-        }
-        interval => Ok(interval),
-    }
 }
 
 /// Returns the number of client runtimes. The default is half the processors, because the raft

@@ -96,8 +96,11 @@ pub fn config(s: &Settings) -> Result<Option<Discovery>, Error> {
 
 fn registry(s: &Settings) -> Result<RegistryOptions, Error> {
     let duration = |name| s.parse(name, value::duration);
-    let endpoints: Vec<String> =
-        s.text("discovery-endpoints").split(',').map(|word| word.trim().to_owned()).collect();
+    let endpoints: Vec<String> = s
+        .text("discovery-endpoints")
+        .split(',')
+        .map(|word| client::transport::split_login(word.trim()).0)
+        .collect();
     if endpoints.iter().any(String::is_empty) {
         let why = "must not contain empty endpoints";
         return Err(s.error("discovery-endpoints", why, "remove the surplus comma"));

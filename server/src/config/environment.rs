@@ -17,8 +17,9 @@ pub fn lookup<'a>(
 ) -> Option<(&'a str, &'a str)> {
     ["KVD_", "ETCD_"].iter().find_map(|prefix| {
         variables.iter().find_map(|(name, value)| {
+            let value = without_line_end(value);
             let found = !value.is_empty() && option_of(name, prefix)?.name == option.name;
-            found.then_some((value.as_str(), name.as_str()))
+            found.then_some((value, name.as_str()))
         })
     })
 }
@@ -27,8 +28,9 @@ pub fn lookup<'a>(
 pub fn apply(variables: &[(String, String)], settings: &mut Settings) {
     // Later values replace earlier ones, so the prefix that wins comes last.
     for prefix in ["ETCD_", "KVD_"] {
-        for (name, value) in variables.iter().filter(|(_, value)| !value.is_empty()) {
-            if let Some(option) = option_of(name, prefix) {
+        for (name, value) in variables {
+            let value = without_line_end(value);
+            if let Some(option) = option_of(name, prefix).filter(|_| !value.is_empty()) {
                 settings.set(option, value.into(), Origin::Variable(name.into()));
             }
         }
@@ -43,6 +45,11 @@ pub fn apply(variables: &[(String, String)], settings: &mut Settings) {
         }
         settings.warnings.push(unknown(name, rest));
     }
+}
+
+/// A shell leaves the CR of a file from Windows in each value.
+fn without_line_end(value: &str) -> &str {
+    value.strip_suffix('\r').unwrap_or(value)
 }
 
 /// Returns the option that a variable with this prefix sets.

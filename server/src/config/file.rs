@@ -63,7 +63,6 @@ fn parse_entry(
     let text = match option.kind {
         Kind::Duration if entry.plain => nanoseconds(&entry.text)
             .map_err(|why| Error::of_value(origin, why, "correct the value"))?,
-        Kind::Bool if entry.plain => boolean(&entry.text).into(),
         _ => entry.text.clone(),
     };
     Ok(Some((option, text)))
@@ -72,22 +71,13 @@ fn parse_entry(
 /// Adds the unit to a plain number, which means nanoseconds, as in etcd. Values under 1 ms are
 /// refused, because the number was most likely meant in seconds or milliseconds.
 fn nanoseconds(text: &str) -> Result<String, String> {
-    match text.parse::<u64>() {
+    match base::text::parse_integer::<u64>(text) {
         Err(_) | Ok(0) => Ok(text.into()),
         Ok(1..1_000_000) => Err(format!(
             "a plain number means nanoseconds, as in etcd, and {text} of them are under 1 ms: \
              write {text}ms, {text}s, {text}m or {text}h"
         )),
         Ok(number) => Ok(format!("{number}ns")),
-    }
-}
-
-/// Translates booleans of YAML 1.1, which etcd accepts, into those that flags accept.
-fn boolean(text: &str) -> &str {
-    match text {
-        "yes" | "Yes" | "YES" | "on" | "On" | "ON" => "true",
-        "no" | "No" | "NO" | "off" | "Off" | "OFF" => "false",
-        _ => text,
     }
 }
 

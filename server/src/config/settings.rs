@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use base::text::{parse_integer, parse_size};
+
+use super::build::{PROGRESS_NOTIFY_MIN, REQUEST_BYTES_MAX};
 use super::options::{self, Kind, OptionSpec, State};
 use super::origin::Origin;
 use super::{Error, InitialMember, gates, value};
@@ -47,13 +50,19 @@ impl Settings {
             let remedy = format!("keep {} only", new.spelling());
             self.problems.push(Error::new(old.to_string(), why, remedy));
         }
+        // As in etcd, an empty list of URLs means the default.
+        if text.is_empty() && matches!(option.kind, Kind::Urls | Kind::ListenUrls) {
+            return self.remove_given(option.name);
+        }
         let text = match (option.name, text.as_str()) {
             // etcd accepts these for the default. A template with an unset variable gives the empty ones.
-            ("log-level" | "log-format" | "metrics", "") | ("bcrypt-cost", "0") => {
-                option.default.into()
-            }
+            ("log-level" | "log-format" | "metrics", "") => option.default.into(),
             _ => normalize_choice(option.kind, text),
         };
+        let text = replacement(option, &text).map_or(text.clone(), |used| {
+            self.warnings.push(format!("{origin}: {text} is out of range, and {used} is used"));
+            used
+        });
         self.given.insert(option.name, GivenValue { text, origin });
     }
 
@@ -129,8 +138,10 @@ impl Settings {
     pub fn check(&mut self) -> Result<(), Error> {
         for (name, given) in &self.given {
             let option = options::by_name(name).expect("the names were taken from the table");
-            check_value(option.kind, &given.text)
-                .map_err(|why| Error::of_value(&given.origin, why, "see kvd --help"))?;
+            if !matches!(option.state, State::Accepted(_)) {
+                check_value(option.kind, &given.text)
+                    .map_err(|why| Error::of_value(&given.origin, why, "see kvd --help"))?;
+            }
             if option.needs_value && given.text.trim().is_empty() {
                 return Err(Error::of_value(
                     &given.origin,
@@ -155,6 +166,30 @@ impl Settings {
         self.notes.extend(self.parse("feature-gates", gates::parse)?);
         Ok(())
     }
+}
+
+/// Returns the value that is used for one that etcd starts with, and that is beyond the limits of the option.
+fn replacement(option: &OptionSpec, text: &str) -> Option<String> {
+    // etcd refuses a negative number where the least is 1.
+    let nearest = |number: i128, min: i64, max: i64| {
+        Some(number.clamp(min.into(), max.into()))
+            .filter(|it| *it != number && (number >= 0 || min != 1))
+    };
+    let limit = match (option.name, option.kind) {
+        ("bcrypt-cost", Kind::Integer(min, max)) => {
+            return nearest(parse_integer(text).ok()?, min, max).map(|_| option.default.to_owned());
+        }
+        ("max-request-bytes", _) => nearest(parse_size(text).ok()?, 1, REQUEST_BYTES_MAX),
+        ("watch-progress-notify-interval", _) if value::duration(text).is_ok() => {
+            let is_short =
+                value::duration(text).is_ok_and(|it| !it.is_zero() && it < PROGRESS_NOTIFY_MIN);
+            return is_short.then(|| format!("{PROGRESS_NOTIFY_MIN:?}"));
+        }
+        _ if !option.takes_nearest => None,
+        (_, Kind::Integer(min, max)) => nearest(parse_integer(text).ok()?, min, max),
+        _ => value::duration(text.trim().strip_prefix('-')?).ok().map(|_| 0),
+    };
+    limit.map(|limit| limit.to_string())
 }
 
 fn refused(option: &OptionSpec, origin: &Origin, what: &str) -> Error {

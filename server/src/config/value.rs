@@ -4,21 +4,15 @@
 use std::time::Duration;
 
 use base::text;
+use client::transport::split_login;
 
 use super::Url;
 
-/// Parses a boolean in any form that Go's flags accept.
-pub fn boolean(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("must be true or false, not \"{text}\"")),
-    }
-}
+pub use text::parse_bool as boolean;
 
+/// A `max` of `i64::MAX` means no limit: etcd takes twice as much for the same purpose.
 pub fn integer(text: &str, min: i64, max: i64) -> Result<i64, String> {
-    let number: i64 =
-        text.trim().parse().map_err(|_| format!("must be a whole number, not \"{text}\""))?;
+    let number = text::parse_integer::<i128>(text)?.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
     if !(min..=max).contains(&number) {
         return Err(match max {
             i64::MAX => format!("must be at least {min}, not {number}"),
@@ -28,44 +22,23 @@ pub fn integer(text: &str, min: i64, max: i64) -> Result<i64, String> {
     Ok(number)
 }
 
-/// A duration as Go writes it, and with days and weeks: `1h30m`, `2.5s`, `100ms`, `1d`; a bare 0 needs no
-/// unit.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("must be a duration like 5s, 100ms or 1h30m, not \"{text}\"");
-    let rest = text.trim();
-    if rest == "0" {
-        return Ok(Duration::ZERO);
+    let duration = text::parse_duration(text)?;
+    match duration > Duration::from_nanos(1 << 63) {
+        true => Err(format!("must be less than 292 years, not \"{text}\"")),
+        false => Ok(duration),
     }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    if rest.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(format!("needs a unit, as in {rest}ms, {rest}s, {rest}m or {rest}h"));
-    }
-    if rest.starts_with('-') {
-        return Err(format!("must not be negative, but is \"{text}\""));
-    }
-    let nanoseconds = text::parse_sum(rest, text::time_unit).ok_or_else(invalid)?.round();
-    if nanoseconds > i64::MAX as f64 {
-        return Err(format!("must be less than 292 years, not \"{text}\""));
-    }
-    Ok(Duration::from_nanos(nanoseconds as u64))
 }
 
 /// A number of milliseconds as etcd takes it, or a duration.
 pub fn milliseconds(text: &str) -> Result<Duration, String> {
-    match text.trim().parse::<u64>() {
-        Ok(number) => Ok(Duration::from_millis(number)),
-        Err(_) => duration(text).map_err(|_| {
-            format!("must be a number of milliseconds or a duration like 100ms, not \"{text}\"")
-        }),
-    }
+    text::parse_integer(text).map(Duration::from_millis).or_else(|_| duration(text)).map_err(|_| {
+        format!("must be a number of milliseconds or a duration like 100ms, not \"{text}\"")
+    })
 }
 
-/// A number of bytes, with a unit if wanted.
 pub fn bytes(text: &str) -> Result<i64, String> {
-    let size = text::parse_size(text).and_then(|size| i64::try_from(size).ok());
-    size.ok_or_else(|| format!("must be a number of bytes like 67108864 or 64MiB, not \"{text}\""))
+    text::parse_size(text)
 }
 
 /// The words of a comma-separated list, blanks around them dropped.
@@ -85,7 +58,10 @@ pub fn http_url(text: &str) -> Result<http::Uri, String> {
 
 pub fn urls(text: &str) -> Result<Vec<Url>, String> {
     list(text)
-        .map(|word| Url::parse(word).map_err(|why| format!("\"{word}\" cannot be used: {why}")))
+        .map(|word| match split_login(word) {
+            (url, Some(_)) => Err(format!("has a user or a password in {url}; leave them out")),
+            _ => Url::parse(word).map_err(|why| format!("\"{word}\" cannot be used: {why}")),
+        })
         .collect()
 }
 

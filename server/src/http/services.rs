@@ -141,6 +141,19 @@ impl Services {
     }
 
     fn dispatch(&self, request: Request<RequestBody>) -> Answer {
+        if !self.replica.status().is_learner || LEARNER_PATHS.contains(&request.uri().path()) {
+            return self.check_and_call(request);
+        }
+        let this = self.clone();
+        Box::pin(async move {
+            match this.replica.is_learner().await {
+                true => Ok(status::not_for_learner().into_http()),
+                false => this.check_and_call(request).await,
+            }
+        })
+    }
+
+    fn check_and_call(&self, request: Request<RequestBody>) -> Answer {
         let permitted = self.check_device(&request);
         if let Err(status) =
             permitted.and_then(|()| self.check(request.headers(), request.uri().path()))
@@ -222,9 +235,6 @@ impl Services {
     fn check(&self, headers: &HeaderMap, path: &str) -> Result<(), Status> {
         api::check_client_version(headers)?;
         let raft_status = self.replica.status();
-        if raft_status.is_learner && !LEARNER_PATHS.contains(&path) {
-            return Err(status::not_for_learner());
-        }
         if self.replica.is_diverging() && DATA_PATHS.iter().any(|data| path.starts_with(data)) {
             return Err(status::refused(Refusal::Corrupt));
         }

@@ -16,10 +16,10 @@ mod query;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, ToSocketAddrs};
 
 use anyhow::{anyhow, bail, ensure};
-use store::cluster::{InitialMembers, join_urls};
+use base::addresses::resolve_alike;
+use store::cluster::{InitialMembers, join_urls, targets};
 
 use self::query::{PeerAnswers, query_members};
 use crate::config::{ClusterState, Config, InitialMember, Url, ids};
@@ -105,8 +105,11 @@ fn first_start(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<
 /// Checks the cluster that the options describe, and returns it.
 fn initial_origin(config: &Config) -> anyhow::Result<Origin> {
     let own = own_entry(config)?;
-    own.check_urls(&config.initial_advertise_peer_urls)
-        .map_err(|why| anyhow!("{}: {why}", config.initial_cluster_origin))?;
+    let advertised = &config.initial_advertise_peer_urls;
+    if !same_urls(&to_strings(&own.peer_urls), &to_strings(advertised)) {
+        own.check_urls(advertised)
+            .map_err(|why| anyhow!("{}: {why}", config.initial_cluster_origin))?;
+    }
     Ok(cluster_from_options(config, own))
 }
 
@@ -315,33 +318,11 @@ fn same_urls(one: &[String], other: &[String]) -> bool {
     if sorted(one) == sorted(other) {
         return true;
     }
-    let resolve_all =
-        |urls: &[String]| urls.iter().map(|url| addresses(url)).collect::<Option<Vec<_>>>();
-    let (Some(one), Some(mut other)) = (resolve_all(one), resolve_all(other)) else { return false };
-    // Each match is removed, so that no URL matches twice.
-    one.len() == other.len()
-        && one.iter().all(|UrlTarget { ips, port, tls }| {
-            let same = |other: &UrlTarget| {
-                (other.port, other.tls) == (*port, *tls)
-                    && other.ips.iter().any(|ip| ips.contains(ip))
-            };
-            other.iter().position(same).map(|at| other.swap_remove(at)).is_some()
-        })
-}
-
-/// Addresses, port and protocol of a URL.
-struct UrlTarget {
-    ips: Vec<IpAddr>,
-    port: u16,
-    tls: bool,
-}
-
-/// Returns `None` if the URL is invalid or its name cannot be resolved.
-fn addresses(url: &str) -> Option<UrlTarget> {
-    let url = Url::parse(url).ok()?;
-    let found = (url.host(), url.port()).to_socket_addrs().ok()?;
-    let ips = found.map(|address| address.ip()).collect();
-    Some(UrlTarget { ips, port: url.port(), tls: url.is_tls() })
+    let parse =
+        |urls: &[String]| urls.iter().map(|url| Url::parse(url).ok()).collect::<Option<Vec<_>>>();
+    parse(one)
+        .zip(parse(other))
+        .is_some_and(|(one, other)| resolve_alike(&targets(&one), &targets(&other)))
 }
 
 fn to_strings(urls: &[Url]) -> Vec<String> {

@@ -147,7 +147,7 @@ impl Member {
         if let (None, Some(what)) = (stored_identity, unused_data(config)) {
             tracing::warn!("{what}");
         }
-        takeover::warn_if_etcd_has_run(&data_dir);
+        takeover::warn_of_database_of_etcd(&data_dir);
         // The identity is written after the log was created.
         if stored_identity.is_some() && !has_log(&data_dir.wal())? {
             return Err(missing_log_error(config, stored_identity, &data_dir));

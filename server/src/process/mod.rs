@@ -16,6 +16,7 @@ pub mod bootstrap;
 mod discovery;
 pub mod member;
 pub mod new_cluster;
+pub mod ownership;
 pub mod peer_search;
 mod rejoin;
 pub mod server;

@@ -65,7 +65,11 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;
     let transport = PeerTransport { listeners: &listeners.peers, connector: &tls.to_members };
-    let member = Member::open(&config, transport)?;
+    let member = Member::open(&config, transport).map_err(|error| {
+        let is_denied = format!("{error:#}").contains("ermission denied");
+        let foreign = super::ownership::foreign_file(&config).filter(|_| is_denied);
+        foreign.map_or(error, |(problem, remedy)| anyhow::anyhow!("{problem}; {remedy}"))
+    })?;
     member.serve(&config, listeners, tls, started)
 }
 

@@ -82,13 +82,14 @@ pub fn take_over(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// With `--wal-dir`, etcd finds its own log, and starts although the other files are kvd's.
-pub fn warn_if_etcd_has_run(data_dir: &DataDir) {
+/// Recipes for etcd copy a backup to that place. And with `--wal-dir`, etcd finds its own log, and starts
+/// although the other files are kvd's.
+pub fn warn_of_database_of_etcd(data_dir: &DataDir) {
     let database = data_dir.snap().join("db");
     if database.is_file() {
         tracing::warn!(
-            "etcd has run on this data directory, and kvd does not have what it wrote: disable the \
-             service of etcd, and move {} away",
+            "kvd does not read {}. If it is a backup, copying it there restores nothing: use kvd restore or \
+             kvutl snapshot restore. If an etcd has written it, disable the service of etcd. Then move it away",
             database.display()
         );
     }

@@ -76,7 +76,7 @@ impl RaftDriver {
         let liveness = self.context.liveness.clone();
         let mut server_metrics = self.raft.server_metrics();
         let mut tick = tokio::time::interval(inputs.tick_interval);
-        let (mut batches, mut known) = (Vec::new(), None);
+        let (mut batches, mut known, mut was_late) = (Vec::new(), None, false);
         loop {
             tokio::select! {
                 // Poll rare events first, or client requests would starve them.
@@ -90,7 +90,11 @@ impl RaftDriver {
                 }
                 () = liveness.wait_new_leader() => self.refresh_leader().await?,
                 Some(proposal) = retries.recv() => self.proposals.push(proposal),
-                _ = tick.tick() => self.tick().await?,
+                due = tick.tick() => {
+                    // The ticks that one stall has delayed follow each other at once, and count as one.
+                    let is_late = due.elapsed() > tick.period();
+                    self.tick(!std::mem::replace(&mut was_late, is_late) && is_late).await?;
+                }
                 Ok(()) = purge.changed() => {
                     let upto = *purge.borrow_and_update();
                     self.purge(upto).await?;
@@ -183,7 +187,12 @@ impl RaftDriver {
         Ok(())
     }
 
-    async fn tick(&mut self) -> anyhow::Result<()> {
+    /// Heartbeats have the same interval and thread, so they are late if this is.
+    async fn tick(&mut self, is_late: bool) -> anyhow::Result<()> {
+        if is_late && self.context.status().leader == self.context.member_id {
+            let followers = self.context.store_handle.load().members().len().saturating_sub(1);
+            METRICS.raft.heartbeat_failures.add(followers as u64);
+        }
         self.check_running()?;
         self.refresh_leader().await?;
         self.promote_next();

@@ -40,6 +40,9 @@ use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::metrics::METRICS;
 use crate::versions::Versions;
 
+/// Time for which a learner waits to learn of its promotion. One that lags more is no voter yet.
+const PROMOTION_WAIT: Duration = Duration::from_secs(1);
+
 /// Interval at which a write at the quota is checked again.
 const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -340,6 +343,15 @@ impl Replica {
         METRICS.raft.read_indexes_failed.add(1);
         METRICS.raft.slow_read_indexes.add(u64::from(failed == Unavailable::Timeout));
         Err(failed)
+    }
+
+    /// A learner asks the leader first: its promotion may have been acknowledged already.
+    pub async fn is_learner(&self) -> bool {
+        let status = self.status();
+        if status.is_learner && status.leader != 0 {
+            let _ = tokio::time::timeout(PROMOTION_WAIT, self.read_barrier()).await;
+        }
+        status.is_learner && self.store().is_learner(self.shared.member_id)
     }
 
     /// Sends a lease request to the leader. [`Self::lease_response`] waits for the answer.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::Fatal;
 use crate::engine::{LayeredEngine, OpenError, SledEngine};
 use crate::mvcc::{Member, Meta, SnapshotSource, Store, StoreOptions, StoredRow, Tables};
-use crate::snapshot::{self, Checksum, Snapshot};
+use crate::snapshot::{self, Snapshot};
 
 /// Opens the state in the engine at `db`; `None` if there is none.
 pub fn open_engine_read_only(
@@ -18,12 +18,8 @@ pub fn open_engine_read_only(
 }
 
 /// Opens the state in a snapshot file of kvd or of etcd.
-pub fn open_snapshot_read_only(
-    path: &Path,
-    checksum: Checksum,
-    options: StoreOptions,
-) -> Result<Arc<Store>, Fatal> {
-    let engine = snapshot::mount(Snapshot::open(path, checksum)?)?;
+pub fn open_snapshot_read_only(file: Snapshot, options: StoreOptions) -> Result<Arc<Store>, Fatal> {
+    let engine = snapshot::mount(file)?;
     Ok(Store::open(engine, options)?)
 }
 

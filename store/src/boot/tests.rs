@@ -217,7 +217,10 @@ fn states_can_be_opened_read_only_and_compared() {
     let options = StoreOptions::default;
     let mut stores = vec![open_engine_read_only(&member.paths().db, options()).unwrap().unwrap()];
     for file in &member.files {
-        stores.push(open_snapshot_read_only(file, Checksum::Verify, options()).unwrap());
+        stores.push(
+            open_snapshot_read_only(Snapshot::open(file, Checksum::Verify).unwrap(), options())
+                .unwrap(),
+        );
     }
     for store in &stores {
         for index in store.applied().index as usize..member.log.len() {

@@ -30,6 +30,12 @@ impl InitialMember {
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         let mut members: Vec<Self> = Vec::new();
         for word in text.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+            if word.contains('@')
+                && word.contains("http")
+                && Url::parse(word.split_once('=').map_or(word, |it| it.1)).is_err()
+            {
+                return Err("has a user or a password in a URL; leave them out".to_owned());
+            }
             let (name, url) = word
                 .split_once('=')
                 .filter(|(name, _)| !name.is_empty())
@@ -116,6 +122,12 @@ impl InitialMember {
 #[must_use]
 pub fn join_urls(urls: &[Url]) -> String {
     urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Returns what [`base::addresses::resolve_alike`] compares.
+#[must_use]
+pub fn targets(urls: &[Url]) -> Vec<base::addresses::Target<'_>> {
+    urls.iter().map(|url| (url.host(), url.port(), url.is_tls())).collect()
 }
 
 /// The members of a new cluster with their ids.

@@ -22,6 +22,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+pub use bolt::open_given;
 pub use load::{copy, load, mount};
 pub use read::{Changes, Checksum, Snapshot};
 pub use save::{

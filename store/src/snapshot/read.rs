@@ -42,6 +42,11 @@ impl Snapshot {
         Self::from_image(BoltImage::open(path)?, checksum)
     }
 
+    /// As [`Self::open`], for a file that a user has named, which may be packed or a pipe.
+    pub fn open_given(path: &Path, checksum: Checksum) -> Result<Self, Fatal> {
+        Self::from_file(bolt::open_given(path)?, path, checksum)
+    }
+
     /// As [`Self::open`], for a file that is open and may have been removed. `path` is used only in
     /// errors. The file's offset does not change.
     pub fn from_file(file: File, path: &Path, checksum: Checksum) -> Result<Self, Fatal> {

@@ -31,7 +31,7 @@ impl Status {
     /// # Errors
     /// [`Fatal::Damaged`] if the file is damaged or is no snapshot.
     pub fn of(path: &Path) -> Result<Self, Fatal> {
-        let bolt = BoltImage::open(path)?;
+        let bolt = BoltImage::from_file(bolt::open_given(path)?, path)?;
         if bolt.has_sha() {
             bolt.verify_sha()?;
         }

@@ -75,14 +75,14 @@ const OTHER_DEFAULTS: &[(&str, &str)] = &[
 ];
 
 /// A flag and its default, as `--help` prints it.
-struct Flag {
-    name: String,
-    default: Option<String>,
+pub(super) struct Flag {
+    pub(super) name: String,
+    pub(super) default: Option<String>,
 }
 
 /// Returns the flags of an etcd. Returns none if the program does not exist, which the caller may
 /// not accept.
-fn flags_of(etcd: &Path) -> Vec<Flag> {
+pub(super) fn flags_of(etcd: &Path) -> Vec<Flag> {
     if !etcd.is_file() {
         return Vec::new();
     }
@@ -109,7 +109,7 @@ fn newest() -> Vec<Flag> {
 }
 
 /// Returns false for the flags that do not set an option.
-fn is_setting(flag: &Flag) -> bool {
+pub(super) fn is_setting(flag: &Flag) -> bool {
     !matches!(flag.name.as_str(), "version" | "help" | "config-file")
 }
 

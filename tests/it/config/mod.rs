@@ -6,6 +6,7 @@ mod completion;
 mod discovery;
 mod flags;
 mod installers;
+mod limits;
 mod logs;
 mod storage;
 mod traces;

@@ -92,12 +92,12 @@ fn usage_errors_are_one_line_with_a_remedy() {
         (
             "ctl get a --limit x",
             1,
-            "kvctl: invalid value 'x' for '--limit <LIMIT>': parsing \"x\": invalid syntax; see",
+            "kvctl: invalid value 'x' for '--limit <LIMIT>': must be a whole number, not \"x\"; see",
         ),
         (
             "KVCTL_DIAL_TIMEOUT=soon ctl get a",
             1,
-            "kvctl: cannot use KVCTL_DIAL_TIMEOUT as --dial-timeout: invalid duration \"soon\" (write it as 5s",
+            "kvctl: cannot use KVCTL_DIAL_TIMEOUT as --dial-timeout: must be a duration like 5s",
         ),
         (
             "ctl get a -w yaml",

@@ -108,5 +108,5 @@ async fn a_prefix_goes_back_to_a_moment_or_a_backup_and_other_keys_stay() {
     }
     kvctl(at, "undo --to 2").fails_with("takes one key or prefix");
     kvctl(at, "undo /app/a").fails_with("for a key, add --to");
-    kvctl(at, "undo --prefix / --from-backup /dev/null").fails_with("it is not a snapshot");
+    kvctl(at, "undo --prefix / --from-backup /dev/null").fails_with("it is empty");
 }

@@ -50,12 +50,12 @@ async fn damaged_sources_create_no_data_directory() {
     fs::create_dir(dir.join("vacant")).unwrap();
     let before = names(dir);
     let cases = [
-        ("cut.db", "cut.db is damaged at "),
-        ("cut at a page.db", "cut at a page.db is damaged at "),
+        ("cut.db", "cannot open cut.db: it is cut off"),
+        ("cut at a page.db", "cannot open cut at a page.db: it is cut off"),
         ("flipped.db", "flipped.db is damaged at "),
         ("bare.db", "bare.db has no checksum at its end; if it was copied"),
-        ("text.db", "text.db is damaged at offset 0: it is not a snapshot"),
-        ("empty.db", "empty.db is damaged at offset 0: it is not a snapshot"),
+        ("text.db", "cannot open text.db: it is not a snapshot"),
+        ("empty.db", "cannot open empty.db: it is empty"),
         ("newer.db", "newer.db has the format of etcd \"9.8.7\", and formats up to"),
         ("none.db", "cannot open none.db: no such file or directory"),
     ];

@@ -40,10 +40,10 @@ pub(crate) struct Analyze {
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     prefix: String,
     /// Number of levels below --prefix to count separately; a level ends with a slash
-    #[arg(long, value_name = "LEVELS", default_value_t = 2)]
+    #[arg(long, value_name = "LEVELS", default_value_t = 2, value_parser = text::parse_integer::<usize>)]
     depth: usize,
     /// Number of prefixes and of values to show, largest first
-    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = text::parse_integer::<usize>)]
     top: usize,
 }
 
@@ -57,7 +57,7 @@ impl Analyze {
             let log = Log::expect(&dir)?;
             count(&member::state(&dir, &log)?.snapshot_source(), &mut counter)
         } else {
-            Snapshot::open(&self.source, Checksum::VerifyIfThere)
+            Snapshot::open_given(&self.source, Checksum::VerifyIfThere)
                 .and_then(|file| count(&file, &mut counter))
         };
         drop(progress);

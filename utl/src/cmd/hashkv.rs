@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueHint};
 use serde::Serialize;
 use store::mvcc::{self, Step, StoreOptions};
-use store::snapshot::Checksum;
+use store::snapshot::{Checksum, Snapshot};
 use store::{ReadError, boot};
 
 use crate::failure::{Exit, Failure};
@@ -21,7 +21,7 @@ pub(crate) struct HashKv {
     #[arg(value_hint = ValueHint::FilePath)]
     file: PathBuf,
     /// Hash the history up to this revision [default: the newest]
-    #[arg(long, default_value = "0", allow_negative_numbers = true, hide_default_value = true)]
+    #[arg(long, default_value = "0", allow_negative_numbers = true, hide_default_value = true, value_parser = base::text::parse_integer::<i64>)]
     rev: i64,
 }
 
@@ -48,8 +48,10 @@ impl HashKv {
 fn hash(file: &Path, revision: i64) -> Result<mvcc::HashKv, ReadError> {
     let _progress = Progress::of_unknown_length(format!("reading {}", file.display()));
     // Loads the state as a member does, so that the hash is the same.
-    let store =
-        boot::open_snapshot_read_only(file, Checksum::VerifyIfThere, StoreOptions::default())?;
+    let store = boot::open_snapshot_read_only(
+        Snapshot::open_given(file, Checksum::VerifyIfThere)?,
+        StoreOptions::default(),
+    )?;
     let mut read = store.hash_kv(revision)?;
     loop {
         if let Step::Done(hash) = read.step()? {

@@ -60,7 +60,7 @@ impl Snapshot {
                 .with_etcdutl_message("snapshot status requires exactly one argument"));
         };
         // A missing file is reported before an unsupported format.
-        fs::metadata(file).map_err(|error| Failure::of_files(&Fatal::io("open", file, error)))?;
+        check_exists(file).map_err(|error| Failure::of_files(&Fatal::io("open", file, error)))?;
         let format = Format::parse(write_out)?;
         let progress = Progress::of_unknown_length(format!("reading {}", file.display()));
         let status = Status::of(file).map_err(|fatal| Failure::of_files(&fatal))?;
@@ -149,7 +149,7 @@ struct Restore {
     /// Ignore the checksum at the end of the file (required for a database copied from etcd's data
     /// directory, which has none)
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[arg(value_name = "BOOL", hide_possible_values = true)]
+    #[arg(value_name = "BOOL", value_parser = text::parse_bool)]
     skip_hash_check: Option<bool>,
     /// Directory for the log, as kvd's --wal-dir [default: in the data directory]
     #[arg(long, value_name = "DIR")]
@@ -203,9 +203,13 @@ impl Restore {
     }
 }
 
+fn check_exists(file: &Path) -> std::io::Result<()> {
+    if file == Path::new("-") { Ok(()) } else { fs::metadata(file).map(drop) }
+}
+
 fn open_file(file: &Path, is_checked: bool) -> Result<DataSource, Failure> {
     // etcdutl has another message for a missing file here than in the commands that only read.
-    fs::metadata(file).map_err(|error| {
+    check_exists(file).map_err(|error| {
         let message = format!("open {}: {}", file.display(), text::without_errno(&error));
         Failure::of_files(&Fatal::io("open", file, error)).with_etcdutl_message(message)
     })?;
@@ -214,7 +218,7 @@ fn open_file(file: &Path, is_checked: bool) -> Result<DataSource, Failure> {
     if is_checked && !database.snapshot.has_checksum() {
         let message = format!(
             "{} has no checksum at its end; if it was copied from etcd's data directory, \
-             pass --skip-hash-check, else it is truncated",
+             pass --skip-hash-check, else it is cut off",
             file.display()
         );
         return Err(Failure::new(Exit::Error, message)

@@ -3,8 +3,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use base::addresses::resolve_alike;
 use clap::Args;
-use store::cluster::{InitialMember, InitialMembers, Url, join_urls};
+use store::cluster::{InitialMember, InitialMembers, Url, join_urls, targets};
 use store::mvcc::Member;
 
 use crate::failure::{Exit, Failure};
@@ -90,7 +91,10 @@ impl ClusterArgs {
         let is_single_member = name.is_some() || list.len() == 1;
         match self.own_urls()? {
             Some(urls) if is_single_member => {
-                own.check_urls(&urls).map_err(|why| initial_cluster_error(&why))?;
+                let are_alike = || resolve_alike(&targets(&own.peer_urls), &targets(&urls));
+                if let Some(why) = own.check_urls(&urls).err().filter(|_| !are_alike()) {
+                    return Err(initial_cluster_error(&why));
+                }
             }
             Some(_) => {
                 let message =

@@ -118,11 +118,11 @@ fn fill(
 #[derive(Args, Debug)]
 pub(crate) struct RevisionArgs {
     /// Number by which to increase the latest revision
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = text::parse_integer::<u64>)]
     bump_revision: Option<u64>,
     /// Mark the latest revision as compacted (required if --bump-revision > 0, disallowed otherwise)
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[arg(value_name = "BOOL", hide_possible_values = true)]
+    #[arg(value_name = "BOOL", value_parser = text::parse_bool)]
     mark_compacted: Option<bool>,
 }
 

@@ -12,7 +12,7 @@ use store::datadir::{DataDir, DataDirError};
 use store::engine::MemoryEngine;
 use store::entry::Entry;
 use store::mvcc::{Store, StoreOptions};
-use store::snapshot::Checksum;
+use store::snapshot::{Checksum, Snapshot};
 use store::wal::{Recovered, Wal, WalOptions};
 use store::{Fatal, LogId, boot};
 
@@ -185,7 +185,9 @@ pub(crate) fn newest_snapshot(
 ) -> Result<Option<Arc<Store>>, Fatal> {
     let files = store::snapshot::list(&dir.snap())?;
     for (_, path) in files.iter().filter(|(applied, _)| indexes.contains(&applied.index)) {
-        match boot::open_snapshot_read_only(path, Checksum::Verify, StoreOptions::default()) {
+        match Snapshot::open(path, Checksum::Verify)
+            .and_then(|file| boot::open_snapshot_read_only(file, StoreOptions::default()))
+        {
             Err(Fatal::Damaged { .. }) => {}
             Err(error) if error.is_media_error() => {}
             store => return store.map(Some),

@@ -63,10 +63,10 @@ impl DataSource {
             note_whole_directory(path, &dir);
             return Ok(source);
         }
-        if !path.exists() && network::are_endpoints(from) {
+        if !path.exists() && from != "-" && network::are_endpoints(from) {
             return Ok(Self::Network(network::RemoteMember::open(from, access)?));
         }
-        if begins_with(path, kine::MAGIC)? {
+        if path.is_file() && begins_with(path, kine::MAGIC)? {
             return Ok(Self::Kine(kine::Kine::open(path)?));
         }
         Ok(Self::File(Box::new(open_database(path, Checksum::VerifyIfThere)?)))
@@ -142,7 +142,10 @@ fn database_error(path: &Path, fatal: &Fatal) -> Failure {
     let failure = Failure::of_files(fatal);
     let is_checksum = matches!(fatal, Fatal::Damaged { what, .. } if what.contains("checksum"));
     let sums = || {
-        let bytes = std::fs::read(path).ok()?;
+        // Not for a pipe, or a file that is packed.
+        let bytes = std::fs::read(path.is_file().then_some(path)?)
+            .ok()
+            .filter(|it| it.len() % 512 == 32)?;
         let (data, at_end) = bytes.split_last_chunk::<32>()?;
         let found = Sha256::digest(data);
         let shown = |sum: &[u8]| {

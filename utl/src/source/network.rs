@@ -88,7 +88,8 @@ impl RemoteMember {
             Failure::new(Exit::Error, format!("cannot use the network: {error}; try again"))
         })?;
         let mut errors = Vec::new();
-        for endpoint in endpoints.split(',').map(str::trim) {
+        for endpoint in endpoints.split(',') {
+            let endpoint = &*transport::split_login(endpoint.trim()).0;
             match runtime.block_on(Session::open(endpoint, access)) {
                 Ok(session) => return Ok(Self { runtime, endpoint: endpoint.into(), session }),
                 Err(why) => errors.push(format!("{endpoint}: {why}")),

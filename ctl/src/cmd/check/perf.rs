@@ -12,8 +12,8 @@ use crate::arguments::extensions::EXTENSION_HEADING;
 use crate::failure::{Exit, Failure};
 use crate::operations::lease::Signals;
 use crate::options::GlobalArgs;
+use crate::print;
 use crate::session::Session;
-use crate::{go, print};
 
 /// A longer `--duration` would overflow the clock.
 const DURATION_MAX: Duration = Duration::from_secs(u32::MAX as u64);
@@ -26,7 +26,7 @@ pub(super) struct Perf {
     #[arg(long, default_value = "/etcdctl-check-perf/")]
     prefix: String,
     /// Duration of the check
-    #[arg(long, default_value = "60s", value_parser = go::parse_duration, value_name = "TIME",
+    #[arg(long, default_value = "60s", value_parser = base::text::parse_duration, value_name = "TIME",
         help_heading = EXTENSION_HEADING)]
     duration: Duration,
 }

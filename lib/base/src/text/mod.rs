@@ -1,14 +1,12 @@
 //! Text that users write and read: the encodings of files, the variables of a service, durations,
 //! sizes, times, the texts of errors, and the escapes for terminals, logs and shells.
-//!
-//! `kvctl` and `kvutl` accept more spellings of durations than `kvd`, and the programs word their
-//! errors differently.
 
 mod encoding;
 mod escape;
 mod moment;
 mod quantity;
 mod service_file;
+mod value;
 
 use std::error::Error;
 
@@ -17,9 +15,9 @@ pub use escape::{printable, printable_lines, shell_word};
 pub use moment::{Period, Zone, format_time, now_ms, parse_time};
 pub use quantity::{
     day, duration_error, humanize_bytes, humanize_duration, humanize_measured_duration,
-    parse_bytes, parse_duration, parse_size, parse_sum, time_unit,
 };
 pub use service_file::service_variables;
+pub use value::{parse_bool, parse_duration, parse_integer, parse_size};
 
 /// Returns the innermost error, which is the actual cause.
 pub fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {

@@ -7,7 +7,7 @@ use chrono::{
     TimeZone as _,
 };
 
-use super::quantity::{parse_sum, time_unit};
+use super::parse_duration;
 
 const DATE_FORMATS: [&str; 4] = ["%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%Y%m%d"];
 
@@ -75,20 +75,9 @@ impl Zone {
 }
 
 fn milliseconds_ago(text: &str) -> Option<i64> {
-    let unit = |name: &str| {
-        let name = name.trim();
-        time_unit(name).or_else(|| match name.strip_suffix('s').unwrap_or(name) {
-            "sec" | "second" => time_unit("s"),
-            "min" | "minute" => time_unit("m"),
-            "hour" => time_unit("h"),
-            "day" => time_unit("d"),
-            "week" => time_unit("w"),
-            _ => None,
-        })
-    };
     match text.strip_suffix("ago").unwrap_or(text) {
         "now" => Some(0),
-        sum => Some((parse_sum(sum, unit)? / 1e6) as i64),
+        sum => i64::try_from(parse_duration(sum).ok()?.as_millis()).ok(),
     }
 }
 

@@ -1,12 +1,10 @@
-//! Parses durations and sizes, and formats sizes, durations, and points in time, which are seconds
+//! Go's syntax of durations, and the formats of sizes, durations, and points in time, which are seconds
 //! since 1970.
-
-use std::time::Duration;
 
 use time::OffsetDateTime;
 
 /// Returns the length of a unit of Go's `time.ParseDuration`, in nanoseconds.
-fn go_unit(name: &str) -> Option<f64> {
+pub(super) fn go_unit(name: &str) -> Option<f64> {
     Some(match name {
         "ns" => 1.0,
         "us" | "µs" | "μs" => 1e3,
@@ -18,18 +16,8 @@ fn go_unit(name: &str) -> Option<f64> {
     })
 }
 
-/// Returns the length of a unit in nanoseconds: Go's units, days and weeks.
-#[must_use]
-pub fn time_unit(name: &str) -> Option<f64> {
-    match name {
-        "d" => Some(86_400e9),
-        "w" => Some(7.0 * 86_400e9),
-        _ => go_unit(name),
-    }
-}
-
 /// Splits a duration into its numbers, each with its unit. What is missing is empty.
-fn numbers_with_units(text: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn numbers_with_units(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let is_digit = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -39,35 +27,6 @@ fn numbers_with_units(text: &str) -> impl Iterator<Item = (&str, &str)> {
         rest = &rest[unit..];
         (part != ("", "")).then_some(part)
     })
-}
-
-/// Parses a sum such as `1h30m`, with the units that `unit` returns the length of. The result has
-/// their dimension. `None` if the text has another form.
-pub fn parse_sum(text: &str, unit: impl Fn(&str) -> Option<f64>) -> Option<f64> {
-    let mut parts = numbers_with_units(text).peekable();
-    parts.peek()?;
-    parts.map(|(number, name)| Some(number.parse::<f64>().ok()? * unit(name)?)).sum()
-}
-
-/// Parses `5s`, `1m30s`, `1.5h`, `300ms`, `1d`, `1min 30s`. Negative durations are invalid.
-///
-/// # Errors
-/// A message that shows valid forms.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let unsigned = text.trim().trim_start_matches('+');
-    if unsigned == "0" {
-        return Ok(Duration::ZERO);
-    }
-    // Systemd and Prometheus have these names and the blanks, too.
-    let unit = |name: &str| match name.trim() {
-        "sec" => Some(1e9),
-        "min" => Some(60e9),
-        name => time_unit(name),
-    };
-    let nanoseconds = parse_sum(unsigned, unit);
-    nanoseconds
-        .and_then(|nanoseconds| Duration::try_from_secs_f64(nanoseconds / 1e9).ok())
-        .ok_or_else(|| format!("invalid duration {text:?} (write it as 5s, 300ms or 1m30s)"))
 }
 
 /// Returns the error of Go's `time.ParseDuration` for this text, `None` if it is a duration.
@@ -91,37 +50,6 @@ pub fn duration_error(text: &str) -> Option<String> {
             None
         }
     })
-}
-
-/// Parses a number of bytes with an optional unit: `GiB` and `Gi` are 1024 MiB, `GB` and `G` 1000
-/// MB, as in Kubernetes. The number may be negative. `None` if the text has another form.
-#[must_use]
-pub fn parse_size(text: &str) -> Option<i128> {
-    let text = text.trim();
-    let digits = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    let number: i128 = text[..digits].trim_end().parse().ok()?;
-    let unit: i128 = match text[digits..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kib" | "ki" => 1 << 10,
-        "mib" | "mi" => 1 << 20,
-        "gib" | "gi" => 1 << 30,
-        "tib" | "ti" => 1 << 40,
-        "kb" | "k" => 1000,
-        "mb" | "m" => 1_000_000,
-        "gb" | "g" => 1_000_000_000,
-        "tb" | "t" => 1_000_000_000_000,
-        _ => return None,
-    };
-    number.checked_mul(unit)
-}
-
-/// Like [`parse_size`], for sizes that cannot be negative.
-///
-/// # Errors
-/// A message that shows valid forms.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let size = parse_size(text).and_then(|size| u64::try_from(size).ok());
-    size.ok_or_else(|| format!("invalid size {text:?} (write it as 67108864 or 64MiB)"))
 }
 
 const SIZE_UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
@@ -175,27 +103,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_parsed() {
-        let good = [
-            ("0", 0),
-            ("5s", 5_000_000_000),
-            ("1m30s", 90_000_000_000),
-            ("1.5h", 5_400_000_000_000),
-            (".5s", 500_000_000),
-            ("300ms", 300_000_000),
-            ("7µs", 7_000),
-            ("1d", 86_400_000_000_000),
-            ("1min 30 sec", 90_000_000_000),
-        ];
-        for (text, nanoseconds) in good {
-            assert_eq!(parse_duration(text), Ok(Duration::from_nanos(nanoseconds)), "{text}");
-        }
-        for bad in ["", "5", "s", "-5s", "5x", "1..2s", "5s3"] {
-            assert!(parse_duration(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
     fn invalid_durations_have_the_errors_of_go() {
         let cases = [
             ("5s", None),
@@ -209,17 +116,6 @@ mod tests {
         ];
         for (text, error) in cases {
             assert_eq!(duration_error(text).as_deref(), error, "{text}");
-        }
-    }
-
-    #[test]
-    fn sizes_are_parsed() {
-        let good = [("8", 8), ("8Gi", 8 << 30), ("8GB", 8_000_000_000), ("64 MiB", 64 << 20)];
-        for (text, number) in good {
-            assert_eq!(parse_bytes(text), Ok(number), "{text}");
-        }
-        for bad in ["", "GiB", "8x", "-8", "99999999TiB"] {
-            assert!(parse_bytes(bad).is_err(), "{bad}");
         }
     }
 

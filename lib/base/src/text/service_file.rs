@@ -4,7 +4,7 @@
 #[must_use]
 pub fn service_variables(text: &str) -> Vec<(String, String)> {
     // A backslash at the end of a line continues it.
-    let text = text.replace("\\\n", "");
+    let text = text.replace("\r\n", "\n").replace("\\\n", "");
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let variables = lines.filter_map(|line| {
         let (name, value) = line.split_once('=')?;
@@ -19,7 +19,7 @@ mod tests {
 
     #[test]
     fn variables_are_read_as_systemd_reads_them() {
-        let text = "# FLAGS=1\n; FLAGS=2\nFLAGS=\"--name=pi 1 \\\n --pre-vote\"\r\n KVD_NAME = 'a'\nno\nEMPTY=\n";
+        let text = "# FLAGS=1\n; FLAGS=2\nFLAGS=\"--name=pi 1 \\\r\n --pre-vote\"\r\n KVD_NAME = 'a'\nno\nEMPTY=\n";
         let expected = [("FLAGS", "--name=pi 1  --pre-vote"), ("KVD_NAME", "a"), ("EMPTY", "")];
         let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(service_variables(text), expected);

@@ -25,6 +25,8 @@ pub struct MemberMetrics {
     /// ID of a member that has stopped because its disk lost acknowledged writes, as it reported to
     /// this member.
     pub lost_data: Option<u64>,
+    /// The members that it cannot reach, each with the reason.
+    pub unreachable_peers: Vec<String>,
     /// Bytes of old versions of keys. `None` for an etcd.
     pub history_bytes: Option<i64>,
     /// The disk of the data directory. None for an etcd.
@@ -108,6 +110,8 @@ impl MemberMetrics {
             if let Some(id) = lost.filter(|_| value > 0.0) {
                 metrics.lost_data = u64::from_str_radix(id, 16).ok();
             }
+            let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");
+            metrics.unreachable_peers.extend(unreachable.map(unescape));
             if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
                 metrics.kvd_version = Some(version.to_owned());
             }

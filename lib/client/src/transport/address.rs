@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use percent_encoding::percent_decode_str;
+
 use crate::transport::{TlsOptions, UnusableEndpoint};
 
 /// Splits an endpoint into its scheme, in lower case and empty if there is none, and the rest.
@@ -11,6 +13,25 @@ pub fn scheme(endpoint: &str) -> (String, &str) {
         Some((scheme, rest)) => (scheme.to_ascii_lowercase(), rest),
         None => (String::new(), endpoint),
     }
+}
+
+/// Returns a URL without its user and password, and these, decoded. The path of a socket stays as it is.
+#[must_use]
+pub fn split_login(url: &str) -> (String, Option<(String, String)>) {
+    let rest = scheme(url).1;
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    // A password with a slash that is not encoded looks like a wrong port.
+    let is_cut = authority.contains(':')
+        && !authority.contains(['@', '['])
+        && Address::parse(authority).is_none();
+    let authority = if is_cut { rest } else { authority };
+    let Some((login, _)) = authority.rsplit_once('@').filter(|_| !url.starts_with("unix")) else {
+        return (url.to_owned(), None);
+    };
+    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let bare = format!("{}{}", &url[..url.len() - rest.len()], &rest[login.len() + 1..]);
+    (bare, Some((decode(user), decode(password))))
 }
 
 /// A host and its port.
@@ -101,6 +122,10 @@ pub(crate) fn parse_endpoint(
         let to = RemoteAddress::Socket(PathBuf::from(address.trim_end_matches('/')));
         return Ok(ParsedEndpoint { to, is_secure, name: name(), host: name() });
     }
+    if address.contains([' ', '\t', '\n', ';']) {
+        let reason = "it has a blank or a semicolon".to_owned();
+        return Err(UnusableEndpoint { reason, remedy: "separate several endpoints by commas" });
+    }
     // As in etcdctl, anything behind the address of a URL is ignored.
     let address = match scheme.as_str() {
         "" => address,
@@ -139,6 +164,24 @@ mod tests {
         }
         for text in ["pi1", "pi1:", "pi1:port", "[::1:2379", "::1", "::1:2379", ""] {
             assert_eq!(Address::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_login_is_taken_out_of_a_url_and_decoded() {
+        for (url, bare, login) in [
+            (
+                "https://me%40a.org:a%2Fb:c@d@pi1:1/x@y",
+                "https://pi1:1/x@y",
+                Some(("me@a.org", "a/b:c@d")),
+            ),
+            ("http://me:a/b@pi1:1", "http://pi1:1", Some(("me", "a/b"))),
+            ("me@pi1:1", "pi1:1", Some(("me", ""))),
+            ("http://pi1:1/a@b", "http://pi1:1/a@b", None),
+            ("unix://@name", "unix://@name", None),
+        ] {
+            let login = login.map(|(user, password)| (user.to_owned(), password.to_owned()));
+            assert_eq!(split_login(url), (bare.to_owned(), login));
         }
     }
 

@@ -11,14 +11,14 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 use tonic::transport;
 use tower::{BoxError, Service};
 
 use crate::transport::address::RemoteAddress;
-use crate::transport::{root_cause, tls};
+use crate::transport::{proxy, root_cause, tls};
 
 /// A gRPC channel to one endpoint.
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl EndpointConnector {
     pub(crate) async fn open(self) -> io::Result<OpenedStream> {
         let plain: Box<dyn ByteStream> = match self.to {
             RemoteAddress::Address(address) => {
-                let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
+                let stream = proxy::connect(&address).await?;
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }

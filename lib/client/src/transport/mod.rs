@@ -4,6 +4,7 @@
 mod address;
 mod channel;
 mod page;
+mod proxy;
 mod tls;
 
 use std::time::Duration;
@@ -14,9 +15,10 @@ use tonic::transport::Endpoint;
 use address::{ParsedEndpoint, RemoteAddress, parse_endpoint};
 use channel::{EndpointConnector, TlsErrors};
 
-pub use address::{Address, scheme};
+pub use address::{Address, scheme, split_login};
 pub use channel::Channel;
 pub use page::{Page, PageConnection, connect_for_page, page};
+pub use proxy::{connect, use_proxy_of_environment};
 pub use tls::{Certificate, PossibleCause, TlsOptions, certificates_in, possible_cause, remedy};
 
 /// An endpoint that cannot be used.

@@ -195,7 +195,7 @@ fn kvd_config_prints_help_and_usage_errors() {
 
 #[test]
 fn config_check_has_json_output() {
-    let report = run("check --output=json --max-txn-ops=0 --backend-batch-limit=1", &[]).unwrap();
+    let report = run("check --output=json --max-txn-ops=-1 --backend-batch-limit=1", &[]).unwrap();
     let json: serde_json::Value = serde_json::from_str(&report.stdout).unwrap();
     assert_eq!((report.code, &json["ok"]), (1, &serde_json::Value::Bool(false)));
     assert_eq!(json["problems"][0]["what"], "--max-txn-ops");

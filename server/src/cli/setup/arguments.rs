@@ -185,7 +185,11 @@ impl Arguments {
                 value.filter(|value| !value.is_empty()).ok_or_else(|| usage(name, "needs a value"))
             };
             let address = |text: String| Address::parse(&text).map_err(|why| usage(name, &why));
-            match name.strip_prefix('-').map(|name| name.trim_start_matches('-')) {
+            match name
+                .strip_prefix('-')
+                .filter(|_| word != "-")
+                .map(|name| name.trim_start_matches('-'))
+            {
                 Some("address") => parsed.address = Some(address(value()?)?),
                 Some("foreground") if name == word => parsed.foreground = true,
                 Some("check") if is_restore && name == word => parsed.only_checks = true,
@@ -201,7 +205,8 @@ impl Arguments {
                 }
                 Some("output") if is_restore => parsed.output = Some(value()?.into()),
                 None if is_restore && parsed.backup.is_none() => {
-                    parsed.backup = Some(Location::parse(word).map_err(|why| usage(word, &why))?);
+                    let from = if word == "-" { "/dev/stdin" } else { word };
+                    parsed.backup = Some(Location::parse(from).map_err(|why| usage(word, &why))?);
                 }
                 Some("identity") if is_restore => parsed.identity = Some(value()?.into()),
                 Some("token-file") => parsed.token_file = Some(value()?.into()),

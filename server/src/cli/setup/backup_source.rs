@@ -118,10 +118,12 @@ impl BackupSource {
         data_dir: &Path,
     ) -> anyhow::Result<LocalFile> {
         let is_encrypted = self.is_encrypted();
-        if let Some(path) = self.path.clone().filter(|_| !is_encrypted) {
-            return Ok(LocalFile { path, is_copy: false });
-        }
-        let mut content = self.target.open(&self.name)?;
+        let mut content: Box<dyn Read> = match self.path.clone().filter(|_| !is_encrypted) {
+            Some(path) if path.is_file() => return Ok(LocalFile { path, is_copy: false }),
+            // A pipe can be read only once.
+            Some(pipe) => Box::new(store::snapshot::open_given(&pipe)?),
+            None => self.target.open(&self.name)?,
+        };
         if is_encrypted {
             content = SecretKeys::read(identity)?.decrypt(content)?;
         }

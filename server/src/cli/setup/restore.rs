@@ -185,9 +185,11 @@ pub(super) fn to_file(arguments: &Arguments, from: &Location, output: &Path) -> 
     let (file, snapshot) = open_goal(arguments, &source, &scratch.0)?;
     let copy = || {
         let mut new = fs::File::options().write(true).create_new(true).mode(0o600).open(&output)?;
-        std::io::copy(&mut fs::File::open(&file.path)?, &mut new).and_then(|_| new.sync_all())
+        std::io::copy(&mut store::snapshot::open_given(&file.path)?, &mut new)?;
+        anyhow::Ok(new.sync_all()?)
     };
-    let written = if file.is_copy { fs::rename(&file.path, &output) } else { copy() };
+    let written =
+        if file.is_copy { fs::rename(&file.path, &output).map_err(Into::into) } else { copy() };
     written.with_context(|| format!("cannot write {shown}"))?;
     print_line(&format!("{shown} has revision {}.", snapshot.revision()?));
     Ok(())

@@ -88,28 +88,28 @@ pub static DISCOVERY: &[OptionSpec] = &[
         Duration,
         "2s",
         "Timeout for connecting to the discovery service.",
-    )
+    ).takes_nearest()
     .key("discovery-config.client.dial-timeout"),
     option(
         "discovery-request-timeout",
         Duration,
         "5s",
         "Timeout for a request to the discovery service.",
-    )
+    ).takes_nearest()
     .key("discovery-config.client.request-timeout"),
     option(
         "discovery-keepalive-time",
         Duration,
         "2s",
         "Interval of keepalive pings to the discovery service.",
-    )
+    ).takes_nearest()
     .key("discovery-config.client.keepalive-time"),
     option(
         "discovery-keepalive-timeout",
         Duration,
         "6s",
         "Timeout for the response to a keepalive ping.",
-    )
+    ).takes_nearest()
     .key("discovery-config.client.keepalive-timeout"),
     option(
         "discovery-insecure-transport",
@@ -143,8 +143,7 @@ pub static DISCOVERY: &[OptionSpec] = &[
         "exit",
         "What to do if the discovery fails.",
     )
-    .refused("the v2 proxy")
-    .remedy("leave it out: a failed discovery ends the process"),
+    .accepted("a failed discovery always ends the process"),
     option("discovery", Text, "", "URL of the old discovery service.")
         .refused(V2_SERVICE)
         .remedy(V3),

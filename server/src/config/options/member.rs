@@ -74,7 +74,7 @@ pub static LIMITS: &[OptionSpec] = &[
         Integer(1, i32::MAX as i64),
         "128",
         "Maximum number of operations in a transaction.",
-    ),
+    ).takes_nearest(),
     option("max-request-bytes", Bytes, "1572864", "Maximum size of a request."),
     option(
         "max-concurrent-streams",
@@ -87,25 +87,25 @@ pub static LIMITS: &[OptionSpec] = &[
         Duration,
         "5s",
         "Minimum interval between keepalive pings from a client.",
-    ),
+    ).takes_nearest(),
     option(
         "grpc-keepalive-interval",
         Duration,
         "2h",
         "Interval of keepalive pings to clients; 0 disables them.",
-    ),
+    ).takes_nearest(),
     option(
         "grpc-keepalive-timeout",
         Duration,
         "20s",
         "Timeout for a client's response to a keepalive ping; 0 disables it.",
-    ),
+    ).takes_nearest(),
     option(
         "watch-progress-notify-interval",
         Duration,
         "10m",
         "Interval of progress notifications to idle watchers; at least 100ms, 0 means 10m.",
-    )
+    ).takes_nearest()
     .experimental(),
     option(
         "watch-early-progress",
@@ -119,14 +119,14 @@ pub static LIMITS: &[OptionSpec] = &[
         Duration,
         "100ms",
         "Log a warning if applying a request takes longer than this.",
-    )
+    ).takes_nearest()
     .experimental(),
     option(
         "warning-unary-request-duration",
         Duration,
         "300ms",
         "Log a warning if serving a request takes longer than this.",
-    )
+    ).takes_nearest()
     .experimental(),
     option(
         "socket-reuse-port",
@@ -150,20 +150,20 @@ pub static LIMITS: &[OptionSpec] = &[
         "Time for the response to a ping between members, at least 5s. With the default, it is the \
          election timeout for connections of this member, and 20s for those of others. Connections for \
          log entries and snapshots have 20s at least.",
-    ),
+    ).takes_nearest(),
     option(
         "raft-write-timeout",
         Duration,
         "5s",
         "Time after which a connection to a member that responds to no request is closed, at least \
          5s. With the default, it is three election timeouts.",
-    ),
+    ).takes_nearest(),
     option(
         "max-learners",
         Integer(0, i32::MAX as i64),
         "1",
         "Maximum number of learners in the cluster.",
-    )
+    ).takes_nearest()
     .experimental(),
     option("enable-grpc-gateway", Bool, "true", "Serve the gRPC API as JSON over HTTP as well."),
     option(

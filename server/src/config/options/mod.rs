@@ -6,7 +6,7 @@
 //! | state    | meaning |
 //! |----------|---------|
 //! | used     | changes what kvd does |
-//! | accepted | checked, then without effect, and the table says why that is harmless |
+//! | accepted | without effect, whatever its value, and the table says why that is harmless |
 //! | refused  | an error that says what to do instead, unless the value is the default |
 //!
 //! `experimental-` names that manifests still pass are aliases of the graduated option.
@@ -36,6 +36,8 @@ pub struct OptionSpec {
     pub secret: bool,
     /// True if an empty value is an error, because it would switch off a protection unnoticed.
     pub needs_value: bool,
+    /// True if etcd starts with a number or duration beyond the limits. kvd then takes the nearest limit.
+    pub takes_nearest: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -151,6 +153,7 @@ const fn option(
         experimental: false,
         secret: false,
         needs_value: false,
+        takes_nearest: false,
     }
 }
 
@@ -183,6 +186,11 @@ impl OptionSpec {
 
     const fn needs_value(mut self) -> OptionSpec {
         self.needs_value = true;
+        self
+    }
+
+    const fn takes_nearest(mut self) -> OptionSpec {
+        self.takes_nearest = true;
         self
     }
 

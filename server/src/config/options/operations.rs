@@ -59,6 +59,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "1000",
         "Number of revisions that a compaction removes at a time; 0 means the default.",
     )
+    .takes_nearest()
     .experimental(),
     option(
         "compaction-sleep-interval",
@@ -66,6 +67,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "0s",
         "Pause after each batch that a compaction hashes or removes.",
     )
+    .takes_nearest()
     .experimental(),
     option(
         "feature-gates",
@@ -81,6 +83,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "Interval of data corruption checks, skipped if a compaction has compared the data; 0 \
          disables them.",
     )
+    .takes_nearest()
     .experimental(),
     option(
         "compact-hash-check-time",
@@ -116,6 +119,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "0",
         "Traced calls per million of those that belong to no trace of a client.",
     )
+    .takes_nearest()
     .experimental(),
 ];
 

@@ -106,7 +106,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         Integer(1, 1000),
         "1",
         "Validity of generated certificates in years.",
-    ),
+    )
+    .takes_nearest(),
     option("cipher-suites", List, "", "Allowed cipher suites of TLS 1.2, with Go's names."),
     option("tls-min-version", Choice(&["", "TLS1.2", "TLS1.3"]), "TLS1.2", "Minimum TLS version."),
     option("tls-max-version", Choice(&["", "TLS1.2", "TLS1.3"]), "", "Maximum TLS version."),
@@ -122,7 +123,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         Integer(0, u32::MAX as i64),
         "300",
         "Lifetime of simple tokens in seconds.",
-    ),
+    )
+    .takes_nearest(),
     option("bcrypt-cost", Integer(4, 31), "10", "bcrypt cost factor of password hashes."),
     option(
         "cors",

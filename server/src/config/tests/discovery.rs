@@ -85,11 +85,6 @@ fn incomplete_discovery_options_are_refused() {
             "1 --discovery: the discovery service of etcd's v2 API, which etcd has removed, is not \
              supported; use --discovery-endpoints and --discovery-token",
         ),
-        (
-            "--discovery-fallback proxy",
-            "1 --discovery-fallback: the v2 proxy is not supported; leave it out: a failed \
-             discovery ends the process",
-        ),
     ] {
         assert_eq!(error(args, ""), want);
     }

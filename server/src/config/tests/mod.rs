@@ -337,6 +337,12 @@ fn one_member_can_have_several_peer_urls() {
 }
 
 #[test]
+fn an_empty_list_of_urls_is_the_default() {
+    let given = config("--listen-peer-urls= --listen-client-urls=", "");
+    assert_eq!(given.listen_peer_urls, Config::default().listen_peer_urls);
+}
+
+#[test]
 fn values_accept_units() {
     for (args, want) in [
         ("--quota-backend-bytes 8GiB", Some(8u64 << 30)),
@@ -349,10 +355,10 @@ fn values_accept_units() {
     for (text, want) in [("500", 500), ("0.5s", 500), ("1m", 60_000), ("1m1.5s", 61_500)] {
         assert_eq!(value::milliseconds(text).unwrap(), Duration::from_millis(want), "{text}");
     }
-    for text in ["", "s", "5", "-5s", "5 s", "5x", "1.2.3s", "5s5", "1e3s", "99999999h"] {
+    for text in ["", "s", "5", "-5s", "5x", "1.2.3s", "5s5", "1e3s", "99999999h"] {
         assert!(value::duration(text).is_err(), "{text}");
     }
-    for text in ["", "MiB", "1.5GiB", "9999999TiB", "12 34", "0x10"] {
+    for text in ["", "MiB", "9999999TiB", "12 34"] {
         assert!(value::bytes(text).is_err(), "{text}");
     }
     let config = config("--log-outputs stdout,default,/tmp/x --grpc-keepalive-interval 0", "");

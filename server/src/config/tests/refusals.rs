@@ -18,10 +18,6 @@ fn wrong_command_lines_exit_with_2() {
         ("start", "2 \"start\": kvd takes options only; options start with --, see kvd --help"),
         ("--max-txn-ops x", "2 --max-txn-ops: must be a whole number, not \"x\"; see kvd --help"),
         (
-            "--max-txn-ops 0",
-            "2 --max-txn-ops: must be between 1 and 2147483647, not 0; see kvd --help",
-        ),
-        (
             "--grpc-keepalive-min-time 5",
             "2 --grpc-keepalive-min-time: needs a unit, as in 5ms, 5s, 5m or 5h; see kvd --help",
         ),
@@ -269,10 +265,6 @@ fn contradictory_options_are_refused() {
         (
             "--listen-peer-urls localhost:2380",
             "2 --listen-peer-urls: \"localhost:2380\" cannot be used: a URL must start with http://, as in http://127.0.0.1:2379; see kvd --help",
-        ),
-        (
-            "--watch-progress-notify-interval 50ms",
-            "2 --watch-progress-notify-interval: must be at least 100ms, not 50ms; correct --watch-progress-notify-interval",
         ),
         (
             "--server-version 3.6",

@@ -5,7 +5,8 @@ use std::sync::{Arc, LazyLock};
 use bytes::{Buf as _, Bytes, BytesMut};
 use hyper::body::Body;
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
+use serde_json::Value;
 use tonic::Status;
 
 use super::{json, read_piece};
@@ -131,8 +132,44 @@ pub(super) fn first(
     let mut json = serde_json::Deserializer::from_slice(&bytes[..length]);
     let message =
         DynamicMessage::deserialize_with_options(kind.clone(), &mut json, &DESERIALIZE_OPTIONS)
-            .map_err(invalid)?;
+            .or_else(|error| {
+                let mut json = serde_json::from_slice(&bytes[..length])?;
+                normalize(&mut json, &Kind::Message(kind.clone()));
+                DynamicMessage::deserialize_with_options(kind.clone(), json, &DESERIALIZE_OPTIONS)
+                    .map_err(|_| error)
+            });
+    let message = message.map_err(invalid)?;
     Ok(Some((message.encode_to_vec().into(), length)))
+}
+
+/// Rewrites the spellings that etcd takes and the library does not: line ends in base64, and whole numbers with
+/// a fraction or an exponent.
+fn normalize(json: &mut Value, kind: &Kind) {
+    match (kind, &mut *json) {
+        (_, Value::Array(items)) => items.iter_mut().for_each(|item| normalize(item, kind)),
+        (Kind::Message(message), Value::Object(fields)) => {
+            for (name, value) in fields {
+                if let Some(field) =
+                    message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name))
+                {
+                    normalize(value, &field.kind());
+                }
+            }
+        }
+        (Kind::Bytes, Value::String(text)) => text.retain(|c| c != '\r' && c != '\n'),
+        (Kind::Enum(_) | Kind::Int64 | Kind::Uint64 | Kind::Int32 | Kind::Uint32, value) => {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let is_json = text.trim() == text && text.parse::<serde_json::Number>().is_ok();
+            let number =
+                base::text::parse_integer(&text).ok().and_then(serde_json::Number::from_i128);
+            // A larger float has lost digits.
+            let is_exact = value.as_f64().is_none_or(|float| float.abs() < 2f64.powi(53));
+            if let Some(number) = number.filter(|_| is_json && is_exact) {
+                *value = number.into();
+            }
+        }
+        _ => {}
+    }
 }
 
 type Skipped = serde::de::IgnoredAny;

@@ -19,6 +19,9 @@ pub struct CertificateInfo {
 }
 
 impl CertificateInfo {
+    /// Time before its expiry at which a certificate gets a warning, long enough for a renewal by hand.
+    pub const EXPIRES_SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+
     /// Parses a certificate. Returns None if it cannot be read.
     pub fn read(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
         let (_, parsed) = parse_x509_certificate(der).ok()?;
@@ -31,6 +34,24 @@ impl CertificateInfo {
             not_after_text: validity.not_after.to_string(),
             names: names(der).ok()?,
         })
+    }
+
+    pub fn validity_warning(&self, now: SystemTime) -> Option<String> {
+        let Self { subject, not_before_text: since, not_after_text: until, .. } = self;
+        let what = if self.not_before > now {
+            format!(
+                "is not valid before {since}: kvd starts with it, but others reject it until then; check this machine's clock"
+            )
+        } else if self.not_after < now {
+            format!(
+                "expired on {until}: kvd starts with it, but others reject it; renew it, and a running member reloads it"
+            )
+        } else if self.not_after < now + Self::EXPIRES_SOON {
+            format!("expires on {until}")
+        } else {
+            return None;
+        };
+        Some(format!("the certificate of \"{subject}\" {what}"))
     }
 
     /// True if the certificate is valid for this host name or address.

@@ -95,6 +95,10 @@ impl TlsContexts {
         let (joins, joining) = joins.unzip();
         let clients = with_self_signed("client", &config.client_tls, &config.listen_client_urls)?;
         let members = with_self_signed("peer", &config.peer_tls, &config.listen_peer_urls)?;
+        // Those in --pki-dir are renewed.
+        if config.join.pki_dir.is_none() {
+            warn_of_validity([&clients, &members]);
+        }
         Ok(TlsContexts {
             clients: accept(Role::Client, &clients)?.map(|it| Arc::new(it.with_joins(joins))),
             members: accept(Role::Member, &members)?.map(Arc::new),
@@ -103,6 +107,18 @@ impl TlsContexts {
             certificate_for_peers: members.server_key_pair.as_ref().map(|pair| pair.cert.clone()),
             to_members: Arc::new(Connector::new(&members)?.with_local_ip(config.peer_local_ip)),
         })
+    }
+}
+
+fn warn_of_validity(all: [&Settings; 2]) {
+    let pairs = all.into_iter().flat_map(|it| [&it.server_key_pair, &it.client_key_pair]).flatten();
+    for file in pairs.map(|pair| &pair.cert).collect::<std::collections::BTreeSet<_>>() {
+        let chain = x509::certificates(file).unwrap_or_default();
+        for what in chain.iter().filter_map(|der| {
+            CertificateInfo::read(der)?.validity_warning(std::time::SystemTime::now())
+        }) {
+            tracing::warn!("{}: {what}", file.display());
+        }
     }
 }
 

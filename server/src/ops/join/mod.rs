@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 
 use self::admission::Admitter;
 use crate::config::Config;
+use crate::consensus::Unavailable;
 use crate::net::tls::{self, Connector, Stream, pki};
 use crate::raft::Identity;
 use crate::replica::Replica;
@@ -41,8 +42,8 @@ use crate::stop::PermanentFailure;
 pub use self::auto_replace::addresses;
 pub use self::membership::{update_peer_urls, warn_of_lost_address};
 
-/// Interval at which a member checks if its certificates are due. Short, because the clock may jump.
-const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Interval at which a member checks its certificates and tokens. Short, because the clock may be set.
+const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Pause between two attempts of a step that needs a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -65,6 +66,12 @@ pub async fn start(
         tracing::warn!("{error:#}");
     }
     tokens::import_first(replica, dir).await;
+    let own = replica.clone();
+    tokio::spawn(async move {
+        while tokens::follow_clock(&own).await != Err(Unavailable::Stopped) {
+            tokio::time::sleep(RENEWAL_CHECK_INTERVAL_MAX).await;
+        }
+    });
     tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), config).serve(joining));
     if config.join.auto_replace.is_some() {
         tokio::spawn(auto_replace::keep_addresses(replica.clone(), dir.clone(), id));
@@ -89,12 +96,15 @@ pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFa
 /// Renews the certificates in `--pki-dir` for as long as the member runs.
 pub async fn keep_renewing(config: Config) {
     let interval = (config.join.certificate_lifetime / 12).min(RENEWAL_CHECK_INTERVAL_MAX);
+    let mut logged = None;
     while config.join.pki_dir.is_some() {
         tokio::time::sleep(interval).await;
         let config = config.clone();
         let renewed = tokio::task::spawn_blocking(move || pki::renew_certificates(&config)).await;
-        if let Ok(Err(error)) = renewed {
-            tracing::warn!("{error:#}");
+        let failure = renewed.ok().and_then(Result::err).map(|error| format!("{error:#}"));
+        if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
+            tracing::warn!("{failure}");
         }
+        logged = failure;
     }
 }

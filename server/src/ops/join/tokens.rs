@@ -1,8 +1,11 @@
 //! The tokens of the cluster: one replicated record for each, by the hash of the token.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use base::panics::lock;
 use proto::kvdpb::JoinToken;
 use proto::kvdpb::join_token::State;
 use serde::{Deserialize, Serialize};
@@ -19,6 +22,12 @@ const KEPT_SECONDS: i64 = 7 * 24 * 3600;
 
 /// File in `--pki-dir` with the token of `kvd init`, which runs before the member does.
 pub const FIRST_TOKEN_FILE: &str = "first-token.json";
+
+/// Seconds by which the clock must be set before the tokens are moved with it.
+const CLOCK_STEP_MIN: u64 = 60;
+
+/// The ends of the tokens that this process has added, by [`uptime`], which is never set.
+static DEADLINES: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
 /// A token that is not in the cluster yet.
 #[derive(Debug, Deserialize, Serialize)]
@@ -91,12 +100,37 @@ fn read(replica: &Replica, hash: &str) -> Record<TokenRecord> {
 /// Returns all tokens, linearizably.
 pub async fn list(replica: &Replica) -> Result<Vec<StoredToken>, Unavailable> {
     replica.read_barrier().await?;
+    follow_clock(replica).await?;
     let records = replica.store().records(RECORD_PREFIX).into_iter();
     let decoded = records.filter_map(|(hash, _)| {
         let stored = read(replica, &hash);
         Some(StoredToken { hash, record: stored.value.clone()?, stored })
     });
     Ok(decoded.collect())
+}
+
+/// Gives the tokens of this process the rest of their time if the clock was set since they were added.
+pub(super) async fn follow_clock(replica: &Replica) -> Result<(), Unavailable> {
+    let deadlines = lock(&DEADLINES).clone();
+    for (hash, deadline) in deadlines {
+        let Some(left) = uptime().map(|uptime| deadline.saturating_sub(uptime)) else { break };
+        let (stored, expires) = (read(replica, &hash), now().saturating_add_unsigned(left));
+        // A token whose time is over is never made later.
+        let is_wrong = |it: &TokenRecord| {
+            it.expires.abs_diff(expires) > CLOCK_STEP_MIN && (left > 0 || it.expires > expires)
+        };
+        if let Some(record) = stored.value.clone().filter(is_wrong) {
+            stored.swap(replica, Some(&TokenRecord { expires, ..record })).await?;
+        } else if left == 0 {
+            lock(&DEADLINES).remove(&hash);
+        }
+    }
+    Ok(())
+}
+
+/// Seconds since the machine started. Unlike `Instant`, they go on while it is suspended.
+fn uptime() -> Option<u64> {
+    std::fs::read_to_string("/proc/uptime").ok()?.split('.').next()?.parse().ok()
 }
 
 /// Adds a token, unless the cluster has it already.
@@ -106,6 +140,8 @@ pub async fn add(replica: &Replica, new: &NewToken) -> Result<StoredToken, Unava
     let record = TokenRecord { expires, uses: *uses, replaces: *replaces, ..Default::default() };
     let token = StoredToken { hash: hash.clone(), record, stored: read(replica, hash) };
     if token.stored.value.is_none() {
+        lock(&DEADLINES)
+            .extend(uptime().map(|uptime| (hash.clone(), uptime.saturating_add(ttl.as_secs()))));
         token.save(replica).await?;
     }
     Ok(token)

@@ -267,15 +267,10 @@ impl RaftNetworkV2<Types> for PeerLink {
         };
         let answer = answer.map_err(|error| {
             peer.send_failures.add(1);
-            METRICS
-                .raft
-                .heartbeat_failures
-                .add(u64::from(self.channel_kind == PeerChannelKind::Heartbeat));
             to_rpc_error(&error)
         })?;
         peer.set_lost_data(false);
         if self.channel_kind == PeerChannelKind::Heartbeat {
-            peer.round_trips.record(began.elapsed());
             self.incarnations.record_answer(self.connection.to, answer.incarnation, began);
         }
         let answer = wire::to_appended(answer, &request).map_err(malformed)?;

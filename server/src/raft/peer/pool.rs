@@ -17,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use proto::peer::Identity;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::reads_client::ReadsClient;
+use store::mvcc::Member;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
@@ -94,6 +95,20 @@ impl AddressBook {
     /// Adds the URLs that a member had when it was added to the cluster.
     pub fn add_bootstrap_urls(&self, id: u64, peer_urls: &[String]) {
         lock(&self.bootstrap_urls).entry(id).or_insert_with(|| peer_urls.to_vec());
+    }
+
+    /// Returns the member table, or the founders until that is known here.
+    pub fn members(&self) -> Vec<Member> {
+        let members = self.store_handle.load().members();
+        if !members.is_empty() {
+            return members;
+        }
+        let founder = |(id, urls): (&u64, &Vec<String>)| Member {
+            id: *id,
+            peer_urls: urls.clone(),
+            ..Member::default()
+        };
+        lock(&self.bootstrap_urls).iter().map(founder).collect()
     }
 
     fn urls(&self, id: u64) -> Vec<String> {

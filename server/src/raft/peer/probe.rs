@@ -49,14 +49,17 @@ async fn run(context: RaftContext, pool: PeerPool) {
     probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         probes.tick().await;
-        let mut others = context.store_handle.load().members();
+        let mut others = pool.address_book().members();
         others.retain(|member| member.id != context.member_id);
         let results = join_all(others.iter().map(|member| probe(&context, &pool, member.id))).await;
         let answered = others.iter().zip(&results).filter(|(_, result)| result.is_ok());
         context.reachable_peers.replace(answered.map(|(member, _)| member.id).collect());
         let now = Instant::now();
         for (member, result) in others.iter().zip(&results) {
-            METRICS.raft.peer(member.id).set_reachable(result.is_ok());
+            let peer = METRICS.raft.peer(member.id);
+            peer.set_reachable(result.is_ok());
+            *lock(&peer.failure) =
+                result.as_ref().err().map(|why| format!("{}: {why}", title(member)));
             reachability.probed(member, result, now);
             if let Ok(version) = result
                 && etcd_versions.insert(member.id, version.clone()).is_none()
@@ -77,6 +80,7 @@ fn reset_gauges_of_removed(context: &RaftContext) {
     for (_, peer) in lock(&METRICS.raft.peers).iter().filter(|(id, _)| store.is_removed(*id)) {
         peer.set_reachable(false);
         peer.set_lost_data(false);
+        *lock(&peer.failure) = None;
     }
 }
 
@@ -95,10 +99,28 @@ async fn probe(context: &RaftContext, pool: &PeerPool, id: u64) -> Result<String
     let request = LeasesRequest { identity: Some(connection.identity()), questions: Vec::new() };
     let (call_started, call) = (Instant::now(), connection.client.ask_leases(request));
     let answer = with_timeout(context.election_timeout, call).await;
-    let answer = answer.map_err(|error| error.to_string())?;
+    let answer = answer.map_err(|error| explain(&error.to_string()))?;
+    METRICS.raft.peer(id).round_trips.record(call_started.elapsed());
     context.incarnations.record_answer(id, answer.incarnation, call_started);
     let version = answer.etcd_version;
     Ok(if version.is_empty() { versions::DEFAULT_PEER_VERSION.to_owned() } else { version })
+}
+
+/// Adds the likely cause to the errors of HTTP/2 and TLS that do not name it.
+fn explain(error: &str) -> String {
+    let signs = [
+        "frame with invalid size",
+        "broken pipe",
+        "NoApplicationProtocol",
+        "HTTP status code",
+        "response with status",
+    ];
+    match signs.iter().any(|sign| error.contains(sign)) {
+        true => format!(
+            "{error} (check that this is the peer port of a kvd, with the right scheme, and that a proxy before it passes HTTP/2)"
+        ),
+        false => error.to_owned(),
+    }
 }
 
 /// Logs that a member is unreachable, or reachable again, once that has lasted for

@@ -138,6 +138,8 @@ pub struct Peer {
     /// 1 while it can be reached.
     pub active: Counter,
     pub disconnected: Counter,
+    /// Its name, and the reason why the last probe has failed.
+    pub failure: Mutex<Option<String>>,
     /// 1 if it stopped because its disk has lost acknowledged writes.
     pub lost_data: Counter,
     /// Index of the last log entry that it has acknowledged to this member as leader.
@@ -393,6 +395,7 @@ impl Raft {
             round_trips: Histogram::new(Buckets::ROUND_TRIP),
             active: Counter::new(),
             disconnected: Counter::new(),
+            failure: Mutex::new(None),
             lost_data: Counter::new(),
             match_index: AtomicU64::new(0),
             snapshots_sent: Transfers::new(),

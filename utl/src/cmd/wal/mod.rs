@@ -150,10 +150,10 @@ struct Dump {
     #[arg(value_hint = ValueHint::DirPath)]
     data_dir: PathBuf,
     /// Index of the first entry to show
-    #[arg(long, value_name = "INDEX", default_value_t = 1, hide_default_value = true)]
+    #[arg(long, value_name = "INDEX", default_value_t = 1, hide_default_value = true, value_parser = text::parse_integer::<u64>)]
     from: u64,
     /// Index of the last entry to show
-    #[arg(long, value_name = "INDEX", default_value_t = u64::MAX, hide_default_value = true)]
+    #[arg(long, value_name = "INDEX", default_value_t = u64::MAX, hide_default_value = true, value_parser = text::parse_integer::<u64>)]
     to: u64,
     /// Show only commands that put or delete keys with this prefix; lease revocations name no keys
     /// and are left out

@@ -55,9 +55,15 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
             new_cluster(survey)
         )
     } else {
-        "check the network between the members: each must reach the peer URLs of all others, which \
-         'kvctl member list' shows"
-            .to_owned()
+        let failures = survey.answering().flat_map(|(member, answer)| {
+            let peers = answer.metrics.iter().flat_map(|metrics| &metrics.unreachable_peers);
+            peers.map(|peer| format!(". {} cannot reach {peer}", member.title()))
+        });
+        format!(
+            "check the network between the members: each must reach the peer URLs of all others, which \
+             'kvctl member list' shows{}",
+            failures.collect::<String>()
+        )
     };
     vec![
         Finding::new(Severity::Urgent, "the cluster has no leader", WITHOUT_A_LEADER, fix)

@@ -26,6 +26,7 @@ fn cluster() -> Survey {
 
 fn answer(member_id: u64) -> MemberAnswer {
     let metrics = MemberMetrics {
+        unreachable_peers: Vec::new(),
         backups: Default::default(),
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
         notify_error: None,

@@ -1,11 +1,9 @@
 //! Keys of signed tokens, read from files. Each key is for one method only.
 
-use std::fs;
 use std::path::Path;
 use std::str::FromStr;
 
-use anyhow::{Context, anyhow, bail};
-use base::text;
+use anyhow::{anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::Jwk;
@@ -134,9 +132,7 @@ impl PublicKey {
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    fs::read(path)
-        .and_then(|bytes| Ok(text::decode(bytes)?))
-        .with_context(|| format!("read {}", path.display()))
+    Ok(x509::read_pem(path)?)
 }
 
 fn unusable(method: Method, why: &dyn std::fmt::Display) -> anyhow::Error {

@@ -18,7 +18,7 @@ use crate::net::listen::{self, TcpOptions};
 use crate::ops::backup::target::{Bucket, Directory};
 use crate::process::member::unused_data;
 use crate::process::takeover::EtcdMember;
-use crate::process::{bootstrap, new_cluster};
+use crate::process::{bootstrap, new_cluster, ownership};
 use crate::telemetry::logging;
 
 pub(super) fn run_checks(settings: &Settings, config: &Config) -> Findings {
@@ -102,6 +102,10 @@ fn check_backups(context: &mut PreflightContext<'_>) {
 fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
     let config = context.config;
     let path = config.data_dir.as_path();
+    if let Some((why, remedy)) = ownership::foreign_file(config) {
+        context.problem("data-dir", why, remedy);
+        return true;
+    }
     let has_data = match DataDir::read_identity(path) {
         Ok(identity) => identity.is_some(),
         Err(DataDirError::Etcd { .. }) => return check_etcd_data(context),

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use rustls::pki_types::UnixTime;
 use x509::{ChainCheck, Usage};
@@ -11,10 +11,6 @@ use super::PreflightContext;
 use crate::config::Url;
 use crate::config::tls::KeyPair;
 use crate::net::tls::{self, CertificateInfo};
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Time before its expiry at which a certificate gets a warning, long enough for a renewal by hand.
-const EXPIRES_SOON: Duration = DAY.saturating_mul(30);
 
 pub(super) fn check_tls(context: &mut PreflightContext<'_>, now: SystemTime) {
     let config = context.config;
@@ -89,7 +85,9 @@ fn check_own_certificate(
             context.problem(cert_option, why, "name a PEM file with certificates only");
             return;
         };
-        check_validity(context, cert_option, &pair.cert, &certificate, now);
+        if let Some(what) = certificate.validity_warning(now) {
+            context.warning(cert_option, format!("{}: {what}", pair.cert.display()));
+        }
         if at > 0 {
             continue;
         }
@@ -105,35 +103,6 @@ fn check_own_certificate(
             );
             context.warning(cert_option, what);
         }
-    }
-}
-
-fn check_validity(
-    context: &mut PreflightContext<'_>,
-    option: &str,
-    path: &Path,
-    certificate: &CertificateInfo,
-    now: SystemTime,
-) {
-    let (path, subject) = (path.display(), &certificate.subject);
-    if certificate.not_before > now {
-        let since = &certificate.not_before_text;
-        let what = format!(
-            "{path}: the certificate of \"{subject}\" is not valid before {since}: kvd starts \
-             with it, but others reject it until then; check this machine's clock"
-        );
-        context.warning(option, what);
-    } else if certificate.not_after < now {
-        let until = &certificate.not_after_text;
-        let what = format!(
-            "{path}: the certificate of \"{subject}\" expired on {until}: kvd starts with it, \
-             but others reject it; renew it, and a running member reloads it"
-        );
-        context.warning(option, what);
-    } else if certificate.not_after < now + EXPIRES_SOON {
-        let until = &certificate.not_after_text;
-        let what = format!("{path}: the certificate of \"{subject}\" expires on {until}");
-        context.warning(option, what);
     }
 }
 
@@ -178,7 +147,7 @@ fn check_authorities(context: &mut PreflightContext<'_>, option: &str, now: Syst
         let what = format!("{}: {what}", path.display());
         context.warning(option, what);
     }
-    for one in valid.iter().filter(|one| one.not_after < now + EXPIRES_SOON) {
+    for one in valid.iter().filter(|one| one.not_after < now + CertificateInfo::EXPIRES_SOON) {
         let what = format!("{}: {}", path.display(), text(one));
         context.warning(option, what);
     }

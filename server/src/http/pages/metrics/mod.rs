@@ -59,7 +59,7 @@ fn consensus(text: &mut MetricsPage) {
         ),
         (
             "etcd_server_heartbeat_send_failures_total",
-            "Heartbeats that a member did not answer in time.",
+            "Heartbeats that this member has sent late as leader.",
             &raft.heartbeat_failures,
         ),
         (
@@ -259,6 +259,13 @@ fn peers(text: &mut MetricsPage, sources: &MemberMetrics) {
     for (id, peer) in &peers {
         let labels = [("Local", own.as_str()), ("Remote", id.as_str())];
         text.series(name, &labels, peer.disconnected.get());
+    }
+    let failures: Vec<String> =
+        peers.iter().filter_map(|(_, peer)| lock(&peer.failure).clone()).collect();
+    if !failures.is_empty() {
+        let name = "kvd_network_peer_unreachable";
+        text.family(name, "gauge", "1 for each member that has not answered its last probe.");
+        failures.iter().for_each(|reason| text.series(name, &[("reason", reason)], 1u64));
     }
     let name = "kvd_network_peer_lost_data";
     text.family(

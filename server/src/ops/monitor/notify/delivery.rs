@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use base::text;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use client::health::Severity;
+use client::transport::split_login;
 use http::Request;
-use http::header::CONTENT_TYPE;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde::Serialize;
 use tokio::sync::oneshot;
 
@@ -91,7 +94,13 @@ impl<'a> Message<'a> {
     }
 
     fn request(&self, config: &NotifyConfig) -> http::Result<Request<String>> {
-        let request = Request::post(&config.url);
+        let (url, login) = split_login(&config.url.to_string());
+        let request = login.into_iter().fold(Request::post(url), |request, (user, password)| {
+            request.header(
+                AUTHORIZATION,
+                format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))),
+            )
+        });
         let json = match config.format {
             NotifyFormat::Ntfy => {
                 let priority = match (self.state, self.severity) {

@@ -1,0 +1,42 @@
+//! Explains a start that fails because another user, usually root, has made files of the member.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use base::text::shell_word;
+use rustix::fs::{Access, access};
+use rustix::process::{getegid, geteuid};
+
+use crate::config::Config;
+
+/// Returns the problem and its remedy if this process may not use a file of the member that another user owns.
+pub fn foreign_file(config: &Config) -> Option<(String, String)> {
+    let dir = &config.data_dir;
+    let in_dir = is_foreign(dir).then(|| dir.clone()).or_else(|| find(&dir.join("member")));
+    let (top, file) = in_dir.map(|file| (dir, file)).or_else(|| {
+        let log = config.wal_dir.as_ref()?;
+        Some((log, find(log)?))
+    })?;
+    let (owner, user, group) =
+        (fs::metadata(&file).ok()?.uid(), geteuid().as_raw(), getegid().as_raw());
+    let owner = if owner == 0 { "root".to_owned() } else { format!("user {owner}") };
+    let top = std::path::absolute(top).ok()?;
+    Some((
+        format!("{} belongs to {owner}, and kvd runs as user {user}", file.display()),
+        format!("run: sudo chown -R {user}:{group} {}", shell_word(top)),
+    ))
+}
+
+fn find(path: &Path) -> Option<PathBuf> {
+    if is_foreign(path) {
+        return Some(path.to_owned());
+    }
+    let entries = fs::read_dir(path).ok()?.flatten();
+    entries.filter(|entry| entry.file_name() != "lost+found").find_map(|entry| find(&entry.path()))
+}
+
+fn is_foreign(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.uid() != geteuid().as_raw())
+        && access(path, Access::READ_OK | Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS)
+}
