@@ -9,7 +9,7 @@ use proto::internal::Command;
 use store::cluster::{InitialMember, InitialMembers, Url};
 use store::engine::{Engine, SledEngine, SledOptions};
 use store::mvcc::{ApplyInput, Member, Store, StoreOptions};
-use store::snapshot::{self, Checksum, Snapshot};
+use store::snapshot::{self, Snapshot};
 use store::{Fatal, LogId};
 
 use crate::log::{self, Entry};
@@ -36,10 +36,9 @@ impl DataDir {
             return Err(Error::Unusable(message));
         }
         let wal = wal.map_or_else(|| member.join("wal"), Path::to_owned);
-        let (mut database, snap) =
-            (Database::open(&database, Checksum::Skip)?, member.join("snap"));
+        let (mut database, snap) = (Database::open_in_data_dir(&database)?, member.join("snap"));
         if let Some(received) = received_database(&snap, database.snapshot.state().applied.index) {
-            database.snapshot = Database::open(&received, Checksum::Skip)?.snapshot;
+            database.snapshot = Database::open_in_data_dir(&received)?.snapshot;
         }
         Ok(Self { database, snap, wal })
     }

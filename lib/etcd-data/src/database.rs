@@ -18,7 +18,20 @@ pub struct Database {
 }
 
 impl Database {
+    /// Opens a file that a user has named, which may be packed or a pipe.
     pub fn open(path: &Path, checksum: Checksum) -> Result<Self, Error> {
+        Self::open_with(path, || Snapshot::open_given(path, checksum))
+    }
+
+    /// Opens a file of a data directory. Any other content than a database is damage there.
+    pub(crate) fn open_in_data_dir(path: &Path) -> Result<Self, Error> {
+        Self::open_with(path, || Snapshot::open(path, Checksum::Skip))
+    }
+
+    fn open_with(
+        path: &Path,
+        read: impl FnOnce() -> Result<Snapshot, Fatal>,
+    ) -> Result<Self, Error> {
         // A pipe must be opened only once.
         let lock = path.is_file().then(|| File::open(path)).transpose();
         let lock = lock.map_err(|error| Fatal::io("open", path, error))?;
@@ -29,7 +42,7 @@ impl Database {
                 path.display()
             )));
         }
-        let snapshot = Snapshot::open_given(path, checksum)?;
+        let snapshot = read()?;
         check_version(path, &snapshot)?;
         Ok(Self { snapshot, lock })
     }
