@@ -189,8 +189,8 @@ back_to_backup_before() {
   on pi1 "kvctl put greeting later"
   # kvd restore refuses a newer backup that is damaged, and does not change the data.
   on pi2 "cp -r /mnt/usb/kvd damaged && echo damaged >damaged/kvd-1-29990101T000000Z-r9.db
-    { kvd restore damaged 2>&1 || true; } | grep 'Use another snapshot'
-    { kvd restore damaged --check 2>&1 || true; } | grep 'Use another snapshot'
+    { kvd restore damaged 2>&1 || true; } | grep 'it is not a snapshot'
+    { kvd restore damaged --check 2>&1 || true; } | grep 'it is not a snapshot'
     { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'no backup is that old'
     kvctl get greeting | grep later; cp /var/lib/kvd/pki/ca.crt ."
 }

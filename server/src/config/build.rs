@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::origin::Origin;
-use super::settings::{Settings, bytes, words};
+use super::settings::{REQUEST_BYTES_MAX, Settings, bytes, words};
 use super::{
     AutoCompaction, BackupConfig, CampaignOptions, ClusterState, Config, Discovery, Error,
     GrpcKeepalive, HistoryConfig, HttpConfig, InitialMember, JoinConfig, MonitorConfig,
@@ -13,18 +13,14 @@ use super::{
     value,
 };
 use crate::config::memory;
-use crate::limits;
 
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// etcd warns above it, because a snapshot then takes long to send.
 const QUOTA_BYTES_RECOMMENDED: u64 = 8 << 30;
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
-/// A request of this size, with the entries before it, fits into a message to a peer.
-pub(super) const REQUEST_BYTES_MAX: i64 = limits::PEER_MESSAGE_BYTES_MAX as i64 / 2;
 /// 1 TiB: more than any cache needs, and within the range of `usize` on 64-bit machines.
 const MEMORY_BYTES_MAX: i64 = 1 << 40;
 const PROGRESS_NOTIFY_DEFAULT: Duration = Duration::from_secs(600);
-pub(super) const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between the server's pings. More frequent ones would drain the batteries of
 /// clients; gRPC raises shorter intervals, too.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);

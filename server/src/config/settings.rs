@@ -1,13 +1,18 @@
 //! Given values, still as text, each with its origin.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base::text::{parse_integer, parse_size};
 
-use super::build::{PROGRESS_NOTIFY_MIN, REQUEST_BYTES_MAX};
 use super::options::{self, Kind, OptionSpec, State};
 use super::origin::Origin;
 use super::{Error, InitialMember, gates, value};
+use crate::limits;
+
+/// A request of this size, with the entries before it, fits into a message to a peer.
+pub(super) const REQUEST_BYTES_MAX: i64 = limits::PEER_MESSAGE_BYTES_MAX as i64 / 2;
+const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub struct GivenValue {
@@ -51,7 +56,9 @@ impl Settings {
             self.problems.push(Error::new(old.to_string(), why, remedy));
         }
         // As in etcd, an empty list of URLs means the default.
-        if text.is_empty() && matches!(option.kind, Kind::Urls | Kind::ListenUrls) {
+        let has_default_urls =
+            matches!(option.kind, Kind::Urls | Kind::ListenUrls) && !option.default.is_empty();
+        if text.is_empty() && has_default_urls {
             return self.remove_given(option.name);
         }
         let text = match (option.name, text.as_str()) {
