@@ -74,7 +74,9 @@ fn kvd_starts_with_zero_and_extreme_values_where_etcd_does() {
         for (round, value) in values(flag).iter().enumerate() {
             let given = format!("--{}={value}", flag.name);
             let check = ["config", "show", "--advertise-client-urls=http://localhost:2379", &given];
-            if !kvd(&check, &[]).status.success() {
+            if REFUSED.contains(&given.as_str()) {
+                assert!(!kvd(&check, &[]).status.success(), "{given}");
+            } else if !kvd(&check, &[]).status.success() {
                 only_etcd.extend(etcd_starts(&given).then_some(given));
             } else if values(flag).len() > BOOLEANS.len()
                 && !["heartbeat-interval", "election-timeout"].contains(&&*flag.name)
@@ -83,7 +85,6 @@ fn kvd_starts_with_zero_and_extreme_values_where_etcd_does() {
             }
         }
     }
-    only_etcd.retain(|given| !REFUSED.contains(&given.as_str()));
     assert_eq!(only_etcd, [""; 0]);
     for args in taken {
         assert!(args.len() > 8, "{args:?}");
