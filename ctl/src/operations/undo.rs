@@ -262,7 +262,7 @@ pub(crate) fn targets_of_backup(
 }
 
 /// Prints the command that undoes a deletion, if a user at a terminal has made it and the history has it.
-/// `words` name its keys, for a user who may not read all.
+/// `words` name its keys, because the login may lack the permission to read all.
 pub(crate) async fn print_hint(
     session: &Session,
     revision: i64,
