@@ -2,7 +2,8 @@
 //! reports this.
 
 use anyhow::Result;
-use proto::etcdserverpb::LeaseGrantRequest;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::{Cluster, Members};
 
@@ -40,7 +41,7 @@ impl Cluster {
     /// every entry that the member may have.
     ///
     /// # Errors
-    /// If they do not purge that far although lease grants add entries.
+    /// If they do not purge that far although their logs grow.
     pub async fn wait_purged_without(&self, absent: usize) -> Result<()> {
         let others: Vec<usize> =
             self.running_members().into_iter().filter(|member| *member != absent).collect();
@@ -52,8 +53,25 @@ impl Cluster {
             Some(self.status(leader).await?.raft_index)
         };
         let last = self.wait("the leader says how long its log is", last).await?;
-        let purged =
-            async || others.iter().all(|member| self.purged(*member) >= last).then_some(());
+        let purged = async || {
+            if others.iter().all(|member| self.purged(*member) >= last) {
+                return Some(());
+            }
+            // The clients of the test may be too slow for that on a busy machine.
+            self.client(others[0]).await.ok()?.kv.txn(filler()).await.ok()?;
+            None
+        };
         self.wait(&format!("logs are purged up to {last}"), purged).await
+    }
+}
+
+/// Returns a transaction that lengthens the log and changes nothing: its put is in the branch that is not
+/// taken.
+fn filler() -> TxnRequest {
+    let put =
+        PutRequest { key: "filler".into(), value: vec![0; 256 << 10], ..PutRequest::default() };
+    TxnRequest {
+        failure: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+        ..TxnRequest::default()
     }
 }
