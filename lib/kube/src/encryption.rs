@@ -15,7 +15,8 @@ use base64::prelude::BASE64_STANDARD;
 use crypto_secretbox::XSalsa20Poly1305;
 use serde_json::Value;
 
-use crate::{Error, invalid, view};
+use crate::formats::parse_yaml;
+use crate::{Error, invalid};
 
 pub(crate) const PREFIX: &[u8] = b"k8s:enc:";
 const KMS_PREFIX: &[u8] = b"k8s:enc:kms:";
@@ -49,7 +50,7 @@ enum Direction {
 impl Keyring {
     /// Parses the configuration, which is YAML or JSON. An error never contains a secret.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let config = view::parse_yaml(text).ok().filter(|it| it["resources"].is_array());
+        let config = parse_yaml(text).ok().filter(|it| it["resources"].is_array());
         let config = config.ok_or_else(|| {
             invalid("it is no EncryptionConfiguration; give the file of the API server's --encryption-provider-config")
         })?;

@@ -9,6 +9,7 @@
 
 mod definition;
 mod encryption;
+mod formats;
 mod manifest;
 mod object;
 mod protobuf;
@@ -20,9 +21,22 @@ pub mod undelete;
 pub mod view;
 
 pub use encryption::Keyring;
+pub use formats::parse_yaml;
 pub use manifest::rollback;
 pub use object::{Object, merge_patch};
-pub use stored::{Detail, is_object};
+pub use stored::is_object;
+
+/// The warning about an object that an edit would damage.
+const NOT_UTF8: &str = "it has a text that is not UTF-8";
+
+/// The part of an object that is needed. Leaving out the rest saves most of the time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    /// The kind and the metadata, without `managedFields`. There may be more.
+    Metadata,
+    WithoutManagedFields,
+    All,
+}
 
 /// Reason why a value cannot be read or written. The text follows the name of the object and a colon.
 #[derive(Debug, thiserror::Error)]

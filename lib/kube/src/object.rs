@@ -2,10 +2,7 @@
 
 use serde_json::Value;
 
-use crate::stored::{self, Detail};
-use crate::{Error, Keyring, definition, invalid};
-
-pub(crate) const NOT_UTF8: &str = "it has a text that is not UTF-8";
+use crate::{Detail, Error, Keyring, NOT_UTF8, definition, invalid, stored};
 
 #[derive(Clone, Debug)]
 pub struct Object {

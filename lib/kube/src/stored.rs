@@ -3,34 +3,18 @@
 use std::borrow::Cow;
 use std::io::Read as _;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use ciborium::Value as Cbor;
 use flate2::bufread::DeflateDecoder;
 use serde_json::Value;
 
 use crate::encryption::{self, Keyring};
-use crate::{Error, invalid, protobuf};
+use crate::formats::{CBOR, parse_json_or_cbor};
+use crate::{Detail, Error, invalid, protobuf};
 
 /// Size of an object after decompression. An API server stores less than a fourth of it.
 const BYTES_MAX: usize = 16 << 20;
-/// Levels of nesting, as in the parser of JSON.
-pub(crate) const DEPTH_MAX: usize = 128;
 
 const PROTOBUF: &[u8] = b"k8s\0";
 const COMPRESSED: &[u8] = b"\0k8s";
-const CBOR: &[u8] = b"\xd9\xd9\xf7";
-/// The tag of CBOR for bytes that JSON has in base64.
-const BASE64_TAG: u64 = 22;
-
-/// The part of an object that is needed. Leaving out the rest saves most of the time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Detail {
-    /// The kind and the metadata, without `managedFields`. There may be more.
-    Metadata,
-    WithoutManagedFields,
-    All,
-}
 
 /// True if a value is an object in a form that is no text.
 #[must_use]
@@ -107,34 +91,4 @@ fn decompress(value: Cow<'_, [u8]>) -> Result<Cow<'_, [u8]>, Error> {
             "it is compressed with algorithm {other}, which needs a newer kvctl"
         ))),
     }
-}
-
-pub(crate) fn parse_json_or_cbor(bytes: &[u8]) -> Result<Value, Error> {
-    let parsed = match bytes.strip_prefix(CBOR) {
-        Some(cbor) => {
-            ciborium::de::from_reader_with_recursion_limit(cbor, DEPTH_MAX).ok().and_then(json_of)
-        }
-        None => serde_json::from_slice(bytes).ok(),
-    };
-    parsed.ok_or_else(|| invalid("its JSON or CBOR is damaged"))
-}
-
-/// Kubernetes writes texts as byte strings, and marks real bytes with a tag.
-fn json_of(cbor: Cbor) -> Option<Value> {
-    Some(match cbor {
-        Cbor::Null => Value::Null,
-        Cbor::Bool(value) => value.into(),
-        Cbor::Integer(value) => i64::try_from(value).ok()?.into(),
-        Cbor::Float(value) => value.into(),
-        Cbor::Text(text) => text.into(),
-        Cbor::Bytes(text) => String::from_utf8_lossy(&text).into(),
-        Cbor::Tag(BASE64_TAG, bytes) => BASE64_STANDARD.encode(bytes.as_bytes()?).into(),
-        Cbor::Tag(_, inner) => json_of(*inner)?,
-        Cbor::Array(items) => items.into_iter().map(json_of).collect::<Option<_>>()?,
-        Cbor::Map(entries) => {
-            let entry = |(key, value)| Some((json_of(key)?.as_str()?.to_owned(), json_of(value)?));
-            Value::Object(entries.into_iter().map(entry).collect::<Option<_>>()?)
-        }
-        _ => return None,
-    })
 }

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
+use crate::Object;
 use crate::object::remove;
-use crate::{Error, Object, invalid};
 
 pub(crate) const LAST_APPLIED: &str =
     "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
@@ -20,12 +20,6 @@ pub struct Shown {
 pub fn yaml(json: &Value) -> String {
     let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
     serde_saphyr::to_string_with_options(json, options).expect("any JSON has a form in YAML")
-}
-
-/// Parses YAML or JSON.
-pub fn parse_yaml(text: &str) -> Result<Value, Error> {
-    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { with_snippet: false })
-        .map_err(invalid)
 }
 
 /// Returns two versions as YAML for a diff. That of a missing version is empty.

@@ -1,7 +1,5 @@
 //! Compares the decoder with the fixtures of the published Go modules, which have each type with all its fields
 //! as protobuf and as JSON. `go run -C lib/kube/schema .` puts these modules into Go's cache.
-#![allow(clippy::print_stderr, reason = "a test says that it is skipped")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -74,7 +72,7 @@ fn check(path: &Path) -> Result<bool, String> {
         .encode_edited(b"key", &value, object.json.clone(), &keyring)
         .map_err(|error| error.to_string())?;
     let as_yaml =
-        || difference(&view::parse_yaml(&view::yaml(&object.json)).unwrap(), &object.json);
+        || difference(&kube::parse_yaml(&view::yaml(&object.json)).unwrap(), &object.json);
     let is_newest = path.parent().unwrap().ends_with("HEAD");
     let problems = [
         difference(&object.json, &expected).filter(|_| as_newest.as_ref() != Some(&object.json)),
@@ -93,7 +91,9 @@ fn each_published_fixture_is_decoded_to_its_json_and_survives_an_edit() {
             std::env::var_os("KVD_REQUIRE_ALL").is_none(),
             "the Go modules of Kubernetes are missing"
         );
-        return eprintln!("skipped: the Go modules of Kubernetes are not in Go's cache");
+        // The test runner captures `eprintln`.
+        let note = b"SKIPPED: the Go modules of Kubernetes are not in Go's cache\n";
+        return std::io::Write::write_all(&mut std::io::stderr(), note).unwrap();
     };
     let (mut checked, mut problems) = (0, Vec::new());
     for entry in folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()) {

@@ -84,7 +84,7 @@ impl Edit {
             .iter()
             .for_each(|warning| print::kvctl_note(&format!("{target}: {warning}")));
         if let Some(patch) = &self.patch {
-            let patch = view::parse_yaml(patch)
+            let patch = kube::parse_yaml(patch)
                 .map_err(|error| Failure::bad_arguments(format!("--patch: {error}")))?;
             let mut edited = object.json.clone();
             kube::merge_patch(&mut edited, &patch);
@@ -93,7 +93,7 @@ impl Edit {
         let file = run_editor(&decoder.require(&kv, Detail::WithoutManagedFields)?)?;
         let stored = async {
             let mut edited =
-                view::parse_yaml(&text::read(file.path()).map_err(failed)?).map_err(failed)?;
+                kube::parse_yaml(&text::read(file.path()).map_err(failed)?).map_err(failed)?;
             let managed = object.json["metadata"].get("managedFields");
             if let Some((metadata, managed)) =
                 edited.get_mut("metadata").and_then(Value::as_object_mut).zip(managed)

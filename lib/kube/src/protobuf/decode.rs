@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 
 use super::UNKNOWN_FIELD;
 use super::wire::{Item, Message, damaged};
+use crate::formats::{DEPTH_MAX, parse_json_or_cbor};
 use crate::schema::{self, IfEmpty, JSON_SCHEMA, Type};
-use crate::stored::{DEPTH_MAX, parse_json_or_cbor};
 use crate::{Detail, Error, invalid};
 
 pub(super) struct Decoder {
@@ -145,7 +145,7 @@ impl Decoder {
 
     fn text(&mut self, bytes: &[u8]) -> String {
         String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| {
-            self.warn(crate::object::NOT_UTF8.to_owned());
+            self.warn(crate::NOT_UTF8.to_owned());
             String::from_utf8_lossy(bytes).into_owned()
         })
     }

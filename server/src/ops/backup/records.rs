@@ -9,14 +9,13 @@ use serde::{Deserialize, Serialize};
 use store::mvcc::{Member, Store};
 
 use super::files::BackupFile;
-use super::log::pieces::Timeline;
+use super::log::pieces::{TIMELINE_RECORD, Timeline};
 use crate::consensus::Unavailable;
 use crate::replica::Replica;
 use crate::replica::records::Record;
 
 const CLAIM: &str = "backup/claim";
 const ENDED: &str = "backup/ended";
-pub const TIMELINE: &str = "backup/timeline";
 const REPORT_PREFIX: &str = "backup/member/";
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -54,7 +53,7 @@ impl Report {
 }
 
 pub(super) fn timeline(store: &Store) -> Record<Timeline> {
-    Record::read(store, TIMELINE.to_owned())
+    Record::read(store, TIMELINE_RECORD.to_owned())
 }
 
 pub(super) fn claim(store: &Store) -> Record<Claim> {

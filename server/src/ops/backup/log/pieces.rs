@@ -16,8 +16,10 @@ use store::mvcc::RECORDS;
 use store::snapshot::Snapshot;
 
 use crate::ops::backup::files::ENCRYPTED_SUFFIX;
-use crate::ops::backup::records::TIMELINE;
 use crate::storage::frame;
+
+/// The replicated record that has the [`Timeline`].
+pub const TIMELINE_RECORD: &str = "backup/timeline";
 
 /// Names one sequence of log entries. A cluster that is restored or forced has a new one, because it gives
 /// other entries the same indexes.
@@ -27,7 +29,7 @@ pub struct Timeline(pub u64);
 impl Timeline {
     /// Returns the timeline that a backup belongs to.
     pub fn of(backup: &Snapshot) -> Option<Self> {
-        let record = backup.state().tables.get(RECORDS)?.get(TIMELINE.as_bytes())?;
+        let record = backup.state().tables.get(RECORDS)?.get(TIMELINE_RECORD.as_bytes())?;
         serde_json::from_slice(record).ok()
     }
 
