@@ -3,12 +3,11 @@
 //! sockets.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use harness::{Node, NodeOptions, Target, etcd_is_required};
+use harness::{Node, NodeOptions, Target, has_programs};
 use prost::Message as _;
 use proto::etcdserverpb::StatusResponse;
 
@@ -52,9 +51,7 @@ fn a_url_as_authority_is_served() {
 /// Returns true if etcdctl is installed. Without it the test is skipped, or fails if etcd is
 /// required.
 fn has_etcdctl() -> bool {
-    let is_installed = Path::new(ETCDCTL).exists();
-    assert!(is_installed || !etcd_is_required(), "no {ETCDCTL}, and KVD_REQUIRE_ETCD is set");
-    is_installed
+    has_programs(&["etcdctl"])
 }
 
 fn etcdctl(node: &Node, words: &[&str]) -> Command {

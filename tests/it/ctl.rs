@@ -36,8 +36,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::{
-    Client, Node, Target, etcd_is_required, go_binary, script::parse_steps, text::Ids,
-    workspace_binary,
+    Client, Node, Target, go_binary, go_program, script::parse_steps, text::Ids, workspace_binary,
 };
 use prost::Message;
 use proto::etcdserverpb::{MemberListRequest, ResponseHeader, StatusRequest};
@@ -388,11 +387,7 @@ const LIVE: &[&str] = &[
 /// Compares what the recorded sessions cannot contain: sizes, indexes, IDs and the version.
 #[test]
 fn live_output_equals_that_of_etcdctl() {
-    let etcdctl = match go_binary("etcdctl") {
-        Ok(path) => path,
-        Err(error) if etcd_is_required() => panic!("{error:#}"),
-        Err(_) => return,
-    };
+    let Some(etcdctl) = go_program("etcdctl") else { return };
     let kvctl = workspace_binary("kvctl").unwrap();
     let mut session = Session::start(Target::from_env().unwrap(), kvctl.clone()).unwrap();
     session

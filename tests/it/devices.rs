@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use harness::http::{HttpRequest, HttpResponse};
-use harness::{Node, NodeOptions, Target, etcd_is_required, free_port, workspace_binary};
+use harness::{Node, NodeOptions, Target, free_port, has_etcd, workspace_binary};
 use rustls::ClientConfig;
 use serde_json::Value;
 
@@ -171,7 +171,7 @@ fn the_peer_port_and_etcd_refuse_a_device() {
     assert_eq!(root.page_status(&node.peer_url(), "/members"), Some(200));
     assert_eq!(device.page_status(&node.peer_url(), "/members"), None);
 
-    if Target::Etcd.is_built() || etcd_is_required() {
+    if has_etcd() {
         let (mut options, address) =
             (NodeOptions::new(Target::Etcd), format!("127.0.0.1:{}", free_port()));
         let urls = format!("http://127.0.0.1:{},https://{address}", options.client_port);

@@ -2,12 +2,12 @@
 //! the long one is `cargo run -p kvd-tests --bin differential`.
 
 use harness::differential::{Plan, run};
-use harness::{Target, etcd_is_required};
+use harness::{Target, has_etcd};
 
 /// Returns a plan with a fixed seed, because only long runs use other ones. `None` without a real
 /// etcd, unless it is required.
 fn plan(right: Target) -> Option<Plan> {
-    (Target::Etcd.is_built() || etcd_is_required()).then(|| Plan {
+    has_etcd().then(|| Plan {
         left: Target::Etcd,
         right,
         right_args: Vec::new(),

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::workspace_binary;
+use harness::{skip, workspace_binary};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
@@ -127,6 +127,28 @@ fn links_and_paths_in_the_documentation_exist() {
     assert!(links_seen > 50 && paths_seen > 50, "{links_seen} links, {paths_seen} paths");
 }
 
+/// A release changes the version in `Cargo.toml`, and adds it to the changelog.
+#[test]
+fn the_changelog_has_the_version_and_no_page_has_the_tag_of_an_image() {
+    let changelog = fs::read_to_string(root().join("CHANGELOG.md")).unwrap();
+    assert!(changelog.contains(concat!("\n## ", env!("CARGO_PKG_VERSION"), "\n")));
+    for page in pages() {
+        let text = fs::read_to_string(&page).unwrap();
+        let has_tag = text.split("-kvd.").skip(1).any(|rest| rest.starts_with(char::is_numeric));
+        assert!(!has_tag, "{}: write TAG", page.display());
+    }
+}
+
+#[test]
+fn the_contents_of_the_manual_have_every_page() {
+    let docs = root().join("docs");
+    let contents = fs::read_to_string(docs.join("README.md")).unwrap();
+    for page in pages().iter().filter_map(|page| page.strip_prefix(&docs).ok()) {
+        let page = page.display().to_string();
+        assert!(page == "README.md" || contents.contains(&format!("]({page})")), "{page}");
+    }
+}
+
 /// Commands of a block with the output that the page shows for each.
 fn commands<'a>(lines: &[&'a str]) -> Vec<(&'a str, String)> {
     let mut commands: Vec<(&str, String)> = Vec::new();
@@ -202,7 +224,7 @@ fn commands_of_the_readme_work() {
         unshare.env("PATH", path).env("HOME", dir.path()).env_remove("CARGO").output().unwrap()
     };
     if !unshare(&["true"]).status.success() {
-        println!("SKIPPED: needs network namespaces");
+        skip("needs network namespaces");
         return;
     }
     let output = unshare(&["bash", "-c", &script]);

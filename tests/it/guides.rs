@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
-use harness::{Target, etcd_is_required, go_binary, workspace_binary};
+use harness::{go_binary, has_etcd, has_programs, skip, workspace_binary};
 
 /// Defines a test for each guide, from the name of its functions in those files, its page and its
 /// heading. The guide after `then` is the way back, which begins where the first one ends.
@@ -273,10 +273,11 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-#[expect(clippy::print_stdout, reason = "the output of a test run names skipped guides")]
 fn run(name: &str, guides: &[&str]) {
-    if !Target::Etcd.is_built() && !etcd_is_required() || !can_unshare() {
-        println!("SKIPPED: {name}: needs root, and tests/go/build");
+    if !can_unshare() {
+        return skip("the machines of the guides need root");
+    }
+    if !has_etcd() || !has_programs(&["ip", "age", "curl", "openssl"]) {
         return;
     }
     let given = tempfile::tempdir().unwrap();

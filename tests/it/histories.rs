@@ -16,7 +16,7 @@ use harness::history::cluster_test::ClusterTest;
 use harness::history::data::{Fault, Moment, Round};
 use harness::history::record;
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, Members, Target, etcd_is_required, go_binary, workspace_binary};
+use harness::{Cluster, Members, Target, go_program, workspace_binary};
 
 /// Small enough to be read, and large enough for all kinds of calls.
 const WORKLOAD: ClientOptions = ClientOptions {
@@ -141,10 +141,7 @@ fn incomplete_and_foreign_files_are_refused() {
 /// A published checker gives the same verdicts on the keys, which are exported to it as registers.
 #[test]
 fn porcupine_gives_the_same_verdicts() {
-    let Ok(checker) = go_binary("porcupine") else {
-        assert!(!etcd_is_required(), "no porcupine, and KVD_REQUIRE_ETCD is set");
-        return;
-    };
+    let Some(checker) = go_program("porcupine") else { return };
     let accepts = |files: &[PathBuf]| {
         let output = Command::new(&checker).args(files).output().unwrap();
         assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use harness::machine_faults::WallClock;
-use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
+use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT, skip};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
@@ -155,7 +155,7 @@ async fn many_leases_use_little_memory() {
 async fn leases_ignore_the_wall_clock() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = WallClock::new(dir.path()).unwrap() else {
-        eprintln!("SKIPPED: there is no libfaketime (apt-get install faketime)");
+        skip("there is no libfaketime (apt-get install faketime)");
         return;
     };
     // Go gets the time from the kernel, and not from libc.

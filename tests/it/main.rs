@@ -1,5 +1,5 @@
 //! Black-box tests of the built programs, in one binary: real processes, free ports, temporary
-//! directories. Run `cargo build` first. The harness documents the environment variables.
+//! directories. `cargo test --workspace` builds the programs. The harness documents the environment variables.
 
 mod auth;
 mod authority;

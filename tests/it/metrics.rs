@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use harness::http::HttpRequest;
-use harness::{Client, Cluster, Members, Node, NodeOptions, Target, etcd_is_required, go_binary};
+use harness::{Client, Cluster, Members, Node, NodeOptions, Target, has_etcd};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 /// A metric of a page, with all its series.
@@ -61,7 +61,7 @@ fn add_series(page: &mut Page, line: &str) {
 }
 
 /// Sends requests of all kinds, because some series exist only after their first use.
-fn send_all_kinds(endpoint: &str) {
+pub(crate) fn send_all_kinds(endpoint: &str) {
     for (path, body) in [
         ("/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
         ("/v3/kv/range", r#"{"key":"YQ=="}"#),
@@ -110,8 +110,7 @@ const MISSING_METRICS: &[(&str, &str)] = &[
 
 #[test]
 fn names_types_and_labels_equal_those_of_etcd() {
-    if go_binary("etcd").is_err() {
-        assert!(!etcd_is_required(), "there is no etcd");
+    if !has_etcd() {
         return;
     }
     let start = |target| {

@@ -9,7 +9,7 @@ use harness::certs::{CertificateAuthority, CertificateOptions};
 use harness::http::HttpRequest;
 use harness::machine_faults::WallClock;
 use harness::{
-    Cluster, Members, Node, NodeOptions, Target, etcd_is_required, free_port, workspace_binary,
+    Cluster, Members, Node, NodeOptions, Target, free_port, has_programs, skip, workspace_binary,
 };
 
 use crate::history::{Ran, command, kvctl, run};
@@ -52,13 +52,14 @@ fn web_server() -> String {
 }
 
 fn both_servers() -> impl Iterator<Item = Node> {
-    let targets =
-        [Target::Kvd, Target::Etcd].into_iter().filter(|it| it.is_built() || etcd_is_required());
-    targets.map(|target| Node::start_one(target).unwrap())
+    Target::both().map(|target| Node::start_one(target).unwrap())
 }
 
 #[test]
 fn a_snapshot_is_read_in_each_wrapping_and_other_files_are_named() {
+    if !has_programs(&["zstd", "age", "python3"]) {
+        return;
+    }
     let node = Node::start_one(Target::Kvd).unwrap();
     let (dir, at) = (node.dir(), node.endpoint());
     let make = format!(
@@ -91,6 +92,22 @@ fn a_snapshot_is_read_in_each_wrapping_and_other_files_are_named() {
             ran.fails_with(words);
         }
     }
+}
+
+#[test]
+fn each_number_of_kvctl_and_kvutl_has_the_spellings_of_the_others() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let at = format!("kvctl --endpoints {}", node.endpoint());
+    shell(node.dir(), &format!("{at} put /a/b/c 1; {at} put /a/d 2; {at} put /e 3")).ok();
+    for line in ["history --limit", "du --limit", "du --depth", "tree -L", "get --prefix / --limit"]
+    {
+        let run = |number| shell(node.dir(), &format!("{at} {line} {number}")).ok();
+        let expected = run("1");
+        for number in ["0x1", "1e0", "+1"] {
+            assert_eq!(run(number), expected, "{line} {number}");
+        }
+    }
+    shell(node.dir(), "kvutl disk-test . --seconds 3_601").fails_with("is not in 1..=3600");
 }
 
 #[test]
@@ -232,7 +249,9 @@ fn files_of_root_are_named_with_their_remedy() {
 #[tokio::test]
 async fn a_clock_that_is_set_costs_no_token_and_no_certificate() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = WallClock::new(dir.path()).unwrap().expect("apt install faketime");
+    let Some(clock) = WallClock::new(dir.path()).unwrap() else {
+        return skip("libfaketime is not installed");
+    };
     clock.set("-800d").unwrap();
     let mut cluster = Cluster::prepare(harness::ClusterOptions::new(Target::Kvd, 1)).unwrap();
     let (address, pki) = (crate::join::free_address(), cluster.node(0).data_dir().join("pki"));

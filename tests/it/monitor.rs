@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk, WallClock};
-use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
+use harness::{Cluster, ClusterOptions, Members, Target, skip, workspace_binary};
 use serde_json::Value;
 
 use crate::browser::{browse, has_browser};
@@ -223,7 +223,9 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
 #[tokio::test]
 async fn a_member_with_a_wrong_clock_reports_itself_and_not_a_lost_quorum() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = WallClock::new(dir.path()).unwrap().expect("apt install faketime");
+    let Some(clock) = WallClock::new(dir.path()).unwrap() else {
+        return skip("libfaketime is not installed");
+    };
     let (webhook, of_others) = (Webhook::start(), Webhook::start());
     let options =
         ClusterOptions { links: false, peer_tls: true, ..ClusterOptions::new(Target::Kvd, 3) };

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use harness::{Client, Node, NodeOptions, Target, etcd_is_required, go_binary};
+use harness::{Client, Node, NodeOptions, Target, go_program, has_etcd, system_program};
 use proto::KeyValue;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -21,14 +21,6 @@ use tonic::Code;
 const KEYS: usize = 60;
 /// Number of revisions that are compared, spread over the whole history.
 const SAMPLES: i64 = 12;
-
-/// Returns the path of a program of Debian's etcd. `None` if it is not installed, unless it is
-/// required.
-fn debian(name: &str) -> Option<PathBuf> {
-    let path = Path::new("/usr/bin").join(name);
-    assert!(path.is_file() || !etcd_is_required(), "no {}", path.display());
-    path.is_file().then_some(path)
-}
 
 fn run(etcdctl: &Path, args: &[&str]) -> Output {
     Command::new(etcdctl).env("ETCDCTL_API", "3").args(args).output().unwrap()
@@ -172,17 +164,14 @@ struct Release {
 }
 
 fn releases() -> Option<[Release; 2]> {
-    let old =
-        Release { etcd: debian("etcd")?, restore_program: debian("etcdctl")?, same_hash: false };
-    match (Target::Etcd.binary(), go_binary("etcdutl")) {
-        (Ok(etcd), Ok(restorer)) => {
-            Some([Release { etcd, restore_program: restorer, same_hash: true }, old])
-        }
-        (Err(error), _) | (_, Err(error)) => {
-            assert!(!etcd_is_required(), "{error:#}");
-            None
-        }
-    }
+    let old = Release {
+        etcd: system_program("etcd")?,
+        restore_program: system_program("etcdctl")?,
+        same_hash: false,
+    };
+    let (restore_program, etcd) =
+        (go_program("etcdutl")?, has_etcd().then(|| Target::Etcd.binary().unwrap())?);
+    Some([Release { etcd, restore_program, same_hash: true }, old])
 }
 
 /// Starts an etcd that is restored from the file.
@@ -214,7 +203,7 @@ fn refuse_damaged(etcdctl: &Path, dir: &Path, file: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_restores_a_snapshot_saved_by_debians_etcdctl() {
-    let (Some(etcdctl), Some(releases)) = (debian("etcdctl"), releases()) else { return };
+    let (Some(etcdctl), Some(releases)) = (system_program("etcdctl"), releases()) else { return };
     let (node, mut ours, compacted) = filled().await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("saved.db").to_str().unwrap().to_owned();
@@ -250,7 +239,7 @@ async fn etcd_restores_a_snapshot_saved_by_debians_etcdctl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_etcd_has_the_same_alarms() {
-    let (Some(etcdctl), Some(releases)) = (debian("etcdctl"), releases()) else { return };
+    let (Some(etcdctl), Some(releases)) = (system_program("etcdctl"), releases()) else { return };
     let node = Node::start_one(Target::Kvd).unwrap();
     let mut ours = Client::connect(&node.endpoint()).await.unwrap();
     ours.kv.put(put("k".into(), b"v".to_vec())).await.unwrap();
@@ -275,7 +264,7 @@ async fn a_restored_etcd_has_the_same_alarms() {
 /// Names are keys in the file. Its branch pages must hold two of them, however long they are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_etcd_has_names_longer_than_a_page() {
-    let (Some(etcdctl), Some(releases)) = (debian("etcdctl"), releases()) else { return };
+    let (Some(etcdctl), Some(releases)) = (system_program("etcdctl"), releases()) else { return };
     let node = Node::start_one(Target::Kvd).unwrap();
     let mut ours = Client::connect(&node.endpoint()).await.unwrap();
     let names: Vec<String> = ["a", "b", "c"].map(|letter| letter.repeat(5_000)).into();
@@ -387,7 +376,7 @@ async fn a_large_snapshot_needs_no_file_and_does_not_block_compactions() {
 /// After a restore by etcd 3.4, the database also has the members of the snapshot's cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kvd_takes_over_a_restored_etcd() {
-    let (Some(etcdctl), Some(releases)) = (debian("etcdctl"), releases()) else { return };
+    let (Some(etcdctl), Some(releases)) = (system_program("etcdctl"), releases()) else { return };
     let node = Node::start_one(Target::Kvd).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
     change(&mut client, 1).await;

@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
 use harness::http::HttpRequest;
-use harness::{Client, Node, NodeOptions, Target, free_port};
+use harness::{Client, Node, NodeOptions, Target, free_port, skip};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 /// Starts a node that also listens on a Unix socket, and returns the path of the socket.
@@ -78,7 +78,7 @@ fn is_served(address: &str, path: &str) -> bool {
 #[test]
 fn an_unspecified_address_accepts_ipv4_and_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
-        return println!("SKIPPED: there is no IPv6 here");
+        return skip("there is no IPv6 here");
     }
     let target = Target::from_env().unwrap();
     // etcd requires an address.
@@ -159,7 +159,7 @@ fn link_local() -> Option<(Ipv6Addr, String)> {
 #[tokio::test]
 async fn addresses_can_have_an_ipv6_zone() {
     let Some((address, interface)) = link_local() else {
-        return println!("SKIPPED: no interface has a link-local address");
+        return skip("no interface has a link-local address");
     };
     // The form of URLs in RFC 6874, and the one that people write.
     let zones = [format!("%25{interface}"), format!("%{interface}")];

@@ -7,7 +7,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use harness::{
-    Client, Cluster, ClusterOptions, Members, Node, Target, WAIT_TIMEOUT, workspace_binary,
+    Client, Cluster, ClusterOptions, Members, Node, Target, WAIT_TIMEOUT, has_etcd,
+    workspace_binary,
 };
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
@@ -337,7 +338,7 @@ async fn top_restores_the_terminal() {
 /// missing ones.
 #[tokio::test]
 async fn du_counts_the_keys_of_an_etcd() {
-    if !Target::Etcd.is_built() && !harness::etcd_is_required() {
+    if !has_etcd() {
         return;
     }
     let node = Node::start_one(Target::Etcd).unwrap();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::ctl::before_3_7;
-use harness::{Node, Target, etcd_is_required, go_binary, workspace_binary};
+use harness::{Node, Target, go_program, has_etcd, workspace_binary};
 
 pub(crate) fn run(program: &Path, args: &[&str], dir: &Path) -> Output {
     Command::new(program).args(args).current_dir(dir).output().unwrap()
@@ -28,13 +28,7 @@ pub(crate) fn refusal(args: &[&str], dir: &Path) -> String {
 /// Returns the paths of `etcdctl` and `etcdutl`. `None` if they were not built, unless they are
 /// required.
 pub(crate) fn go_tools() -> Option<(PathBuf, PathBuf)> {
-    match (go_binary("etcdctl"), go_binary("etcdutl"), Target::Etcd.binary()) {
-        (Ok(ctl), Ok(utl), Ok(_)) => Some((ctl, utl)),
-        (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) if etcd_is_required() => {
-            panic!("{error:#}")
-        }
-        _ => None,
-    }
+    go_program("etcdctl").zip(go_program("etcdutl")).filter(|_| has_etcd())
 }
 
 /// Saves a snapshot of a real etcd with a compaction, deleted keys and more than a page of rows.

@@ -67,6 +67,7 @@ impl CertificateAuthority {
         let key = KeyPair::generate()?;
         let cert = dir.join(format!("{name}.pem"));
         fs::write(&cert, params.self_signed(&key)?.pem())?;
+        fs::write(dir.join(format!("{name}-key.pem")), key.serialize_pem())?;
         Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(params, key), cert })
     }
 

@@ -27,7 +27,7 @@
 //! | `TARGET` | `kvd` (default) or `etcd`: what [`Target::from_env`] runs |
 //! | `KVD_BIN` | the kvd to run, instead of the one next to the running test |
 //! | `KVD_ETCD` | the etcd to run, instead of `target/go/etcd` |
-//! | `KVD_REQUIRE_ETCD` | `1`: tests that need etcd fail without it instead of passing empty |
+//! | `KVD_REQUIRE_ETCD` | `1`: tests that need etcd, or a program that `.ci/run` installs, fail without it |
 //! | `KVD_REQUIRE_ALL` | `1`: the same for tests that need versitygw or Chromium |
 //! | `UPDATE_GOLDENFILES` | `1`: scripts are rewritten with what the target answers |
 
@@ -40,6 +40,7 @@ pub mod history;
 pub mod http;
 pub mod lag;
 pub mod machine_faults;
+mod needs;
 mod node;
 mod ports;
 pub mod script;
@@ -50,8 +51,7 @@ pub mod workload;
 pub use client::Client;
 pub use cluster::{Cluster, ClusterOptions, Members, NetworkFault, WAIT_TIMEOUT, enter_namespace};
 pub use files::{ExpectedFiles, check_files, findings};
+pub use needs::{go_program, has_etcd, has_programs, nightly_program, skip, system_program};
 pub use node::{EXIT_PERMANENT, Node, NodeOptions};
 pub use ports::free_port;
-pub use target::{
-    Target, build_programs, etcd_is_required, go_binary, nightly_program, workspace_binary,
-};
+pub use target::{Target, build_programs, go_binary, workspace_binary};

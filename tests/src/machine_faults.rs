@@ -48,7 +48,8 @@ impl FaultyDisk {
             let Ok(mut idle) = Command::new("sleep").arg("60").spawn() else { return false };
             let attached = FaultyDisk::attach_to_all(idle.id(), &[]);
             let _ = idle.kill().and_then(|()| idle.wait());
-            attached.is_ok()
+            let why = "strace is missing or cannot attach, so no test has a faulty disk";
+            attached.inspect_err(|_| crate::skip(why)).is_ok()
         });
         *IS_POSSIBLE
     }

@@ -44,6 +44,11 @@ impl Target {
         Ok(path)
     }
 
+    /// Returns etcd and kvd, or only kvd, with a note, if there is no etcd.
+    pub fn both() -> impl Iterator<Item = Self> {
+        crate::has_etcd().then_some(Self::Etcd).into_iter().chain([Self::Kvd])
+    }
+
     /// Returns true if the program exists.
     pub fn is_built(self) -> bool {
         self.binary().is_ok()
@@ -124,25 +129,4 @@ pub fn go_binary(name: &str) -> Result<PathBuf> {
         bail!("no {name} at {}: run `tests/go/build {name}`", path.display());
     }
     Ok(path)
-}
-
-/// Returns a program that only `.ci/nightly` installs. Without it, the test is skipped with a message.
-///
-/// # Panics
-/// If the program is missing, and `KVD_REQUIRE_ALL` is set.
-pub fn nightly_program(found: Result<PathBuf>) -> Option<PathBuf> {
-    use std::io::Write as _;
-    let is_required = std::env::var_os("KVD_REQUIRE_ALL").is_some();
-    found
-        .inspect_err(|error| {
-            assert!(!is_required, "{error:#}");
-            // The test runner captures `eprintln`.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: {error:#}");
-        })
-        .ok()
-}
-
-/// Returns true if tests that need the real etcd must fail without it instead of being skipped.
-pub fn etcd_is_required() -> bool {
-    std::env::var_os("KVD_REQUIRE_ETCD").is_some_and(|value| value == "1")
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use harness::{Client, Node, NodeOptions, Target};
+use harness::{Client, Node, NodeOptions, Target, has_etcd};
 use proto::etcdserverpb as pb;
 
 use super::{enable, get, options, populate, put, start};
@@ -75,7 +75,7 @@ async fn populated(options: NodeOptions) -> (Node, Client) {
 /// valid at both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_of_every_method_are_exchanged_with_etcd() {
-    if !Target::Etcd.is_built() {
+    if !has_etcd() {
         return;
     }
     for (method, kind) in METHODS {

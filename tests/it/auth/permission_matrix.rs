@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use harness::{Client, Node, NodeOptions, Target, etcd_is_required};
+use harness::{Client, Node, NodeOptions, Target, has_etcd};
 use proto::etcdserverpb as pb;
 
 use super::gateway;
@@ -147,7 +147,7 @@ fn compare(what: &str, ours: &Verdict, theirs: &Verdict) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_rpc_and_field_is_guarded_as_in_etcd() {
-    if !Target::Etcd.is_built() && !etcd_is_required() {
+    if !has_etcd() {
         return;
     }
     let (mut ours, mut theirs) =

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use harness::{Target, etcd_is_required, script};
+use harness::{Target, has_etcd, script};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -135,7 +135,7 @@ impl ScriptGenerator {
 
 #[test]
 fn random_users_get_the_answers_of_etcd() {
-    if !Target::Etcd.is_built() && !etcd_is_required() {
+    if !has_etcd() {
         return;
     }
     let seed = rand::random();

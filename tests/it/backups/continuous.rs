@@ -3,6 +3,8 @@
 
 use std::path::PathBuf;
 
+use harness::has_programs;
+
 use super::*;
 use crate::ctl::terminal::Terminal;
 use crate::history::{self, Ran, changes, second_that_is_over, write};
@@ -197,6 +199,9 @@ async fn overlaps_are_accepted_and_a_restore_stops_and_asks_at_a_gap() {
 
 #[tokio::test]
 async fn the_log_is_encrypted_like_the_backup() {
+    if !has_programs(&["age"]) {
+        return;
+    }
     let (directory, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (identity, public) = restore::age_key(keys.path(), "key");
     let cluster = start_with_log(1, directory.path(), &[&format!("--backup-encrypt-to={public}")]);

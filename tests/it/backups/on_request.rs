@@ -1,6 +1,6 @@
 //! `kvctl backups now`, and what `doctor` says when no member makes backups.
 
-use harness::{Node, etcd_is_required};
+use harness::{Node, has_etcd};
 
 use super::*;
 
@@ -61,9 +61,10 @@ async fn a_backup_on_request_has_the_last_write_and_leaves_those_before() {
 
 #[test]
 fn a_server_without_backups_says_what_to_do() {
-    assert!(Target::Etcd.is_built() || !etcd_is_required(), "there is no etcd");
     let answers = [(Target::Kvd, "give one the option --backup-to"), (Target::Etcd, "is an etcd")];
-    for (target, answer) in answers.into_iter().filter(|(target, _)| target.is_built()) {
+    for (target, answer) in
+        answers.into_iter().filter(|(target, _)| *target == Target::Kvd || has_etcd())
+    {
         let node = Node::start_one(target).unwrap();
         let (code, output) = kvctl_with_code(&node.endpoint(), "backups now");
         assert!(code == 1 && output.contains(answer), "{output}");

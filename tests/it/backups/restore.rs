@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
-use harness::{Members, free_port, go_binary, nightly_program};
+use harness::{Members, free_port, go_binary, has_programs, nightly_program};
 use tempfile::TempDir;
 
 use super::*;
@@ -43,6 +43,9 @@ fn the_newest_backup_is_restored_or_that_of_a_time() {
 
 #[tokio::test]
 async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
+    if !has_programs(&["age"]) {
+        return;
+    }
     let (directory, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let [one, two, other] = ["one", "two", "other"].map(|name| age_key(keys.path(), name));
     let mut cluster =
@@ -86,6 +89,9 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
 
 #[test]
 fn a_check_finds_what_would_stop_a_restore_and_changes_nothing() {
+    if !has_programs(&["age"]) {
+        return;
+    }
     let work_dir = WorkDir::new();
     let (member, dir) = (work_dir.start("a", "init"), work_dir.path());
     member.kvctl("put key old");
@@ -186,6 +192,9 @@ async fn wait_for_failure(cluster: &Cluster, reason: &str) {
 
 #[tokio::test]
 async fn a_backup_of_several_parts_in_s3_is_restored() {
+    if !has_programs(&["age"]) {
+        return;
+    }
     let Some(s3) = S3Server::start() else { return };
     let keys = tempfile::tempdir().unwrap();
     let (key_file, public) = age_key(keys.path(), "key");

@@ -105,18 +105,13 @@ async fn members(node: &Node) -> (u64, Vec<(u64, String, Vec<String>)>) {
     }
 }
 
-fn targets() -> Vec<Target> {
-    assert!(Target::Etcd.is_built() || !harness::etcd_is_required(), "no etcd");
-    [Target::Etcd, Target::Kvd].into_iter().filter(|target| target.is_built()).collect()
-}
-
 #[tokio::test]
 async fn members_are_found_by_records_as_in_etcd() {
     let ports = vec![free_port(), free_port()];
     let records = vec![("_etcd-server-blue._tcp.example.com", ports.clone())];
     let Some(dns) = DnsServer::start(records) else { return };
     let mut found = Vec::new();
-    for target in targets() {
+    for target in Target::both() {
         let options = |name: &str, port| NodeOptions {
             wrapper: dns.wrapper(),
             ..member(target, name, port)
@@ -150,7 +145,7 @@ async fn certificates_are_verified_for_the_domain() {
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
     let hosts = CertificateOptions { hosts: &["example.com"], ..CertificateOptions::default() };
     let pair = ca.issue("peer", &hosts).unwrap();
-    for target in targets() {
+    for target in Target::both() {
         let options = |name: &str, port| NodeOptions {
             wrapper: dns.wrapper(),
             has_peer_tls: true,
@@ -209,9 +204,13 @@ async fn members_find_each_other_with_the_discovery_service() {
     let ports = [free_port(), free_port()];
     let mut found = Vec::new();
     let mut rows = Vec::new();
-    for target in targets() {
+    for target in Target::both() {
         // The members of each program use the other one as their service.
-        let other = targets().into_iter().find(|other| *other != target).unwrap_or(target);
+        let other = Target::both()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .find(|other| *other != target)
+            .unwrap_or(target);
         let service = service(other, "2").await;
         let options = |name: &str, port| {
             member(target, name, port)
@@ -237,7 +236,7 @@ async fn members_find_each_other_with_the_discovery_service() {
 /// A member of kvd and one of etcd register in the same list, and both get it.
 #[tokio::test]
 async fn kvd_and_etcd_can_share_a_discovery_list() {
-    if targets().len() < 2 {
+    if Target::both().collect::<Vec<_>>().len() < 2 {
         return;
     }
     let service = service(Target::Kvd, "2").await;

@@ -1,10 +1,10 @@
 //! kvd accepts every flag of every etcd version in each syntax, with the same default. The flags
 //! are read from the help of the etcd programs.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use harness::{Target, etcd_is_required};
+use harness::{Target, has_etcd, system_program};
 
 use super::{kvd, shown, text};
 
@@ -102,8 +102,7 @@ fn flag(line: &str) -> Option<Flag> {
 }
 
 fn newest() -> Vec<Flag> {
-    let found = Target::Etcd.binary().map(|etcd| flags_of(&etcd)).unwrap_or_default();
-    assert!(!found.is_empty() || !etcd_is_required(), "no etcd, and KVD_REQUIRE_ETCD is set");
+    let found = if has_etcd() { flags_of(&Target::Etcd.binary().unwrap()) } else { Vec::new() };
     assert!(found.is_empty() || found.len() > 110, "only {} flags in etcd's help", found.len());
     found
 }
@@ -116,7 +115,8 @@ pub(super) fn is_setting(flag: &Flag) -> bool {
 /// kvd accepts every flag with etcd's default as its value, in each syntax and as a variable.
 #[test]
 fn every_flag_of_etcd_is_known() {
-    let debian = PathBuf::from("/usr/bin/etcd");
+    // Some defaults in the help of older versions are no values, so those of the newest take their place.
+    let Some(debian) = has_etcd().then(|| system_program("etcd")).flatten() else { return };
     let dropped = DROPPED.iter().map(|(name, default)| Flag {
         name: (*name).to_owned(),
         default: Some((*default).to_owned()),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
 use harness::http::HttpRequest;
-use harness::{Target, etcd_is_required, free_port, go_binary};
+use harness::{Target, free_port, go_program};
 
 use super::{kvctl, kvd, remove_variables, text};
 
@@ -156,9 +156,7 @@ impl Drop for Member {
 
 /// Returns the paths of etcdctl, if it was built, and kvctl.
 fn clients() -> Vec<PathBuf> {
-    let etcdctl = go_binary("etcdctl").ok();
-    assert!(etcdctl.is_some() || !etcd_is_required(), "no etcdctl, and KVD_REQUIRE_ETCD is set");
-    etcdctl.into_iter().chain([kvctl()]).collect()
+    go_program("etcdctl").into_iter().chain([kvctl()]).collect()
 }
 
 /// Checks the probes of all versions, and clients with and without a certificate.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{Node, NodeOptions, Target, etcd_is_required};
+use harness::{Node, NodeOptions, Target, has_etcd};
 
 use super::flags::{Flag, flags_of, is_setting};
 use super::kvd;
@@ -11,7 +11,7 @@ const BOOLEANS: [&str; 2] = ["true", "false"];
 const NUMBERS: [&str; 5] = ["0", "1", "-1", "2147483648", "18446744073709551615"];
 const DURATIONS: [&str; 4] = ["0", "1ns", "-1s", "2562047h"];
 
-/// What kvd refuses although etcd starts. docs/differences.md has the reasons.
+/// What kvd refuses although etcd starts. docs/reference/differences.md has the reasons.
 const REFUSED: [&str; 4] =
     ["--client-cert-auth=true", "--peer-client-cert-auth=true", "--name=", "--data-dir="];
 
@@ -64,7 +64,7 @@ fn etcd_starts(flag: &str) -> bool {
 
 #[test]
 fn kvd_starts_with_zero_and_extreme_values_where_etcd_does() {
-    if !Target::Etcd.is_built() && !etcd_is_required() {
+    if !has_etcd() {
         return;
     }
     let flags: Vec<Flag> =

@@ -44,11 +44,8 @@ fn rotated(target: Target, dir: &Path) -> Vec<String> {
 
 #[test]
 fn a_full_log_file_is_rotated_as_in_etcd() {
-    let names: Vec<Vec<String>> = [Target::Etcd, Target::Kvd]
-        .into_iter()
-        .filter(|target| target.is_built())
-        .map(|target| rotated(target, tempfile::tempdir().unwrap().path()))
-        .collect();
+    let names: Vec<Vec<String>> =
+        Target::both().map(|target| rotated(target, tempfile::tempdir().unwrap().path())).collect();
     for names in names {
         assert_eq!(names, ["kvd-0000-00-00T00-00-00.000.log.gz", "kvd.log"]);
     }
@@ -90,7 +87,7 @@ fn the_journal_gets_the_fields_of_etcd() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    for target in [Target::Etcd, Target::Kvd].into_iter().filter(|target| target.is_built()) {
+    for target in Target::both() {
         assert_eq!(journal_entry(target).len(), 4, "{}", target.name());
     }
 }

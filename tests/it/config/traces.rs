@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use harness::{Client, Node, NodeOptions, Target, free_port};
+use harness::{Client, Node, NodeOptions, Target, free_port, has_etcd};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -105,7 +105,7 @@ async fn calls_have_the_spans_of_etcd() {
         assert!(ours[0].contains(part), "{part} in {}", ours[0]);
     }
     assert!(ours[1].contains("INVALID_ARGUMENT"), "{}", ours[1]);
-    if Target::Etcd.is_built() {
+    if has_etcd() {
         assert_eq!(spans(Target::Etcd, port).await, ours);
     }
 }

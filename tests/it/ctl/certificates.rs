@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
-use harness::{Node, NodeOptions, Target, workspace_binary};
+use harness::{Node, NodeOptions, Target, has_etcd, workspace_binary};
 
 use super::run;
 
@@ -98,8 +98,7 @@ fn calls_succeed_while_users_are_changed() {
 /// The certificates of etcd's `--auto-tls` use the curve P-521.
 #[test]
 fn kvctl_connects_to_an_etcd_with_auto_tls() {
-    if !Target::Etcd.is_built() {
-        assert!(!harness::etcd_is_required(), "there is no etcd");
+    if !has_etcd() {
         return;
     }
     let options = NodeOptions::new(Target::Etcd);

@@ -5,8 +5,8 @@ use std::process::Output;
 use std::time::Duration;
 
 use harness::{
-    Cluster, ClusterOptions, Members as _, Node, NodeOptions, Target, etcd_is_required, free_port,
-    go_binary, workspace_binary,
+    Cluster, ClusterOptions, Members as _, Node, NodeOptions, Target, free_port, go_program,
+    workspace_binary,
 };
 use rustix::process::Signal;
 
@@ -68,10 +68,7 @@ fn address(node: &Node) -> String {
 }
 
 fn etcdctl() -> Option<PathBuf> {
-    match go_binary("etcdctl") {
-        Err(error) if etcd_is_required() => panic!("{error:#}"),
-        path => path.ok(),
-    }
+    go_program("etcdctl")
 }
 
 /// Runs a line with both programs, whose output must be equal. Retries, because the state of the

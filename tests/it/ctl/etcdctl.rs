@@ -5,18 +5,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Output;
 
-use harness::{Target, etcd_is_required, go_binary, workspace_binary};
+use harness::{Target, go_program, workspace_binary};
 
 use super::{Session, escaped, run, without_time, without_usage};
 
 /// Starts a server, and returns it with the path of the real etcdctl. `None` if etcdctl was not
 /// built.
 fn start() -> Option<(Session, std::path::PathBuf)> {
-    let etcdctl = match go_binary("etcdctl") {
-        Ok(path) => path,
-        Err(error) if etcd_is_required() => panic!("{error:#}"),
-        Err(_) => return None,
-    };
+    let etcdctl = go_program("etcdctl")?;
     let kvctl = workspace_binary("kvctl").unwrap();
     Some((Session::start(Target::from_env().unwrap(), kvctl).unwrap(), etcdctl))
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use harness::http::HttpRequest;
 use harness::{
-    Client, Cluster, ClusterOptions, Members, Node, NodeOptions, Target, etcd_is_required,
-    free_port, go_binary, workspace_binary,
+    Client, Cluster, ClusterOptions, Members, Node, NodeOptions, Target, free_port, go_program,
+    workspace_binary,
 };
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, StatusRequest};
@@ -44,15 +44,9 @@ fn findings(report: &Value) -> Vec<&str> {
     texts.filter(|what| !always.iter().any(|text| what.starts_with(text))).collect()
 }
 
-/// Returns kvd, and etcd if it was built.
-fn targets() -> impl Iterator<Item = Target> {
-    assert!(Target::Etcd.is_built() || !etcd_is_required(), "there is no etcd");
-    [Target::Kvd, Target::Etcd].into_iter().filter(|target| target.is_built())
-}
-
 #[tokio::test]
 async fn a_healthy_member_has_no_findings() {
-    for target in targets() {
+    for target in Target::both() {
         let node = Node::start_one(target).unwrap_or_else(|error| panic!("{error:#}"));
         let endpoint = address(&node);
         let (code, new) = report(&endpoint, "status");
@@ -98,7 +92,7 @@ async fn a_healthy_member_has_no_findings() {
 /// The report has the commands that end the alarm, which differ between kvd and etcd.
 #[tokio::test]
 async fn an_alarm_is_reported_with_its_fix() {
-    for target in targets() {
+    for target in Target::both() {
         let node = Node::start_one(target).unwrap_or_else(|error| panic!("{error:#}"));
         let mut client = Client::connect(&node.endpoint()).await.unwrap();
         let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
@@ -164,7 +158,7 @@ async fn a_full_disk_is_reported() {
     assert_eq!(log.matches("WARN disk is nearly full: writes that grow").count(), 1, "{log}");
 
     // etcdctl shows it, too.
-    if let Ok(etcdctl) = go_binary("etcdctl") {
+    if let Some(etcdctl) = go_program("etcdctl") {
         let status = run(&etcdctl, &endpoint, "ctl endpoint status -w json").unwrap();
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();
         assert_eq!(

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use harness::{Target, workspace_binary};
+use harness::{Target, skip, workspace_binary};
 
 use super::Session;
 
@@ -117,7 +117,7 @@ fn completion_supports_the_name_etcdctl() {
 #[test]
 fn fish_has_the_same_completions() {
     if !is_installed("fish") {
-        eprintln!("SKIPPED: there is no fish");
+        skip("there is no fish");
         return;
     }
     let (session, path) = start_with_keys();
@@ -138,7 +138,7 @@ fn fish_has_the_same_completions() {
 #[test]
 fn zsh_has_the_same_completions() {
     if !is_installed("zsh") {
-        eprintln!("SKIPPED: there is no zsh");
+        skip("there is no zsh");
         return;
     }
     let (session, path) = start_with_keys();
@@ -193,7 +193,7 @@ fn manual_pages_are_well_formed() {
         assert!(names.contains(&name), "no {name} in {names:?}");
     }
     if !is_installed("groff") {
-        eprintln!("SKIPPED: there is no groff");
+        skip("there is no groff");
         return;
     }
     for file in &files {

@@ -2,6 +2,8 @@
 
 use harness::machine_faults::WallClock;
 
+use harness::skip;
+
 use super::*;
 
 const SMALL_LOG: [&str; 3] =
@@ -109,7 +111,9 @@ async fn a_purge_reaches_members_that_are_away() {
 #[tokio::test]
 async fn the_time_of_a_wrong_clock_is_marked_on_all_members_and_passed_over() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = WallClock::new(dir.path()).unwrap().expect("apt install faketime");
+    let Some(clock) = WallClock::new(dir.path()).unwrap() else {
+        return skip("libfaketime is not installed");
+    };
     clock.set("-50y").unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 3)).unwrap();
     cluster.node_mut(2).options_mut().env.extend(clock.env());

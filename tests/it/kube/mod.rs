@@ -3,7 +3,7 @@
 
 mod undelete;
 
-use harness::{Cluster, ClusterOptions, Members, Target, etcd_is_required};
+use harness::{Cluster, ClusterOptions, Members, Target};
 use serde_json::{Value, json};
 
 use crate::ctl::terminal::Terminal;
@@ -47,9 +47,7 @@ fn fill(at: &str) {
 
 #[test]
 fn get_takes_the_words_of_kubectl_with_kvd_with_etcd_and_with_their_backups() {
-    for target in
-        [Target::Kvd, Target::Etcd].into_iter().filter(|it| it.is_built() || etcd_is_required())
-    {
+    for target in Target::both() {
         let cluster = start(target);
         let (at, backup) = (&cluster.endpoint(0), cluster.node(0).dir().join("backup.db"));
         fill(at);

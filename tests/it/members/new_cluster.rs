@@ -2,9 +2,7 @@
 
 use std::process::Command;
 
-use harness::{
-    Client, Cluster, ClusterOptions, Members, Node, Target, etcd_is_required, workspace_binary,
-};
+use harness::{Client, Cluster, ClusterOptions, Members, Node, Target, workspace_binary};
 use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
 
 async fn put(client: &mut Client, key: &str) {
@@ -18,10 +16,7 @@ async fn count(client: &mut Client) -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_keeps_the_data_of_one_member() {
-    for target in [Target::Etcd, Target::Kvd] {
-        if target == Target::Etcd && !target.is_built() && !etcd_is_required() {
-            continue;
-        }
+    for target in Target::both() {
         let mut cluster = Cluster::start(target, 3).unwrap();
         let mut client = cluster.any_client().await.unwrap();
         for key in ["a", "b", "c"] {

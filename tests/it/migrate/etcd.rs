@@ -2,6 +2,8 @@
 
 use proto::authpb::permission::Type;
 
+use harness::system_program;
+
 use super::*;
 
 const KEYS: usize = 100_000;
@@ -198,11 +200,7 @@ async fn every_migration_source_gives_the_same_data() {
 /// database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_debians_etcd_is_migrated_after_a_kill_or_stop() {
-    let program = PathBuf::from("/usr/bin/etcd");
-    if !program.is_file() {
-        assert!(!harness::etcd_is_required(), "Debian's etcd is missing: apt install etcd-server");
-        return;
-    }
+    let Some(program) = system_program("etcd") else { return };
     let dir = tempfile::tempdir().unwrap();
     let options = NodeOptions { program: Some(program), ..NodeOptions::new(Target::Etcd) };
     let mut source = Node::start(options).unwrap();

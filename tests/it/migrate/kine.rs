@@ -4,7 +4,7 @@
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use harness::{WAIT_TIMEOUT, etcd_is_required, free_port, go_binary};
+use harness::{WAIT_TIMEOUT, free_port, go_program};
 use pb::compare::{CompareTarget, TargetUnion};
 use proto::KeyValue;
 use rusqlite::{Connection, params};
@@ -182,11 +182,7 @@ async fn client_view(client: &mut Client, compacted: i64) -> ClientView {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_kine_get_the_same_answers() {
-    let program = match go_binary("kine") {
-        Ok(program) => program,
-        Err(error) if etcd_is_required() => panic!("{error:#}"),
-        Err(_) => return,
-    };
+    let Some(program) = go_program("kine") else { return };
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     // The SQLite log beside the file is read as well, and neither file is changed.

@@ -15,7 +15,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use harness::{Client, Cluster, Node, NodeOptions, Target, workspace_binary};
+use harness::{Client, Cluster, Node, NodeOptions, Target, go_program, has_etcd, workspace_binary};
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use proto::authpb::Permission;
@@ -169,9 +169,5 @@ async fn watched(client: &mut Client, from: i64, last: i64) -> Result<Vec<(i64, 
 
 /// Returns the path of `etcdutl`. `None` if it or etcd was not built, unless they are required.
 fn etcdutl() -> Option<PathBuf> {
-    match (harness::go_binary("etcdutl"), Target::Etcd.binary()) {
-        (Ok(etcdutl), Ok(_)) => Some(etcdutl),
-        (Err(error), _) | (_, Err(error)) if harness::etcd_is_required() => panic!("{error:#}"),
-        _ => None,
-    }
+    go_program("etcdutl").filter(|_| has_etcd())
 }

@@ -1,6 +1,6 @@
 //! kvd starts on the data directory of etcd, with the flags of etcd.
 
-use harness::{EXIT_PERMANENT, Members, WAIT_TIMEOUT};
+use harness::{EXIT_PERMANENT, Members, WAIT_TIMEOUT, system_program};
 
 use super::etcd::add_log_entries;
 use super::*;
@@ -43,9 +43,8 @@ async fn an_etcd_with_its_log_on_another_disk_is_taken_over() {
 /// Debian 12 has etcd 3.4, which lacks calls that the tests above compare.
 #[tokio::test]
 async fn debians_etcd_is_taken_over() {
-    let program = Some(PathBuf::from("/usr/bin/etcd")).filter(|program| program.is_file());
+    let program = system_program("etcd");
     if program.is_none() {
-        assert!(!harness::etcd_is_required(), "Debian's etcd is missing: apt install etcd-server");
         return;
     }
     let read = async |node: &Node| {

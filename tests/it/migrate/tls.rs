@@ -1,7 +1,7 @@
 //! Migration from a running member over TLS, with a client certificate if the member requires one.
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
-use harness::free_port;
+use harness::{free_port, has_etcd};
 
 use super::*;
 
@@ -41,8 +41,7 @@ async fn migration_presents_a_client_certificate() {
 /// The certificate that etcd makes with `--auto-tls` is on P-521, and is an authority itself.
 #[test]
 fn data_is_migrated_from_a_member_with_auto_tls() {
-    if !Target::Etcd.is_built() {
-        assert!(!harness::etcd_is_required(), "there is no etcd");
+    if !has_etcd() {
         return;
     }
     let port = free_port();

@@ -1,6 +1,8 @@
 //! Reports of `kvctl status` and `doctor` on certificates and clocks, and the errors of other
 //! commands if a clock is wrong.
 
+use harness::skip;
+
 use super::*;
 use harness::machine_faults::faketime;
 
@@ -49,7 +51,7 @@ fn a_wrong_clock_is_distinguished_from_a_wrong_certificate() {
         ("+3d", "this machine's clock is 3 days ahead of the server's"),
     ] {
         let Some((code, output)) = at_another_time(&server, offset, &["get", "k"]) else {
-            eprintln!("SKIPPED: there is no libfaketime (apt-get install faketime)");
+            skip("there is no libfaketime (apt-get install faketime)");
             return;
         };
         assert!(code == Some(1) && output.contains(words), "no {words:?} in {output}");

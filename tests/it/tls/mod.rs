@@ -15,9 +15,7 @@ use std::time::{Duration, Instant};
 
 use harness::certs::{CertificateAuthority, CertificateOptions, CertificatePaths};
 use harness::http::HttpRequest;
-use harness::{
-    Node, NodeOptions, Target, etcd_is_required, free_port, go_binary, workspace_binary,
-};
+use harness::{Node, NodeOptions, Target, free_port, go_program, workspace_binary};
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -172,8 +170,7 @@ fn client_for(name: &str) -> CertificateOptions<'_> {
 #[test]
 fn kvctl_and_etcdctl_connect_over_tls() {
     let server = TlsServer::start(|_, _| Vec::new());
-    let etcdctl = go_binary("etcdctl").ok();
-    assert!(etcdctl.is_some() || !etcd_is_required(), "there is no etcdctl");
+    let etcdctl = go_program("etcdctl");
     for program in [Some(kvctl()), etcdctl].into_iter().flatten() {
         let cacert = server.cacert();
         for trust in [cacert.as_str(), "--insecure-skip-tls-verify"] {

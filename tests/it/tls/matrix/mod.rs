@@ -10,6 +10,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 
 use self::issuer::{Case, Issued, Issuer, USUAL_KEY};
+use harness::go_program;
+
 use super::*;
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&TLS12, &TLS13];
@@ -35,14 +37,8 @@ struct Comparison {
     differences: Vec<String>,
 }
 
-#[expect(clippy::print_stderr, reason = "says what is skipped")]
 fn has_etcd() -> bool {
-    let has_both = Target::Etcd.is_built() && go_binary("etcdctl").is_ok();
-    assert!(has_both || !etcd_is_required(), "there is no etcd; tests/go/build makes it");
-    if !has_both {
-        eprintln!("skipped: there is no etcd; tests/go/build makes it");
-    }
-    has_both
+    harness::has_etcd() && go_program("etcdctl").is_some()
 }
 
 /// Loads a chain without any check of it.

@@ -10,7 +10,7 @@ use super::issuer::sh;
 use super::*;
 
 fn programs() -> [PathBuf; 2] {
-    [go_binary("etcdctl").unwrap(), kvctl()]
+    [harness::go_binary("etcdctl").unwrap(), kvctl()]
 }
 
 /// True if the program completes a handshake with a server that presents this chain.
