@@ -244,6 +244,9 @@ fn files_of_root_are_named_with_their_remedy() {
             shell(node.dir(), &line).fails_with(&format!("sudo chown -R 65534:65534 {data}"));
         }
     }
+    let line = "cp $(which kvctl) .; install -m 600 /dev/null ca.crt
+        setpriv --reuid 65534 --regid 65534 --clear-groups ./kvctl --endpoints https://127.0.0.1:1 --cacert ca.crt get key";
+    shell(node.dir(), line).fails_with("run this program with sudo");
 }
 
 #[tokio::test]

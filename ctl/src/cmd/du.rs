@@ -33,7 +33,7 @@ pub(crate) struct Du {
     #[command(flatten)]
     prefix_args: PrefixArgs,
     /// Maximum number of levels and keys to show, the largest first [default: 1000]
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = base::text::parse_integer::<u32>)]
     limit: Option<u32>,
 }
 
@@ -140,7 +140,7 @@ pub(super) struct PrefixArgs {
     prefix: Option<OsString>,
     /// Number of levels to show, each up to the next slash [default: up to the first where names
     /// differ]
-    #[arg(long, value_name = "LEVELS")]
+    #[arg(long, value_name = "LEVELS", value_parser = base::text::parse_integer::<u32>)]
     pub(super) depth: Option<u32>,
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct History {
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     /// Only the newest revisions (0: all) [default: 100, and all with --since]
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = base::text::parse_integer::<u64>)]
     limit: Option<u64>,
     /// Show the values, as a diff if they are text
     #[arg(long)]

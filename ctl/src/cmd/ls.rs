@@ -61,7 +61,7 @@ pub(crate) struct Tree {
     #[arg(value_name = "KEY", hide = true)]
     name: Option<OsString>,
     /// Number of levels to show (0: all)
-    #[arg(short = 'L', long, value_name = "LEVELS", default_value = "3")]
+    #[arg(short = 'L', long, value_name = "LEVELS", default_value = "3", value_parser = base::text::parse_integer::<usize>)]
     level: usize,
     #[command(flatten)]
     sizes: SizeArgs,

@@ -34,7 +34,7 @@ enum TokenCommand {
         #[command(flatten)]
         lifetime: Lifetime,
         /// Number of machines that may join with the token
-        #[arg(long, default_value_t = 1, value_name = "N")]
+        #[arg(long, default_value_t = 1, value_name = "N", value_parser = text::parse_integer::<u32>)]
         uses: u32,
     },
     /// Lists the tokens, without their secrets

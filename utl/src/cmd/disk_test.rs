@@ -30,7 +30,7 @@ const CLIENTS: usize = 100;
 /// Number of entries after which the log may use its files again, as after a snapshot.
 const PURGE_ENTRIES: u64 = 10_000;
 
-/// Measures whether a disk is fast enough for kvd's log
+/// Measures whether a disk is fast enough for kvd's WAL
 ///
 /// Writes small entries to a temporary folder in DIR, first one after the other, then from 100
 /// clients at once, and removes the folder. Pass a directory on the disk that will have the data.
@@ -44,8 +44,15 @@ pub(crate) struct DiskTest {
     #[arg(value_hint = ValueHint::DirPath)]
     dir: PathBuf,
     /// Duration of the whole test in seconds
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = seconds)]
     seconds: u64,
+}
+
+fn seconds(given: &str) -> Result<u64, String> {
+    match base::text::parse_integer(given)? {
+        seconds @ 1..=3600 => Ok(seconds),
+        _ => Err(format!("{given} is not in 1..=3600")),
+    }
 }
 
 impl DiskTest {

@@ -118,7 +118,7 @@ impl Answer for StatusAnswer {
 /// Run it for each member, with the same file and --initial-cluster, and the member's --name. Then start
 /// them all.
 ///
-/// A file in member/snap of a stopped etcd or kvd lacks the newest writes, so the log beside it is read,
+/// A file in member/snap of a stopped etcd or kvd lacks the newest writes, so the WAL beside it is read,
 /// too. To go back to the state of such a file, restore a copy of it.
 ///
 /// Clients may have seen revisions that are newer than the snapshot, and are lost. So the history
@@ -151,11 +151,11 @@ struct Restore {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_name = "BOOL", value_parser = text::parse_bool)]
     skip_hash_check: Option<bool>,
-    /// Directory for the log, as kvd's --wal-dir [default: in the data directory]
+    /// Directory for the WAL, as kvd's --wal-dir [default: in the data directory]
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// Flag of etcdutl without effect: no file is mapped into memory
-    #[arg(long, value_name = "BYTES", hide = true)]
+    #[arg(long, value_name = "BYTES", hide = true, value_parser = text::parse_size::<u64>)]
     initial_memory_map_size: Option<u64>,
 }
 

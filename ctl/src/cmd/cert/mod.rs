@@ -71,7 +71,7 @@ struct Issue {
     #[arg(long, value_name = "P", value_parser = NonEmptyStringValueParser::new())]
     prefix: Vec<String>,
     /// Days until the certificate expires
-    #[arg(long, default_value_t = 3650, value_name = "N")]
+    #[arg(long, default_value_t = 3650, value_name = "N", value_parser = text::parse_integer::<u32>)]
     days: u32,
     /// Directory for the files
     #[arg(long, default_value = ".", value_name = "DIRECTORY")]
