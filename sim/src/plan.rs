@@ -39,6 +39,7 @@ pub struct MachinePlan {
     pub starts_in_1970: bool,
     /// Longest sync without a fault.
     pub sync_time: Duration,
+    pub leader_priority: i32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,9 +220,13 @@ impl Plan {
         let bad_disk = has_bad_disk.then(|| rng.random_range(0..members));
         let grows = !has_bad_disk && rng.random_ratio(1, 5);
         let sync_time = Duration::from_micros(log_uniform(rng, 100, 30_000));
+        let priorities = draw_priorities(&mut StdRng::seed_from_u64(seed.rotate_left(32)), members);
         Self {
             seed,
-            machines: (0..members).map(|_| MachinePlan::draw(rng, sync_time)).collect(),
+            machines: priorities
+                .into_iter()
+                .map(|it| MachinePlan::draw(rng, sync_time, it))
+                .collect(),
             founders: if grows { rng.random_range(1..=members) } else { members },
             workload: pick(rng, &[Mixed, Mixed, Mixed, Mixed, Append, Kubernetes, Leases, Auth]),
             client_pause: Duration::from_millis(pick(
@@ -249,13 +254,20 @@ impl Plan {
 }
 
 impl MachinePlan {
-    fn draw(rng: &mut StdRng, sync_time: Duration) -> Self {
+    fn draw(rng: &mut StdRng, sync_time: Duration, leader_priority: i32) -> Self {
         Self {
             clock_speed: pick(rng, &[1.0, 1.0, 0.9999, 0.99, 0.9]),
             starts_in_1970: rng.random_ratio(1, 6),
             sync_time: sync_time * pick(rng, &[1, 1, 1, 3]),
+            leader_priority,
         }
     }
+}
+
+/// A quarter of the plans have arbiters, and members that are preferred as leaders.
+fn draw_priorities(rng: &mut StdRng, members: usize) -> Vec<i32> {
+    let choices: &[i32] = if rng.random_ratio(1, 4) { &[-1, -1, 0, 0, 1] } else { &[0] };
+    (0..members).map(|_| pick(rng, choices)).collect()
 }
 
 /// A plan has none, a quarter, half or all of the thresholds tiny. One that is tiny may hide the code

@@ -63,6 +63,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         discovery,
         strict_reconfig_check: flag("strict-reconfig-check")?,
         max_learners: integer(s, "max-learners")? as usize,
+        leader_priority: s.parse("leader-priority", |text| value::integer(text, -100, 100))? as i32,
         join: JoinConfig::parse(s)?,
         heartbeat_interval: s.parse("heartbeat-interval", value::milliseconds)?,
         election_timeout: s.parse("election-timeout", value::milliseconds)?,

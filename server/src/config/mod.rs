@@ -112,6 +112,7 @@ pub struct Config {
     pub force_new_cluster: bool,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
+    pub leader_priority: i32,
 
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,

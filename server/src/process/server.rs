@@ -471,6 +471,7 @@ fn raft_options(config: &Config) -> raft::RaftOptions {
         peer_timeouts: config.peer_timeouts,
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners,
+        leader_priority: config.leader_priority,
     }
 }
 
@@ -495,7 +496,7 @@ fn peer_options(config: &Config) -> ConnectionOptions {
 /// Transfers the leadership to another member before this one stops, if possible.
 async fn transfer_leadership(shared: &ReplicaContext) {
     let (sender, result) = oneshot::channel();
-    let admin = vec![(Admin::TransferToAny, sender)];
+    let admin = vec![(Admin::PrepareStop, sender)];
     // The raft thread may have stopped already.
     let _ = shared.to_raft.send(RequestBatch { admin, ..RequestBatch::default() });
     match tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, result).await {
@@ -588,7 +589,7 @@ fn log_ready(config: &Config, started: Instant) {
     );
 }
 
-async fn wait_for_stop() -> std::io::Result<&'static str> {
+pub async fn wait_for_stop() -> std::io::Result<&'static str> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

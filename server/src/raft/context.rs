@@ -1,6 +1,7 @@
 //! The state that the tasks of the raft thread share.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -34,6 +35,9 @@ pub struct RaftContext {
     pub request_timeout: Duration,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
+    pub leader_priority: i32,
+    /// Set when this member begins to stop.
+    pub is_stopping: Arc<AtomicBool>,
     /// Held during a membership change, so that there is one at a time.
     pub membership_lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -41,5 +45,10 @@ pub struct RaftContext {
 impl RaftContext {
     pub fn status(&self) -> RaftStatus {
         *self.status.borrow()
+    }
+
+    /// The leader priority that other members get.
+    pub fn reported_priority(&self) -> i32 {
+        if self.is_stopping.load(Ordering::Relaxed) { i32::MIN } else { self.leader_priority }
     }
 }

@@ -1,6 +1,7 @@
 //! The loop of the raft thread: serves the requests of the gRPC runtimes, and follows the leader.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -12,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::context::RaftContext;
 use super::guards::leader::SlowLeaderDetector;
 use super::log::Log;
-use super::membership::change;
+use super::membership::{change, transfer};
 use super::node::RaftNode;
 use super::peer::pool::PeerPool;
 use super::proposals::command::Proposal;
@@ -28,11 +29,16 @@ use crate::telemetry::metrics::METRICS;
 /// Messages of the gRPC runtimes that are served together.
 const BATCHES_MAX: usize = 64;
 
+/// Election timeouts between two transfers to a higher priority. A transfer that fails costs an election,
+/// so the cluster must get time to serve before the next one.
+const PRIORITY_PAUSE_TIMEOUTS: u32 = 10;
+
 /// The loop of the raft thread.
 pub struct RaftDriver {
     pub raft: RaftNode,
     pub log: Log,
     pub slow_leader_detector: SlowLeaderDetector,
+    pub last_priority_transfer: Option<Instant>,
     pub context: RaftContext,
     pub pool: PeerPool,
     pub forwarded: Arc<ForwardedProposals>,
@@ -153,8 +159,11 @@ impl RaftDriver {
             let work = async {
                 match admin {
                     Admin::Change(change) => change::change(&raft, &context, &pool, change).await,
-                    Admin::MoveLeader(to) => change::move_leader(&raft, &context, to).await,
-                    Admin::TransferToAny => change::transfer_to_any(&raft, &context).await,
+                    Admin::MoveLeader(to) => transfer::move_leader(&raft, &context, to).await,
+                    Admin::PrepareStop => {
+                        context.is_stopping.store(true, Ordering::Relaxed);
+                        transfer::transfer_to_any(&raft, &context, i32::MIN).await
+                    }
                 }
             };
             let result = tokio::select! {
@@ -197,6 +206,7 @@ impl RaftDriver {
         self.refresh_leader().await?;
         self.promote_next();
         self.transfer_if_disk_is_slow();
+        self.transfer_to_higher_priority();
         Ok(())
     }
 
@@ -223,8 +233,28 @@ impl RaftDriver {
                 "this member's disk is slower than that of the other members; transferring the \
                  leadership"
             );
+            // A member with a lower priority would hand the leadership back.
             let (raft, context) = (self.raft.clone(), self.context.clone());
-            tokio::spawn(async move { change::transfer_to_any(&raft, &context).await });
+            let priority = context.leader_priority;
+            tokio::spawn(async move { transfer::transfer_to_any(&raft, &context, priority).await });
+        }
+    }
+
+    /// Transfers leadership if this member leads, and a voter with a higher priority can.
+    fn transfer_to_higher_priority(&mut self) {
+        let pause = PRIORITY_PAUSE_TIMEOUTS * self.context.election_timeout;
+        if self.context.status().leader != self.context.member_id
+            || self.last_priority_transfer.is_some_and(|at| at.elapsed() < pause)
+        {
+            return;
+        }
+        if let Some(id) = transfer::preferred_leader(&self.raft, &self.context) {
+            self.last_priority_transfer = Some(Instant::now());
+            let (raft, context, pool) =
+                (self.raft.clone(), self.context.clone(), self.pool.clone());
+            tokio::spawn(async move {
+                transfer::transfer_to_preferred(&raft, &context, &pool, id).await
+            });
         }
     }
 

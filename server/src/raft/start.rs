@@ -55,6 +55,7 @@ pub struct RaftOptions {
     pub peer_timeouts: PeerTimeouts,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
+    pub leader_priority: i32,
 }
 
 /// Parameters of [`start`].
@@ -127,6 +128,8 @@ impl RaftContext {
             request_timeout: start.options.request_timeout,
             strict_reconfig_check: start.options.strict_reconfig_check,
             max_learners: start.options.max_learners,
+            leader_priority: start.options.leader_priority,
+            is_stopping: Arc::default(),
             membership_lock: Arc::default(),
         }
     }
@@ -175,6 +178,7 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
         raft,
         log,
         slow_leader_detector: SlowLeaderDetector::default(),
+        last_priority_transfer: None,
         context,
         pool,
         forwarded: start.forwarded,

@@ -85,7 +85,8 @@ impl Cluster {
     pub fn new(plan: &Plan, ledger: Ledger, is_verbose: bool) -> Self {
         let node = |(member, machine): (usize, &MachinePlan)| {
             let name = format!("n{}", member + 1);
-            let options = MemberOptions::new(&name, plan.settings, is_verbose);
+            let options =
+                MemberOptions::new(&name, plan.settings, machine.leader_priority, is_verbose);
             let node = Node::new(name, *machine, options);
             node.membership.set(match member < plan.founders {
                 true => Membership::Member,

@@ -21,7 +21,7 @@ pub struct MemberOptions {
 }
 
 impl MemberOptions {
-    pub fn new(name: &str, settings: Settings, is_verbose: bool) -> Self {
+    pub fn new(name: &str, settings: Settings, leader_priority: i32, is_verbose: bool) -> Self {
         let mut flags = vec![
             format!("--name={name}"),
             format!("--data-dir={DATA_DIR}"),
@@ -30,6 +30,7 @@ impl MemberOptions {
             format!("--log-level={}", if is_verbose { "debug" } else { "info" }),
             format!("--heartbeat-interval={}", settings.heartbeat_millis),
             format!("--election-timeout={}", 1000.max(5 * settings.heartbeat_millis)),
+            format!("--leader-priority={leader_priority}"),
             format!("--pre-vote={}", settings.pre_vote),
             format!("--snapshot-count={}", settings.snapshot_entries),
             "--log-retention-bytes=0".to_owned(),

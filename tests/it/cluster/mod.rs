@@ -15,6 +15,7 @@ mod maintenance;
 mod network;
 mod peer_timeouts;
 mod peers;
+mod priorities;
 mod reads;
 mod snapshots;
 

@@ -1,6 +1,6 @@
 //! Options for the members of the cluster and their discovery.
 
-use super::Kind::{Bool, Choice, Cluster, Duration, List, Text, Urls};
+use super::Kind::{Bool, Choice, Cluster, Duration, Integer, List, Text, Urls};
 use super::{OptionSpec, option};
 
 pub static OPTIONS: &[OptionSpec] = &[
@@ -39,6 +39,13 @@ pub static OPTIONS: &[OptionSpec] = &[
         Bool,
         "true",
         "Reject membership changes that would lose the quorum.",
+    ),
+    option(
+        "leader-priority",
+        Integer(-100, 100),
+        "0",
+        "A leader transfers its leadership to a voter that has a higher priority and has caught up. \
+         kvd join --arbiter sets -1.",
     ),
     option(
         "force-new-cluster",

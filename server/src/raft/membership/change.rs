@@ -1,11 +1,9 @@
-//! Membership changes and leadership transfers.
+//! Membership changes.
 //!
 //! A membership change is one log entry with the whole new membership, which adds or removes at
 //! most one voter. The leader decides whether it is permitted; other members send it to the leader.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use openraft::alias::StoredMembershipOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -16,12 +14,12 @@ use openraft::raft::Precondition;
 use proto::internal::MemberNode;
 use proto::peer::{ChangeMembersRequest, NewMember, change_members_request};
 
-use super::progress::{has_answered, has_reached, is_up_to_date, match_index, wait_until};
+use super::progress::{has_answered, has_reached, match_index, wait_until};
 use super::request::{Change, ChangeError, Node};
 use super::rules::{ReconfigContext, quorum};
 use crate::consensus::Unavailable;
 use crate::raft::context::RaftContext;
-use crate::raft::node::{RaftNode, read_state};
+use crate::raft::node::RaftNode;
 use crate::raft::peer::pool::{CallError, PeerChannelKind, PeerPool, with_timeout};
 use crate::raft::peer::{probe, wire};
 use crate::raft::proposals::requests::AdminError;
@@ -356,99 +354,6 @@ fn next_membership(
         return Err(AdminError::Refused(ChangeError::NotEnoughStarted));
     }
     Ok(Membership::new(vec![voters], nodes).expect("every voter has a node"))
-}
-
-/// Transfers leadership to `to`. Returns once `to` leads.
-pub async fn move_leader(
-    raft: &RaftNode,
-    context: &RaftContext,
-    to: u64,
-) -> Result<(), AdminError> {
-    if context.status().leader != context.member_id {
-        return Err(AdminError::NotLeader);
-    }
-    if !raft.voter_ids().any(|id| id == to) {
-        return Err(AdminError::BadTransferee);
-    }
-    if to == context.member_id {
-        return Ok(());
-    }
-    // As soon as a transfer starts, openraft serves no clients and sends no
-    // heartbeats until the other member leads, even if that member has to catch up first.
-    let timeout: Duration = 2 * context.election_timeout;
-    if !wait_until(raft, timeout, |metrics| is_up_to_date(metrics, context, to)).await {
-        return Err(AdminError::TransferTimeout);
-    }
-    transfer(raft, context, to, |leader| leader == to).await
-}
-
-/// Transfers leadership to the voter that has most of the log. Does nothing if this member does not
-/// lead, or if no other voter has caught up.
-pub async fn transfer_to_any(raft: &RaftNode, context: &RaftContext) -> Result<(), AdminError> {
-    if context.status().leader != context.member_id {
-        return Ok(());
-    }
-    let metrics = raft.metrics().borrow_watched().clone();
-    let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-    let best = metrics
-        .replication
-        .iter()
-        .flatten()
-        .filter(|(id, _)| voters.contains(id) && is_up_to_date(&metrics, context, **id))
-        .filter(|(id, _)| **id != context.member_id)
-        .max_by_key(|(_, matching)| **matching);
-    match best {
-        // Any other leader will do.
-        Some((id, _)) => {
-            transfer(raft, context, *id, |leader| ![0, context.member_id].contains(&leader)).await
-        }
-        None => Ok(()),
-    }
-}
-
-async fn transfer(
-    raft: &RaftNode,
-    context: &RaftContext,
-    to: u64,
-    is_done: impl Fn(u64) -> bool,
-) -> Result<(), AdminError> {
-    let stopped = |_| AdminError::Unavailable(Unavailable::Stopped);
-    let timeout: Duration = 2 * context.election_timeout;
-    // openraft serves no clients until `to` leads, even if `to` has just been removed.
-    let membership_guard = tokio::time::timeout(timeout, context.membership_lock.lock()).await;
-    let membership_guard = membership_guard.map_err(|_| AdminError::TransferTimeout)?;
-    let is_voter = read_state(raft, move |state| {
-        state.membership_state.effective().voter_ids().any(|id| id == to)
-    });
-    if is_voter.await != Some(true) {
-        return Err(AdminError::BadTransferee);
-    }
-    raft.trigger().transfer_leader(to).await.map_err(stopped)?;
-    drop(membership_guard);
-    let _transferee = TransfereeGauge::set(to);
-    let mut status = context.status.clone();
-    let transferred = status.wait_for(|status| is_done(status.leader));
-    match tokio::time::timeout(timeout, transferred).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
-        Err(_) => Err(AdminError::TransferTimeout),
-    }
-}
-
-/// Reports the target of a transfer until it is dropped, also if the client cancels its call.
-struct TransfereeGauge;
-
-impl TransfereeGauge {
-    fn set(id: u64) -> Self {
-        METRICS.raft.transferee.store(id, Ordering::Relaxed);
-        Self
-    }
-}
-
-impl Drop for TransfereeGauge {
-    fn drop(&mut self) {
-        METRICS.raft.transferee.store(0, Ordering::Relaxed);
-    }
 }
 
 #[cfg(test)]

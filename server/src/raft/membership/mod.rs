@@ -4,3 +4,4 @@ pub mod change;
 pub mod progress;
 pub mod request;
 pub mod rules;
+pub mod transfer;

@@ -3,14 +3,14 @@
 //!
 //! Heartbeats show only the leader which members answer, and followers get no messages from learners
 //! and other followers. The answers have the etcd version of each member, which decides the version
-//! of the cluster, and the [incarnation](crate::raft::guards::incarnation) of its process.
+//! of the cluster, its leader priority, and the [incarnation](crate::raft::guards::incarnation) of its process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use base::panics::lock;
 use futures_util::future::join_all;
-use proto::peer::LeasesRequest;
+use proto::peer::{LeasesRequest, LeasesResponse};
 use store::mvcc::Member;
 use tokio::time::MissedTickBehavior;
 
@@ -52,8 +52,11 @@ async fn run(context: RaftContext, pool: PeerPool) {
         let mut others = pool.address_book().members();
         others.retain(|member| member.id != context.member_id);
         let results = join_all(others.iter().map(|member| probe(&context, &pool, member.id))).await;
-        let answered = others.iter().zip(&results).filter(|(_, result)| result.is_ok());
-        context.reachable_peers.replace(answered.map(|(member, _)| member.id).collect());
+        let answered = others.iter().zip(&results);
+        let priorities = answered.filter_map(|(member, result)| {
+            Some((member.id, result.as_ref().ok()?.leader_priority))
+        });
+        context.reachable_peers.replace(priorities.collect());
         let now = Instant::now();
         for (member, result) in others.iter().zip(&results) {
             let peer = METRICS.raft.peer(member.id);
@@ -61,8 +64,8 @@ async fn run(context: RaftContext, pool: PeerPool) {
             *lock(&peer.failure) =
                 result.as_ref().err().map(|why| format!("{}: {why}", title(member)));
             reachability.probed(member, result, now);
-            if let Ok(version) = result
-                && etcd_versions.insert(member.id, version.clone()).is_none()
+            if let Ok(answer) = result
+                && etcd_versions.insert(member.id, answer.etcd_version.clone()).is_none()
             {
                 log_first_answer(member);
             }
@@ -93,17 +96,24 @@ fn log_first_answer(member: &Member) {
 }
 
 /// Sends a lease request without leases, which every version answers at once and without its disk.
-/// Returns the member's etcd version.
-async fn probe(context: &RaftContext, pool: &PeerPool, id: u64) -> Result<String, String> {
+pub async fn probe(
+    context: &RaftContext,
+    pool: &PeerPool,
+    id: u64,
+) -> Result<LeasesResponse, String> {
     let mut connection = pool.to(id, PeerChannelKind::Heartbeat);
     let request = LeasesRequest { identity: Some(connection.identity()), questions: Vec::new() };
     let (call_started, call) = (Instant::now(), connection.client.ask_leases(request));
     let answer = with_timeout(context.election_timeout, call).await;
-    let answer = answer.map_err(|error| explain(&error.to_string()))?;
-    METRICS.raft.peer(id).round_trips.record(call_started.elapsed());
+    let mut answer = answer.map_err(|error| explain(&error.to_string()))?;
+    let peer = METRICS.raft.peer(id);
+    peer.round_trips.record(call_started.elapsed());
+    *lock(&peer.answered_at) = Some(Instant::now());
     context.incarnations.record_answer(id, answer.incarnation, call_started);
-    let version = answer.etcd_version;
-    Ok(if version.is_empty() { versions::DEFAULT_PEER_VERSION.to_owned() } else { version })
+    if answer.etcd_version.is_empty() {
+        versions::DEFAULT_PEER_VERSION.clone_into(&mut answer.etcd_version);
+    }
+    Ok(answer)
 }
 
 /// Adds the likely cause to the errors of HTTP/2 and TLS that do not name it.

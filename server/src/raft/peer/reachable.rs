@@ -1,18 +1,25 @@
 //! The result of the last probes.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 
-/// The other members that answered their last probe.
+use base::panics::lock;
+
+/// The other members that answered their last probe, each with its `--leader-priority`.
 #[derive(Default)]
-pub struct ReachablePeers(Mutex<BTreeSet<u64>>);
+pub struct ReachablePeers(Mutex<BTreeMap<u64, i32>>);
 
 impl ReachablePeers {
     pub fn contains(&self, id: u64) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+        lock(&self.0).contains_key(&id)
     }
 
-    pub fn replace(&self, ids: BTreeSet<u64>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = ids;
+    /// Returns the default, 0, for a member that has not answered.
+    pub fn leader_priority(&self, id: u64) -> i32 {
+        lock(&self.0).get(&id).copied().unwrap_or(0)
+    }
+
+    pub fn replace(&self, priorities: BTreeMap<u64, i32>) {
+        *lock(&self.0) = priorities;
     }
 }

@@ -389,7 +389,13 @@ impl peer_server::Peer for PeerService {
         let answers = lease::task::answer(&self.leases, questions, timeout).await;
         let etcd_version = self.context.versions.server.clone();
         let incarnation = self.me.incarnation;
-        Ok(Response::new(peer::LeasesResponse { answers, etcd_version, incarnation }))
+        let leader_priority = self.context.reported_priority();
+        Ok(Response::new(peer::LeasesResponse {
+            answers,
+            etcd_version,
+            incarnation,
+            leader_priority,
+        }))
     }
 
     async fn hash(&self, request: Request<peer::HashRequest>) -> Answer<peer::HashResponse> {

@@ -31,8 +31,8 @@ pub enum Admin {
     Change(Change),
     /// Transfer the leadership from this member to the one with this ID.
     MoveLeader(u64),
-    /// Transfer the leadership to any other member, before this one stops.
-    TransferToAny,
+    /// Transfer the leadership to any other member, and ask not to get it back.
+    PrepareStop,
 }
 
 /// Reason why an [`Admin`] request failed.

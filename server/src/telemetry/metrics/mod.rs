@@ -16,7 +16,7 @@ pub mod text;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{LazyLock, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::panics::lock;
 use proto::etcdserverpb::TxnResponse;
@@ -140,6 +140,8 @@ pub struct Peer {
     pub disconnected: Counter,
     /// Its name, and the reason why the last probe has failed.
     pub failure: Mutex<Option<String>>,
+    /// Time of its last answer to a probe.
+    pub answered_at: Mutex<Option<Instant>>,
     /// 1 if it stopped because its disk has lost acknowledged writes.
     pub lost_data: Counter,
     /// Index of the last log entry that it has acknowledged to this member as leader.
@@ -390,6 +392,7 @@ impl Raft {
         }
         // One for each member that ever existed: a few hundred bytes that are never freed.
         let peer: &'static Peer = Box::leak(Box::new(Peer {
+            answered_at: Mutex::default(),
             traffic: Traffic::new(),
             send_failures: Counter::new(),
             round_trips: Histogram::new(Buckets::ROUND_TRIP),

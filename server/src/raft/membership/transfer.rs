@@ -1,0 +1,143 @@
+//! Transfers of the leadership: to the member that a client names, or to the best other voter.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftMetrics;
+
+use super::progress::{has_reached, is_up_to_date, match_index, wait_until};
+use crate::consensus::Unavailable;
+use crate::raft::context::RaftContext;
+use crate::raft::node::{RaftNode, read_state};
+use crate::raft::peer::pool::PeerPool;
+use crate::raft::peer::probe;
+use crate::raft::proposals::requests::AdminError;
+use crate::raft::types::Types;
+use crate::telemetry::metrics::METRICS;
+
+/// Transfers leadership to `to`. Returns once `to` leads.
+pub async fn move_leader(
+    raft: &RaftNode,
+    context: &RaftContext,
+    to: u64,
+) -> Result<(), AdminError> {
+    if context.status().leader != context.member_id {
+        return Err(AdminError::NotLeader);
+    }
+    if !raft.voter_ids().any(|id| id == to) {
+        return Err(AdminError::BadTransferee);
+    }
+    if to == context.member_id {
+        return Ok(());
+    }
+    // As soon as a transfer starts, openraft serves no clients and sends no
+    // heartbeats until the other member leads, even if that member has to catch up first.
+    let timeout: Duration = 2 * context.election_timeout;
+    if !wait_until(raft, timeout, |metrics| is_up_to_date(metrics, context, to)).await {
+        return Err(AdminError::TransferTimeout);
+    }
+    transfer(raft, context, to, |leader| leader == to).await
+}
+
+/// Returns the other voter that is best to lead: of those that have caught up and have at least this
+/// priority, one with the highest priority, and of those the one with most of the log.
+fn successor(
+    metrics: &RaftMetrics<Types>,
+    context: &RaftContext,
+    priority_min: i32,
+) -> Option<u64> {
+    let priority = |id: u64| context.reachable_peers.leader_priority(id);
+    let others = metrics.membership_config.voter_ids().filter(|id| *id != context.member_id);
+    others
+        .filter(|id| priority(*id) >= priority_min && is_up_to_date(metrics, context, *id))
+        .max_by_key(|id| (priority(*id), match_index(metrics, *id)))
+}
+
+/// Returns a voter with a higher priority than this leader, if it can lead at once. It must have synced
+/// an entry of this term, because a member whose disk hangs answers heartbeats, too.
+pub fn preferred_leader(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let has_applied_own_entry =
+        metrics.last_applied.is_some_and(|id| *id.leader_id == metrics.vote.leader_id.term);
+    successor(&metrics, context, context.leader_priority + 1)
+        .filter(|id| has_applied_own_entry && has_reached(&metrics, *id, &metrics))
+}
+
+/// Transfers leadership to the [`preferred_leader`], unless that has begun to stop since its last probe. It
+/// may just have transferred its own leadership for that reason.
+pub async fn transfer_to_preferred(
+    raft: &RaftNode,
+    context: &RaftContext,
+    pool: &PeerPool,
+    to: u64,
+) {
+    let answer = probe::probe(context, pool, to).await;
+    if answer.is_ok_and(|answer| answer.leader_priority > context.leader_priority) {
+        tracing::info!("member {to:x} has a higher --leader-priority; transferring the leadership");
+        // The driver tries again.
+        let _ = move_leader(raft, context, to).await;
+    }
+}
+
+/// Transfers leadership to the best voter with at least this priority. Does nothing if this member does
+/// not lead, or if no such voter has caught up.
+pub async fn transfer_to_any(
+    raft: &RaftNode,
+    context: &RaftContext,
+    priority_min: i32,
+) -> Result<(), AdminError> {
+    if context.status().leader != context.member_id {
+        return Ok(());
+    }
+    let best = successor(&raft.metrics().borrow_watched(), context, priority_min);
+    let Some(to) = best else { return Ok(()) };
+    // Any other leader will do.
+    transfer(raft, context, to, |leader| ![0, context.member_id].contains(&leader)).await
+}
+
+async fn transfer(
+    raft: &RaftNode,
+    context: &RaftContext,
+    to: u64,
+    is_done: impl Fn(u64) -> bool,
+) -> Result<(), AdminError> {
+    let stopped = |_| AdminError::Unavailable(Unavailable::Stopped);
+    let timeout: Duration = 2 * context.election_timeout;
+    // openraft serves no clients until `to` leads, even if `to` has just been removed.
+    let membership_guard = tokio::time::timeout(timeout, context.membership_lock.lock()).await;
+    let membership_guard = membership_guard.map_err(|_| AdminError::TransferTimeout)?;
+    let is_voter = read_state(raft, move |state| {
+        state.membership_state.effective().voter_ids().any(|id| id == to)
+    });
+    if is_voter.await != Some(true) {
+        return Err(AdminError::BadTransferee);
+    }
+    raft.trigger().transfer_leader(to).await.map_err(stopped)?;
+    drop(membership_guard);
+    let _transferee = TransfereeGauge::set(to);
+    let mut status = context.status.clone();
+    let transferred = status.wait_for(|status| is_done(status.leader));
+    match tokio::time::timeout(timeout, transferred).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
+        Err(_) => Err(AdminError::TransferTimeout),
+    }
+}
+
+/// Reports the target of a transfer until it is dropped, also if the client cancels its call.
+struct TransfereeGauge;
+
+impl TransfereeGauge {
+    fn set(id: u64) -> Self {
+        METRICS.raft.transferee.store(id, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for TransfereeGauge {
+    fn drop(&mut self) {
+        METRICS.raft.transferee.store(0, Ordering::Relaxed);
+    }
+}
