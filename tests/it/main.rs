@@ -1,6 +1,7 @@
 //! Black-box tests of the built programs, in one binary: real processes, free ports, temporary
 //! directories. `cargo test --workspace` builds the programs. The harness documents the environment variables.
 
+mod alerts;
 mod auth;
 mod authority;
 mod backups;

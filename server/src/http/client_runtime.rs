@@ -137,7 +137,7 @@ impl ClientRuntime {
 
     fn maintenance(&self, replica: &Replica) -> Maintenance {
         let (identity, config) = (self.identity, &self.config);
-        let quota = config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64);
+        let quota = reported_quota(config);
         let (wal, snapshots) = (self.wal.clone(), self.snapshots.clone());
         Maintenance::new(
             replica.clone(),
@@ -178,7 +178,8 @@ impl ClientRuntime {
             wal: self.wal.clone(),
             hub: self.hub.clone(),
             monitor: self.monitor.clone(),
-            quota_bytes: config.quota_backend_bytes.unwrap_or(0),
+            quota_bytes: reported_quota(config),
+            leader_priority: config.leader_priority,
             extensive: config.http.extensive_metrics,
             election_timeout: config.election_timeout,
             compact_hash_check: config.compact_hash_check.is_some(),
@@ -254,6 +255,10 @@ impl ClientRuntime {
             extensive_metrics: config.http.extensive_metrics,
         }
     }
+}
+
+fn reported_quota(config: &Config) -> i64 {
+    config.quota_backend_bytes.map_or(-1, u64::cast_signed)
 }
 
 fn headers(replica: &Replica, identity: Identity) -> Headers {

@@ -22,7 +22,9 @@ pub struct MemberMetrics {
     pub identity: Identity,
     pub wal: Wal,
     pub hub: Arc<Hub>,
-    pub quota_bytes: u64,
+    /// -1 without a quota, as in etcd. With 0, its alert for low space would always fire.
+    pub quota_bytes: i64,
+    pub leader_priority: i32,
     pub election_timeout: Duration,
     pub extensive: bool,
     pub compact_hash_check: bool,
@@ -75,6 +77,8 @@ impl MemberMetrics {
             let labels = [("name", name), ("stage", stage)];
             text.series("etcd_server_feature_enabled", &labels, on);
         }
+        let help = "Quota of the data in bytes; -1 without one.";
+        text.gauge("etcd_server_quota_backend_bytes", help, self.quota_bytes);
         let applied = self.replica.store().applied().index;
         let committed = self.wal.committed_index().max(applied);
         for (name, help, value) in [
@@ -93,7 +97,6 @@ impl MemberMetrics {
                 "Proposals that wait to be committed and applied.",
                 METRICS.raft.proposals_pending.get(),
             ),
-            ("etcd_server_quota_backend_bytes", "Quota of the data in bytes.", self.quota_bytes),
             (
                 "etcd_server_snapshot_apply_in_progress_total",
                 "1 while a snapshot from another member is being installed.",
@@ -104,11 +107,13 @@ impl MemberMetrics {
         }
     }
 
-    /// Writes the election timeout. With the fsync latency it shows if the disk is fast enough.
+    /// Writes the settings of elections. With the fsync latency, the timeout shows if the disk is fast enough.
     pub fn elections(&self, text: &mut MetricsPage) {
         let name = "kvd_election_timeout_seconds";
         let help = "Time without a heartbeat after which this member starts an election.";
         text.gauge(name, help, self.election_timeout.as_secs_f64());
+        let priority = i64::from(self.leader_priority);
+        text.gauge("kvd_leader_priority", "Value of --leader-priority.", priority);
     }
 
     /// Writes the state of backups.
@@ -160,7 +165,7 @@ impl MemberMetrics {
             text.series("kvd_notify_failed", &[("reason", reason)], 1u64);
         }
         if self.monitor.is_log_on_btrfs {
-            text.gauge("kvd_wal_on_btrfs", "1 if the log is on a btrfs file system.", 1u64);
+            text.gauge("kvd_wal_on_btrfs", "1 if the WAL is on a btrfs file system.", 1u64);
         }
         let Some(written) = self.monitor.wear.read() else { return };
         let help =
@@ -187,7 +192,7 @@ impl MemberMetrics {
         for (name, help, value) in [
             (
                 "etcd_mvcc_db_total_size_in_bytes",
-                "Size of the storage engine's files in bytes, without the log.",
+                "Size of the storage engine's files in bytes, without the WAL.",
                 all,
             ),
             (

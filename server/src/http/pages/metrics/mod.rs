@@ -241,7 +241,7 @@ fn peers(text: &mut MetricsPage, sources: &MemberMetrics) {
         }
     }
     let name = "etcd_network_peer_round_trip_time_seconds";
-    text.family(name, "histogram", "Round-trip time of heartbeats to a peer.");
+    text.family(name, "histogram", "Round-trip time of probes to a peer.");
     for (id, peer) in &peers {
         text.distribution(name, &[("To", id.as_str())], &peer.round_trips);
     }
