@@ -1,6 +1,9 @@
 //! `kvd init` and `kvd join` in the foreground, with several members on this machine. `guides` runs them
 //! as services on machines of their own.
 
+mod own_ca;
+mod up;
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

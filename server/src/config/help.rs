@@ -39,6 +39,8 @@ Commands:
       Set up and start a member of a cluster; see kvd init --help and kvd join --help.
   restore
       Start a new cluster from a backup; see kvd restore --help.
+  up
+      Run a member in a container; see kvd up --help.
   config check, config show
       Check or print the configuration; see kvd config --help.
   completion bash|fish|zsh

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::settings::Settings;
+use super::settings::{Settings, words};
 use super::{Error, value};
 
 /// A certificate is renewed in the last third of its lifetime, and its times are whole seconds.
@@ -17,6 +17,8 @@ pub struct JoinConfig {
     /// None: this member renews no certificates, and admits no machines.
     pub pki_dir: Option<PathBuf>,
     pub certificate_lifetime: Duration,
+    /// Names in the member's certificate besides its own.
+    pub certificate_hosts: Vec<String>,
     /// True if this member, as a learner, becomes a voter when it has caught up.
     pub auto_promote: bool,
     /// The member that this one removes when it has caught up.
@@ -32,6 +34,7 @@ impl JoinConfig {
         Ok(JoinConfig {
             pki_dir: Some(s.text("pki-dir")).filter(|dir| !dir.is_empty()).map(PathBuf::from),
             certificate_lifetime: s.parse("certificate-lifetime", lifetime)?,
+            certificate_hosts: words(s, "certificate-hosts"),
             auto_promote: s.parse("auto-promote", value::boolean)?,
             replaces: s.parse_changed("replace-member", member_id)?,
             auto_replace: Some(s.parse("auto-replace", value::duration)?)

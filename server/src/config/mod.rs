@@ -285,7 +285,7 @@ pub enum Startup {
     Run(Box<Config>),
     /// Text for stdout, then success: `--help`, `--version`, `kvd man` and `kvd completion`.
     Print(String),
-    /// `kvd init`, `kvd join` or `kvd restore`, with its name as the first argument.
+    /// `kvd init`, `join`, `restore` or `up`, with its name as the first argument.
     Setup(Vec<String>),
     /// `kvd config` with its arguments, and the variables.
     ConfigCommand {
@@ -326,8 +326,8 @@ pub fn load_with(
     }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
-        ["init" | "join" | "restore", ..] => return Ok(Startup::Setup(args.to_vec())),
-        ["help", "init" | "join" | "restore"] => {
+        ["init" | "join" | "restore" | "up", ..] => return Ok(Startup::Setup(args.to_vec())),
+        ["help", "init" | "join" | "restore" | "up"] => {
             return Ok(Startup::Setup(vec![args[1].clone(), "-h".into()]));
         }
         ["man"] => return Ok(Startup::Print(man::page())),

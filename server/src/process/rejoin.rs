@@ -1,22 +1,17 @@
 //! The start of a member that has run before and has lost its data. With `--auto-replace` it asks the
 //! others to replace it. Otherwise it does not start.
 
-use std::time::Duration;
-
 use store::datadir::DataDir;
 
 use crate::config::{ClusterState, Config, InitialMember};
 use crate::http::client_runtime::runtime;
-use crate::limits;
 use crate::net::tls::pki::Authority;
 use crate::ops::join::address::Address;
-use crate::ops::join::client::{resolve, send_request};
-use crate::ops::join::messages::{Admission, JoinRequest, JoinResponse};
+use crate::ops::join::client::{Applicant, Outcome};
+use crate::ops::join::messages::{Admission, JoinRequest};
 use crate::ops::join::token::Token;
 use crate::ops::join::{self, check_never_started};
 use crate::stop::PermanentFailure;
-
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the settings with which the member starts: those of a new learner if it was replaced.
 pub fn replace_if_data_is_lost(mut config: Config) -> anyhow::Result<Config> {
@@ -40,46 +35,20 @@ pub fn replace_if_data_is_lost(mut config: Config) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// Sends the requests to one member for as long as it responds, because that member measures the
-/// delay of `--auto-replace`. Then the next member gets them.
 async fn request_replacement(
     config: &Config,
     others: &[Address],
     token: Token,
 ) -> Result<Admission, PermanentFailure> {
-    let mut request = JoinRequest {
-        token: token.to_string(),
-        name: config.name.clone(),
-        peer_url: config.initial_advertise_peer_urls[0].to_string(),
-        data: None,
-    };
-    let (mut failures, mut reported) = (0, Vec::new());
+    let request = JoinRequest::new(&token, config);
+    let mut applicant =
+        Applicant::new(token, request, |reason| tracing::info!("waiting: {reason}"));
     loop {
-        let member = &others[failures % others.len()];
-        let attempt =
-            async { send_request(&resolve(member).await.ok()?, &token, &request).await.ok() };
-        let answer = tokio::time::timeout(limits::JOIN_CONNECT_TIMEOUT, attempt).await;
-        let reason = match answer.ok().flatten() {
-            Some(JoinResponse::Admitted(admission)) => return Ok(admission),
-            Some(JoinResponse::UseToken(token)) => {
-                request.token = token;
-                continue;
-            }
-            Some(JoinResponse::Wait(reason)) => reason,
-            Some(JoinResponse::Refused(why)) => {
-                return Err(PermanentFailure(format!(
-                    "{member} does not replace this member: {why}"
-                )));
-            }
-            _ => {
-                failures += 1;
-                format!("no response from {member}")
-            }
-        };
-        if !reported.contains(&reason) {
-            tracing::info!("waiting: {reason}");
-            reported.push(reason);
+        let outcome = applicant.ask_all(others).await;
+        if let Outcome::Admitted(admission) =
+            outcome.map_err(|why| PermanentFailure(why.to_string()))?
+        {
+            return Ok(*admission);
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

@@ -122,7 +122,12 @@ impl BackupSource {
             Some(path) if path.is_file() => return Ok(LocalFile { path, is_copy: false }),
             // A pipe can be read only once.
             Some(pipe) => Box::new(store::snapshot::open_given(&pipe)?),
-            None => self.target.open(&self.name)?,
+            None => self.target.open(&self.name).with_context(|| {
+                format!(
+                    "cannot open {}; if a member has just replaced it, repeat this command",
+                    self.shown
+                )
+            })?,
         };
         if is_encrypted {
             content = SecretKeys::read(identity)?.decrypt(content)?;

@@ -13,7 +13,7 @@ use store::wal::{ReadableRecord, read_damaged};
 
 use super::arguments::Arguments;
 use super::machine::Machine;
-use super::{TWO_MEMBERS, instructions, member_settings, print_line, quoted};
+use super::{TWO_MEMBERS, etcd_nearby, instructions, member_settings, print_line, quoted};
 use crate::config::Url;
 use crate::config::settings::Settings;
 use crate::http::client_runtime::runtime;
@@ -21,7 +21,7 @@ use crate::limits::{FIRST_TOKEN_TTL, FIRST_TOKEN_USES};
 use crate::net::peer_request::JOIN_TIMEOUT;
 use crate::net::tls::Connector;
 use crate::net::tls::files::replace_file;
-use crate::net::tls::pki::{self, Authority};
+use crate::net::tls::pki;
 use crate::ops::join::address::{self, Address};
 use crate::ops::join::check_never_started;
 use crate::ops::join::token::Token;
@@ -29,37 +29,38 @@ use crate::ops::join::tokens::{FIRST_TOKEN_FILE, NewToken};
 use crate::process::{bootstrap, peer_search};
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
-    let dir = machine.pki_dir();
-    let has_authority = dir.join(pki::CA_CERTIFICATE).exists();
+    if machine.identity.is_none() {
+        etcd_nearby::offer_takeover(machine)?;
+    }
+    let (dir, has_authority) = (machine.pki_dir(), machine.has_authority());
+    let (has_peers, has_given_ca) = (!arguments.peers.is_empty(), arguments.ca_key.is_some());
     let address = own_address(arguments, machine)?;
     let mut settings = member_settings::merge(arguments, machine, &address)?;
     ensure!(
-        arguments.peers.is_empty() || has_authority && machine.identity.is_some(),
+        !has_peers || (has_authority || has_given_ca) && machine.identity.is_some(),
         "--peers is for a member of a cluster whose addresses have changed, and {} has none that kvd init \
-         or kvd join has set up; give its --data-dir, or leave --peers out",
+         or kvd join has set up; give its --data-dir, or leave --peers out. For a cluster that was set up \
+         by hand, add --ca-cert and --ca-key",
         quoted(&machine.data_dir)
     );
     set_bootstrap_options(arguments, machine, has_authority, &mut settings)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
-    if machine.identity.is_some() && machine.previous.given("pki-dir").is_none() {
+    if machine.identity.is_some() && machine.previous.given("pki-dir").is_none() && !has_peers {
         check_is_alone(machine)?;
     }
 
-    let authority = if has_authority { Authority::read(&dir)? } else { Authority::generate()? };
+    let authority = machine.authority(arguments)?;
     let has_moved = has_authority
         && machine.identity.is_some()
         && member_settings::previous_address(machine).is_some_and(|old| old != address);
-    let has_peers = !arguments.peers.is_empty();
     let needs_token =
         !(has_moved || has_peers) || arguments.token_file.is_some() || arguments.backup.is_some();
     let token = Token::generate(authority.fingerprint()?);
     if let Some(file) = &arguments.token_file {
         replace_file(file, &format!("{token}\n"), 0o600)?;
     }
-    if !has_authority {
-        authority.write(&dir)?;
-    }
+    authority.write(&dir)?;
     pki::renew_certificates(&config)?;
     let summary = if needs_token {
         let (ttl, uses) = (FIRST_TOKEN_TTL, FIRST_TOKEN_USES);
@@ -94,11 +95,11 @@ fn set_bootstrap_options(
 ) -> anyhow::Result<()> {
     if machine.identity.is_some() {
         // The member may be in the middle of a replacement.
-        for name in ["initial-cluster-state", "replace-member"] {
-            if let Some(given) = machine.previous.given(name) {
-                member_settings::set(settings, name, given.text.clone());
-            }
-        }
+        member_settings::copy(
+            &machine.previous,
+            settings,
+            &["initial-cluster-state", "replace-member"],
+        );
         return Ok(());
     }
     let dir = machine.pki_dir();
@@ -109,12 +110,15 @@ fn set_bootstrap_options(
          instead, remove {}",
         quoted(&dir)
     );
-    // Otherwise the cluster would have the ID of an earlier one at this address.
     if arguments.settings.given("initial-cluster-token").is_none() {
-        let token = format!("kvd-{:x}", rand::random::<u64>());
-        member_settings::set(settings, "initial-cluster-token", token);
+        member_settings::set(settings, "initial-cluster-token", new_cluster_token());
     }
     Ok(())
+}
+
+/// Without it, the cluster would have the ID of an earlier one at this address.
+pub(super) fn new_cluster_token() -> String {
+    format!("kvd-{:x}", rand::random::<u64>())
 }
 
 /// Returns the steps for a member that does not find the others at their addresses in the member list.
@@ -129,7 +133,7 @@ fn steps_without_quorum(machine: &Machine) -> String {
         "The member waits for a leader. If the addresses of the other machines have changed, too, it \
          finds none. Then press Ctrl-C, and run this on each machine, with the new addresses of all:\n\n  \
          {sudo}kvd init{options} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
-         This needs no quorum, and loses no data (docs/guides/machines.md)."
+         This needs no quorum, and loses no data (docs/operate/machines.md)."
     )
 }
 
@@ -170,8 +174,8 @@ fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
     ensure!(
         members <= 1,
         "the member of this machine is one of {members}, and the others would not accept its new \
-         certificates; remove them first (kvctl member remove) and --initial-cluster from its \
-         settings, or add members with kvctl member add"
+         certificates; run kvd init --ca-cert FILE --ca-key FILE --peers ADDRESS,... with the same CA on \
+         each machine (docs/start/from-etcd.md)"
     );
     Ok(())
 }

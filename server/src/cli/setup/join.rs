@@ -1,6 +1,5 @@
 //! `kvd join`: asks a member to add this machine, and starts the new member.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -40,29 +39,18 @@ pub(super) fn run(
     let mut settings = member_settings::merge(arguments, machine, &address)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
-    let request = JoinRequest {
-        token: token.to_string(),
-        name: machine.name.clone(),
-        peer_url: config.initial_advertise_peer_urls[0].to_string(),
-        data: machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member }),
-    };
+    let data = machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member });
+    let request = JoinRequest { data, ..JoinRequest::new(&token, &config) };
     let admission = runtime.block_on(request_admission(machine, member, &token, request))?;
     drop(runtime);
 
     machine.stop_service()?;
     move_old_data(machine)?;
+    machine.forget_earlier_start();
     admission.authority.write(&machine.pki_dir())?;
     pki::renew_certificates(&config)?;
-    set(&mut settings, "initial-cluster", admission.initial_cluster);
-    set(&mut settings, "initial-cluster-state", "existing");
-    if let Some(delay) = admission.auto_replace.filter(|_| settings.given("auto-replace").is_none())
-    {
-        set(&mut settings, "auto-replace", format!("{delay:?}"));
-    }
-    inherit_settings(&mut settings, &admission.settings);
-    if let Some(old) = admission.replaces {
-        set(&mut settings, "replace-member", format!("{old:x}"));
-    }
+    set_admitted(&mut settings, &admission);
+    inherit_settings(&mut settings, &admission);
     machine.write_settings(&settings)?;
     let (name, voters) = (&machine.name, admission.voters);
     let old = admission.replaces.map(|old| format!(", and the member {old:x} is removed"));
@@ -74,10 +62,24 @@ pub(super) fn run(
     ))
 }
 
+/// Sets the options for the first start of a learner.
+pub(super) fn set_admitted(settings: &mut Settings, admission: &Admission) {
+    set(settings, "initial-cluster", &admission.initial_cluster);
+    set(settings, "initial-cluster-state", "existing");
+    if let Some(old) = admission.replaces {
+        set(settings, "replace-member", format!("{old:x}"));
+    }
+}
+
 /// Sets the options that the cluster has sent, unless this machine has its own quota, or its own target for
 /// backups or notifications.
-fn inherit_settings(settings: &mut Settings, sent: &BTreeMap<String, String>) {
+fn inherit_settings(settings: &mut Settings, admission: &Admission) {
     const QUOTA: &str = "quota-backend-bytes";
+    let sent = &admission.settings;
+    if let Some(delay) = admission.auto_replace.filter(|_| settings.given("auto-replace").is_none())
+    {
+        set(settings, "auto-replace", format!("{delay:?}"));
+    }
     if let Some(bytes) = sent.get(QUOTA).filter(|_| settings.given(QUOTA).is_none()) {
         set(settings, QUOTA, bytes);
     }
@@ -148,6 +150,11 @@ async fn own_address(member: &Address) -> anyhow::Result<Address> {
     Ok(Address::of_ip(ip, None))
 }
 
+pub(super) fn report_wait(reason: &str) {
+    // The command goes on if stderr is closed.
+    let _ = writeln!(io::stderr(), "kvd: waiting: {}", text::printable(reason));
+}
+
 /// Prints the reason for a wait whenever it changes, and limits the time of the wait.
 #[derive(Default)]
 struct WaitReporter {
@@ -159,8 +166,7 @@ impl WaitReporter {
     fn report(&mut self, reason: &str) {
         if self.reason != reason {
             reason.clone_into(&mut self.reason);
-            // The command goes on if stderr is closed.
-            let _ = writeln!(io::stderr(), "kvd: waiting: {}", text::printable(reason));
+            report_wait(reason);
         }
     }
 
@@ -212,7 +218,7 @@ async fn request_admission(
                 "{member} is not a member of the cluster that this token is for; check the address, \
                  or get a token from that member (kvctl member token create)"
             ),
-            Err(HandshakeError::NotForJoining) => bail!(
+            Ok(JoinResponse::NoCluster) | Err(HandshakeError::NotForJoining) => bail!(
                 "{member} is not the client port of a member that kvd init or kvd join has set up; \
                  check the address, or run kvd init there"
             ),

@@ -20,7 +20,7 @@ use crate::config::settings::Settings;
 use crate::config::{Config, merge_sources, options};
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::files::replace_file;
-use crate::net::tls::pki;
+use crate::net::tls::pki::{self, Authority};
 
 const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
 /// Name of the config file in the data directory of a member that is not the machine's.
@@ -113,6 +113,34 @@ impl Machine {
 
     pub(super) fn pki_dir(&self) -> PathBuf {
         self.data_dir.join("pki")
+    }
+
+    pub(super) fn has_authority(&self) -> bool {
+        self.pki_dir().join(pki::CA_CERTIFICATE).exists()
+    }
+
+    /// Returns the CA of `--ca-cert`, or else the one that this machine has, or else a new one.
+    pub(super) fn authority(&self, arguments: &Arguments) -> anyhow::Result<Authority> {
+        let files = arguments.ca_cert.as_ref().zip(arguments.ca_key.as_ref());
+        let given =
+            files.map(|(certificate, key)| Authority::import(certificate, key)).transpose()?;
+        // Without data, no member relies on the CA that is here.
+        if !self.has_authority() || given.is_some() && self.identity.is_none() {
+            return given.map_or_else(Authority::generate, Ok);
+        }
+        let own = Authority::read(&self.pki_dir())?;
+        ensure!(
+            given.as_ref().is_none_or(|given| given.has_key_of(&own)),
+            "--ca-cert: the member of this machine has another CA, in {}; give that one",
+            quoted(&self.pki_dir())
+        );
+        Ok(given.unwrap_or(own))
+    }
+
+    /// Lets the member start without data, because a cluster has admitted it.
+    pub(super) fn forget_earlier_start(&self) {
+        // Usually there is none.
+        let _ = fs::remove_file(self.pki_dir().join(pki::STARTED_MARK));
     }
 
     /// Returns systemd's state of the service, such as `active`. Empty without a service.
@@ -224,7 +252,13 @@ impl Machine {
         }
         super::print_line(report);
         let program = std::env::current_exe().context("cannot find the file of this program")?;
-        let error = Command::new(&program).arg("--config-file").arg(&self.config_file).exec();
+        // In the image, the file has etcd's name, and the name decides how the member logs.
+        let mut member = Command::new(&program);
+        let error = member
+            .arg0(std::env::args_os().next().unwrap_or_default())
+            .arg("--config-file")
+            .arg(&self.config_file)
+            .exec();
         Err(error).with_context(|| format!("cannot run {}", program.display()))
     }
 }

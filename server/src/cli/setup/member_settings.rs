@@ -1,7 +1,9 @@
 //! The settings that `kvd init` and `kvd join` write: those that the member has had, those on the
 //! command line, and the addresses and certificates.
 
-use anyhow::bail;
+use std::path::Path;
+
+use anyhow::ensure;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
@@ -74,13 +76,8 @@ pub(super) fn merge(
     address: &Address,
 ) -> anyhow::Result<Settings> {
     let mut settings = machine.previous.clone();
-    let own = ["cert-file", "peer-cert-file"].into_iter().find_map(|name| settings.given(name));
-    if let Some(own) = own.filter(|_| settings.given("pki-dir").is_none()) {
-        bail!(
-            "{}: the member of this machine has certificates of its own, which its clients rely on; \
-             remove those settings, or keep them and add members with kvctl member add",
-            own.origin
-        );
+    if settings.given("pki-dir").is_none() {
+        take_over_certificates(arguments, &mut settings)?;
     }
     let managed_options = managed_options(arguments, machine, address);
     let reserved = managed_options.iter().map(|(name, _)| *name);
@@ -90,8 +87,8 @@ pub(super) fn merge(
         return Err(Error::of_value(&given.origin, "is set by this command", remedy).into());
     }
     BOOTSTRAP_OPTIONS.iter().for_each(|name| settings.remove_given(name));
-    if machine.identity.is_none() && settings.given("auto-compaction-retention").is_none() {
-        set(&mut settings, "auto-compaction-retention", "1h");
+    if machine.identity.is_none() {
+        compact_by_default(&mut settings);
     }
     for (name, given) in arguments.settings.all_given() {
         set(&mut settings, name, given.text.clone());
@@ -105,6 +102,41 @@ pub(super) fn merge(
     set(&mut settings, "data-dir", machine.data_dir.display().to_string());
     managed_options.into_iter().for_each(|(name, value)| set(&mut settings, name, value));
     Ok(settings)
+}
+
+/// Prepares the settings of a member that was set up by hand for the certificates of these commands.
+fn take_over_certificates(arguments: &Arguments, settings: &mut Settings) -> anyhow::Result<()> {
+    let own = ["cert-file", "peer-cert-file"].into_iter().find_map(|name| settings.given(name));
+    let Some(own) = own else { return Ok(()) };
+    ensure!(
+        arguments.ca_key.is_some(),
+        "{}: the member of this machine has certificates of its own, which its clients rely on; run \
+         kvd init with --ca-cert and --ca-key of their CA (docs/start/from-etcd.md), or remove those \
+         settings",
+        own.origin
+    );
+    // Clients may use any name of the old certificate.
+    let old = x509::certificates(Path::new(&own.text))?;
+    let names = x509::names(&old[0])?;
+    let hosts = names.hosts.into_iter().chain(names.addresses.iter().map(ToString::to_string));
+    set(settings, "certificate-hosts", hosts.collect::<Vec<_>>().join(","));
+    for name in ["peer-client-cert-file", "peer-client-key-file", "peer-cert-allowed-hostname"] {
+        settings.remove_given(name);
+    }
+    Ok(())
+}
+
+pub(super) fn compact_by_default(settings: &mut Settings) {
+    if settings.given("auto-compaction-retention").is_none() {
+        set(settings, "auto-compaction-retention", "1h");
+    }
+}
+
+/// Copies the options with these names, as far as they are given.
+pub(super) fn copy(from: &Settings, to: &mut Settings, names: &[&str]) {
+    for (name, given) in from.all_given().filter(|(name, _)| names.contains(name)) {
+        set(to, name, given.text.clone());
+    }
 }
 
 /// Checks the settings as a start does.

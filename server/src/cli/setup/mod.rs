@@ -1,22 +1,26 @@
-//! `kvd init`, `kvd join` and `kvd restore`: write the certificates and the config file of a member, and start it. The
+//! `kvd init`, `join`, `restore` and `up`: write the certificates and the config file of a member, and start it. The
 //! members' side is in [`crate::ops::join`].
 //!
 //! Each command checks all that it can before it changes anything, and can be repeated after a failure.
 
 mod arguments;
 mod backup_source;
+mod etcd_nearby;
+mod help;
 mod init;
 mod join;
 mod machine;
 mod member_settings;
 mod replay;
 mod restore;
+mod up;
 
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use base::text;
 
-use self::arguments::{Arguments, Parsed};
+use self::arguments::{Arguments, Command, Parsed};
 use self::machine::Machine;
 use crate::config::Config;
 use crate::net::tls::pki;
@@ -37,11 +41,21 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
         return restore::to_file(&arguments, backup, output);
     }
     let machine = Machine::examine(&arguments)?;
-    match (&arguments.member, &arguments.backup) {
-        (Some(member), _) => join::run(&arguments, &machine, member),
-        (_, Some(backup)) => restore::run(&arguments, &machine, backup),
+    match (arguments.command, &arguments.member, &arguments.backup) {
+        (Command::Up, ..) => up::run(&arguments, machine),
+        (_, Some(member), _) => join::run(&arguments, &machine, member),
+        (_, _, Some(backup)) => restore::run(&arguments, &machine, backup),
         _ => init::run(&arguments, &machine),
     }
+}
+
+/// Asks a question. Returns None without a terminal.
+fn confirm(question: &str) -> Option<bool> {
+    std::io::stdin().is_terminal().then(|| {
+        print_line(&format!("{question} [y/N]"));
+        let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+        ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+    })
 }
 
 /// Prints a text. The command goes on if stdout is closed.

@@ -79,12 +79,8 @@ fn check_reached(goal: Goal, revision: i64, gap: Option<&str>) -> anyhow::Result
         }
         (None, _) => return Ok(()),
     };
-    if std::io::stdin().is_terminal() {
-        print_line(&format!("Warning: {why}.\nGo on with revision {revision}? [y/N]"));
-        let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-        if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-            return Ok(());
-        }
+    if super::confirm(&format!("Warning: {why}.\nGo on with revision {revision}?")) == Some(true) {
+        return Ok(());
     }
     bail!(
         "{why}. Nothing was changed. To restore as far as that is possible, give --revision {revision}"

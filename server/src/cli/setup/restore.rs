@@ -23,22 +23,47 @@ use super::arguments::Arguments;
 use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT};
 use super::machine::Machine;
 use super::{init, member_settings, print_line, replay};
+use crate::config::settings::Settings;
 use crate::config::{Config, Location, S3Options};
-use crate::net::tls::pki::{self, Authority};
 use crate::ops::backup::target::{Directory, Target as _};
 
 /// Directory in the data directory in which the new data is built.
 const STAGING_DIR: &str = "restoring";
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> anyhow::Result<()> {
+    if arguments.only_checks {
+        let (_, config, source) = prepare(arguments, machine, from)?;
+        return only_check(arguments, machine, &config, &source);
+    }
+    let keys = replace_data(arguments, machine, from)?;
+    print_line(&format!(
+        "A new cluster has the data of the backup (keys: {keys}). Stop the other members of the old one, and \
+         join them again."
+    ));
+    init::run(arguments, &Machine::examine(arguments)?)
+}
+
+/// Returns the settings of the restored member, and the backup.
+fn prepare(
+    arguments: &Arguments,
+    machine: &Machine,
+    from: &Location,
+) -> anyhow::Result<(Settings, Config, BackupSource)> {
     let address = init::own_address(arguments, machine)?;
     let settings = member_settings::merge(arguments, machine, &address)?;
     let config = member_settings::check(&settings)?;
     check_is_no_data_dir(from, &config)?;
     let source = BackupSource::find(from, arguments.goal, &S3Options::parse(&settings)?)?;
-    if arguments.only_checks {
-        return only_check(arguments, machine, &config, &source);
-    }
+    Ok((settings, config, source))
+}
+
+/// Makes the backup the data of this machine's member, which is stopped then. Returns the number of keys.
+pub(super) fn replace_data(
+    arguments: &Arguments,
+    machine: &Machine,
+    from: &Location,
+) -> anyhow::Result<u64> {
+    let (settings, config, source) = prepare(arguments, machine, from)?;
     machine.check_can_start(&config)?;
     print_line(&format!("Restoring {}.", source.shown));
     let (file, snapshot) = open_checked(arguments, machine, &config, &source)?;
@@ -61,11 +86,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine, from: &Location) -> 
     }
     fs::rename(staging_dir.join("member"), &member).context("cannot move the restored data")?;
     remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
-    print_line(&format!(
-        "A new cluster has the data of the backup (keys: {keys}). Stop the other members of the old one, and \
-         join them again."
-    ));
-    init::run(arguments, &Machine::examine(arguments)?)
+    Ok(keys)
 }
 
 /// Refuses the files of a member: the newest writes are only in its log.
@@ -79,7 +100,7 @@ fn check_is_no_data_dir(from: &Location, config: &Config) -> anyhow::Result<()> 
          there. Nothing was changed. With its member stopped, this command takes all of them:\n  \
          kvutl migrate --from {} --data-dir {} --initial-cluster {} --initial-cluster-token rescued \
          --bump-revision {RESTORE_REVISION_BUMP} --mark-compacted\n\
-         \"Most machines are dead\" in docs/guides/machines.md has the next steps. To go back to the state \
+         \"Most machines are dead\" in docs/operate/machines.md has the next steps. To go back to the state \
          of a snapshot file, restore a copy of it",
         text::shell_word(dir),
         text::shell_word(config.data_dir.with_added_extension("new")),
@@ -124,7 +145,7 @@ fn open_checked(
     ensure!(
         was_set_up,
         "the member of this machine was not set up by kvd init; use kvutl snapshot restore with {} \
-         (docs/recovery.md has the commands)",
+         (docs/reference/recovery-by-hand.md has the commands)",
         source.shown
     );
     check_other_files(arguments, machine, config)?;
@@ -201,9 +222,7 @@ fn check_other_files(
     machine: &Machine,
     config: &Config,
 ) -> anyhow::Result<()> {
-    if machine.pki_dir().join(pki::CA_CERTIFICATE).exists() {
-        Authority::read(&machine.pki_dir())?.fingerprint()?;
-    }
+    machine.authority(arguments)?.fingerprint()?;
     if let Some(wal_dir) = &config.wal_dir {
         // The member may run in another directory than this command.
         ensure!(

@@ -7,14 +7,15 @@ _kvd() {
         option=${word%%=*} word=${word#*=}
     fi
     case $option in
-    "$1") words='completion config help init join man restore version' ;;
+    "$1") words='completion config help init join man restore up version' ;;
     completion) words='bash fish zsh' ;;
     config) words='check show' ;;
     esac
     case ${COMP_WORDS[1]}$word in
-    init-*) words='--address --foreground --peers --token-file' ;;
+    init-*) words='--address --arbiter --ca-cert --ca-key --foreground --peers --token-file' ;;
+    up-*) words='--address --arbiter --ca-cert --ca-key --identity --peers --restore' ;;
     restore-*) words='--address --check --foreground --identity --time --token-file' ;;
-    join-*) words='--address --foreground --token --token-file' ;;
+    join-*) words='--address --arbiter --foreground --token --token-file' ;;
     esac
     for entry in @OPTIONS@; do
         if [[ $word == -* ]]; then

@@ -2,13 +2,14 @@
 # Completion of kvd for zsh, as a file in fpath or sourced.
 _kvd() {
     local entry
-    local -a specs=('1:command:(completion config help init join man restore version)')
+    local -a specs=('1:command:(completion config help init join man restore up version)')
     case $words[2] in
     completion) specs+=('2:shell:(bash fish zsh)') ;;
     config) specs+=('2:command:(check show)') ;;
-    init) specs+=(--address=:address: --foreground --peers=:addresses: --token-file=:file:_files) ;;
+    init) specs+=(--address=:address: --arbiter --ca-{cert,key}=:file:_files --foreground --peers=:addresses: --token-file=:file:_files) ;;
+    up) specs+=(--address=:address: --arbiter --{ca-cert,ca-key,identity,restore}=:file:_files --peers=:addresses:) ;;
     restore) specs+=(2:backup:_files --address=:address: --check --foreground --identity=:file:_files --time=:time: --token-file=:file:_files) ;;
-    join) specs+=(2:member:_hosts --address=:address: --foreground --token=:token: --token-file=:file:_files) ;;
+    join) specs+=(2:member:_hosts --address=:address: --arbiter --foreground --token=:token: --token-file=:file:_files) ;;
     esac
     for entry in @OPTIONS@; do
         case $entry in

@@ -173,6 +173,13 @@ pub static JOIN: &[OptionSpec] = &[
         "Lifetime of the member's certificate in --pki-dir. It is renewed when a third is left.",
     ),
     option(
+        "certificate-hosts",
+        List,
+        "",
+        "Further names and addresses in the member's certificate in --pki-dir, such as that of a load \
+         balancer.",
+    ),
+    option(
         "auto-replace",
         Duration,
         "0s",

@@ -6,7 +6,7 @@ use super::{OptionSpec, option};
 pub static OPTIONS: &[OptionSpec] = &[
     option("name", Text, "default", "Name of this member, unique in the cluster."),
     option("data-dir", Text, "${name}.kvd", "Directory for all data of this member."),
-    option("wal-dir", Text, "", "Directory for the log, such as on a disk of its own."),
+    option("wal-dir", Text, "", "Directory for the WAL, such as on a disk of its own."),
     option(
         "listen-client-urls",
         ListenUrls,

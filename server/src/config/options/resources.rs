@@ -33,21 +33,21 @@ pub static OPTIONS: &[OptionSpec] = &[
         "log-cache-bytes",
         Bytes,
         "8MiB",
-        "Memory for the log entries that are not applied or that a follower still needs. The \
+        "Memory for the WAL entries that are not applied or that a follower still needs. The \
          default is at most 1/128 of the memory.",
     ),
     option(
         "snapshot-log-bytes",
         Bytes,
         "64MiB",
-        "Log growth after which a snapshot is written, or twice the size of the data with \
+        "Growth of the WAL after which a snapshot is written, or twice the size of the data with \
          its history if that is more.",
     ),
     option(
         "log-retention-bytes",
         Bytes,
         "16MiB",
-        "Size of the log kept before the second newest snapshot, for members that lag behind.",
+        "Size of the WAL kept before the second newest snapshot, for members that lag behind.",
     ),
     option(
         "disk-reserve-bytes",
@@ -67,20 +67,20 @@ pub static OPTIONS: &[OptionSpec] = &[
         "unsafe-no-fsync",
         Bool,
         "false",
-        "Do not fsync the log. A power failure then loses acknowledged writes.",
+        "Do not fsync the WAL. A power failure then loses acknowledged writes.",
     ),
     option(
         "snapshot-count",
         Integer(0, i64::MAX),
         "10000",
-        "Number of log entries after which a snapshot is written, once the log has grown by the \
+        "Number of WAL entries after which a snapshot is written, once the WAL has grown by the \
          size of the data. With the default, only --snapshot-log-bytes applies.",
     ),
     option(
         "snapshot-catchup-entries",
         Integer(0, i64::MAX),
         "5000",
-        "Minimum number of log entries kept before the newest snapshot. With the default, \
+        "Minimum number of WAL entries kept before the newest snapshot. With the default, \
          --log-retention-bytes applies instead.",
     )
     .experimental(),
@@ -95,7 +95,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "max-wals",
         Integer(0, i64::MAX),
         "5",
-        "Number of log files kept, or more if they are needed; 0 means all that the disk has room \
+        "Number of WAL files kept, or more if they are needed; 0 means all that the disk has room \
          for. With the default, --log-retention-bytes applies instead.",
     ),
     option("backend-batch-interval", Duration, "0s", "Time between commits of the storage engine.")

@@ -182,7 +182,8 @@ impl Acceptor {
         if let (true, Some(names), Some(from)) = (self.check_address, &names, from) {
             check_address(names, from.ip()).await?;
         }
-        let device = presented.map(Device::of).transpose()?.flatten().map(Arc::new);
+        let device = presented.map(|it| Device::of(it, self.joins.is_some()));
+        let device = device.transpose()?.flatten().map(Arc::new);
         let certificate =
             names.map(|names| ClientCertificate { common_name: names.common_name.into(), device });
         Ok(Some((Stream::Tls(Box::new(stream.into())), certificate)))

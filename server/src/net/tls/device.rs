@@ -20,9 +20,12 @@ pub struct Device {
 }
 
 impl Device {
-    /// Returns None for a certificate without the mark. One of another CA that has it is refused, as in
-    /// etcd.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Option<Device>, String> {
+    /// Returns None for a certificate without the mark. A member that cannot issue certificates refuses
+    /// one that has it, as etcd does, unless a CA of `kvd init` has signed it.
+    pub(super) fn of(
+        certificate: &CertificateDer<'_>,
+        can_issue: bool,
+    ) -> Result<Option<Device>, String> {
         let (_, parsed) =
             x509_parser::parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
         let mut critical = parsed.extensions().iter().filter(|extension| extension.critical);
@@ -30,7 +33,7 @@ impl Device {
             return Ok(None);
         }
         let mut issuers = parsed.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
-        if !issuers.any(|issuer| issuer.starts_with(CA_NAME_PREFIX)) {
+        if !can_issue && !issuers.any(|issuer| issuer.starts_with(CA_NAME_PREFIX)) {
             let why =
                 format!("its certificate has the unknown critical extension {}", extension_id());
             return Err(format!("{why}; issue one without it"));

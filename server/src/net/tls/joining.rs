@@ -101,9 +101,8 @@ pub async fn connect(stream: TcpStream, authority: Fingerprint) -> Result<Stream
     }
 }
 
-/// Accepts a server certificate that the CA with this fingerprint has signed. The CA signs these for
-/// members only, so the host name does not matter. The time is not checked: the clock of a new machine
-/// may be wrong.
+/// Accepts the certificate of a member that the CA with this fingerprint has signed, whatever its host
+/// name. The clock of a new machine may be wrong, so the time is that at which the CA begins.
 #[derive(Debug)]
 struct FingerprintVerifier(Fingerprint);
 
@@ -117,11 +116,16 @@ impl ServerCertVerifier for FingerprintVerifier {
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let authority = intermediates.iter().find(|it| fingerprint(it) == self.0);
+        let is_member = x509::names(end_entity).is_ok_and(|it| it.common_name == pki::MEMBER_NAME);
+        let authority = authority.filter(|_| is_member).ok_or(CertificateError::UnknownIssuer)?;
         let mut authorities = Authorities::default();
-        if !authority.is_some_and(|it| authorities.add(it.clone().into_owned())) {
+        if !authorities.add(authority.clone().into_owned()) {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        let now = UnixTime::since_unix_epoch(std::time::Duration::ZERO);
+        let (_, parsed) = x509_parser::parse_x509_certificate(authority)
+            .map_err(|_| CertificateError::BadEncoding)?;
+        let begins = parsed.validity().not_before.timestamp().try_into().unwrap_or(0);
+        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(begins));
         ChainCheck {
             authorities: &authorities,
             usage: Usage::Server,

@@ -14,6 +14,7 @@
 
 mod accept;
 mod address;
+mod ca_key;
 mod connect;
 pub mod device;
 pub mod files;

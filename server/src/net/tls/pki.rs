@@ -13,16 +13,19 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use base::text;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
     SignatureAlgorithm,
 };
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::ca_key::CaKey;
+use super::check_issued;
 use super::device::{self, CA_NAME_PREFIX, Fingerprint, fingerprint};
 use super::files::{YEAR, program_time, replace_file};
 use crate::config::Config;
@@ -41,12 +44,14 @@ pub const MEMBER_NAME: &str = "kvd-member";
 /// Common name of clients, which is their user while authentication is enabled.
 const CLIENT_NAME: &str = "root";
 
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
 const CA_YEARS: u32 = 50;
 /// Long, because copies of this certificate on other machines are not renewed.
 const CLIENT_YEARS: u32 = 10;
 
 /// The CA of a cluster, in PEM.
-#[derive(Clone, serde::Deserialize, serde::Serialize)]
+#[derive(Clone, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct Authority {
     certificate: String,
     key: String,
@@ -70,6 +75,29 @@ impl Authority {
         Ok(Self { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
+    /// Reads a CA of the operator. Further certificates in its file are trusted, too.
+    pub fn import(certificate_file: &Path, key_file: &Path) -> anyhow::Result<Self> {
+        x509::key_pair(certificate_file, key_file)?;
+        // Encoded again, so that all members have the same text, and clients get no key that the file of
+        // the certificate has, too.
+        let certificates = x509::certificates(certificate_file)?;
+        let certificate = certificates.iter().map(|der| pem("CERTIFICATE", der)).collect();
+        let key = PrivateKeyDer::from_pem_slice(&x509::read_pem(key_file)?)?;
+        let label = match key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        let authority = Self { certificate, key: pem(label, key.secret_der()) };
+        authority.check_can_sign().map_err(|why| {
+            anyhow!(
+                "{} cannot be the CA of the cluster: {why:#}; give another CA",
+                certificate_file.display()
+            )
+        })?;
+        Ok(authority)
+    }
+
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let read = |name| {
             let path = dir.join(name);
@@ -81,11 +109,14 @@ impl Authority {
         Ok(Self { certificate: read(CA_CERTIFICATE)?, key: read(CA_KEY)? })
     }
 
-    /// Writes the CA into a directory. What an earlier member has left there is removed.
+    /// Writes the CA into a directory, unless it is there. The certificates of another CA are removed.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        if Self::read(dir).is_ok_and(|stored| stored == *self) {
+            return Ok(());
+        }
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.with_context(|| format!("cannot create {}", dir.display()))?;
-        for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE, STARTED_MARK] {
+        for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE] {
             // Usually there is none.
             let _ = fs::remove_file(dir.join(name));
         }
@@ -94,8 +125,12 @@ impl Authority {
     }
 
     pub fn fingerprint(&self) -> anyhow::Result<Fingerprint> {
-        let der = CertificateDer::from_pem_slice(self.certificate.as_bytes());
-        Ok(fingerprint(&der.context("the certificate of the CA is not PEM")?))
+        Ok(fingerprint(&self.der()?))
+    }
+
+    /// True also if one has a renewed certificate of the other.
+    pub fn has_key_of(&self, other: &Self) -> bool {
+        other.der().is_ok_and(|certificate| CaKey::parse(&self.key, &certificate).is_ok())
     }
 
     /// Returns a number that only the holders of the key know.
@@ -139,13 +174,31 @@ impl Authority {
         &self.certificate
     }
 
-    fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
-        let ca_key = KeyPair::from_pem(&self.key).context("the key of the CA cannot be read")?;
-        let is_its_key = x509::names(&CertificateDer::from_pem_slice(self.certificate.as_bytes())?)
-            .is_ok_and(|names| names.common_name == ca_name(&ca_key));
-        ensure!(is_its_key, "{CA_CERTIFICATE} and {CA_KEY} are not a pair that kvd init has made");
-        Ok(Issuer::new(ca_params(&ca_key), ca_key))
+    fn der(&self) -> anyhow::Result<CertificateDer<'static>> {
+        CertificateDer::from_pem_slice(self.certificate.as_bytes())
+            .context("the certificate of the CA is not PEM")
     }
+
+    fn issuer(&self) -> anyhow::Result<Issuer<'static, CaKey>> {
+        let der = self.der()?;
+        Ok(Issuer::from_ca_cert_der(&der, CaKey::parse(&self.key, &der)?)?)
+    }
+
+    /// Checks that members would accept the certificates that this CA signs.
+    fn check_can_sign(&self) -> anyhow::Result<()> {
+        let hosts = LOCAL_HOSTS.map(str::to_owned).into();
+        let params = leaf_params(MEMBER_NAME, &hosts, SystemTime::now() + YEAR)?;
+        let trial = params.signed_by(&KeyPair::generate()?, &self.issuer()?)?;
+        let mut authorities = x509::Authorities::default();
+        ensure!(authorities.add(self.der()?), "its certificate cannot be read");
+        check_issued(&[trial.der().clone()], &authorities)
+            .map_err(|why| anyhow!("a certificate that it signs is refused: {why}"))
+    }
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
 /// The public key of a device: an uncompressed point on P-256.
@@ -237,7 +290,8 @@ impl Leaf {
 fn hosts(config: &Config) -> BTreeSet<String> {
     let urls = config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls);
     let mut hosts: BTreeSet<String> = urls.map(|url| url.certified_host().to_owned()).collect();
-    hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+    hosts.extend(LOCAL_HOSTS.map(str::to_owned));
+    hosts.extend(config.join.certificate_hosts.iter().cloned());
     let machine = host_name();
     if machine.chars().all(|it| it.is_ascii_alphanumeric() || it == '-') {
         hosts.extend([format!("{machine}.local"), machine]);
@@ -318,9 +372,6 @@ mod tests {
         let config = config(dir.path());
         fs::write(dir.path().join(CA_KEY), Authority::generate().unwrap().key).unwrap();
         let error = format!("{:#}", renew_certificates(&config).unwrap_err());
-        assert!(
-            error.ends_with("ca.crt and ca.key are not a pair that kvd init has made"),
-            "{error}"
-        );
+        assert!(error.ends_with("the certificate and the key of the CA are not a pair"), "{error}");
     }
 }

@@ -7,7 +7,7 @@ use crate::config::Url;
 
 const DEFAULT_PORT: u16 = 2379;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     /// Without brackets.
     pub host: String,

@@ -115,6 +115,13 @@ impl Admitter {
         }
         match token {
             Some(token) => self.admit(request, token, authority).await,
+            None if has_key && request.may_add => {
+                let members = self.replica.store().members();
+                members.iter().try_for_each(|member| check_distinct(member, request))?;
+                let token =
+                    tokens::create_for_one(&self.replica, authority_token.authority, None).await?;
+                Err(JoinResponse::UseToken(token.to_string()).into())
+            }
             None if has_key => Err(refused(format!(
                 "it has no --auto-replace, or no stopped member of this name; run kvctl member \
                  replace {} on a member, or kvctl member token create if it was removed",

@@ -15,7 +15,7 @@ use store::mvcc::Member;
 
 use super::membership::is_listening;
 use super::token::Token;
-use super::tokens::{self, NewToken};
+use super::tokens;
 use crate::config::Url;
 use crate::consensus::Unavailable;
 use crate::limits;
@@ -58,10 +58,7 @@ impl AutoReplace {
         if self.record_request(old.id, Instant::now()) < self.delay {
             return Ok(Decision::NotYet);
         }
-        let token = Token::generate(authority);
-        let (ttl, replaces) = (limits::FIRST_TOKEN_TTL, Some(old.id));
-        tokens::remove_old(replica, limits::JOIN_TOKENS_MAX - 1).await?;
-        tokens::add(replica, &NewToken { hash: token.hash(), ttl, uses: 1, replaces }).await?;
+        let token = tokens::create_for_one(replica, authority, Some(old.id)).await?;
         lock(&self.request_times).remove(&old.id);
         tracing::warn!("member {:x} has lost its data, and is replaced by --auto-replace", old.id);
         Ok(Decision::Replace(token))

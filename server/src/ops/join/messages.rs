@@ -8,6 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
+use super::token::Token;
+use crate::config::Config;
 use crate::limits;
 use crate::net::tls::Stream;
 use crate::net::tls::pki::Authority;
@@ -19,6 +21,23 @@ pub struct JoinRequest {
     pub peer_url: String,
     /// The IDs in the machine's data directory, if it has data.
     pub data: Option<DataIds>,
+    /// True if the key of the CA is to add a member, and not only to replace one: `kvd up`.
+    #[serde(default)]
+    pub may_add: bool,
+}
+
+impl JoinRequest {
+    /// Returns the request of a machine without data.
+    pub fn new(token: &Token, config: &Config) -> Self {
+        let peer_url = config.initial_advertise_peer_urls[0].to_string();
+        Self {
+            token: token.to_string(),
+            name: config.name.clone(),
+            peer_url,
+            data: None,
+            may_add: false,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -33,7 +52,7 @@ pub enum JoinResponse {
     Admitted(Admission),
     /// The request is to be repeated, for this reason.
     Wait(String),
-    /// The request is to be repeated with this token, which replaces the member of its name.
+    /// The request is to be repeated with this token, which the cluster has made for this machine.
     UseToken(String),
     /// The reason and the remedy.
     Refused(String),
@@ -41,6 +60,8 @@ pub enum JoinResponse {
     AlreadyMember,
     /// The data of the machine belongs to another cluster.
     OtherData,
+    /// The machine that responds runs `kvd up`, and has no data either.
+    NoCluster,
 }
 
 #[derive(Deserialize, Serialize)]

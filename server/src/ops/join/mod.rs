@@ -1,5 +1,5 @@
 //! The members' side of `kvd init` and `kvd join`: tokens, the admission of machines, and the renewal of
-//! certificates. The commands themselves are in `process/setup`.
+//! certificates. The commands themselves are in `cli/setup`.
 //!
 //! ```text
 //!  kvd join                          a member                         the new member
@@ -10,7 +10,7 @@
 //!                                                                     that it replaces, gets its vote
 //! ```
 //! # Invariants
-//! - The key of the CA is sent only for a valid token, and the token only to a member of its CA.
+//! - The key of the CA is sent only for a valid token or to a machine that has it, and the token only to a member of its CA.
 //! - The cluster stores the hash of a token, not the token.
 //! - Each step can be repeated. A token records the ID of the member before that is added, so a machine
 //!   that tries again gets the same ID and uses the token once.

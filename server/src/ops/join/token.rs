@@ -22,7 +22,8 @@ impl Token {
         Self { authority, secret: rand::random() }
     }
 
-    /// Returns the token of a machine that has the key of the CA. It is valid for `--auto-replace` only.
+    /// Returns the token of a machine that has the key of the CA. It is valid for `--auto-replace` and
+    /// `kvd up` only.
     pub fn of_authority(authority: &Authority) -> anyhow::Result<Self> {
         Ok(Self { authority: authority.fingerprint()?, secret: authority.secret() })
     }

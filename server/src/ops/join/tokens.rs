@@ -10,8 +10,11 @@ use proto::kvdpb::JoinToken;
 use proto::kvdpb::join_token::State;
 use serde::{Deserialize, Serialize};
 
-use super::{RETRY_PAUSE, token};
+use super::RETRY_PAUSE;
+use super::token::{self, Token};
 use crate::consensus::Unavailable;
+use crate::limits;
+use crate::net::tls::device::Fingerprint;
 use crate::replica::Replica;
 use crate::replica::records::{Record, now};
 
@@ -144,6 +147,18 @@ pub async fn add(replica: &Replica, new: &NewToken) -> Result<StoredToken, Unava
             .extend(uptime().map(|uptime| (hash.clone(), uptime.saturating_add(ttl.as_secs()))));
         token.save(replica).await?;
     }
+    Ok(token)
+}
+
+/// Makes a token for one machine, which has proved in another way that it may join.
+pub(super) async fn create_for_one(
+    replica: &Replica,
+    authority: Fingerprint,
+    replaces: Option<u64>,
+) -> Result<Token, Unavailable> {
+    let (token, ttl) = (Token::generate(authority), limits::FIRST_TOKEN_TTL);
+    remove_old(replica, limits::JOIN_TOKENS_MAX - 1).await?;
+    add(replica, &NewToken { hash: token.hash(), ttl, uses: 1, replaces }).await?;
     Ok(token)
 }
 

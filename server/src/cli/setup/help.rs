@@ -1,0 +1,154 @@
+//! The texts of `--help` for the commands that set up a member.
+
+pub(super) const INIT: &str = "\
+kvd init: start the first member of a cluster
+
+Usage: kvd init [--address HOST[:PORT]] [--foreground] [--token-file FILE]
+                [--ca-cert FILE --ca-key FILE] [--peers HOST[:PORT],...] [options of kvd]
+
+Makes a CA, certificates and a config file, starts the member, and prints the command for each further
+machine. If this machine has a member already, its data, IDs and other settings stay. After a change
+of this machine's address, kvd init writes the new one into the settings and the member list.
+
+Options:
+  --address <host[:port]>
+      Address at which clients reach this member. Members use the next port. Default: the address of
+      this machine in its network, and port 2379.
+  --foreground
+      Run the member in this process, not as kvd.service. The default without systemd.
+  --token-file <file>
+      Write the token to this file instead of printing it.
+  --ca-cert <file>, --ca-key <file>
+      Use this CA instead of a new one, so that clients keep their certificates. Each member gets a copy
+      of its key.
+  --peers <host[:port],...>
+      The addresses of all members: if most of them have changed at once, or, with --ca-cert, for a
+      cluster that was set up by hand. Run the same command on each machine. This needs no quorum, and
+      loses no data.
+  --arbiter
+      As for kvd join.
+  --name <text>
+      Name of the member. Default: the name of this machine.
+  --data-dir <dir>
+      Default: /var/lib/kvd for root, else ./NAME.kvd.
+Any other option of kvd --help is written to the config file.
+
+Examples:
+  sudo kvd init
+      The first of three machines.
+  sudo kvd init --peers 192.168.1.11,192.168.1.12,192.168.1.13
+      On each of three machines, after a new router has given them these addresses.
+  sudo kvd init --ca-cert ca.crt --ca-key ca.key --peers pi1,pi2,pi3
+      On each machine of a cluster that came from etcd.
+  kvd init --foreground --name a --address 127.0.0.1:2379 --data-dir a --token-file token
+      The first of three members on one machine; see kvd join --help.
+";
+
+pub(super) const JOIN: &str = "\
+kvd join: start a further member of a cluster
+
+Usage: kvd join HOST[:PORT] (--token TOKEN | --token-file FILE) [--address HOST[:PORT]]
+                [--arbiter] [--foreground] [options of kvd]
+
+Asks the member at HOST to add this machine, writes certificates and a config file, and starts the
+member. It becomes a voter when it has caught up. kvd init, kvctl member token create and kvctl member
+replace print the whole command.
+
+Options:
+  --token <token>
+      Proves that this machine may join, and identifies the cluster.
+  --token-file <file>
+      Read the token from this file.
+  --address <host[:port]>
+      Address at which clients reach this member. Members use the next port. Default: the address from
+      which this machine reaches HOST, and port 2379.
+  --arbiter
+      The member has all data and a vote, but hands the leadership on when it wins an election. For a
+      third machine that is slow or far away. Short for --leader-priority=-1.
+  --foreground
+      Run the member in this process, not as kvd.service. The default without systemd.
+  --name <text>
+      Name of the member. Default: the name of this machine.
+  --data-dir <dir>
+      Default: /var/lib/kvd for root, else ./NAME.kvd.
+Any other option of kvd --help is written to the config file.
+
+Examples:
+  sudo kvd join pi1.local --token K1...
+      The second or third of three machines.
+  sudo kvd join pi1.local --token K1... --arbiter
+      A router or a NAS as the third vote of two Pis.
+  kvd join 127.0.0.1 --foreground --name b --address 127.0.0.1:2479 --data-dir b --token-file token
+      A further member on the machine of the first.
+";
+
+pub(super) const RESTORE: &str = "\
+kvd restore: start a new cluster from a backup
+
+Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME | --revision N] [--identity FILE]
+                   [--check | --output FILE] [options of kvd init]
+
+Checks the newest backup at the place of --backup-to, applies the WAL that follows it, and makes the
+result the data of this machine's member. Given any snapshot file, it restores that file alone. The
+member's old data is moved aside; its settings and its CA stay. The other machines then join again with
+the command that is printed. Revisions continue 1,000,000,000 later, so that clients with a cache, such
+as Kubernetes, notice the change.
+
+Options:
+  --time <time>
+      Restore this moment, such as 2027-03-01T14:30:05+01:00, \"2027-03-01 14:30\" or \"10m ago\". A time
+      without a zone is in UTC, as in the names of the files. A day or a minute stands for its end.
+  --revision <number>
+      Restore the state of this revision.
+  --identity <file>
+      File with the secret key of age, for a backup that is encrypted.
+  --check
+      Only check the settings, the key, the checksums and the free space. The member goes on running.
+  --output <file>
+      Only write the moment to a new snapshot file, for kvutl snapshot restore or kvctl undo
+      --from-backup. This needs no member.
+For S3, the options --backup-s3-* of kvd apply: those of this machine's member, or those given here.
+
+Examples:
+  sudo kvd restore /mnt/usb/kvd --check
+  sudo kvd restore /mnt/usb/kvd
+  sudo kvd restore /mnt/usb/kvd --time 2027-03-01T14:30:05+01:00
+  kvd restore /mnt/usb/kvd --revision 48929 --output before.db
+  sudo kvd restore s3://backups/kvd --backup-s3-credentials s3.ini --identity key.txt
+";
+
+pub(super) const UP: &str = "\
+kvd up: run a member in a container, with the same command at every start
+
+Usage: kvd up --address HOST[:PORT] --peers HOST[:PORT],... --ca-cert FILE --ca-key FILE
+              [--restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--identity FILE]] [options of kvd]
+
+With data, the member starts. Without data, it joins the cluster of the other machines, or replaces its
+old member there after --auto-replace. The machine that is first in the alphabet founds a cluster, but
+only when every address of every name in --peers has responded that it has no data. The member runs in
+this process, with the options of this command line.
+
+Options:
+  --address <host[:port]>
+      Address at which clients reach this member. Members use the next port. Default port: 2379.
+  --peers <host[:port],...>
+      The --address of each machine. A further name may resolve to several of them.
+  --ca-cert <file>, --ca-key <file>
+      Certificate and key of the CA, the same on all machines. The key proves that a machine may join.
+  --auto-replace <duration>
+      Time after which a machine without data replaces its old member. Default: never.
+  --restore <place>
+      A cluster that this machine founds begins with this backup; see kvd restore --help.
+  --identity <file>
+      File with the secret key of age, for a backup that is encrypted.
+  --arbiter
+      As for kvd join.
+  --name <text>
+      Name of the member. Default: the name of this machine.
+  --data-dir <dir>
+      Default: /var/lib/kvd for root, else ./NAME.kvd.
+
+Examples:
+  kvd up --address kvd2 --peers kvd1,kvd2,kvd3 --ca-cert ca.crt --ca-key ca.key --auto-replace 30s
+      The second of three containers.
+";
