@@ -43,6 +43,7 @@ mod slow;
 mod slow_disk;
 mod snapshot;
 mod sockets;
+mod status_page;
 mod systemd;
 mod tidy;
 mod tls;

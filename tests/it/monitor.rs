@@ -1,4 +1,4 @@
-//! The status page, notifications and the count of wear.
+//! Notifications and the count of wear.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -11,8 +11,6 @@ use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk, WallClock};
 use harness::{Cluster, ClusterOptions, Members, Target, skip, workspace_binary};
 use serde_json::Value;
-
-use crate::browser::{browse, has_browser};
 
 /// A request that a webhook has accepted.
 #[derive(Clone, Debug)]
@@ -77,25 +75,30 @@ impl Webhook {
     }
 }
 
-fn start(members: usize, args: &[&str]) -> Cluster {
+pub(crate) fn start(members: usize, args: &[&str]) -> Cluster {
     let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, members) };
     Cluster::start_with(args.iter().fold(options, |all, arg| all.arg(*arg))).unwrap()
 }
 
-fn kvctl(cluster: &Cluster, line: &str) -> String {
+pub(crate) fn kvctl(cluster: &Cluster, line: &str) -> String {
     let mut command = Command::new(workspace_binary("kvctl").unwrap());
     command.arg(format!("--endpoints={}", cluster.endpoints().join(",")));
     let output = command.args(line.split(' ')).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-fn get(cluster: &Cluster, member: usize, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
+pub(crate) fn get(
+    cluster: &Cluster,
+    member: usize,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> (u16, String) {
     let endpoint = cluster.node(member).endpoint();
     let mut response = HttpRequest { headers, ..HttpRequest::get(&endpoint, path) }.send().unwrap();
     (response.status, response.text().unwrap())
 }
 
-async fn wait_for_page(cluster: &Cluster, member: usize, texts: &[&str]) -> String {
+pub(crate) async fn wait_for_page(cluster: &Cluster, member: usize, texts: &[&str]) -> String {
     let has_all = |page: &String| texts.iter().all(|text| page.contains(text));
     let page = async || Some(get(cluster, member, "/status", &[]).1).filter(has_all);
     cluster.wait(&format!("the page has {texts:?}"), page).await.unwrap()
@@ -109,71 +112,6 @@ async fn by_id(cluster: &Cluster) -> Vec<(u64, usize)> {
     }
     members.sort_unstable();
     members
-}
-
-#[tokio::test]
-async fn the_page_has_the_findings_of_doctor_also_without_a_quorum() {
-    let mut cluster = start(3, &["--card-tbw=10"]);
-    wait_for_page(&cluster, 0, &["3 of 3 members answer", "<dd>leader</dd>", "0 % of 10 TB"]).await;
-    cluster.kill(1).unwrap();
-    cluster.kill(2).unwrap();
-    let page =
-        wait_for_page(&cluster, 0, &["kvd: no leader", "n2 does not answer", "n3 does not"]).await;
-    let doctor: Value = serde_json::from_str(&kvctl(&cluster, "doctor -w json")).unwrap();
-    let findings = doctor["findings"].as_array().unwrap();
-    let urgent: Vec<_> =
-        findings.iter().filter(|finding| finding["severity"] == "urgent").collect();
-    assert_eq!(urgent.len(), 3, "{doctor}");
-    for finding in urgent {
-        assert!(page.contains(finding["fix"].as_str().unwrap()), "{finding}\n{page}");
-    }
-}
-
-#[tokio::test]
-async fn the_page_needs_a_user_and_shows_names_as_text() {
-    let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 1)).unwrap();
-    let options = cluster.node_mut(0).options_mut();
-    (options.name, options.initial_cluster) = ("<script>".to_owned(), None);
-    cluster.start_all().unwrap();
-    let page = wait_for_page(&cluster, 0, &["&lt;script&gt; leads"]).await;
-    assert!(!page.contains("<script"), "{page}");
-
-    for line in ["user add root:pw", "user add viewer:a:b", "auth enable"] {
-        kvctl(&cluster, line);
-    }
-    let status = |value: &str| get(&cluster, 0, "/status", &[("authorization", value)]).0;
-    assert_eq!(get(&cluster, 0, "/status", &[]).0, 401);
-    // viewer:a:b, viewer:a, other:a:b
-    assert_eq!(status("Basic dmlld2VyOmE6Yg=="), 200);
-    for invalid in ["Basic dmlld2VyOmE=", "Basic b3RoZXI6YTpi", "Basic ?", "Bearer abc.1"] {
-        assert_eq!(status(invalid), 401, "{invalid}");
-    }
-}
-
-#[test]
-fn a_browser_opens_the_page_with_a_password() {
-    if !has_browser() {
-        return;
-    }
-    let cluster = start(1, &[]);
-    for line in ["user add root:pw", "auth enable"] {
-        kvctl(&cluster, line);
-    }
-    for (password, is_shown) in [("pw", true), ("other", false)] {
-        let url = cluster.node(0).endpoint().replace("://", &format!("://root:{password}@"));
-        assert_eq!(browse("page_title.py", &[&(url + "/status")]).starts_with("kvd: "), is_shown);
-    }
-}
-
-#[tokio::test]
-async fn a_browser_shows_the_page_without_scripts_on_a_phone_and_a_desktop() {
-    if !has_browser() {
-        return;
-    }
-    let mut cluster = start(3, &["--card-tbw=10"]);
-    cluster.kill(2).unwrap();
-    wait_for_page(&cluster, 0, &["2 of 3 members answer", " leads", "n3 does not answer"]).await;
-    browse("status_page.py", &[&format!("{}/status", cluster.node(0).endpoint())]);
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use crate::survey::{check_auth_enabled, survey_cluster};
 #[command(
     after_help = "Shows all members, not only those in --endpoints. LAG: log entries that a member
 has not applied yet. LIVE, FILE: size of the data, and of its files. FSYNC P99:
-99th percentile of the log's fsync time. CERT ENDS: expiry date of the server's
+99th percentile of the WAL's fsync time. CERT ENDS: expiry date of the server's
 certificate. DISK FREE: free space on the disk of the data directory. VERSION:
 the version of etcd that clients see. KVD: the version of kvd. Wear: what the
 member has written to its disk.
@@ -149,7 +149,7 @@ impl Row {
 fn screen(survey: &Survey, findings: &[Finding]) -> String {
     let mut out = format!("{}\n", survey.headline());
     if !survey.members.is_empty() {
-        let header = COLUMNS.iter().map(|column| column.short.to_owned()).collect();
+        let header = COLUMNS.map(str::to_owned).to_vec();
         let rows = survey.members.iter().map(|member| survey.cells(member));
         let rows: Vec<_> = [header].into_iter().chain(rows).collect();
         let _ = write!(out, "\n{}\n", columns(&rows, |_| false).join("\n"));

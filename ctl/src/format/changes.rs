@@ -5,8 +5,9 @@ use std::time::Duration;
 use base::text::{self, Zone, printable};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use client::changes::{Summary, author_of};
 use proto::KeyValue;
-use proto::kvdpb::{Author, Change, KeyDiff};
+use proto::kvdpb::{Change, KeyDiff};
 use proto::mvccpb::event::EventType;
 use serde_json::{Value, json};
 use similar::TextDiff;
@@ -15,8 +16,6 @@ use super::{key_in_json, lease_id, parse};
 use crate::failure::Failure;
 use crate::go::humanize_bytes;
 
-/// A row names up to this many keys, and counts more.
-const NAMED_KEYS_MAX: usize = 3;
 /// Time after which a line diff is completed with larger hunks than necessary.
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
 /// Follows a time that is far out of line with the others.
@@ -124,27 +123,12 @@ pub(crate) fn time_of(change: &Change) -> String {
     }
 }
 
-pub(crate) fn author_of(change: &Change) -> String {
-    let Author { user, address, expired_lease } = change.author.clone().unwrap_or_default();
-    match (printable(user), printable(address)) {
-        _ if expired_lease != 0 => format!("expired lease {}", lease_id(expired_lease)),
-        (user, address) if user.is_empty() && address.is_empty() => "-".to_owned(),
-        (user, address) if user.is_empty() || address.is_empty() => user + &address,
-        (user, address) => format!("{user} ({address})"),
-    }
-}
-
 /// The changes of one revision.
 pub(crate) struct Row {
     pub(crate) revision: i64,
     time: String,
     author: String,
-    puts: usize,
-    deletions: usize,
-    /// The first changes in words.
-    named: Vec<String>,
-    /// The beginning that all keys share.
-    prefix: Option<Vec<u8>>,
+    summary: Summary,
     diffs: String,
 }
 
@@ -152,30 +136,12 @@ impl Row {
     /// The row has no change yet.
     pub(crate) fn new(change: &Change) -> Self {
         let (revision, time, author) = (change.revision, time_of(change), author_of(change));
-        Self {
-            revision,
-            time,
-            author,
-            puts: 0,
-            deletions: 0,
-            named: Vec::new(),
-            prefix: None,
-            diffs: String::new(),
-        }
+        Self { revision, time, author, summary: Summary::default(), diffs: String::new() }
     }
 
     pub(crate) fn add(&mut self, change: &Change, with_values: bool) -> Result<(), Failure> {
         let versions = Versions::of(change)?;
-        let (key, is_put) = (&versions.key, versions.after.is_some());
-        *(if is_put { &mut self.puts } else { &mut self.deletions }) += 1;
-        if self.named.len() < NAMED_KEYS_MAX {
-            self.named.push(match is_put {
-                true => format!("put {} ({})", printable(key), humanize_bytes(change.value_bytes)),
-                false => format!("deleted {}", printable(key)),
-            });
-        }
-        let prefix = self.prefix.get_or_insert_with(|| key.clone());
-        prefix.truncate(prefix.iter().zip(key).take_while(|(one, other)| one == other).count());
+        self.summary.add(&versions.key, versions.after.as_ref().map(|_| change.value_bytes));
         if with_values {
             self.diffs.extend(versions.diff().lines().map(|line| format!("    {line}\n")));
         }
@@ -183,23 +149,12 @@ impl Row {
     }
 
     fn cells(&self) -> [String; 4] {
-        [self.revision.to_string(), self.time.clone(), self.author.clone(), self.summary()]
-    }
-
-    fn summary(&self) -> String {
-        if self.puts + self.deletions <= NAMED_KEYS_MAX {
-            return self.named.join(", ");
-        }
-        let counts = match (self.puts, self.deletions) {
-            (puts, 0) => format!("put {puts} keys"),
-            (0, deletions) => format!("deleted {deletions} keys"),
-            (puts, deletions) => format!("put {puts} and deleted {deletions} keys"),
-        };
-        let prefix = self.prefix.as_deref().unwrap_or_default();
-        match prefix.iter().rposition(|byte| *byte == b'/') {
-            Some(slash) => format!("{counts} below {}", printable(&prefix[..=slash])),
-            None => counts,
-        }
+        [
+            self.revision.to_string(),
+            self.time.clone(),
+            self.author.clone(),
+            self.summary.to_string(),
+        ]
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod usage;
 use std::borrow::Cow;
 use std::time::Duration;
 
+pub(crate) use client::changes::lease_id;
 use prost::Message;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
@@ -260,14 +261,6 @@ impl Style {
             Format::Protobuf => protobuf::render(answer),
             Format::Table => table::render(answer, reader),
         }
-    }
-}
-
-/// Formats a lease ID like Go's `%016x` of a signed number: the sign counts as a digit.
-pub(crate) fn lease_id(id: i64) -> String {
-    match id < 0 {
-        true => format!("-{:015x}", id.unsigned_abs()),
-        false => format!("{id:016x}"),
     }
 }
 

@@ -1,5 +1,7 @@
-//! What `kvctl` and `kvd` share as clients of members: finding them, connecting to them, and judging their health.
+//! What `kvctl` and `kvd` share as clients of members: finding them, connecting to them, judging their health, and
+//! describing their changes.
 
+pub mod changes;
 pub mod dns;
 pub mod health;
 pub mod transport;

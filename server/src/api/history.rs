@@ -27,6 +27,7 @@ use crate::replica::records::Record;
 /// Queries that run at the same time, with a few MiB each. More wait.
 static QUERIES: LazyLock<BlockingThreads> = LazyLock::new(|| BlockingThreads::new(2));
 
+#[derive(Clone)]
 pub struct History {
     replica: Replica,
     identity: Identity,
@@ -36,6 +37,19 @@ pub struct History {
 impl History {
     pub fn new(replica: Replica, identity: Identity, history: Arc<history::History>) -> Self {
         Self { replica, identity, history }
+    }
+
+    /// Returns up to `limit` of the newest changes of all keys, newest first and without values. The caller
+    /// checks the permissions. This needs no leader.
+    pub async fn newest(&self, limit: u64) -> Result<ChangesResponse, Status> {
+        if !self.history.is_on() {
+            return Err(status::no_history());
+        }
+        let (key, range_end) = (vec![0], vec![0]);
+        let request =
+            ChangesRequest { key, range_end, limit, newest_first: true, ..Default::default() };
+        self.query(self.replica.store().revision(), move |view| Ok(query::changes(view, &request)))
+            .await
     }
 
     /// Checks a request as a range of its keys, and waits for the changes that were acknowledged before.

@@ -103,7 +103,7 @@ impl ClientRuntime {
         let maintenance = Arc::new(self.maintenance(&replica));
         let pages = self.pages(&replica, maintenance.clone());
         if let Some(tasks) = tasks {
-            spawn_monitor_tasks(&pages.monitor, config, &tasks.report);
+            spawn_monitor_tasks(&pages.monitor, config, &self.wal, &tasks.report);
             spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
             self.spawn_storage_tasks(&replica);
         }
@@ -165,6 +165,7 @@ impl ClientRuntime {
                 hosts: config.http.host_whitelist.clone(),
                 origins: config.http.cors.clone(),
             },
+            history: History::new(replica.clone(), identity, self.history.clone()),
             gateway: config.http.gateway,
             profiles: config.http.profiles,
         }
@@ -335,8 +336,9 @@ fn spawn_member_tasks(
 }
 
 /// Starts the tasks that report on the member's health, count its wear, and send notifications.
-fn spawn_monitor_tasks(monitor: &Monitor, config: &Config, report: &ReportSource) {
+fn spawn_monitor_tasks(monitor: &Monitor, config: &Config, wal: &Wal, report: &ReportSource) {
     monitor.publish_report(report);
+    tokio::spawn(monitor::activity::keep_sampling(monitor.clone(), wal.clone()));
     tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
     if let Some(notify) = config.monitor.notify.clone() {
         tokio::spawn(monitor::notify::run(monitor.clone(), notify));

@@ -1,6 +1,7 @@
 //! `kube history`, `kube diff` and `kube deleted`.
 
 use clap::Args;
+use client::changes::author_of;
 use kube::view::{self, Shown};
 use kube::{Detail, Object};
 use proto::kvdpb::{Change, ChangesRequest};
@@ -9,7 +10,7 @@ use super::selection::{Namespaces, Selection, Target};
 use super::store::{Decoder, Source, StorageArgs};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::Failure;
-use crate::format::changes::{Versions, author_of, line_diff, time_of};
+use crate::format::changes::{Versions, line_diff, time_of};
 use crate::format::{Cell, Listing, RowStyle};
 use crate::keys::Keys;
 use crate::operations::history::{ChangePages, HistoryReader, note_gaps};

@@ -43,6 +43,7 @@ pub struct MemberMetrics {
     /// True if the member was started with `--force-new-cluster`.
     pub has_force_new_cluster: bool,
     pub is_log_on_btrfs: bool,
+    pub leader_priority: f64,
 }
 
 /// Bytes that a member has written to its disk.
@@ -85,6 +86,8 @@ pub struct Backups {
 #[serde(default)]
 pub struct Disk {
     pub free: f64,
+    /// 0 for a kvd that does not report it.
+    pub size: f64,
     /// Free bytes below which writes that grow the data are rejected.
     pub reserve: f64,
 }
@@ -138,6 +141,8 @@ impl MemberMetrics {
                 "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),
                 "kvd_force_new_cluster" => metrics.has_force_new_cluster = value > 0.0,
                 "kvd_wal_on_btrfs" => metrics.is_log_on_btrfs = value > 0.0,
+                "kvd_leader_priority" => metrics.leader_priority = value,
+                "kvd_disk_size_bytes" => disk.size = value,
                 "kvd_disk_free_bytes" => disk.free = value,
                 "kvd_disk_reserve_bytes" => disk.reserve = value,
                 "kvd_disk_written_bytes_total" => metrics.wear_mut().written = value,
@@ -233,7 +238,7 @@ process_start_time_seconds 1.7e+09
         assert!((metrics.fsync_p999.unwrap() - 0.0039).abs() < 1e-9, "{metrics:?}");
         let disk = "kvd_disk_free_bytes 5\nkvd_disk_reserve_bytes 7\n";
         let disk = MemberMetrics::read(&format!("{PAGE}{disk}"), 0).unwrap().disk;
-        assert_eq!(disk, Some(Disk { free: 5.0, reserve: 7.0 }));
+        assert_eq!(disk, Some(Disk { free: 5.0, size: 0.0, reserve: 7.0 }));
         assert!(MemberMetrics::read("404 page not found\n", 0).is_err());
     }
 

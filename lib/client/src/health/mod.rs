@@ -14,7 +14,7 @@ mod survey;
 
 pub use findings::{Finding, Severity, State, Topic};
 pub use metrics::{Backups, Disk, MemberMetrics, Wear};
-pub use summary::{COLUMNS, Column};
+pub use summary::COLUMNS;
 pub use survey::{
     ClockOffset, Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
 };

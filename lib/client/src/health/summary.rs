@@ -6,26 +6,19 @@ use base::text::{day, humanize_bytes, humanize_duration, printable};
 
 use crate::health::{Member, MemberAnswer, Survey, Wear};
 
-/// A column of the table of members.
-pub struct Column {
-    /// Heading in a terminal.
-    pub short: &'static str,
-    pub long: &'static str,
-}
-
-/// The columns of [`Survey::cells`].
-pub const COLUMNS: [Column; 11] = [
-    Column { short: "NAME", long: "Name" },
-    Column { short: "ROLE", long: "Role" },
-    Column { short: "VERSION", long: "Version of etcd" },
-    Column { short: "LAG", long: "Log entries behind" },
-    Column { short: "LIVE", long: "Data" },
-    Column { short: "FILE", long: "Files" },
-    Column { short: "QUOTA", long: "Quota" },
-    Column { short: "FSYNC P99", long: "Sync time (p99)" },
-    Column { short: "CERT ENDS", long: "Certificate ends" },
-    Column { short: "DISK FREE", long: "Free on the disk" },
-    Column { short: "KVD", long: "Version of kvd" },
+/// The titles of [`Survey::cells`].
+pub const COLUMNS: [&str; 11] = [
+    "NAME",
+    "ROLE",
+    "VERSION",
+    "LAG",
+    "LIVE",
+    "FILE",
+    "QUOTA",
+    "FSYNC P99",
+    "CERT ENDS",
+    "DISK FREE",
+    "KVD",
 ];
 
 impl Survey {

@@ -27,6 +27,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use tonic::body::Body;
 
+use crate::api::History;
+use crate::auth::Client;
 use crate::http::gateway;
 use crate::http::request_filter::RequestFilter;
 use crate::http::services::Services;
@@ -34,6 +36,7 @@ use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::incoming::Incoming;
 use crate::net::page::{Answer, NOT_FOUND, TEXT, error, page, ready};
 use crate::net::request_body::RequestBody;
+use crate::net::tls::Device;
 use crate::ops::monitor::Monitor;
 use crate::telemetry::metrics::METRICS;
 use metrics::MemberMetrics;
@@ -46,6 +49,7 @@ pub struct Pages {
     /// Sources of the metrics and of the other values on the pages.
     pub sources: Arc<MemberMetrics>,
     pub monitor: Monitor,
+    pub history: History,
 }
 
 /// CVE-2018-16886: otherwise all clients of the gateway would be the user that the certificate names.
@@ -129,7 +133,10 @@ impl Pages {
             }
             "/status" if is_read(request.method()) => {
                 let (headers, name) = (request.headers().clone(), services.common_name(info));
-                let page = status::respond(self.monitor.clone(), headers, name);
+                let device = request.extensions().get::<Arc<Device>>().cloned();
+                let client = Client { device, ..Client::with_name(&headers, name.as_ref()) };
+                let page =
+                    status::respond(self.monitor.clone(), self.history.clone(), headers, client);
                 return Box::pin(async { Ok(page.await) });
             }
             _ if health::is_health_path(path) => {

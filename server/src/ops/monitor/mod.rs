@@ -1,5 +1,5 @@
 //! Collects the health of all members, for the status page and for notifications. The checks are those of
-//! `kvctl doctor`, in the crate `health`.
+//! `kvctl doctor`, in the module `client::health`.
 //!
 //! ```text
 //!  each member ── report, on its peer port ──▶ survey ──▶ findings ──┬─▶ status page
@@ -9,6 +9,7 @@
 //! - Nothing here needs a leader or writes to the log, because it matters most without a quorum.
 //! - A member asks the others only for a page that is requested, or if it has `--notify`.
 
+pub mod activity;
 pub mod notify;
 mod report;
 mod survey;
@@ -47,6 +48,8 @@ pub struct MonitorState {
     /// True if the log is on btrfs, which writes about 75 KB for each sync. No file attribute
     /// changes that.
     pub is_log_on_btrfs: bool,
+    /// Oldest first.
+    activity: Mutex<Vec<activity::Sample>>,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,
@@ -66,6 +69,7 @@ impl MonitorState {
         MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
             notify_error: Mutex::default(),
+            activity: Mutex::default(),
             acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
             has_force_new_cluster: config.force_new_cluster,
             is_log_on_btrfs: is_on_btrfs(&dir.join("wal")),

@@ -14,6 +14,7 @@ use proto::etcdserverpb::StatusResponse;
 use serde::{Deserialize, Serialize};
 
 use super::Monitor;
+use super::activity::Sample;
 use super::notify::SentNotification;
 use crate::config::Config;
 use crate::net::tls::TlsContexts;
@@ -30,6 +31,8 @@ pub(super) struct MemberReport {
     pub(super) notifications: Vec<SentNotification>,
     /// True if the member has `--notify`, and the target has accepted its last message.
     pub(super) can_notify: bool,
+    #[serde(default)]
+    pub(super) activity: Vec<Sample>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -89,6 +92,7 @@ impl Monitor {
             time,
             notifications: state.sent.as_ref().map(|sent| sent.all()).unwrap_or_default(),
             can_notify: state.sent.as_ref().is_some_and(|sent| sent.can_deliver()),
+            activity: lock(&state.activity).clone(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Collects the reports of all members.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
 
@@ -9,6 +10,7 @@ use futures_util::future::{join_all, select_ok};
 use http::{Request, StatusCode};
 use store::mvcc::Member;
 
+use super::activity::Sample;
 use super::notify::SentNotification;
 use super::report::MemberReport;
 use super::{Monitor, REPORT_TIMEOUT};
@@ -19,6 +21,8 @@ use crate::replica::records::now;
 
 pub struct ClusterSurvey {
     pub health: Survey,
+    /// The last hour of each member that answers, by its ID.
+    pub activity: BTreeMap<u64, Vec<Sample>>,
     /// Time at which it was finished.
     pub(super) at: Instant,
     /// The notifications that any member knows to have been sent.
@@ -52,13 +56,14 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         now: now(),
         ..Survey::default()
     };
-    let (mut notifications, mut senders) = (Vec::new(), Vec::new());
+    let (mut notifications, mut senders, mut activity) = (Vec::new(), Vec::new(), BTreeMap::new());
     let responses = join_all(members.iter().map(|member| request_report(monitor, member))).await;
     for (member, response) in members.iter().zip(responses) {
         let answer = match response {
             Response::Report(response) => {
                 let (answer, report) = *response;
                 notifications.extend(report.notifications);
+                activity.insert(member.id, report.activity);
                 senders.extend(report.can_notify.then_some(member.id));
                 if member.id == own_id {
                     survey.authorities = report.certificates.authorities;
@@ -82,6 +87,7 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
     survey.mark_lagging(|id, _| applied_index(monitor, &members, id)).await;
     ClusterSurvey {
         health: survey,
+        activity,
         at: Instant::now(),
         notifications,
         sender: senders.into_iter().min(),

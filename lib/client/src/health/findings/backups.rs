@@ -30,7 +30,7 @@ pub(super) fn failed_or_overdue(survey: &Survey) -> Vec<Finding> {
     let overdue = states().find_map(|(_, backups)| {
         let limit = 2.0 * backups.interval? + BACKUP_DELAY_SECONDS;
         let age = text::humanize_duration(backups.age.filter(|age| *age > limit)? as u64);
-        let fix = "'kvctl backups' shows the directories, and why backups have failed";
+        let fix = "'\0kvctl backups\0' shows the directories, and why backups have failed";
         let what = format!("the newest backup is {age} old");
         Some(Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUP_OVERDUE, None))
     });
@@ -52,18 +52,18 @@ pub(super) fn missing(survey: &Survey) -> Vec<Finding> {
     let Some(reports) = reports_without_backups(survey) else { return Vec::new() };
     let finding = if reports.iter().any(|backups| backups.interval.is_some()) {
         // The member that is away causes a notification, and later the backup that is overdue.
-        let fix = "start a member that has --backup-to, which 'kvctl backups' names, or give that \
+        let fix = "start a member that has --backup-to, which '\0kvctl backups\0' names, or give that \
                    option to a running one";
         Finding::new(Severity::Warning, "no running member makes backups", WHY, fix)
     } else if reports.iter().any(|backups| backups.is_expected) {
         let what = "backups have ended: the members that made them were removed, or run without \
                     --backup-to";
-        let fix = "give a member --backup-to; if the end is intended: kvctl backups forget";
+        let fix = "give a member --backup-to; if the end is intended: \0kvctl backups forget\0";
         Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUPS_ENDED, None)
     } else {
         let why = "members copy a mistaken deletion to each other, and only a backup brings the keys back";
         let fix = "give a member --backup-to with a directory on another disk, or a bucket of S3 \
-                   (docs/guides/backups.md)";
+                   (docs/operate/backups.md)";
         Finding::new(Severity::Advice, "no member makes backups", why, fix)
     };
     vec![finding]

@@ -56,7 +56,7 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
             format!("NOSPACE: {title} has reached its quota"),
             "the whole cluster rejects puts".to_owned(),
             format!(
-                "kvctl compaction {revision} && kvctl defrag --cluster && kvctl alarm disarm; or restart \
+                "\0kvctl compaction {revision} && kvctl defrag --cluster && kvctl alarm disarm\0; or restart \
                  the members with a larger --quota-backend-bytes first"
             ),
         ),
@@ -65,23 +65,23 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
         "NOSPACE" if member.is_none() => (
             format!("NOSPACE: the alarm is for {id:x}, which is not a member"),
             "the whole cluster rejects puts, and this alarm does not end by itself".to_owned(),
-            "kvctl alarm disarm".to_owned(),
+            "\0kvctl alarm disarm\0".to_owned(),
         ),
         "NOSPACE" => (
             format!("NOSPACE: {title} has reached its quota"),
             "the whole cluster rejects puts".to_owned(),
             format!(
-                "kvctl compaction {revision}; if that is not enough, delete keys first, or restart \
+                "\0kvctl compaction {revision}\0; if that is not enough, delete keys first, or restart \
                  the members with a larger --quota-backend-bytes; the alarm ends by itself below \
-                 90 % of the quota; with --strict-etcd-quota, end it with kvctl alarm disarm"
+                 90 % of the quota; with --strict-etcd-quota, end it with \0kvctl alarm disarm\0"
             ),
         ),
         "CORRUPT" if id == 0 => (
             "CORRUPT: the members' data differ, and no majority agrees".to_owned(),
             "members return different data for the same keys".to_owned(),
-            "'kvctl endpoint hashkv --cluster' shows the differences: restore the cluster from a \
+            "'\0kvctl endpoint hashkv --cluster\0' shows the differences: restore the cluster from a \
              backup, or from a snapshot of the member that has the right data, and then run \
-             'kvctl alarm disarm'"
+             '\0kvctl alarm disarm\0'"
                 .to_owned(),
         ),
         "CORRUPT" => (
@@ -92,7 +92,7 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
         other => (
             format!("the alarm {other} of {title}"),
             "this version of kvctl does not know this alarm".to_owned(),
-            "see the member's log; then kvctl alarm disarm".to_owned(),
+            "see the member's log; then \0kvctl alarm disarm\0".to_owned(),
         ),
     };
     let topic = if kind == "NOSPACE" { "quota" } else { "alarm" };
@@ -103,13 +103,15 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
 fn corruption_fix(survey: &Survey, member: Option<&Member>) -> String {
     match member {
         Some(member) => format!(
-            "'kvctl endpoint hashkv --cluster' shows which member differs; replace it, with an \
-             empty data directory: {}; then kvctl alarm disarm",
+            "'\0kvctl endpoint hashkv --cluster\0' shows which member differs; replace it, with an \
+             empty data directory: {}; then \0kvctl alarm disarm\0",
             super::members::replacement(survey, member)
         ),
-        None => "that member is not in the cluster; if 'kvctl endpoint hashkv --cluster' shows \
-                 equal hashes: kvctl alarm disarm"
-            .to_owned(),
+        None => {
+            "that member is not in the cluster; if '\0kvctl endpoint hashkv --cluster\0' shows \
+                 equal hashes: \0kvctl alarm disarm\0"
+                .to_owned()
+        }
     }
 }
 
@@ -158,9 +160,9 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
     let is_unused =
         status.db_size_in_use.saturating_mul(100) / status.db_size_quota < QUOTA_PERCENT;
     let fix = match survey.service_name() {
-        "etcd" if is_unused => format!("kvctl defrag --cluster; {larger}"),
-        "etcd" => format!("kvctl compaction {revision} && kvctl defrag --cluster; {larger}"),
-        _ => format!("kvctl compaction {revision}, or delete keys; {larger}"),
+        "etcd" if is_unused => format!("\0kvctl defrag --cluster\0; {larger}"),
+        "etcd" => format!("\0kvctl compaction {revision} && kvctl defrag --cluster\0; {larger}"),
+        _ => format!("\0kvctl compaction {revision}\0, or delete keys; {larger}"),
     };
     let why = "when the quota is reached, the whole cluster rejects puts";
     vec![Finding::new(Severity::Warning, what, why, fix).notify("quota", None)]
@@ -191,8 +193,8 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
             _ => return None,
         };
         let fix = format!(
-            "free some space on its machine: 'df -h' shows the disks, 'journalctl \
-             --vacuum-size=50M' shrinks the journal; or kvctl compaction {revision}, or delete keys"
+            "free some space on its machine: '\0df -h\0' shows the disks, '\0journalctl \
+             --vacuum-size=50M\0' shrinks the journal; or \0kvctl compaction {revision}\0, or delete keys"
         );
         Some(Finding::new(severity, what, why, fix).notify("disk-space", Some(member)))
     };
@@ -208,7 +210,7 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
             p99 * 1000.0
         );
         let why = "every write waits for the disks of a majority, and etcd may lose its leader";
-        let fix = "find other processes that write to that disk (iotop); 'kvutl disk-test DIR' \
+        let fix = "find other processes that write to that disk (iotop); '\0kvutl disk-test DIR\0' \
                    measures it; an SSD instead of an SD card helps most";
         Some(Finding::new(Severity::Warning, what, why, fix).notify(Topic::SLOW_DISK, Some(member)))
     };
@@ -224,7 +226,7 @@ pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
         let what = format!("the card of {title} wears out: {wear}");
         let why = "a worn card becomes slow or read-only, or loses data";
         let commands = super::members::card_change(survey, member);
-        let fix = format!("'kvctl top' shows what is written; for a new card: {commands}");
+        let fix = format!("'\0kvctl top\0' shows what is written; for a new card: {commands}");
         let finding = Finding::new(Severity::Warning, what, why, fix);
         is_worn.then(|| finding.notify("wear", Some(member)))
     };
@@ -263,7 +265,7 @@ pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
         );
         let why = "the whole file counts towards the quota, and is part of each snapshot";
         let fix = format!(
-            "kvctl --endpoints {} defrag (the member does not respond meanwhile)",
+            "\0kvctl --endpoints {} defrag\0 (the member does not respond meanwhile)",
             text::shell_word(&answer.endpoint)
         );
         Finding::new(Severity::Advice, what, why, fix)
@@ -294,7 +296,7 @@ pub(super) fn uncompacted(survey: &Survey) -> Vec<Finding> {
     );
     let why = "they grow with every write until a compaction removes them";
     let fix = format!(
-        "kvctl compaction {}; if nothing compacts regularly, as Kubernetes does, restart the members with \
+        "\0kvctl compaction {}\0; if nothing compacts regularly, as Kubernetes does, restart the members with \
          --auto-compaction-retention=1h",
         answer.header.revision
     );

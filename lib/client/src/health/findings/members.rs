@@ -43,13 +43,13 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     stopped.sort();
     let fix = if stopped.len() * 2 >= voters.len() {
         let moved = match is_from_init(survey) {
-            true => "; if their addresses have changed: kvd init --help",
+            true => "; if their addresses have changed: \0kvd init --help\0",
             false => "",
         };
         format!(
-            "start {}, each on its machine: systemctl start {}{moved}; if a majority is lost permanently, \
-             create a new cluster from the data of a remaining member ({}), or from a backup (kvd \
-             restore --help)",
+            "start {}, each on its machine: \0systemctl start {}\0{moved}; if a majority is lost permanently, \
+             create a new cluster from the data of a remaining member ({}), or from a backup (\0kvd \
+             restore --help\0)",
             join_names(&stopped),
             survey.service_name(),
             new_cluster(survey)
@@ -61,7 +61,7 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
         });
         format!(
             "check the network between the members: each must reach the peer URLs of all others, which \
-             'kvctl member list' shows{}",
+             '\0kvctl member list\0' shows{}",
             failures.collect::<String>()
         )
     };
@@ -108,7 +108,7 @@ pub(super) fn separated_by_tls(survey: &Survey) -> Vec<Finding> {
         let why = "writes through a member fail while it cannot connect to the leader; the other \
                    members run, and may have a leader";
         let fix = format!(
-            "check the clock of {title} (timedatectl), then the certificates; kvctl status on another \
+            "check the clock of {title} (timedatectl), then the certificates; \0kvctl status\0 on another \
              machine shows the other members"
         );
         Finding::new(Severity::Urgent, what, why, fix).notify(Topic::AWAY, Some(member))
@@ -156,7 +156,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
         };
         let first = match reason.as_str() {
             "connection refused" => {
-                format!("on its machine: systemctl start {}", survey.service_name())
+                format!("on its machine: \0systemctl start {}\0", survey.service_name())
             }
             _ => unreachable.cause.advice.clone(),
         };
@@ -164,7 +164,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
                 format!(
-                    "{first}; if a majority is lost permanently: {}, or kvd restore --help",
+                    "{first}; if a majority is lost permanently: {}, or \0kvd restore --help\0",
                     new_cluster(survey)
                 )
             }
@@ -184,8 +184,8 @@ fn is_from_init(survey: &Survey) -> bool {
 /// Names the steps that make a new cluster of one member's data.
 fn new_cluster(survey: &Survey) -> &'static str {
     match is_from_init(survey) {
-        true => "the steps of \"Most machines are dead\" in docs/guides/machines.md",
-        false => "kvutl migrate --help",
+        true => "the steps of \"Most machines are dead\" in docs/operate/machines.md",
+        false => "\0kvutl migrate --help\0",
     }
 }
 
@@ -194,9 +194,11 @@ pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
     let (title, id, urls) =
         (member.shell_word(), member.id, text::shell_word(member.peer_urls.join(",")));
     match is_from_init(survey) {
-        true => format!("kvctl member replace {title}"),
+        true => format!("\0kvctl member replace {title}\0"),
         false => {
-            format!("kvctl member remove {id:x}, then kvctl member add {title} --peer-urls {urls}")
+            format!(
+                "\0kvctl member remove {id:x}\0, then \0kvctl member add {title} --peer-urls {urls}\0"
+            )
         }
     }
 }
@@ -208,7 +210,7 @@ pub(super) fn card_change(survey: &Survey, member: &Member) -> String {
         return replacement(survey, member);
     }
     format!(
-        "kvctl snapshot save FILE as a backup, systemctl stop {}, copy its settings, data directory \
+        "\0kvctl snapshot save FILE\0 as a backup, \0systemctl stop {}\0, copy its settings, data directory \
          and --wal-dir to the new card (cp -a) without member/wear.json, and start it there; writes \
          fail meanwhile, and the old card must not start again",
         survey.service_name()
@@ -226,10 +228,10 @@ fn replacement_of_stopped(survey: &Survey, member: &Member) -> String {
         return format!("start the other members, then {}", replacement(survey, member));
     }
     let add = match is_from_init(survey) {
-        true => "kvctl member token create".to_owned(),
+        true => "\0kvctl member token create\0".to_owned(),
         false => {
             format!(
-                "kvctl member add {} --peer-urls {}",
+                "\0kvctl member add {} --peer-urls {}\0",
                 member.shell_word(),
                 text::shell_word(member.peer_urls.join(","))
             )
@@ -260,8 +262,8 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
         let what = format!("{title} has no leader, while other members have one");
         let why = "writes through this member fail, and it does not count towards the quorum";
         let fix = format!(
-            "check that it reaches {} and the other members at their peer URLs, which 'kvctl \
-             member list' shows; the log of {title} has the errors",
+            "check that it reaches {} and the other members at their peer URLs, which '\0kvctl \
+             member list\0' shows; the log of {title} has the errors",
             leader.title()
         );
         let finding = Finding::new(Severity::Urgent, what, why, fix);
@@ -292,7 +294,7 @@ pub(super) fn lagging(survey: &Survey) -> Vec<Finding> {
             member.title()
         );
         let why = "its serializable reads are stale, and it cannot become the leader";
-        let fix = "wait if it has just started; if LAG in 'kvctl status' keeps growing, its disk, \
+        let fix = "wait if it has just started; if LAG in '\0kvctl status\0' keeps growing, its disk, \
                    processor or network is too slow";
         Finding::new(Severity::Warning, what, why, fix)
     };
@@ -354,7 +356,7 @@ pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
             false => (Severity::Warning, "it counts as a failed voting member"),
         };
         let fix = format!(
-            "start it with the variables that 'kvctl member add' printed, or repeat its kvd join, or: kvctl member remove {id:x}"
+            "start it with the variables that '\0kvctl member add\0' printed, or repeat its kvd join, or: \0kvctl member remove {id:x}\0"
         );
         Finding::new(severity, what, why, fix)
     };
@@ -373,7 +375,7 @@ pub(super) fn learners(survey: &Survey) -> Vec<Finding> {
         let what =
             format!("{} has caught up with the leader and is still a learner", member.title());
         let why = "it has no vote, so it does not help when other members fail";
-        let fix = format!("kvctl member promote {:x}", member.id);
+        let fix = format!("\0kvctl member promote {:x}\0", member.id);
         Finding::new(Severity::Warning, what, why, fix)
     };
     ready.map(to_finding).collect()
@@ -440,7 +442,7 @@ pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
             count - 1
         ),
     };
-    let fix = "add one: kvctl member add NAME --peer-urls URL, or after kvd init: kvctl member token create; or remove one: kvctl member remove ID";
+    let fix = "add one: \0kvctl member add NAME --peer-urls URL\0, or after kvd init: \0kvctl member token create\0; or remove one: \0kvctl member remove ID\0";
     vec![Finding::new(Severity::Advice, what, why, fix)]
 }
 

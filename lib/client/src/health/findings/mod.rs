@@ -24,6 +24,9 @@ pub struct Finding {
     pub why: String,
     /// Remedy, as a command if there is one.
     pub fix: String,
+    /// The remedy in parts: text, a command, text, and so on.
+    #[serde(skip)]
+    pub fix_parts: Vec<String>,
     /// Set if the finding causes a notification.
     #[serde(skip)]
     pub topic: Option<Topic>,
@@ -68,14 +71,16 @@ pub enum State {
 }
 
 impl Finding {
+    /// Each command in `fix` stands between two `\0`, which no printable name has.
     fn new(
         severity: Severity,
         what: impl Into<String>,
         why: impl Into<String>,
         fix: impl Into<String>,
     ) -> Self {
-        let [what, why, fix] = [what.into(), why.into(), fix.into()].map(printable);
-        Self { severity, what, why, fix, topic: None }
+        let [what, why] = [what.into(), why.into()].map(printable);
+        let fix_parts: Vec<String> = fix.into().split('\0').map(printable).collect();
+        Self { severity, what, why, fix: fix_parts.concat(), fix_parts, topic: None }
     }
 
     /// Marks a finding that causes a notification.

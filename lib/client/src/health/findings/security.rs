@@ -120,7 +120,7 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     let what = format!("the clock of {late} is {apart} ahead of that of {early}");
     let why = "certificates and tokens may be valid at one and not at the other, and timestamps in \
                logs do not match";
-    let fix = "synchronize the clocks of all machines: timedatectl set-ntp true; 'timedatectl' \
+    let fix = "synchronize the clocks of all machines: \0timedatectl set-ntp true\0; '\0timedatectl\0' \
                shows the result";
     vec![Finding::new(Severity::Warning, what, why, fix)]
 }
@@ -137,8 +137,8 @@ pub(super) fn unprotected_endpoints(survey: &Survey) -> Vec<Finding> {
     // An API server cannot log in with a password.
     let fix = "first give all clients certificates (API servers: --etcd-certfile and \
                --etcd-keyfile), then start the members with --client-cert-auth and \
-               --trusted-ca-file; without Kubernetes, users are enough: kvctl user add root && \
-               kvctl auth enable";
+               --trusted-ca-file; without Kubernetes, users are enough: \0kvctl user add root && \
+               kvctl auth enable\0";
     if !open.is_empty() {
         let what = format!("every client can read and change all keys at {}", join_names(&open));
         let why = "neither a client certificate nor a login is required, and Kubernetes stores its \

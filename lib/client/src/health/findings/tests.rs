@@ -27,6 +27,7 @@ fn cluster() -> Survey {
 fn answer(member_id: u64) -> MemberAnswer {
     let metrics = MemberMetrics {
         unreachable_peers: Vec::new(),
+        leader_priority: 0.0,
         backups: Default::default(),
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
         notify_error: None,
@@ -43,7 +44,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         uptime: 36_000.0,
         lost_data: None,
         history_bytes: Some(20 << 20),
-        disk: Some(Disk { free: 9e9, reserve: 256e6 }),
+        disk: Some(Disk { free: 9e9, size: 32e9, reserve: 256e6 }),
     };
     MemberAnswer {
         endpoint: format!("http://10.0.0.{member_id}:2379"),

@@ -101,7 +101,7 @@ mod tests {
                 peer_certificate: None,
                 clock: None,
                 metrics: Ok(MemberMetrics {
-                    disk: Some(Disk { free, reserve: 1.0 }),
+                    disk: Some(Disk { free, size: 100.0, reserve: 1.0 }),
                     ..Default::default()
                 }),
             });
