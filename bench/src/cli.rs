@@ -17,16 +17,16 @@ Examples:
   kvbench run range --clients 100 --rate 20000        latencies at a fixed rate
   kvbench run watch --watchers 100 --rate 500
   kvbench run put --pid $(pidof kvd) --data-dir default.kvd
-  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --markdown result.md
-  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only put-100,range --quick
-  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --members 3
-  kvbench compare --kvd target/release/kvd --etcd target/go/etcd --only wear \\
+  kvbench compare --kvd target/dist/kvd --etcd target/go/etcd --markdown result.md
+  kvbench compare --kvd target/dist/kvd --etcd target/go/etcd --only put-100,range --quick
+  kvbench compare --kvd target/dist/kvd --etcd target/go/etcd --members 3
+  kvbench compare --kvd target/dist/kvd --etcd target/go/etcd --only wear \\
       --kubernetes target/go/kubernetes-1.38
-  kvbench kubernetes --kvd target/release/kvd --etcd target/go/etcd --kine target/go/kine-release \\
+  kvbench kubernetes --kvd target/dist/kvd --etcd target/go/etcd --kine target/go/kine-release \\
       --kubernetes target/go/kubernetes-1.38
-  kvbench history --kvd target/release/kvd --kubernetes target/go/kubernetes-1.38
-  kvbench profile cluster-streams-put --kvd target/release/kvd
-  kvbench growth --kvd target/release/kvd --only keys,watchers";
+  kvbench history --kvd target/dist/kvd --kubernetes target/go/kubernetes-1.38
+  kvbench profile cluster-streams-put --kvd target/dist/kvd
+  kvbench growth --kvd target/dist/kvd --only keys,watchers";
 
 /// Load generator for kvd, etcd and other servers of etcd's v3 API
 #[derive(Parser)]

@@ -3,15 +3,18 @@
 
 # Creates machines on which kvd detects systemd. In arguments of kvd, `K1…` is replaced by the last printed token.
 with_systemd() { # HOW-MANY
-  local n root
+  local n
   new_machines "$1"
-  for ((n = 1; n <= $1; n++)); do
-    root=$lan/pi$n/root
-    mkdir -p "$root/run/systemd/system"
-    rm -f "$root/usr/bin/systemctl"
-    printf '#!/bin/bash\nsource /mock_services.sh\nsystemctl "$@"\n' >"$root/usr/bin/systemctl"
-    chmod +x "$root/usr/bin/systemctl"
-    cat >>"$root/mock_services.sh" <<'END'
+  for ((n = 1; n <= $1; n++)); do add_systemd $n; done
+}
+
+add_systemd() { # NUMBER-OF-THE-MACHINE
+  local root=$lan/pi$1/root
+  mkdir -p "$root/run/systemd/system"
+  rm -f "$root/usr/bin/systemctl"
+  printf '#!/bin/bash\nsource /mock_services.sh\nsystemctl "$@"\n' >"$root/usr/bin/systemctl"
+  chmod +x "$root/usr/bin/systemctl"
+  cat >>"$root/mock_services.sh" <<'END'
 copy_token() {
   local printed
   printed=$(cat)
@@ -21,7 +24,6 @@ copy_token() {
 kvd() { command kvd "${@/K1…/$(cat /lan/token 2>/dev/null)}" | copy_token; }
 kvctl() { command kvctl "$@" | copy_token; }
 END
-  done
 }
 
 # Waits until the cluster has this many members and all are voters.
@@ -59,6 +61,94 @@ three_pis_join_before() {
 three_pis_join_after() {
   all_three_work
   on pi2 "! curl -s --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/version"
+}
+
+one_pi_before() { with_systemd 1; }
+one_pi_after() { until_true pi1 "kvctl doctor"; }
+
+monitoring_before() { status_page_before && wait_for_slow_members; }
+monitoring_after() { on pi1 "kvctl status" | grep '3 of 3 members'; }
+
+arbiter_before() { with_systemd 3; }
+
+arbiter_after() {
+  until_voters 3
+  until_true pi1 "cd /var/lib/kvd/pki; curl -s --cacert ca.crt --cert client.crt --key client.key https://pi1:2379/status |
+    grep -o 'pi3 <span class=.badge.>arbiter'"
+}
+
+laptop_before() { joined 2 && wait_for_slow_members; }
+laptop_after() { on pi3 "cd / && kvctl get greeting | grep hello"; }
+
+program_before() { joined 1; }
+program_after() { on pi1 "kvctl history /sensors/hall | grep 'sensor (10.0.0.3)'"; }
+
+users_before() { joined 1 && wait_for_slow_members; }
+users_after() { on pi1 "kvctl get /shop/open | grep yes && ! kvctl --user shop:other-secret get greeting"; }
+
+from_etcd_before() {
+  local n all=pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380
+  with_systemd 3
+  for n in 1 2 3; do
+    mock_service pi$n etcd /var/lib/etcd "etcd --name pi$n --data-dir default --initial-cluster $all \
+--listen-peer-urls http://10.0.0.$n:2380 --initial-advertise-peer-urls http://10.0.0.$n:2380"
+    on pi$n "rm -rf /var/lib/etcd/default; systemctl start etcd"
+  done
+  until_true pi2 "etcdctl put greeting hello"
+  on pi2 "etcdctl get greeting -w fields | grep Revision >before"
+}
+
+from_etcd_after() {
+  all_three_work
+  on pi2 "kvctl get greeting -w fields | grep Revision | diff - before"
+}
+
+# A client uses a name that only the old certificates have.
+own_ca_before() {
+  local n pki=/etc/kvd jobs= all=pi1=https://10.0.0.1:2380,pi2=https://10.0.0.2:2380,pi3=https://10.0.0.3:2380
+  with_systemd 3
+  copy_to pi1 ca.pem /root/ca/ca.crt
+  copy_to pi1 ca-key.pem /root/ca/ca.key
+  for n in 1 2 3; do
+    copy_to pi$n kubernetes-3-pi$n/pki/etcd $pki
+    echo "FLAGS=\"--name=pi$n --data-dir=/var/lib/kvd --initial-cluster=$all --listen-client-urls=https://0.0.0.0:2379 \
+--advertise-client-urls=https://10.0.0.$n:2379 --listen-peer-urls=https://10.0.0.$n:2380 \
+--initial-advertise-peer-urls=https://10.0.0.$n:2380 --cert-file=$pki/server.crt --key-file=$pki/server.key \
+--trusted-ca-file=$pki/ca.crt --peer-cert-file=$pki/peer.crt --peer-key-file=$pki/peer.key \
+--peer-trusted-ca-file=$pki/ca.crt\"" >"$lan/pi$n/root/etc/default/kvd"
+    on pi$n "systemctl start kvd" & jobs+=" $!"
+  done
+  for n in $jobs; do wait "$n"; done
+  old_client="etcdctl --endpoints https://etcd.lan:2379 --cacert $pki/ca.crt --cert $pki/healthcheck-client.crt \
+    --key $pki/healthcheck-client.key"
+  on pi1 "echo 10.0.0.2 etcd.lan >>/etc/hosts"
+  until_true pi1 "$old_client put greeting hello"
+  on pi1 "$old_client member list >before; { kvd init 2>&1 || true; } | grep 'run kvd init with --ca-cert and --ca-key'"
+}
+
+own_ca_after() {
+  all_three_work
+  on pi1 "$old_client member list | diff - before"
+  on pi1 "kvctl cert issue phone && kvctl --cert phone.crt --key phone.key --cacert /etc/kvd/ca.crt --endpoints https://pi3:2379 get greeting"
+  new_card pi3
+  on pi1 "kvctl member replace pi3"
+  on pi3 "kvd join pi1 --token K1…"
+  all_three_work
+}
+
+# The same for a cluster without TLS, whose peer URLs change.
+plain_to_ca_before() {
+  members
+  local n
+  for n in 1 2 3; do add_systemd $n; done
+  copy_to pi1 ca.pem /root/ca/ca.crt
+  copy_to pi1 ca-key.pem /root/ca/ca.key
+  on pi1 "kvctl put greeting hello"
+}
+
+plain_to_ca_after() {
+  all_three_work
+  until_true pi1 "kvctl member list | grep -c 'https://10.0.0..:2380, https' | grep -x 3"
 }
 
 one_to_three_before() {
@@ -246,7 +336,8 @@ encrypted_backups_before() {
 
 encrypted_backups_after() {
   until_true pi1 "kvctl backups | grep '/mnt/kvd/kvd-.*db.age'"
-  on pi2 "kvd restore /mnt/kvd --identity key.txt"
+  # The member would remove the backup that the restore has chosen, because it makes one every 2 s.
+  on pi2 "systemctl stop kvd; kvd restore /mnt/kvd --identity key.txt"
   until_true pi2 "kvctl get greeting | grep hello"
 }
 

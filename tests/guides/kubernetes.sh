@@ -96,12 +96,13 @@ mock_service() { # MACHINE NAME DIRECTORY COMMAND
 
 # Creates a machine with a mock distribution, which writes to the datastore in its configuration file.
 distribution() { # NAME FILE
-  new_machines 1
+  with_systemd 1
+  on pi1 "useradd kube-apiserver"
   mock_service pi1 "$1" / "external-datastore $2"
 }
 
 uses_kvd() {
-  until_true pi1 "kvctl --endpoints http://127.0.0.1:2379 get /registry/started | grep yes"
+  until_true pi1 "kvctl get /registry/started | grep yes"
 }
 
 k3s_before() { distribution k3s /etc/rancher/k3s/config.yaml; }
@@ -114,7 +115,7 @@ rke2_before() { distribution rke2-server /etc/rancher/rke2/config.yaml; }
 rke2_after() { uses_kvd; }
 
 k3s_sqlite_before() {
-  new_machines 1
+  with_systemd 1
   on pi1 "mkdir -p /etc/rancher/k3s"
   # k3s runs kine if it has no configured datastore.
   mock_service pi1 k3s /var/lib/rancher/k3s/server "kine 127.0.0.1:2399"
@@ -124,8 +125,8 @@ k3s_sqlite_before() {
 }
 
 k3s_sqlite_after() {
-  on pi1 "kvctl --endpoints http://127.0.0.1:2379 get /registry/ --prefix" | grep -c 'of k3s' | grep -x 3
-  on pi1 "grep -x 'datastore-endpoint: http://127.0.0.1:2379' /etc/rancher/k3s/config.yaml"
+  on pi1 "kvctl get /registry/ --prefix" | grep -c 'of k3s' | grep -x 3
+  on pi1 "grep -x 'datastore-endpoint: https://127.0.0.1:2379' /etc/rancher/k3s/config.yaml"
 }
 
 k3s_sqlite_back() {
@@ -141,15 +142,15 @@ with_etcd() { # NAME DIRECTORY COMMAND
 }
 
 k3s_etcd_before() {
-  new_machines 1
+  with_systemd 1
   on pi1 "mkdir -p /etc/rancher/k3s && echo 'cluster-init: true' >/etc/rancher/k3s/config.yaml"
   mock_service pi1 k3s / "sleep infinity"
   with_etcd pi1-1f2e3d4c /var/lib/rancher/k3s/server/db/etcd "etcdctl put /registry/a of-k3s"
 }
 
 k3s_etcd_after() {
-  on pi1 "kvctl --endpoints http://127.0.0.1:2379 get /registry/a" | grep of-k3s
-  on pi1 "cat /etc/rancher/k3s/config.yaml" | diff - <(echo 'datastore-endpoint: http://127.0.0.1:2379')
+  on pi1 "kvctl get /registry/a" | grep of-k3s
+  on pi1 "! grep -v ^datastore- /etc/rancher/k3s/config.yaml && grep https /etc/rancher/k3s/config.yaml"
   on pi1 "! test -e /var/lib/rancher/k3s/server/db/etcd"
 }
 
@@ -166,7 +167,7 @@ k0s_etcd_before() {
 
 k0s_etcd_after() {
   uses_kvd
-  on pi1 "kvctl --endpoints http://127.0.0.1:2379 get /registry/a" | grep of-k0s
+  on pi1 "kvctl get /registry/a" | grep of-k0s
 }
 
 k0s_etcd_back() {

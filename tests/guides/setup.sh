@@ -13,9 +13,9 @@ new_machines() { # HOW-MANY
   done
 }
 
-one_pi_before() { new_machines 1; }
+one_by_hand_before() { new_machines 1; }
 
-one_pi_after() {
+one_by_hand_after() {
   on pi1 "kvctl get greeting" | grep hello
   wait_for_slow_members
   on pi1 "kvctl doctor"
@@ -95,15 +95,8 @@ release_before_after() {
   on pi1 "! cmp -s /run/kvd.pid ~/old.pid"
 }
 
-monitoring_before() {
-  new_machines 1
-  on pi1 "echo 'FLAGS=--data-dir=/var/lib/kvd' >/etc/default/kvd; systemctl start kvd; kvctl put key value"
-}
-
-monitoring_after() {
-  wait_for_slow_members
-  on pi1 "kvctl status" | grep '1 of 1 members'
-}
+choose_card_before() { new_machines 1; }
+choose_card_after() { on pi1 "! ls /var/lib | grep kv"; }
 
 # Starts a cluster of three kvd members, and writes five keys.
 members() {

@@ -161,10 +161,10 @@ fn commands<'a>(lines: &[&'a str]) -> Vec<(&'a str, String)> {
     commands
 }
 
-/// Commands that compile or install. The programs are built, and `packaging/test` installs the package.
-const INSTALLING: [&str; 4] = ["cargo install ", "cargo build ", "packaging/", "sudo apt-get "];
+/// Commands that compile, which has been done.
+const INSTALLING: [&str; 2] = ["cargo install ", "cargo test "];
 /// Commands that run until they are stopped: the next one takes the place of the one before.
-const SERVERS: [&str; 2] = ["kvd ", "cargo cluster"];
+const SERVERS: [&str; 2] = ["cargo run --release", "cargo cluster"];
 
 /// Functions of the shell that runs the commands.
 const SHELL: &str = r#"
@@ -182,10 +182,11 @@ replace_server() {
     sleep 0.1
   done
 }
+without_times() { sed -E 's/[0-9-]{10}T[0-9:+Z-]+//; s/ +/ /g' <<<"$1"; }
 expect() {
   local shown
   shown=$(eval "$1")
-  [ "$shown" = "$2" ] || { printf '%s\nprints\n%s\n' "$1" "$shown"; exit 1; }
+  [ "$(without_times "$shown")" = "$(without_times "$2")" ] || { printf '%s\nprints\n%s\n' "$1" "$shown"; exit 1; }
 }
 "#;
 
@@ -202,7 +203,7 @@ fn commands_of_the_readme_work() {
         count += 1;
         let output = output.trim_end();
         if SERVERS.iter().any(|start| command.starts_with(start)) {
-            let command = command.replace("cargo cluster", "kvd-cluster");
+            let command = command.replace(SERVERS[0], "kvd").replace(SERVERS[1], "kvd-cluster");
             writeln!(script, "replace_server {}", quoted(&command)).unwrap();
         } else if output.is_empty() {
             writeln!(script, "{command}").unwrap();

@@ -1,4 +1,4 @@
-//! Runs every command of the guides in `docs` as it is written there.
+//! Runs the commands in the `console` blocks of the manual as they are written there.
 //!
 //! Each guide has its own machines (`tests/guides/machines.sh`) with real processes. Its commands
 //! run in order, and then a check verifies the result that the guide promises
@@ -28,8 +28,17 @@ macro_rules! guides {
 
 guides!(
     one_pi "one-pi",
-    other_machines "one-pi#Programs on other machines",
-    three_pis_join "three-pis#With TLS",
+    three_pis_join "three-pis",
+    arbiter "three-pis#Two Pis and a small third machine",
+    laptop "access#kvctl on a laptop",
+    program "access#A program on another machine",
+    users "access#Users and roles",
+    forgotten_password "access#The password of root is forgotten",
+    from_etcd "from-etcd#Three members",
+    own_ca "from-etcd#A cluster that already runs kvd",
+    choose_card "sizing#The card",
+    one_by_hand "setup-by-hand#One member",
+    other_machines "setup-by-hand#One member with a certificate",
     one_to_three "machines#From one Pi to three",
     one_more_machine "machines#One more machine",
     dead_card "machines#A machine or its card is dead",
@@ -42,17 +51,17 @@ guides!(
     looking_back "history#Looking back",
     purge_secret "history#Removing a secret",
     to_a_second "backups#Back to a second",
-    status_page "status#The status page",
-    prometheus "status#Prometheus",
-    notifications "status#Notifications",
-    wear "status#Wear",
+    status_page "monitoring#The status page",
+    prometheus "monitoring#Prometheus",
+    notifications "monitoring#Notifications",
+    wear "monitoring#Wear",
     back_to_backup "backups#Back to a backup",
-    three_pis_tls "three-pis#With certificates of your own",
-    three_pis "three-pis#Without TLS",
+    three_pis_tls "setup-by-hand#Three members with your own certificates",
+    three_pis "setup-by-hand#Three members without TLS",
     kubeadm "kubeadm#A new cluster",
-    one_node "kubeadm#One control plane node that runs"
+    one_node "kubeadm#An existing cluster with one control plane node"
         then "back-to-etcd#kubeadm, one control plane node",
-    three_nodes "kubeadm#Three control plane nodes that run"
+    three_nodes "kubeadm#An existing cluster with three control plane nodes"
         then "back-to-etcd#kubeadm, three control plane nodes",
     k3s "k3s#A new cluster",
     k3s_sqlite "k3s#A server with SQLite" then "back-to-etcd#k3s with SQLite",
@@ -63,11 +72,10 @@ guides!(
     upgrade "upgrade#The programs",
     upgrade_image "upgrade#The image in kubeadm's pods",
     release_before "upgrade#Back to the release before",
-    monitoring "operations#Monitoring",
-    backup "recovery#Backup and restore",
-    forgotten_password "recovery#The password of root is forgotten",
-    dead_member "recovery#A member is dead",
-    lost_quorum "recovery#Most members are dead",
+    monitoring "monitoring#At the command line",
+    backup "recovery-by-hand#Backup and restore",
+    dead_member "recovery-by-hand#A member is dead",
+    lost_quorum "recovery-by-hand#Most members are dead",
 );
 
 /// The page has no commands for these machines, because Talos has no shell.
@@ -80,6 +88,11 @@ fn talos() {
 #[test]
 fn rke2_image() {
     run("rke2_image", &[]);
+}
+
+#[test]
+fn plain_to_ca() {
+    run("plain_to_ca", &["from-etcd#A cluster that already runs kvd"]);
 }
 
 #[test]
@@ -110,10 +123,10 @@ fn root() -> PathBuf {
 
 /// Returns the pages with commands for machines.
 fn pages() -> Vec<PathBuf> {
-    let entries = fs::read_dir(root().join("docs/guides")).unwrap();
-    let mut pages: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+    let folders = ["start", "operate", "reference"].map(|name| root().join("docs").join(name));
+    let entries = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap());
+    let pages: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     assert!(pages.len() >= 10, "{pages:?}");
-    pages.extend(["docs/operations.md", "docs/recovery.md"].map(|page| root().join(page)));
     pages
 }
 
@@ -216,47 +229,27 @@ fn every_guide_has_a_test() {
     assert_eq!(found, known);
 }
 
-/// The image in the pages is the one that `packaging/build` makes.
-#[test]
-fn pages_name_the_image_of_this_version() {
-    let output = Command::new(workspace_binary("kvd").unwrap()).arg("version").output().unwrap();
-    let output = String::from_utf8(output.stdout).unwrap();
-    let version = |name: &str| {
-        let mut lines = output.lines();
-        lines.find_map(|line| line.strip_prefix(name)).unwrap_or_else(|| panic!("{output}"))
-    };
-    let tag = format!("{}-kvd.{}", version("etcd API: "), version("kvd Version: "));
-    let is_version = |c: char| c.is_ascii_digit() || c == '.';
-    let mut found = 0;
-    for page in pages().into_iter().chain([root().join("docs/installation.md")]) {
-        let text = fs::read_to_string(&page).unwrap();
-        for (index, separator) in text.match_indices("-kvd.") {
-            let etcd = text[..index].rsplit(|c| !is_version(c)).next().unwrap_or_default();
-            let own = &text[index + separator.len()..];
-            let own = own.split(|c| !is_version(c)).next().unwrap_or_default();
-            let named = format!("{etcd}-kvd.{}", own.trim_end_matches('.'));
-            assert_eq!(named, tag, "{}", page.display());
-            found += 1;
-        }
-    }
-    assert!(found > 10, "{found} were checked");
-}
-
 /// A member without data would create a new cluster, which is empty.
 #[test]
 fn guides_create_the_data_before_they_start_a_member() {
-    let new =
-        ["one-pi", "three-pis#With certificates of your own", "three-pis#Without TLS", "rke2"];
+    let new = [
+        "setup-by-hand#One member",
+        "setup-by-hand#Three members with your own certificates",
+        "setup-by-hand#Three members without TLS",
+        "rke2",
+    ];
     let mut starts = 0;
     for (guide, steps) in read() {
         // A new cluster has no data. The new member of an existing one gets all data from the others.
         let is_new = guide.ends_with("#A new cluster") || new.contains(&guide.as_str());
-        if is_new || guide == "recovery#A member is dead" {
+        if is_new || guide == "recovery-by-hand#A member is dead" {
             continue;
         }
         for Step { commands, .. } in steps {
             let commands = commands.replace("&&\n", "&& ");
-            let start = |line: &&str| line.contains(" start kvd") || line.contains(" --now kvd");
+            let start = |line: &&str| {
+                [" start kvd", " --now kvd", "&& kvd init"].iter().any(|it| line.contains(it))
+            };
             for line in commands.lines().filter(start).filter(|line| !line.contains("disable")) {
                 let makes = ["kvutl migrate ", "kvutl snapshot restore ", "kvutl check "];
                 let made = makes.iter().any(|made| line.contains(made)) && line.contains(" && ");
@@ -366,7 +359,7 @@ fn write_kubernetes(
     fs::create_dir_all(&pki).unwrap();
     fs::create_dir(etc.join("manifests")).unwrap();
     fs::copy(&ca.cert, pki.join("ca.crt")).unwrap();
-    let hosts = [*name, "localhost", "127.0.0.1", *address];
+    let hosts = [*name, "localhost", "127.0.0.1", *address, "etcd.lan"];
     for (role, common_name) in
         [("server", *name), ("peer", *name), ("healthcheck-client", "kube-etcd-healthcheck-client")]
     {

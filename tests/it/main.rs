@@ -37,6 +37,7 @@ mod process;
 mod protocol;
 mod quota;
 mod range_stream;
+mod reference;
 mod scripts;
 mod short_memory;
 mod slow;

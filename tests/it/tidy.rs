@@ -13,7 +13,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns the path from the root, and the text, of every Rust file in the repository.
-fn sources() -> Vec<(String, String)> {
+pub(crate) fn sources() -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut dirs = vec![root()];
     while let Some(dir) = dirs.pop() {

@@ -192,7 +192,7 @@ impl certificates_server::Certificates for Certificates {
         if pki::is_reserved(&name) {
             return Err(Status::invalid_argument(format!(
                 "{name} is a certificate of the cluster itself, which only a new CA makes invalid; \
-                 docs/auth.md has the steps"
+                 docs/reference/auth.md has the steps"
             )));
         }
         loop {

@@ -135,7 +135,7 @@ pub fn cluster_migration_steps(path: &Path) -> String {
     format!(
         "stop all members, run `kvutl migrate --from {} --data-dir <new directory>` on one of the \
          machines, copy the directories that it makes to the others, and start kvd on all \
-         (docs/guides/kubeadm.md has the commands)",
+         (docs/start/kubeadm.md has the commands)",
         text::shell_word(path)
     )
 }

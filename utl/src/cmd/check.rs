@@ -21,9 +21,9 @@ use crate::print::{self, Progress};
 
 /// Checks all files of a stopped member without changing them
 ///
-/// Reads the whole log, all snapshot files, and every row of db/, and verifies their checksums.
-/// Then compares db/ with the state that the newest snapshot file and the log after it lead to.
-/// That needs no disk space, but memory for all keys and for the entries of the log after that
+/// Reads the whole WAL, all snapshot files, and every row of db/, and verifies their checksums.
+/// Then compares db/ with the state that the newest snapshot file and the WAL after it lead to.
+/// That needs no disk space, but memory for all keys and for the entries of the WAL after that
 /// file.
 ///
 /// The result is one line. Exit code: 0 if the files are sound, 1 if not.
@@ -282,7 +282,7 @@ fn check_engine(dir: &DataDir, report: &mut Report) -> Option<Arc<Store>> {
     }
 }
 
-/// Checks that the engine has the state that the newest snapshot file and the log after it lead to.
+/// Checks that the engine has the state that the newest snapshot file and the WAL after it lead to.
 fn compare(
     dir: &DataDir,
     log: &Log,

@@ -25,7 +25,7 @@ use crate::source::{DataSource, EndpointArgs};
 /// the same revisions would be used again for other changes: in that case pass
 /// --bump-revision=1000000000 --mark-compacted, and clients read everything again.
 ///
-/// If the log of a kvd is damaged, the data before the damage is taken, after a confirmation.
+/// If the WAL of a kvd is damaged, the data before the damage is taken, after a confirmation.
 /// Revisions are then increased by default.
 ///
 /// Without --name, all members get a directory: those of --initial-cluster, or else those of the
@@ -51,10 +51,10 @@ pub(crate) struct Migrate {
     cluster: ClusterArgs,
     #[command(flatten)]
     revisions: RevisionArgs,
-    /// Folder of that etcd's log, if it was started with --wal-dir
+    /// Folder of that etcd's WAL, if it was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Accept the loss of the entries behind damage in the log of a kvd, without confirmation
+    /// Accept the loss of the entries behind damage in the WAL of a kvd, without confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -67,7 +67,7 @@ pub(crate) enum Command {
     Check(check::Check),
     Repair(repair::Repair),
     Analyze(analyze::Analyze),
-    /// Checks or shows the log in a data directory
+    /// Checks or shows the WAL in a data directory
     Wal(wal::Wal),
     DiskTest(disk_test::DiskTest),
     /// Prints the version of kvutl

@@ -66,7 +66,7 @@ pub fn new_peer_urls(config: &Config, listed: &Member) -> Vec<String> {
     let remedy = match config.join.updates_peer_urls {
         true => {
             "the member updates the list when it has a leader; if the addresses of the others have \
-             changed, too, see \"All addresses have changed\" in docs/guides/machines.md"
+             changed, too, see \"All addresses have changed\" in docs/operate/machines.md"
                 .to_owned()
         }
         false => format!(

@@ -32,7 +32,7 @@ pub(super) struct Case {
     /// Indexes into `chain`.
     pub(super) presented: Vec<usize>,
     pub(super) trusted: Vec<usize>,
-    /// Set if kvd may refuse what etcd accepts: words of the row in `docs/differences.md`.
+    /// Set if kvd may refuse what etcd accepts: words of the row in `docs/reference/differences.md`.
     pub(super) difference: Option<&'static str>,
 }
 

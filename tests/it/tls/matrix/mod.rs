@@ -1,5 +1,5 @@
 //! Asks a real etcd and kvd about the same certificates, and etcdctl and kvctl. The verdicts are equal,
-//! except where `docs/differences.md` says that kvd refuses more.
+//! except where `docs/reference/differences.md` says that kvd refuses more.
 
 mod cases;
 mod issuer;
@@ -122,7 +122,10 @@ impl Comparison {
             (true, true, _) => self.accepted += 1,
             (false, false, _) => self.refused += 1,
             (true, false, Some(words)) => {
-                assert!(include_str!("../../../../docs/differences.md").contains(words), "{words}");
+                assert!(
+                    include_str!("../../../../docs/reference/differences.md").contains(words),
+                    "{words}"
+                );
             }
             _ => self.differences.push(format!("{place}: etcd {etcd}, kvd {kvd}: {}", case.name)),
         }

@@ -32,10 +32,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Repairs the damage that 'kvutl check' finds
 ///
-/// db/ is rebuilt from the newest snapshot file and the log. Damaged files are kept beside what
+/// db/ is rebuilt from the newest snapshot file and the WAL. Damaged files are kept beside what
 /// replaces them, except an old db/ whose space is needed. This loses no data.
 ///
-/// A log that is damaged after the last entry in db/ is truncated after the last readable entry,
+/// A WAL that is damaged after the last entry in db/ is truncated after the last readable entry,
 /// and all later entries are lost. Revisions then continue 1,000,000,000 later, and all earlier
 /// ones count as compacted, so that clients detect the loss and read all data again. This is only
 /// done in a one-member cluster, and only after a confirmation. In a larger cluster, replace the
@@ -47,7 +47,7 @@ pub(crate) struct Repair {
     /// kvd's --data-dir
     #[arg(value_hint = ValueHint::DirPath)]
     data_dir: PathBuf,
-    /// Truncate a damaged log without confirmation
+    /// Truncate a damaged WAL without confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -82,7 +82,7 @@ impl Repair {
         let log = Log::expect(&dir)?;
         if member::from_snapshot(&dir, &log, u64::MAX).is_err() && before.engine.is_some() {
             // No snapshot file is left. The engine has the only state, if it reaches the beginning
-            // of the log.
+            // of the WAL.
             let opened = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
             let store = opened.map_err(|error| failed(error.into()))?;
             if let Some(store) = store.filter(|it| it.applied().index >= log.purged().index) {

@@ -23,8 +23,8 @@ impl DamagedMember<'_> {
         // `kvd init` and `kvd join` keep the certificates there.
         let joins_by_token = data_dir.join("pki").is_dir();
         let guide = match joins_by_token {
-            true => "\"Most machines are dead\" in docs/guides/machines.md",
-            false => "\"Most members are dead\" in docs/recovery.md",
+            true => "\"Most machines are dead\" in docs/operate/machines.md",
+            false => "\"Most members are dead\" in docs/reference/recovery-by-hand.md",
         };
         let migrate = format!(
             "'kvutl migrate --from {}' makes a new cluster from what can be read; {guide} has the \

@@ -45,9 +45,9 @@ impl Wal {
     }
 }
 
-/// Reads the whole log and verifies its checksums, without changing it
+/// Reads the whole WAL and verifies its checksums, without changing it
 ///
-/// The member must be stopped. The next start truncates an unfinished write at the end of the log,
+/// The member must be stopped. The next start truncates an unfinished write at the end of the WAL,
 /// which was not acknowledged.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
@@ -135,7 +135,7 @@ impl Answer for VerifyAnswer {
 /// Size of the parts in which the output is written.
 const PART_BYTES: usize = 64 << 10;
 
-/// Shows the entries of the log, one per line: index, term, kind and content
+/// Shows the entries of the WAL, one per line: index, term, kind and content
 ///
 /// The member must be stopped. Passwords and tokens are never shown, and of values only the length,
 /// unless --values is given. With -w json each line is an object, in which keys and values are
