@@ -13,7 +13,7 @@ use etcd_data::check_free_space;
 use super::arguments::Goal;
 use crate::config::{Location, S3Options};
 use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
-use crate::ops::backup::target::{Bucket, Directory, Target};
+use crate::ops::backup::targets::{Bucket, Directory, Target};
 
 /// Name in the data directory of a backup that was downloaded or decrypted.
 const LOCAL_COPY: &str = "restoring.db";

@@ -25,7 +25,7 @@ use super::machine::Machine;
 use super::{init, member_settings, print_line, replay};
 use crate::config::settings::Settings;
 use crate::config::{Config, Location, S3Options};
-use crate::ops::backup::target::{Directory, Target as _};
+use crate::ops::backup::targets::{Directory, Target as _};
 
 /// Directory in the data directory in which the new data is built.
 const STAGING_DIR: &str = "restoring";

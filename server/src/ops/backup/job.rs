@@ -9,7 +9,7 @@ use anyhow::Context;
 use super::content::Content;
 use super::files::{self, BackupFile};
 use super::log::pieces::{Kind, LogFile};
-use super::target::{Bucket, Directory, Target};
+use super::targets::{Bucket, Directory, Target};
 use crate::config::{BackupConfig, BackupsKept, Location};
 use crate::raft::Identity;
 use crate::replica::records::now;

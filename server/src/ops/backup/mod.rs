@@ -20,7 +20,7 @@ pub mod files;
 mod job;
 pub mod log;
 pub mod records;
-pub mod target;
+pub mod targets;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::auth::Tokens;
 use crate::config::settings::Settings;
 use crate::config::{Config, Error, Location, LogOutput, Url};
 use crate::net::listen::{self, TcpOptions};
-use crate::ops::backup::target::{Bucket, Directory};
+use crate::ops::backup::targets::{Bucket, Directory};
 use crate::process::member::unused_data;
 use crate::process::takeover::EtcdMember;
 use crate::process::{bootstrap, new_cluster, ownership};

@@ -21,7 +21,7 @@ use self::pieces::Timeline;
 pub use self::shipment::list;
 use self::shipment::{Outcome, Shipment, Shipped};
 use super::records::{self, Report};
-use super::{BACKUP_RETRY_PAUSE, BackupTask, target};
+use super::{BACKUP_RETRY_PAUSE, BackupTask, targets};
 use crate::replica::records::now;
 
 /// Time after which a round that has not ended is reported as a failure.
@@ -109,8 +109,12 @@ impl Follower {
         let mut round = tokio::task::spawn_blocking(move || {
             // The log must not take the room of the next backup, whose file is larger than its data.
             let backup_bytes = 2 * replica.store().used_bytes() + (256 << 10);
-            let target =
-                target::open(&config, snapshots.space(), replica.disk().low_bytes(), backup_bytes)?;
+            let target = targets::open(
+                &config,
+                snapshots.space(),
+                replica.disk().low_bytes(),
+                backup_bytes,
+            )?;
             let (member_id, recipients) = (identity.member_id, config.recipients);
             Shipment { target, timeline, wal, member_id, recipients, applied, known }.run()
         });

@@ -10,7 +10,7 @@ use store::wal::Wal;
 use super::pieces::{self, Kind, LogFile, Timeline};
 use crate::config::Recipients;
 use crate::ops::backup::content;
-use crate::ops::backup::target::Target;
+use crate::ops::backup::targets::Target;
 use crate::replica::records::now;
 
 /// Bytes of the entries in a piece, which is in memory.
