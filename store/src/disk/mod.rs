@@ -1,9 +1,9 @@
 //! Interface between the log and the disk. It has only the calls that the log needs, so that tests
 //! can make each of them fail, tear or stop halfway.
 //!
-//! [`RealDisk`] is the file system. [`SimulatedDisk`] keeps everything in memory, records what has
-//! been synced, can fail single calls, and can simulate a power cut. Operations on whole
-//! directories, which the log does not need, are functions.
+//! [`RealDisk`] is the file system. `SimulatedDisk`, which only tests and fuzz targets compile, keeps
+//! everything in memory, records what has been synced, can fail single calls, and can simulate a
+//! power cut. Operations on whole directories, which the log does not need, are functions.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
@@ -15,11 +15,13 @@ use rustix::io::{ReadWriteFlags, preadv2};
 
 mod removal;
 mod sector_writer;
+#[cfg(any(test, feature = "fuzzing"))]
 mod simulated;
 mod syncing_writer;
 
 pub use removal::remove_in_steps;
 use sector_writer::SectorWriter;
+#[cfg(any(test, feature = "fuzzing"))]
 pub use simulated::{Call, Event, Failure, SimulatedDisk};
 pub use syncing_writer::{SyncingWriter, UNSYNCED_BYTES_MAX};
 

@@ -79,10 +79,6 @@ impl SimulatedDisk {
         state.failures.push((call, at, failure));
     }
 
-    pub fn clear_failures(&self) {
-        self.state().failures.clear();
-    }
-
     /// Returns the number of calls of this kind.
     pub fn count(&self, call: Call) -> u64 {
         self.state().counts.get(&call).copied().unwrap_or(0)
