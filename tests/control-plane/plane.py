@@ -39,7 +39,7 @@ class ControlPlane(contextlib.ExitStack):
         self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kvd-control-plane-")))
         try:
             self.write_credentials()
-            self.start(KVD / "kvd-cluster", "--dir", "store", "--port", str(STORE_PORT))
+            self.start(KVD / "examples/cluster", "--dir", "store", "--port", str(STORE_PORT))
             self.start_api_server()
             self.start(KUBERNETES / "kube-controller-manager", *CLIENT_FLAGS, *CONTROLLER_FLAGS)
             self.start(KUBERNETES / "kube-scheduler", *CLIENT_FLAGS)

@@ -203,7 +203,7 @@ fn commands_of_the_readme_work() {
         count += 1;
         let output = output.trim_end();
         if SERVERS.iter().any(|start| command.starts_with(start)) {
-            let command = command.replace(SERVERS[0], "kvd").replace(SERVERS[1], "kvd-cluster");
+            let command = command.replace(SERVERS[0], "kvd").replace(SERVERS[1], "cluster");
             writeln!(script, "replace_server {}", quoted(&command)).unwrap();
         } else if output.is_empty() {
             writeln!(script, "{command}").unwrap();
@@ -219,7 +219,7 @@ fn commands_of_the_readme_work() {
     let unshare = |command: &[&str]| {
         let dir = tempfile::tempdir().unwrap();
         let programs = workspace_binary("kvd").unwrap().parent().unwrap().display().to_string();
-        let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
+        let path = format!("{programs}:{programs}/examples:{}", std::env::var("PATH").unwrap());
         let mut unshare = Command::new("unshare");
         unshare.args(namespaces).args(command).current_dir(dir.path());
         unshare.env("PATH", path).env("HOME", dir.path()).env_remove("CARGO").output().unwrap()

@@ -18,9 +18,9 @@ mod tun_network;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::{Node, NodeOptions, Target, free_port};
+use crate::{Node, NodeOptions, Target};
 
 use certificates::Certificates;
 use links::ClusterNetwork;
@@ -51,18 +51,12 @@ pub struct ClusterOptions {
     pub wrapper: Vec<String>,
     /// Parent of all data directories and logs. If `None`, each member has a temporary directory.
     pub dir: Option<PathBuf>,
-    /// Client port of the first member. Its peer port is the next one, and the ports of each
-    /// further member are [`PORTS_APART`] higher. If `None`, free ports are used.
-    pub first_port: Option<u16>,
 }
-
-/// Distance between the ports of two members: see [`ClusterOptions::first_port`].
-const PORTS_APART: u16 = 100;
 
 impl ClusterOptions {
     pub fn new(target: Target, members: usize) -> Self {
         let (args, wrapper) = (Vec::new(), Vec::new());
-        let (program, dir, first_port) = (None, None, None);
+        let (program, dir) = (None, None);
         Self {
             target,
             members,
@@ -74,7 +68,6 @@ impl ClusterOptions {
             args,
             wrapper,
             dir,
-            first_port,
         }
     }
 
@@ -82,14 +75,6 @@ impl ClusterOptions {
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
         self
-    }
-
-    fn ports(&self, member: usize) -> Result<(u16, u16)> {
-        let Some(first) = self.first_port else { return Ok((free_port(), free_port())) };
-        let above = u16::try_from(member).ok().and_then(|member| member.checked_mul(PORTS_APART));
-        let client = above.and_then(|above| first.checked_add(above));
-        let peer = client.and_then(|client| client.checked_add(1));
-        client.zip(peer).context("the ports end at 65535")
     }
 }
 
@@ -138,7 +123,6 @@ impl Cluster {
 
     fn prepare_node(&mut self, member: usize) -> Result<()> {
         let mut options = NodeOptions::new(self.options.target);
-        (options.client_port, options.peer_port) = self.options.ports(member)?;
         options.name = format!("n{}", member + 1);
         options.program.clone_from(&self.options.program);
         options.args.clone_from(&self.options.args);
