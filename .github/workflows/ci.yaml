@@ -21,8 +21,15 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
-        with: {go-version-file: tests/go/go.mod, cache: false}
+        with:
+          go-version-file: tests/go/go.mod
+          cache-dependency-path: |
+            tests/go/go.sum
+            tests/go/kine/go.sum
+            tests/go/porcupine/go.sum
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      # Keeps the compiled dependencies, for as long as Cargo.lock and the compiler stay the same.
+      - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 
   build:
