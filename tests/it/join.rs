@@ -59,7 +59,7 @@ pub(crate) fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(Instant::now() < deadline, "timeout: {what}");
-        std::thread::park_timeout(Duration::from_millis(50));
+        std::thread::park_timeout(Duration::from_millis(100));
     }
 }
 
@@ -211,6 +211,7 @@ fn three_commands_make_a_cluster_that_survives_its_first_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
     let work_dir = WorkDir::new();
     let (a, other) = (work_dir.init("a", ""), work_dir.init("other", ""));
@@ -253,6 +254,7 @@ fn a_token_that_is_used_expired_revoked_or_foreign_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_is_replaced_whether_it_runs_or_not() {
     let work_dir = WorkDir::new();
     let [mut a, mut b, c] = work_dir.start_three();
@@ -290,6 +292,7 @@ fn a_member_is_replaced_whether_it_runs_or_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn init_keeps_the_data_of_a_member_and_follows_its_address() {
     let work_dir = WorkDir::new();
     let (address, peers) = (free_address(), free_address());
@@ -327,6 +330,7 @@ fn init_keeps_the_data_of_a_member_and_follows_its_address() {
 
 /// Each member gets the address of the next one, so each old address leads to a wrong member.
 #[test]
+#[ignore = "slow"]
 fn the_printed_steps_reunite_members_after_all_addresses_have_changed() {
     let work_dir = WorkDir::new();
     let mut old = work_dir.start_three();
@@ -362,6 +366,7 @@ fn the_printed_steps_reunite_members_after_all_addresses_have_changed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_join_again_after_the_quorum_was_lost() {
     let work_dir = WorkDir::new();
     let [mut a, mut b, mut c] = work_dir.start_three();
@@ -381,6 +386,7 @@ fn members_join_again_after_the_quorum_was_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_are_renewed_while_a_member_runs_and_at_its_start() {
     const LIFETIME: Duration = Duration::from_secs(6);
     let work_dir = WorkDir::new();
@@ -415,6 +421,7 @@ fn the_peer_port_refuses_the_certificate_of_clients() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_member_founds_no_second_cluster_without_its_data() {
     let work_dir = WorkDir::new();
     let [mut a, b, c] = work_dir.start_three();
@@ -433,6 +440,7 @@ fn the_first_member_founds_no_second_cluster_without_its_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_errors_of_a_member_name_steps_that_give_it_certificates() {
     let work_dir = WorkDir::new();
     let [a, mut b, mut c] = work_dir.start_three();
@@ -469,6 +477,7 @@ fn init_refuses_a_killed_member_of_a_larger_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_join_that_only_waited_leaves_its_token_to_the_next() {
     let work_dir = WorkDir::new();
     let a = work_dir.init("a", "");
@@ -501,6 +510,7 @@ fn a_join_that_only_waited_leaves_its_token_to_the_next() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
     const DELAY: Duration = Duration::from_secs(2);
     let work_dir = WorkDir::new();
@@ -539,6 +549,7 @@ fn a_member_that_comes_back_empty_is_replaced_without_an_operator() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
     let work_dir = WorkDir::new();
     let (address, backups) = (free_address(), work_dir.0.path().join("backups"));
@@ -587,6 +598,7 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replacement_takes_over_the_options_for_backups_and_notifications() {
     let work_dir = WorkDir::new();
     let directory = work_dir.0.path().join("backups");

@@ -19,7 +19,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(20);
 /// Exit status of kvd after an error that a restart does not fix. `kvd --help` lists these errors.
 pub const EXIT_PERMANENT: i32 = 78;
 /// Interval between two checks of a process that starts or ends.
-const POLL_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(25);
 /// Number of lines of a log in an error message.
 const TAIL_LINES: usize = 20;
 

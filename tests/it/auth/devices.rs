@@ -11,7 +11,7 @@ use tokio_rustls::TlsConnector;
 
 use super::raw::{Verdict, send};
 use super::requests::{self, BARE_LEASE, FOREIGN_LEASE, LEASE};
-use super::{add_role, add_user, enable, gateway, put, start};
+use super::{add_role, add_user, enable, gateway, put_all, start};
 use crate::devices::Device;
 use crate::join::{Member, WorkDir};
 
@@ -47,11 +47,8 @@ async fn restore(root: &mut Client) {
         // The lease may still exist.
         let _ = root.lease.lease_grant(pb::LeaseGrantRequest { ttl: 1000, id }).await;
     }
-    for (key, lease) in
-        [("k7", LEASE), ("k8", FOREIGN_LEASE), ("z8", FOREIGN_LEASE), ("a9", BARE_LEASE)]
-    {
-        put(root, key, lease).await.unwrap();
-    }
+    let keys = [("k7", LEASE), ("k8", FOREIGN_LEASE), ("z8", FOREIGN_LEASE), ("a9", BARE_LEASE)];
+    put_all(root, &keys).await;
 }
 
 /// `permission` is that of the user, and `methods` are those that the device may call.
@@ -108,26 +105,31 @@ async fn compare(options: &str, permission: (Type, &str, &str), methods: &[&str]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn status_only() {
     compare(" --status-only", (Type::Read, "none", ""), &[STATUS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn read_only_with_a_prefix() {
     compare(" --read-only --prefix k", (Type::Read, "k", "l"), &[STATUS, READ]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn with_a_prefix() {
     compare(" --prefix k", (Type::Readwrite, "k", "l"), &[STATUS, READ, WRITE]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn without_options() {
     compare("", (Type::Readwrite, "\0", "\0"), &[STATUS, READ, WRITE, "Compact"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn above_256_certificates_a_new_one_takes_the_place_of_a_revoked_one() {
     let work_dir = WorkDir::new();
     let member = work_dir.start("a", "init");

@@ -79,6 +79,17 @@ async fn put(client: &mut Client, key: &str, lease: i64) -> Result<(), Status> {
     client.kv.put(put).await.map(|_| ())
 }
 
+/// Puts keys, each with its lease, in one transaction.
+async fn put_all(client: &mut Client, keys: &[(&str, i64)]) {
+    let put = |&(key, lease): &(&str, i64)| {
+        let put =
+            pb::PutRequest { key: key.into(), value: b"v".into(), lease, ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    let success = keys.iter().map(put).collect();
+    client.kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
+}
+
 async fn get(client: &mut Client, key: &str) -> Result<i64, Status> {
     let range = pb::RangeRequest { key: key.into(), ..Default::default() };
     client.kv.range(range).await.map(|answer| answer.get_ref().count)

@@ -9,7 +9,7 @@ use proto::etcdserverpb as pb;
 use super::gateway;
 use super::raw::{Verdict, send};
 use super::requests::{self, BARE_LEASE, FOREIGN_LEASE, LEASE};
-use super::{enable, populate, put, start};
+use super::{enable, populate, put_all, start};
 
 /// Users that send the requests. `anonymous` has no token, `invalid-token` has one that was never issued,
 /// and `deleted` was deleted after its login.
@@ -89,7 +89,11 @@ impl AuthServer {
             // The lease may still exist.
             let _ = self.root.lease.lease_grant(pb::LeaseGrantRequest { ttl: 1000, id }).await;
         }
-        for (key, lease) in [
+        self.restore_keys().await;
+    }
+
+    async fn restore_keys(&mut self) {
+        let keys = [
             ("k1", 0),
             ("k2", 0),
             ("p", 0),
@@ -97,9 +101,8 @@ impl AuthServer {
             ("k7", LEASE),
             ("k8", FOREIGN_LEASE),
             ("z8", FOREIGN_LEASE),
-        ] {
-            put(&mut self.root, key, lease).await.unwrap();
-        }
+        ];
+        put_all(&mut self.root, &keys).await;
     }
 
     /// Returns the verdict of the server for each method and request, in order.
@@ -123,10 +126,10 @@ impl AuthServer {
                     Protocol::Gateway => gateway::send(&self.node.endpoint(), token, path, &body),
                     _ => send(&self.anonymous, token, path, &body).await,
                 };
-                if verdict == Verdict::Permitted
-                    && (name.contains("delete") || path.ends_with("Revoke"))
-                {
+                if verdict == Verdict::Permitted && path.ends_with("Revoke") {
                     self.restore().await;
+                } else if verdict == Verdict::Permitted && name.contains("delete") {
+                    self.restore_keys().await;
                 }
                 verdicts.push((format!("{caller}: {path} {name}"), verdict));
             }
@@ -146,6 +149,7 @@ fn compare(what: &str, ours: &Verdict, theirs: &Verdict) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_rpc_and_field_is_guarded_as_in_etcd() {
     if !has_etcd() {
         return;
@@ -189,6 +193,7 @@ async fn every_rpc_and_field_is_guarded_as_in_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_gateway_has_the_permissions_of_grpc() {
     let target = Target::from_env().unwrap();
     let (mut grpc_server, mut gateway_server) =

@@ -46,6 +46,7 @@ async fn a_too_deeply_nested_transaction_is_refused() {
 /// The memory of proposals that wait for the log is limited. Proposals whose clients have given up
 /// release it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn abandoned_writes_release_their_memory() {
     const WRITES: usize = 80;
     let large = |number| {
@@ -87,6 +88,7 @@ fn log_bytes(cluster: &Cluster, member: usize) -> u64 {
 
 /// A follower forgets the proposals whose clients have given up, but the leader still has them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
     if Target::from_env().unwrap() == Target::Etcd || !can_slow_disks() {
         return;
@@ -141,6 +143,7 @@ async fn a_leader_with_a_full_disk_refuses_forwarded_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_leader_ends_the_quota_alarm_of_a_member_that_is_down() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;

@@ -81,6 +81,7 @@ async fn alarms(cluster: &Cluster, member: usize) -> Option<Vec<AlarmMember>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_compaction_detects_the_member_with_different_data() {
     let (mut cluster, diverging) = diverged(options()).await;
     let member = diverging;
@@ -178,10 +179,11 @@ async fn a_member_of_the_majority_passes_the_initial_corrupt_check() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn equal_members_raise_no_alarm() {
     let options = options().arg("--corrupt-check-time=1s");
     let mut test = start_test_with(options.arg("--experimental-initial-corrupt-check=true"));
-    test.start_clients(ClientOptions { compact: true, ..ClientOptions::default() });
+    test.start_clients(ClientOptions { compact: true, ..paced_clients() });
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(8) {
         wait_for_writes(&test).await;

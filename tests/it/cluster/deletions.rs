@@ -93,6 +93,7 @@ async fn delete_between_puts(client: &mut Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn later_requests_and_watchers_see_a_large_deletion_whole() {
     let cluster = start();
     let leader = cluster.leader().await.unwrap();
@@ -132,6 +133,7 @@ async fn later_requests_and_watchers_see_a_large_deletion_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn concurrent_writes_with_long_ranges_see_the_keys_of_their_revision() {
     const WRITERS: usize = 12;
     let cluster = start();

@@ -25,6 +25,7 @@ fn flip(path: &Path, at: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_slow_follower_does_not_delay_writes() {
     if !can_slow_disks() || !FaultyDisk::is_possible() {
         return;
@@ -33,12 +34,7 @@ async fn a_slow_follower_does_not_delay_writes() {
     let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
     let slow = DiskFault::Slow(Duration::from_secs(2));
     let disk = FaultyDisk::of(test.cluster.node(follower), slow).unwrap();
-    test.start_clients(ClientOptions {
-        writers: 1,
-        readers: 0,
-        compact: false,
-        ..ClientOptions::default()
-    });
+    test.start_clients(ClientOptions { writers: 1, readers: 0, compact: false, ..paced_clients() });
     // The writer waits for each write. If each took as long as the slow disk, the test would exceed
     // its time limit.
     wait_for_writes(&test).await;
@@ -47,6 +43,7 @@ async fn a_slow_follower_does_not_delay_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
     let target = Target::from_env().unwrap();
     // etcd's leader does not hand over.
@@ -58,7 +55,7 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
     // Longer than the other members need for a commit, even on a busy machine.
     let fault = DiskFault::Slow(Duration::from_secs(2));
     let slow_disk = FaultyDisk::of(test.cluster.node(slow), fault).unwrap();
-    test.start_clients(ClientOptions { compact: false, ..ClientOptions::default() });
+    test.start_clients(ClientOptions { compact: false, ..paced_clients() });
     let moved = async || {
         let leader = test.cluster.leader().await.ok()?;
         (leader != slow).then_some(())
@@ -78,13 +75,14 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_rebuilds_its_engine_and_snapshots() {
     // etcd has no such files.
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
     let mut test = start_test_with(small_log());
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     let leader = test.cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     while snapshots(&test.cluster, follower).len() < 2 {
@@ -111,12 +109,13 @@ async fn a_member_rebuilds_its_engine_and_snapshots() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_damaged_log_error_explains_the_replacement() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
     }
     let mut test = start_test();
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;

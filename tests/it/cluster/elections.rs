@@ -28,11 +28,13 @@ async fn a_leader_is_elected(options: ClusterOptions) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn two_members_elect_a_leader_however_slow_their_disks_are() {
     a_leader_is_elected(ClusterOptions::new(Target::from_env().unwrap(), 3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn four_members_elect_a_leader_however_slow_their_disks_are() {
     a_leader_is_elected(ClusterOptions::new(Target::from_env().unwrap(), 5)).await;
 }

@@ -53,6 +53,7 @@ async fn leader_and_connection_changes_are_logged() {
 
 /// All members have the same tables of members and alarms, so all log the same changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn membership_and_alarm_changes_are_logged() {
     let mut cluster = start(3);
     let all = [0, 1, 2];

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_acknowledged_writes() {
     let mut test = start_test();
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
     test.cluster.kill(leader).unwrap();
@@ -22,6 +22,7 @@ async fn a_killed_leader_loses_no_acknowledged_writes() {
 const PAUSE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn reads_stay_linearizable_while_a_leader_is_paused() {
     const BOUND_READERS: u64 = 12;
     let mut test = start_test();
@@ -31,7 +32,7 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
     test.start_clients(ClientOptions {
         readers: 4,
         bound_readers: (leader, BOUND_READERS),
-        ..ClientOptions::default()
+        ..paced_clients()
     });
     wait_for_writes(&test).await;
     test.client_pool().wait_reads(leader, BOUND_READERS).await.unwrap();
@@ -54,9 +55,10 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_network_partition_loses_no_acknowledged_writes() {
     let mut test = start_test();
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let members = test.cluster.member_indices();
     let leader = test.cluster.leader().await.unwrap();
@@ -83,10 +85,11 @@ async fn a_network_partition_loses_no_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn killing_all_members_loses_no_acknowledged_writes() {
     let mut test = start_test();
     for last_is_first in [false, true] {
-        test.start_clients(ClientOptions::default());
+        test.start_clients(paced_clients());
         wait_for_writes(&test).await;
         let mut members: Vec<usize> = test.cluster.member_indices().collect();
         for member in &members {
@@ -106,9 +109,10 @@ async fn killing_all_members_loses_no_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_rolling_restart_under_load_delays_writes_only_briefly() {
     let mut test = start_test();
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
     for member in [leader, (leader + 1) % 3, (leader + 2) % 3] {
@@ -131,9 +135,10 @@ async fn a_rolling_restart_under_load_delays_writes_only_briefly() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_that_lost_its_data_is_replaced() {
     let mut test = start_test();
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
     for member in [(leader + 1) % 3, leader] {

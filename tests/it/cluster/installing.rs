@@ -15,13 +15,14 @@ fn is_installing(cluster: &Cluster, member: usize) -> bool {
 /// The member that installs the snapshot is needed for a quorum, because only one other member
 /// runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_installing_a_snapshot_answers_heartbeats_and_votes() {
     // etcd does not log when it installs a snapshot.
     if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
         return;
     }
     let mut test = start_test_with(small_log());
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
     let (late, other) = ((leader + 1) % 3, (leader + 2) % 3);

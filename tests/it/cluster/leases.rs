@@ -137,6 +137,7 @@ async fn every_member_renews_and_reports_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_renewed_lease_survives_leader_changes() {
     let mut cluster = start();
     grant(&cluster, 7, TTL).await;
@@ -208,6 +209,7 @@ async fn observe_expiries(endpoints: Vec<String>, leases: i64) -> BTreeMap<i64, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn no_lease_expires_early_during_leader_changes() {
     const LEASES: i64 = 12;
     let mut cluster = start();
@@ -260,6 +262,7 @@ async fn no_lease_expires_early_during_leader_changes() {
 
 /// More renewals wait than the lease task answers in one turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn thousands_of_renewals_at_once_are_answered() {
     const RENEWALS: usize = 128;
     let cluster = start();

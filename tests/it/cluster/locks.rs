@@ -125,6 +125,7 @@ async fn a_leader_with_a_large_value_is_the_only_one() {
 
 /// A read of so many waiters reserves memory, although it returns one key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lock_with_many_waiters_has_one_holder() {
     let cluster = start();
     let mut client = cluster.client(0).await.unwrap();

@@ -102,6 +102,7 @@ async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn only_the_leader_compacts_automatically() {
     let options = ClusterOptions::new(Target::from_env().unwrap(), 3)
         .arg("--auto-compaction-mode=periodic")

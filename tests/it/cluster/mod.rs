@@ -39,6 +39,11 @@ const STABLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of writes that must succeed between two steps of a test.
 const WRITES_PER_STEP: usize = 100;
 
+/// Clients without a pause would take all cores from the other tests while this one waits for an election.
+fn paced_clients() -> ClientOptions {
+    ClientOptions { pause: Duration::from_millis(40), ..ClientOptions::default() }
+}
+
 fn three_members() -> ClusterOptions {
     ClusterOptions::new(Target::from_env().unwrap(), 3)
 }

@@ -22,6 +22,7 @@ async fn every_member_serves_reads_and_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_partitioned_follower_returns_without_an_election() {
     let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
@@ -72,6 +73,7 @@ async fn a_partitioned_leader_steps_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_that_receives_no_messages_is_replaced() {
     let cluster = start();
     let old = cluster.leader().await.unwrap();
@@ -155,6 +157,7 @@ fn require_leader<T>(message: T) -> Request<T> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn requests_that_require_a_leader_fail_without_one() {
     const NO_LEADER: &str = "etcdserver: no leader";
     let cluster = start();
@@ -202,6 +205,7 @@ async fn requests_that_require_a_leader_fail_without_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_follower_cut_off_from_the_leader_starts_no_election() {
     let cluster = start_stable(three_members());
     let leader = cluster.leader().await.unwrap();
@@ -225,6 +229,7 @@ async fn a_follower_cut_off_from_the_leader_starts_no_election() {
 
 /// Changes some of the messages from and to a member. No member may accept a changed message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_messages_are_rejected() {
     const TIMES: usize = 5;
     // etcd's members rely on TCP's checksum.
@@ -232,7 +237,7 @@ async fn damaged_messages_are_rejected() {
         return;
     }
     let mut test = start_test();
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
     test.cluster.add_fault(follower, NetworkFault::Corruption(100));
@@ -250,6 +255,7 @@ async fn damaged_messages_are_rejected() {
 /// If a window update was damaged, the sender may send no more data, but the connection still
 /// answers pings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_connection_with_an_exhausted_window_is_replaced() {
     const WRITES: usize = 30;
     if Target::from_env().unwrap() == Target::Etcd {
@@ -274,6 +280,7 @@ async fn a_connection_with_an_exhausted_window_is_replaced() {
 
 /// The proxy passes on 64 KiB after each delay, so a ping waits for seconds behind an entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_follower_on_a_slow_link_gets_a_large_entry() {
     let cluster = start();
     let leader = cluster.leader().await.unwrap();

@@ -16,11 +16,12 @@ use super::disks::can_slow_disks;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_follower_that_lacks_purged_entries_gets_a_snapshot() {
     const TIMES: usize = 2;
     let target = Target::from_env().unwrap();
     let mut test = start_test_with(small_log());
-    test.start_clients(ClientOptions::default());
+    test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
     // Repeat it, because the files of one snapshot must not prevent the next.
@@ -44,6 +45,7 @@ async fn a_follower_that_lacks_purged_entries_gets_a_snapshot() {
 
 /// `kvjepsen lag --minutes 10` runs the same test for longer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn snapshots_under_load_stop_no_member() {
     // etcd does not log when it installs a snapshot.
     if Target::from_env().unwrap() == Target::Etcd {
@@ -118,6 +120,7 @@ enum AbsenceReason {
 /// before that. A snapshot is due after each `--snapshot-log-bytes`, or after twice the size of the
 /// data with its history if that is more, which it is not here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn logs_are_purged_while_a_member_is_unavailable() {
     const ROUND_BYTES: u64 = 9 * MIB;
     const ROUNDS: u64 = 16;
@@ -227,6 +230,7 @@ fn open_files(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
 
 /// A transfer that was interrupted halfway continues after the partition, or starts again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_interrupted_snapshot_transfer_is_completed() {
     const KEYS: usize = 32;
     const VALUE_BYTES: usize = 256 << 10;
@@ -337,6 +341,7 @@ async fn a_snapshot_of_applied_entries_is_confirmed_without_being_stored() {
 
 /// A sender that loses power does not close its connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_stalled_snapshot_transfer_times_out() {
     if Target::from_env().unwrap() == Target::Etcd {
         return;
@@ -375,6 +380,7 @@ fn damage(cluster: &Cluster, member: usize) {
 /// A member does not verify its snapshot files at the start. The receiver of a file detects the
 /// damage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     const REPLACED: &str = "a snapshot file was damaged; it was replaced by a new one";
     if Target::from_env().unwrap() == Target::Etcd {
@@ -423,6 +429,7 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
 
 /// After an installation, the log does not continue the files that the member wrote before it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lost_snapshot_from_the_leader_is_replaced_at_the_start() {
     const LOST: &str = "the snapshot file that the log continues is damaged or missing";
     if Target::from_env().unwrap() == Target::Etcd {

@@ -14,8 +14,10 @@ use crate::node::last_lines;
 
 /// Time limit of every wait. Far longer than needed, because test machines may be busy.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between two polls.
-const POLL_EVERY: Duration = Duration::from_millis(20);
+/// Pause after the first poll, and the longest one. A poll that starts kvctl takes more CPU time than the
+/// members that it waits for.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Time limit of one Status or HashKV request. A slower member counts as silent.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit of one poll, which may send several requests.
@@ -136,7 +138,7 @@ pub trait Members: Sized {
             {
                 return Ok(revision);
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_PAUSE_MIN).await;
         }
         bail!(
             "members {members:?} are not in step after {WAIT_TIMEOUT:?}: (revision, hash, compacted) \
@@ -151,18 +153,18 @@ pub trait Members: Sized {
     /// If there is none after [`WAIT_TIMEOUT`]. The error has the state and the end of the log of each
     /// member.
     async fn wait<T>(&self, what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let began = Instant::now();
         loop {
             // A call to a member that was paused in the meantime never returns.
             let found = tokio::time::timeout(POLL_TIMEOUT, poll()).await;
             if let Ok(Some(found)) = found {
                 return Ok(found);
             }
-            if Instant::now() > deadline {
+            if began.elapsed() > WAIT_TIMEOUT {
                 let states = self.describe().await;
                 bail!("not within {WAIT_TIMEOUT:?}: {what}\n{states}\n{}", self.log_tails());
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep((began.elapsed() / 8).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
         }
     }
 
