@@ -17,6 +17,7 @@ fn stdout(arguments: &str) -> String {
 
 /// Each process has other addresses, so this also shows that no address decides anything.
 #[test]
+#[ignore = "slow"]
 fn a_seed_gives_the_same_trace_and_hash_twice() {
     let mut hashes = Vec::new();
     for seed in [3, 6] {
@@ -30,6 +31,7 @@ fn a_seed_gives_the_same_trace_and_hash_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_trace_does_not_change_a_run_and_the_faults_do() {
     let (quiet, verbose) = (stdout("--seed 10 --quiet"), stdout("--seed 10 --verbose"));
     assert!(verbose.contains("-- applied ") && verbose.ends_with(&quiet), "{quiet}");

@@ -244,6 +244,7 @@ fn history() -> History {
 }
 
 #[test]
+#[ignore = "slow"]
 fn etcd_restores_a_snapshot_of_kvd() {
     for release in releases() {
         let dir = tempfile::tempdir().unwrap();
@@ -312,6 +313,7 @@ fn hash_kv(store: &Arc<Store>) -> (u32, i64, i64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshots_of_etcd_can_be_loaded_and_saved_for_etcd() {
     for release in releases() {
         let dir = tempfile::tempdir().unwrap();

@@ -81,6 +81,7 @@ async fn wait_above(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn space_is_low_at_the_quota_and_never_without_one() {
     for target in Target::both() {
         let unlimited = start(target, 1, "--quota-backend-bytes=-1");
@@ -100,6 +101,7 @@ async fn space_is_low_at_the_quota_and_never_without_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn dead_members_show_as_failures_to_send_a_new_leader_and_then_no_leader() {
     for target in Target::both() {
         let mut cluster = start(target, 3, "--metrics=extensive");
@@ -128,6 +130,7 @@ async fn dead_members_show_as_failures_to_send_a_new_leader_and_then_no_leader()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_slow_link_shows_in_the_round_trips_of_a_follower() {
     for target in Target::both() {
         let cluster = start(target, 3, "--election-timeout=4000");

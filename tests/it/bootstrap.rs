@@ -65,6 +65,7 @@ async fn header(client: &mut Client) -> ResponseHeader {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn one_of_three_members_serves_requests_without_a_leader() {
     let node = spawned(one_of_three());
     let mut client = client(&node).await;

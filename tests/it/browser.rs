@@ -60,6 +60,7 @@ pub(crate) fn tls_client(ca: &Path, stem: &Path) -> Arc<ClientConfig> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_certificate_is_refused_from_origins_that_are_not_named() {
     let (work_dir, metrics) = (WorkDir::new(), format!("https://127.0.0.1:{}", free_port()));
     let options = format!("--cors=*,null,https://UI.example:443/ --listen-metrics-urls={metrics}");

@@ -7,7 +7,7 @@
 //! `tests/scripts/ctl` has steps whose commands are shell lines, with `ctl` for the program.
 //! Recorded are their output (after `|`, or after `:` without a line end; protobuf in hex), their
 //! stderr (after `!`) and their exit code if it is not 0. They were recorded from etcdctl 3.7 with
-//! etcd: `TARGET=etcd UPDATE_GOLDENFILES=1 cargo test -p kvd-tests ctl`. The tests run kvctl
+//! etcd: `TARGET=etcd UPDATE_GOLDENFILES=1 cargo test -p kvd-tests ctl -- --include-ignored`. The tests run kvctl
 //! against the target, first under its own name, without a comparison of stderr, and then through a
 //! link named `etcdctl`, where everything must be the same.
 
@@ -43,8 +43,9 @@ use proto::etcdserverpb::{MemberListRequest, ResponseHeader, StatusRequest};
 
 /// Defines a test for each script, so that they run in parallel.
 macro_rules! scripts {
-    ($($name:ident),*) => {
+    ($($(#[$tier:meta])* $name:ident),*) => {
         $(#[test]
+        $(#[$tier])*
         fn $name() {
             if let Err(error) = check_script(stringify!($name)) {
                 panic!("{error:#}");
@@ -57,15 +58,22 @@ macro_rules! scripts {
 
 scripts!(
     keys,
+    #[ignore = "slow"]
     formats,
     txn,
     watch,
     compaction,
+    #[ignore = "slow"]
     arguments,
+    #[ignore = "slow"]
     member,
+    #[ignore = "slow"]
     lease,
+    #[ignore = "slow"]
     auth,
+    #[ignore = "slow"]
     lock,
+    #[ignore = "slow"]
     elect,
     maintenance
 );
@@ -386,6 +394,7 @@ const LIVE: &[&str] = &[
 
 /// Compares what the recorded sessions cannot contain: sizes, indexes, IDs and the version.
 #[test]
+#[ignore = "slow"]
 fn live_output_equals_that_of_etcdctl() {
     let Some(etcdctl) = go_program("etcdctl") else { return };
     let kvctl = workspace_binary("kvctl").unwrap();

@@ -37,6 +37,7 @@ async fn hash(client: &mut Client, revision: i64) -> u32 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn space_is_freed_while_the_member_serves_requests() {
     let mut node = Node::start_one(Target::Kvd).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
@@ -91,6 +92,7 @@ fn value_files(node: &Node) -> BTreeSet<(OsString, u64)> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn only_value_files_with_removed_rows_are_written_again() {
     let mut node = Node::start_one(Target::Kvd).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
@@ -119,6 +121,7 @@ async fn only_value_files_with_removed_rows_are_written_again() {
 
 /// A snapshot of this size is read from the store, and delays a compaction for some seconds.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_compaction_that_a_snapshot_delays_is_completed_first() {
     let node = Node::start_one(Target::Kvd).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
@@ -158,6 +161,7 @@ async fn a_full_disk_at_the_first_opening_of_the_engine_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_compaction_frees_its_space_at_once_if_the_disk_is_short_of_it() {
     let mut node = Node::start_one(Target::Kvd).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();

@@ -110,6 +110,7 @@ fn a_device_for_the_status_sees_pages_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_request_that_cannot_be_met_leaves_no_certificate_and_no_file() {
     let work_dir = WorkDir::new();
     let member = work_dir.start("a", "init");
@@ -183,6 +184,7 @@ fn the_peer_port_and_etcd_refuse_a_device() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_revocation_ends_streams_and_holds_on_all_members() {
     let work_dir = WorkDir::new();
     let [mut a, mut b, mut c] = work_dir.start_three();
@@ -229,6 +231,7 @@ fn a_revocation_ends_streams_and_holds_on_all_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_authentication_the_user_and_the_limits_both_apply() {
     let work_dir = WorkDir::new();
     let member = work_dir.start("a", "init");
@@ -255,6 +258,7 @@ fn with_authentication_the_user_and_the_limits_both_apply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_authentication_a_device_compacts_if_its_user_and_its_limits_permit_it() {
     let work_dir = WorkDir::new();
     let member = work_dir.start("a", "init");

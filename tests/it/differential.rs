@@ -19,6 +19,7 @@ fn plan(right: Target) -> Option<Plan> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kvd_and_etcd_answer_random_requests_equally() {
     let Some(plan) = plan(Target::Kvd) else { return };
     match run(&plan).unwrap() {

@@ -9,7 +9,7 @@
 //! | `auth COMMAND` | the same, with the token of the last authentication |
 //!
 //! JSON is printed with its keys in order, and with letters for IDs and for values that differ on
-//! each run. `TARGET=etcd UPDATE_GOLDENFILES=1 cargo test -p kvd-tests gateway::` records the
+//! each run. `TARGET=etcd UPDATE_GOLDENFILES=1 cargo test -p kvd-tests gateway:: -- --include-ignored` records the
 //! answers.
 
 use std::fmt::Write as _;
@@ -132,6 +132,7 @@ fn separate_listeners_for_http_and_metrics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn profiles_are_served_with_enable_pprof() {
     let options = NodeOptions::new(Target::from_env().unwrap()).arg("--enable-pprof");
     let node = Node::start(options).unwrap_or_else(|error| panic!("{error:#}"));
@@ -187,6 +188,7 @@ fn the_grpc_timeout_header_limits_a_call() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_deletion_is_one_response_and_one_line_of_a_watch() {
     const KEYS: usize = 12_800;
     let node = Node::start_one(Target::from_env().unwrap()).unwrap();

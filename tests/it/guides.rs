@@ -18,6 +18,7 @@ use harness::{go_binary, has_etcd, has_programs, skip, workspace_binary};
 macro_rules! guides {
     ($($name:ident $guide:literal $(then $back:literal)?),* $(,)?) => {
         $(#[test]
+        #[ignore = "slow"]
         fn $name() {
             run(stringify!($name), &[$guide $(, $back)?]);
         })*
@@ -80,39 +81,46 @@ guides!(
 
 /// The page has no commands for these machines, because Talos has no shell.
 #[test]
+#[ignore = "slow"]
 fn talos() {
     run("talos", &[]);
 }
 
 /// The reason for which the page advises against the image.
 #[test]
+#[ignore = "slow"]
 fn rke2_image() {
     run("rke2_image", &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain_to_ca() {
     run("plain_to_ca", &["from-etcd#A cluster that already runs kvd"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn kops() {
     run("kops", &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn bitnami() {
     run("bitnami", &[]);
 }
 
 /// The page on upgrades says that a leader transfers its leadership when it is stopped.
 #[test]
+#[ignore = "slow"]
 fn stopped_leader() {
     run("stopped_leader", &[]);
 }
 
 /// For systemd, the service is `activating` then.
 #[test]
+#[ignore = "slow"]
 fn restore_without_leader() {
     run("restore_without_leader", &[]);
 }

@@ -2,7 +2,7 @@
 //! The checker must accept them, and reject each of them after every kind of [`damage`] at any
 //! place.
 //!
-//! `TARGET=etcd UPDATE_GOLDENFILES=1 cargo test -p kvd-tests histories::` records them.
+//! `TARGET=etcd UPDATE_GOLDENFILES=1 cargo test -p kvd-tests histories:: -- --include-ignored` records them.
 
 mod damage;
 
@@ -178,6 +178,7 @@ fn add_stale_read(path: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_damage_is_detected() {
     let mut missed = Vec::new();
     let mut damaged = 0;

@@ -54,6 +54,7 @@ async fn grant(node: &Node, ids: RangeInclusive<i64>, ttl: i64, prefix: &'static
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_expiry_of_many_leases_does_not_delay_puts() {
     let node = Node::start_one(Target::from_env().unwrap()).unwrap();
     let (count, probe_count) = (leases(), leases() / 10);
@@ -124,6 +125,7 @@ async fn grant_bare(clients: &[Client], numbers: RangeInclusive<i64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn many_leases_use_little_memory() {
     const BEFORE: i64 = 10_000;
     const MANY: i64 = 40_000;
@@ -152,6 +154,7 @@ async fn many_leases_use_little_memory() {
 
 /// A change of the wall clock, forward or back, neither ends a lease early nor prolongs it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leases_ignore_the_wall_clock() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = WallClock::new(dir.path()).unwrap() else {

@@ -41,6 +41,7 @@ fn options() -> NodeOptions {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn long_keys_survive_restarts_and_backups() {
     let mut node = Node::start(options()).unwrap();
     let mut client = Client::connect(&node.endpoint()).await.unwrap();

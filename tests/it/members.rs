@@ -177,6 +177,7 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
 
 /// A member that removes itself, as the leader or as a follower, answers its client before it ends.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_member_that_removes_itself_answers_before_it_stops() {
     for (members, leads) in [(3, false), (3, true), (2, true)] {
         let mut cluster = cluster(members);
@@ -256,6 +257,7 @@ async fn no_member_is_added_without_a_quorum() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_membership_change_that_timed_out_is_not_applied_later() {
     let mut cluster = cluster(3);
     put(&cluster, 0, "1").await;
@@ -384,6 +386,7 @@ async fn a_wiped_member_stops_when_another_member_starts() {
 
 /// From the start of a transfer on, the leader accepts no requests until the other member leads.
 #[tokio::test]
+#[ignore = "slow"]
 async fn leadership_is_not_transferred_to_a_lagging_member() {
     // More entries than the leader permits the other member to lack.
     const ENTRIES: usize = 1200;

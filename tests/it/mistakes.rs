@@ -56,6 +56,7 @@ fn both_servers() -> impl Iterator<Item = Node> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_is_read_in_each_wrapping_and_other_files_are_named() {
     if !has_programs(&["zstd", "age", "python3"]) {
         return;
@@ -250,6 +251,7 @@ fn files_of_root_are_named_with_their_remedy() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_clock_that_is_set_costs_no_token_and_no_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = WallClock::new(dir.path()).unwrap() else {

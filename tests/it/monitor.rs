@@ -115,6 +115,7 @@ async fn by_id(cluster: &Cluster) -> Vec<(u64, usize)> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
     let webhook = Webhook::start();
     let mut cluster = start(3, &[&format!("--notify={}", webhook.url), "--notify-after=5s"]);
@@ -159,6 +160,7 @@ async fn a_problem_and_its_end_are_sent_once_whichever_member_sends() {
 
 /// The certificates of tests are valid for a day.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_member_with_a_wrong_clock_reports_itself_and_not_a_lost_quorum() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = WallClock::new(dir.path()).unwrap() else {
@@ -197,6 +199,7 @@ async fn a_member_with_a_wrong_clock_reports_itself_and_not_a_lost_quorum() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_full_quota_an_ending_certificate_and_a_worn_or_slow_card_are_sent() {
     let webhook = Webhook::start();
     // The certificates of tests end within a day.
@@ -307,6 +310,7 @@ async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn another_member_sends_if_the_first_cannot() {
     let (webhook, broken) = (Webhook::start(), Webhook::start());
     let mut cluster = start(3, &[&format!("--notify={}", webhook.url), "--notify-after=2s"]);

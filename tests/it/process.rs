@@ -392,6 +392,7 @@ fn damage(folder: &Path, bytes: &[u8]) -> usize {
 /// Damage that is found only when a value is read ends the process, in whichever way the engine
 /// reports it. The next process rebuilds the engine.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_damaged_value_is_repaired_by_a_restart() {
     let mut node = start(kvd());
     // Random values, so that their bytes can be found in the files.

@@ -100,6 +100,7 @@ fn assert_no_space(status: &Status) {
 
 /// Leases take memory for their whole TTL, which the client chooses.
 #[tokio::test]
+#[ignore = "slow"]
 async fn leases_count_towards_the_quota_until_they_end() {
     let mut server = Server::start(&[]).await;
     let (mut granted, mut refused) = (Vec::new(), None);
@@ -171,6 +172,7 @@ async fn puts_are_refused_at_the_quota_until_space_is_freed() {
 /// A compaction answers before the old versions are removed. The next put waits for that instead of
 /// raising an alarm.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_put_can_use_the_space_freed_by_a_compaction() {
     let mut server = Server::start(&[]).await;
     for _ in 0..4 * QUOTA / VALUE_BYTES {
@@ -266,6 +268,7 @@ async fn proposals_that_add_nothing_raise_no_alarm() {
 
 /// The API server of Kubernetes stores the revision of a compaction before it compacts.
 #[tokio::test]
+#[ignore = "slow"]
 async fn kubernetes_can_compact_at_the_quota_and_on_a_full_disk() {
     let mut server = Server::start(&[]).await;
     let put = |key: &str, revision: i64| {

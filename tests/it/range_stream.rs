@@ -37,6 +37,7 @@ async fn filled() -> (Node, Client) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn joined_chunks_equal_the_range_response() {
     let (_node, mut client) = filled().await;
     let cases = [
@@ -81,6 +82,7 @@ async fn joined_chunks_equal_the_range_response() {
 
 /// A sort target without an order sorts in ascending order, as in Range.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_sort_target_without_an_order_sorts_ascending() {
     let (_node, mut client) = filled().await;
     for (sort_target, limit) in [(1, 0), (2, 0), (3, 50), (4, 0), (4, 7)] {

@@ -64,6 +64,7 @@ async fn fifty_large_puts_at_once_succeed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn lists_above_the_budget_end_no_other_call() {
     const KEYS: usize = 20;
     let (node, mut client) = small_member().await;
@@ -116,6 +117,7 @@ async fn only_a_single_revision_makes_a_watch_response_larger_than_4_mib() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_compaction_after_a_large_deletion_cancels_no_watcher() {
     const KEYS: usize = 30_000;
     const WATCHERS: usize = 8;

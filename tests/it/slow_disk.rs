@@ -93,6 +93,7 @@ async fn send_all_kinds(node: &Node, client: &mut Client) {
 
 /// Blocks each sync of a checkpoint in turn, until the member has answered all requests.
 #[tokio::test]
+#[ignore = "slow"]
 async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
     if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
         return;

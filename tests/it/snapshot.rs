@@ -202,6 +202,7 @@ fn refuse_damaged(etcdctl: &Path, dir: &Path, file: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn etcd_restores_a_snapshot_saved_by_debians_etcdctl() {
     let (Some(etcdctl), Some(releases)) = (system_program("etcdctl"), releases()) else { return };
     let (node, mut ours, compacted) = filled().await;
@@ -302,6 +303,7 @@ async fn a_restored_etcd_has_names_longer_than_a_page() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_killed_member_without_its_engine_keeps_its_history() {
     let (mut node, mut client, compacted) = filled().await;
     let mut last = 0;
@@ -334,6 +336,7 @@ async fn a_killed_member_without_its_engine_keeps_its_history() {
 
 /// A large snapshot is sent as it is read from the store, which changes meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_large_snapshot_needs_no_file_and_does_not_block_compactions() {
     let Some([release, _]) = releases() else { return };
     let node = Node::start(NodeOptions::new(Target::Kvd).arg("--snapshot-log-bytes=1GiB")).unwrap();

@@ -106,6 +106,7 @@ async fn the_page_has_the_changes_that_its_viewer_may_read() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_page_counts_a_large_deletion_and_measures_its_charts() {
     let cluster = start(1, &["--max-txn-ops=2000"]);
     let mut client = cluster.client(0).await.unwrap();

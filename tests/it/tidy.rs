@@ -8,6 +8,9 @@ use std::process::Command;
 /// Limits the lines of a file. A longer file has more than one subject.
 const FILE_LINES_MAX: usize = 700;
 
+/// The only reason for which a test may be ignored. `.ci/run` or `.ci/nightly` runs each of these.
+const SECOND_TIER: &str = r#"#[ignore = "slow"]"#;
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
 }
@@ -67,7 +70,7 @@ fn no_unfinished_code_is_committed() {
     let mut found = Vec::new();
     for (path, text) in sources().iter().filter(|(path, _)| path != "tests/it/tidy.rs") {
         for (number, line) in text.lines().enumerate() {
-            if words.iter().any(|word| line.contains(word)) {
+            if line.trim() != SECOND_TIER && words.iter().any(|word| line.contains(word)) {
                 found.push(format!("{path}:{}: {line}", number + 1));
             }
         }

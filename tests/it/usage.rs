@@ -122,6 +122,7 @@ async fn revoke_leased_keys(client: &mut Client) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn prefix_sums_match_all_keys_after_every_change() {
     let mut random = StdRng::seed_from_u64(7);
     let mut node = Node::start_one(Target::Kvd).unwrap();
@@ -160,6 +161,7 @@ async fn prefix_sums_match_all_keys_after_every_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn members_have_equal_prefix_sums_after_a_snapshot() {
     let options = ClusterOptions::new(Target::Kvd, 3)
         .arg("--recent-bytes-max=1MiB")

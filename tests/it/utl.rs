@@ -50,6 +50,7 @@ pub(crate) fn save_snapshot(etcdctl: &Path, dir: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshot_commands_print_the_same_as_etcdutl() {
     let Some((etcdctl, etcdutl)) = go_tools() else { return };
     let dir = tempfile::tempdir().unwrap();

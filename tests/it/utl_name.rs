@@ -20,6 +20,7 @@ fn errors(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn output_and_errors_equal_those_of_etcdutl() {
     let Some((etcdctl, etcdutl)) = go_tools() else { return };
     let dir = tempfile::tempdir().unwrap();

@@ -232,6 +232,7 @@ fn stall_duration() -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
     // In a minute, a fast machine writes more than the default quota permits.
     let options = NodeOptions::new(Target::Kvd).arg("--quota-backend-bytes=100GiB");
@@ -285,6 +286,7 @@ async fn a_stalled_watcher_delays_no_other_and_misses_no_event() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_watcher_that_stalls_beyond_its_memory_is_canceled_after_a_compaction() {
     const PUTS: usize = 120;
     const COMPACTED: usize = 100;

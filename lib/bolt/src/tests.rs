@@ -79,6 +79,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn written_buckets_are_read_back(
         buckets in proptest::collection::btree_map(
             proptest::collection::vec(any::<u8>(), 1..40),
@@ -143,6 +144,7 @@ fn the_second_meta_page_is_used_if_the_first_is_damaged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_files_cause_no_panic() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("image");

@@ -169,6 +169,7 @@ fn open(backlog_bytes_max: usize) -> Result<(Guard, LogWithOffset, StateMachine)
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_storage_passes_the_test_suite_of_openraft() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let done = runtime.expect("a runtime").block_on(Suite::test_all(Builder));

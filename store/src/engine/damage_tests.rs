@@ -148,6 +148,7 @@ fn a_missing_file_is_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncated_file_is_detected() {
     for is_maintained in [true, false] {
         let fixture = EngineFixture::new(is_maintained);
@@ -168,6 +169,7 @@ fn a_truncated_file_is_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_is_detected_or_harmless() {
     let mut random = StdRng::seed_from_u64(11);
     for is_maintained in [true, false] {

@@ -27,6 +27,7 @@ async fn clients(cluster: &Cluster) -> Vec<Client> {
 /// Simple tokens are replicated by the log. A member that has not applied the entry yet waits for
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_token_is_valid_at_every_member() {
     let cluster = cluster(options());
     let mut clients = clients(&cluster).await;
@@ -87,6 +88,7 @@ async fn watch_error(cluster: &Cluster, member: usize) -> tonic::Code {
 
 /// The log of a new member begins before the entry that enables authentication.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
     let mut cluster = cluster(ClusterOptions::new(Target::Kvd, 1));
     let mut client = cluster.client(0).await.unwrap();
@@ -112,6 +114,7 @@ async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_restarted_member_opens_no_watch_before_it_has_caught_up() {
     let mut cluster = cluster(ClusterOptions::new(Target::Kvd, 3));
     let mut client = cluster.client(1).await.unwrap();
@@ -125,6 +128,7 @@ async fn a_restarted_member_opens_no_watch_before_it_has_caught_up() {
 
 /// A change that one member has acknowledged applies to all later reads at other members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn changed_permissions_apply_at_every_member() {
     let cluster = cluster(options());
     let mut clients = clients(&cluster).await;
@@ -189,6 +193,7 @@ async fn write_until_purged(cluster: &Cluster, root: &mut Client, absent: usize)
 
 /// A member that has caught up by a snapshot checks the same permissions as the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn users_and_roles_are_in_snapshots() {
     let mut cluster = cluster(short_log());
     let absent = (cluster.leader().await.unwrap() + 1) % 3;
@@ -218,6 +223,7 @@ async fn users_and_roles_are_in_snapshots() {
 /// A snapshot may replace the entries that have invalidated a token. The member then accepts no
 /// earlier token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_snapshot_invalidates_earlier_tokens() {
     if Target::from_env().unwrap() == Target::Etcd {
         // etcd does not log when it installs a snapshot.
@@ -252,6 +258,7 @@ async fn a_snapshot_invalidates_earlier_tokens() {
 
 /// As in etcd, a member loses its simple tokens at a restart. The other members keep them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_that_restarts_forgets_simple_tokens() {
     let mut cluster = cluster(options());
     let mut clients = clients(&cluster).await;

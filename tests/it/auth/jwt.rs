@@ -74,6 +74,7 @@ async fn populated(options: NodeOptions) -> (Node, Client) {
 /// Both servers create the same users in the same order, so that the auth revision in a token is
 /// valid at both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn tokens_of_every_method_are_exchanged_with_etcd() {
     if !has_etcd() {
         return;

@@ -134,6 +134,7 @@ impl ScriptGenerator {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_users_get_the_answers_of_etcd() {
     if !has_etcd() {
         return;

@@ -114,6 +114,7 @@ async fn a_restore_has_the_keys_leases_users_and_roles_of_its_moment() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_log_goes_on_when_the_leader_and_each_writer_die() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = start_with_log(3, directory.path(), &[]);
@@ -137,6 +138,7 @@ async fn the_log_goes_on_when_the_leader_and_each_writer_die() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn overlaps_are_accepted_and_a_restore_stops_and_asks_at_a_gap() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

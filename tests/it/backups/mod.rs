@@ -62,6 +62,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn one_member_makes_each_backup_and_another_when_it_is_dead() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = start(3, directory.path(), &[]);

@@ -73,6 +73,7 @@ fn a_server_without_backups_says_what_to_do() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn doctor_warns_when_backups_end_until_they_are_forgotten() {
     let (ended, never) = (("warning", "backups have ended"), ("advice", "no member makes backups"));
     let directory = tempfile::tempdir().unwrap();

@@ -190,6 +190,7 @@ async fn expect_backups(quirks: &[Quirk]) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn servers_that_answer_differently_get_backups() {
     expect_backups(&[
         Quirk::StrictDelete,
@@ -212,6 +213,7 @@ async fn servers_that_answer_differently_get_backups() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_backup_survives_one_passing_error() {
     expect_backups(&[
         Quirk::FailsOnce(Step::Complete, 200, "InternalError"),

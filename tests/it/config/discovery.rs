@@ -106,6 +106,7 @@ async fn members(node: &Node) -> (u64, Vec<(u64, String, Vec<String>)>) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn members_are_found_by_records_as_in_etcd() {
     let ports = vec![free_port(), free_port()];
     let records = vec![("_etcd-server-blue._tcp.example.com", ports.clone())];

@@ -114,6 +114,7 @@ pub(super) fn is_setting(flag: &Flag) -> bool {
 
 /// kvd accepts every flag with etcd's default as its value, in each syntax and as a variable.
 #[test]
+#[ignore = "slow"]
 fn every_flag_of_etcd_is_known() {
     // Some defaults in the help of older versions are no values, so those of the newest take their place.
     let Some(debian) = has_etcd().then(|| system_program("etcd")).flatten() else { return };

@@ -186,6 +186,7 @@ fn check_member(host: &Host, member: &Member) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_static_pod_of_kubeadm_starts() {
     let target = Target::from_env().unwrap();
     for more in [

@@ -63,6 +63,7 @@ fn etcd_starts(flag: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kvd_starts_with_zero_and_extreme_values_where_etcd_does() {
     if !has_etcd() {
         return;

@@ -64,6 +64,7 @@ async fn snapshots_follow_the_count_of_entries_and_of_files() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_log_keeps_the_entries_for_members_that_lag() {
     const KEPT: u64 = 70;
     let kept = format!("--snapshot-catchup-entries={KEPT}");
@@ -81,6 +82,7 @@ async fn the_log_keeps_the_entries_for_members_that_lag() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_log_keeps_the_given_number_of_files() {
     // The log grows by 40 MiB, in files of 16 MiB.
     let write = async |max_wals| {
@@ -134,6 +136,7 @@ async fn a_compaction_pauses_after_each_batch() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_start_defragments_above_the_threshold() {
     let (mut cluster, mut client) = start(&[]).await;
     for number in 0..40 {

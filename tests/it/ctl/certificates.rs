@@ -84,6 +84,7 @@ fn a_certificate_names_the_user() {
 /// A call that fails because users have changed is repeated, even without a login that could be
 /// renewed.
 #[test]
+#[ignore = "slow"]
 fn calls_succeed_while_users_are_changed() {
     let server = TlsServer::start();
     let line = "

@@ -99,6 +99,7 @@ fn without_durations(stdout: &[u8]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn member_and_endpoint_output_equals_that_of_etcdctl() {
     let Some(etcdctl) = etcdctl() else { return };
     let members = Members::start();
@@ -122,6 +123,7 @@ async fn member_and_endpoint_output_equals_that_of_etcdctl() {
 
 /// With a member missing, the answers of the other members and the exit code are the same.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn partial_failures_are_printed_as_in_etcdctl() {
     let Some(etcdctl) = etcdctl() else { return };
     let mut members = Members::start();
@@ -234,6 +236,7 @@ async fn wait_for(members: &Members, endpoints: &str, line: &str) -> String {
 
 /// If the first endpoint has any fault, another one is used.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_best_endpoint_is_used() {
     let mut members = Members::start();
     let leader = members.cluster.leader().await.unwrap();

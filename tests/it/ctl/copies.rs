@@ -199,6 +199,7 @@ fn a_mirror_copies_the_selected_keys() {
 
 /// The exit code is the verdict, and no key is left. The test passes on machines of any speed.
 #[test]
+#[ignore = "slow"]
 fn check_perf_prints_its_results_and_deletes_its_keys() {
     let session = start();
     let output =

@@ -51,6 +51,7 @@ fn start_hostile(args: &[&str]) -> Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_terminal_gets_only_text() {
     let mut node = start_hostile(&[]);
     let endpoint = node.endpoint();

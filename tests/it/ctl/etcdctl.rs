@@ -52,6 +52,7 @@ fn check(session: &Session, etcdctl: &Path, line: &str) {
 
 /// Compares the flags of every command and every group of commands of etcdctl.
 #[test]
+#[ignore = "slow"]
 fn pages_of_help_have_the_same_flags() {
     let Some((session, etcdctl)) = start() else { return };
     let page = |program: &Path, line: &str| {
@@ -92,6 +93,7 @@ fn pages_of_help_have_the_same_flags() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_commands_have_the_same_errors() {
     let Some((session, etcdctl)) = start() else { return };
     for line in [

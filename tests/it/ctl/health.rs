@@ -45,6 +45,7 @@ fn findings(report: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_healthy_member_has_no_findings() {
     for target in Target::both() {
         let node = Node::start_one(target).unwrap_or_else(|error| panic!("{error:#}"));

@@ -57,6 +57,7 @@ fn scripts_and_single_keys_need_no_confirmation() {
 
 /// `--dry-run` describes the effect of a command, and changes nothing.
 #[test]
+#[ignore = "slow"]
 fn a_dry_run_changes_nothing() {
     let session = start();
     text(

@@ -56,6 +56,7 @@ fn in_bash(session: &Session, path: &str, line: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bash_completes_keys_members_and_commands() {
     let (session, path) = start_with_keys();
     let offered = |line: &str| in_bash(&session, &path, line);
@@ -136,6 +137,7 @@ fn fish_has_the_same_completions() {
 
 /// Presses the tab key in a pseudo-terminal of zsh. The script is found in `fpath`, or sourced.
 #[test]
+#[ignore = "slow"]
 fn zsh_has_the_same_completions() {
     if !is_installed("zsh") {
         skip("there is no zsh");
@@ -166,6 +168,7 @@ fn zsh_has_the_same_completions() {
 
 /// `man` can show every page without a warning.
 #[test]
+#[ignore = "slow"]
 fn manual_pages_are_well_formed() {
     let dir = tempfile::tempdir().unwrap();
     let page = |program: &str, args: &[&str]| {

@@ -34,6 +34,7 @@ fn own_changes(endpoint: &str, key: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn kvctl_asks_another_member_about_a_gap_and_says_when_none_has_the_changes() {
     let mut cluster = start(3, &SMALL_LOG);
     let late = (cluster.leader().await.unwrap() + 1) % 3;
@@ -70,6 +71,7 @@ async fn kvctl_asks_another_member_about_a_gap_and_says_when_none_has_the_change
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_purge_reaches_members_that_are_away() {
     let mut cluster = start(3, &SMALL_LOG);
     let secret = "c2VjcmV0";

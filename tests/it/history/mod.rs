@@ -213,6 +213,7 @@ fn the_name_in_a_certificate_is_the_author_without_authentication() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn excluded_keys_are_named_and_the_limits_remove_the_oldest_changes() {
     let mut cluster = start(1, &["--history-bytes=256KiB"]);
     let (at, mut client) = (&cluster.endpoint(0), cluster.client(0).await.unwrap());
@@ -265,6 +266,7 @@ async fn the_history_goes_first_when_the_disk_is_low() {
 
 /// The log since the snapshot file is several times what may wait for the recorder.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rebuild_of_the_engine_leaves_no_gap() {
     let mut cluster = start(1, &["--recent-bytes-max=1MiB"]);
     let mut client = cluster.client(0).await.unwrap();

@@ -68,6 +68,7 @@ async fn keys_get_their_leases_back_unless_these_have_ended() {
 
 /// The keys have several pages, and the server takes fewer operations than usual.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_large_undo_that_the_quota_has_interrupted_goes_on() {
     let mut cluster = start(1, &["--max-txn-ops=20"]);
     let (at, mut client) = (&cluster.endpoint(0), cluster.client(0).await.unwrap());

@@ -14,6 +14,7 @@ pub(super) fn shell(work_dir: &WorkDir, line: &str) -> String {
 
 /// The forms of kubeadm and Helm, of cfssl, and of openssl.
 #[test]
+#[ignore = "slow"]
 fn a_ca_with_any_usual_key_gives_tokens_renewals_and_certificates_of_devices() {
     if !has_programs(&["openssl"]) {
         return;

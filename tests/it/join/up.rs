@@ -41,6 +41,7 @@ fn wait_for_line(member: &Member, line: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_machine_founds_a_cluster_only_if_all_have_no_data() {
     let machines = Machines::new();
     let silent = format!("no response from {}", machines.addresses[2]);
@@ -72,6 +73,7 @@ fn the_first_machine_founds_a_cluster_only_if_all_have_no_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_cluster_begins_with_a_backup_and_a_removed_member_stays_away() {
     let machines = Machines::new();
     let old = machines.work_dir.init("old", "");

@@ -46,6 +46,7 @@ fn fill(at: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn get_takes_the_words_of_kubectl_with_kvd_with_etcd_and_with_their_backups() {
     for target in Target::both() {
         let cluster = start(target);

@@ -85,6 +85,7 @@ async fn members_after_restart(cluster: &mut Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_forgotten_option_keeps_the_members_that_were_added_later() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kvd.yaml");

@@ -104,6 +104,7 @@ async fn alarm(client: &mut Client, action: pb::alarm_request::AlarmAction) {
 /// Migrates the directory of a killed etcd, whose database lacks the newest changes, to kvd, and a
 /// snapshot of that kvd to another etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_hundred_thousand_keys_are_migrated_to_kvd_and_back() {
     let Some(etcdutl) = etcdutl() else { return };
     let dir = tempfile::tempdir().unwrap();

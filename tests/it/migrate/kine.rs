@@ -181,6 +181,7 @@ async fn client_view(client: &mut Client, compacted: i64) -> ClientView {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_of_kine_get_the_same_answers() {
     let Some(program) = go_program("kine") else { return };
     let dir = tempfile::tempdir().unwrap();

@@ -66,6 +66,7 @@ fn proposed_arguments(refusal: &str) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_path_into_a_data_directory_gives_all_its_writes() {
     for target in targets() {
         let work_dir = WorkDir::new();

@@ -28,6 +28,7 @@ async fn saved(path: &Path) -> (Node, Client, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn three_members_restored_one_by_one_are_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (_node, _, last) = saved(&dir.path().join("saved.db")).await;

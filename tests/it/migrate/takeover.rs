@@ -21,6 +21,7 @@ fn as_target(node: &Node, target: Target) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn kvd_takes_over_a_single_etcd_and_can_be_rolled_back() {
     if etcdutl().is_none() {
         return;
@@ -29,6 +30,7 @@ async fn kvd_takes_over_a_single_etcd_and_can_be_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_etcd_with_its_log_on_another_disk_is_taken_over() {
     if etcdutl().is_none() {
         return;

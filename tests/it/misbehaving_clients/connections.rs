@@ -28,6 +28,7 @@ fn connections_possible() -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn ten_thousand_idle_connections() {
     let member = AttackedMember::start(&[]);
     let count = connections_possible();

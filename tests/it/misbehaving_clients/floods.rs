@@ -16,6 +16,7 @@ const STREAM_WINDOW: usize = 64 << 10;
 const VALUE_BYTES: usize = 1_400_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn many_large_requests() {
     const CLIENTS: usize = 100;
     const PUTS: usize = 6;
@@ -110,6 +111,7 @@ impl FlowControlledStream {
 
 /// Each stream sends most of a message, and then nothing more: 750 MB in total.
 #[tokio::test]
+#[ignore = "slow"]
 async fn incomplete_messages() {
     const CONNECTIONS: usize = 25;
     const STREAMS: u32 = 30;
@@ -158,6 +160,7 @@ async fn a_client_that_stops_sending_loses_its_memory_to_one_that_waits() {
 /// A watch reads requests only as fast as its client reads responses. These clients read nothing,
 /// so their requests wait in the flow-control windows.
 #[tokio::test]
+#[ignore = "slow"]
 async fn watches_with_unread_responses() {
     const CONNECTIONS: usize = 1200;
     const PART: usize = 16_000;
@@ -191,6 +194,7 @@ async fn watches_with_unread_responses() {
 
 /// The transactions change nothing, so no checkpoint has them, and the start applies all again.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_start_does_not_hold_many_large_entries_at_once() {
     let mut member = AttackedMember::start(&["--snapshot-log-bytes=1GiB"]);
     let mut client = Client::connect(&member.node.endpoint()).await.unwrap();

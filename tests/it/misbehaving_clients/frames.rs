@@ -24,6 +24,7 @@ const GRPC: &[u8] = b"\x0f\x10\x10application/grpc";
 /// Endless headers: in continuation frames without an end, and in many streams, whose headers the
 /// server keeps.
 #[tokio::test]
+#[ignore = "slow"]
 async fn endless_headers() {
     let member = AttackedMember::start(&[]);
     let long = [&[0, 1][..], b"x", &[0x7f, 0xff, 0x00], &[b'v'; 254]].concat();

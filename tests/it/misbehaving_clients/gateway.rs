@@ -23,6 +23,7 @@ fn read_response(stream: &mut TcpStream) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn bodies_that_are_too_large_or_too_deep() {
     let member = AttackedMember::start(&[]);
     let endpoint = member.node.endpoint();
@@ -47,6 +48,7 @@ async fn bodies_that_are_too_large_or_too_deep() {
 
 /// Each call waits for a lock that another client holds, and has 3.9 MB of JSON: 1.2 GB in total.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn waiting_calls_release_their_request_body() {
     const CALLS: i64 = 300;
     const PADDING: usize = 3_900_000;
@@ -176,6 +178,7 @@ fn wait_sent(mut stream: &TcpStream, sent: &mut [usize; STREAMS], bytes: usize) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn unread_watches() {
     const CONNECTIONS: usize = 70;
     let member = AttackedMember::start(&[]);

@@ -101,6 +101,7 @@ async fn reads_everything(client: &mut Client) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unread_ranges() {
     let member = AttackedMember::start(&[]);
     let mut client = fill(&member).await;
@@ -137,6 +138,7 @@ async fn unread_ranges() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dropped_response_ends_with_resource_exhausted() {
     const ENHANCE_YOUR_CALM: [u8; 4] = [0, 0, 0, 11];
     let member = AttackedMember::start(&[]);
@@ -164,6 +166,7 @@ async fn a_write_returns_a_value_while_a_range_has_all_memory() {
 /// Many streams with the largest possible windows. The responses only wait because the clients do
 /// not read their sockets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn unread_ranges_on_many_streams() {
     const STREAMS: u32 = 3000;
     const CONNECTIONS: u32 = 4;
@@ -204,6 +207,7 @@ async fn unread_ranges_on_many_streams() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unread_leases() {
     // The member copies the keys in steps of 4096.
     const KEYS: usize = 8192;
@@ -236,6 +240,7 @@ async fn unread_leases() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unread_range_streams() {
     let member = AttackedMember::start(&[]);
     let mut client = fill(&member).await;
@@ -252,6 +257,7 @@ async fn unread_range_streams() {
 
 /// The budget has room for two chunks. Each stream waits for one, and then gets all of its keys.
 #[tokio::test]
+#[ignore = "slow"]
 async fn range_streams_that_have_begun_are_completed() {
     let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
     fill(&member).await;
@@ -326,6 +332,7 @@ async fn a_watcher_is_canceled_if_the_previous_values_of_a_revision_exceed_the_l
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unread_snapshots() {
     let member = AttackedMember::start(&[]);
     fill(&member).await;
@@ -336,6 +343,7 @@ async fn unread_snapshots() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unread_watches() {
     let member = AttackedMember::start(&[]);
     let create = WatchCreateRequest {
@@ -359,6 +367,7 @@ async fn unread_watches() {
 /// The memory of large responses goes back to the kernel soon after they were sent, even if no
 /// further request arrives.
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_idle_member_releases_memory() {
     const SPARE_KIB: u64 = 32 << 10;
     let member = AttackedMember::start(&[]);

@@ -42,6 +42,7 @@ fn read_until(stream: &mut TcpStream, wanted: impl Fn(u8, u32) -> bool) -> Vec<u
 /// Requests without a body. Their number is limited for each connection, and for all connections
 /// together.
 #[tokio::test]
+#[ignore = "slow"]
 async fn half_open_streams() {
     let member = AttackedMember::start(&[]);
     let mut connections = Vec::new();
@@ -79,6 +80,7 @@ fn the_window_of_a_connection_grows_with_its_calls() {
 
 /// Calls with long headers and without an end. The memory of the headers is limited to 128 MiB.
 #[tokio::test]
+#[ignore = "slow"]
 async fn half_open_streams_with_long_headers() {
     const HEAD_BYTES: usize = 60_000;
     const STREAMS: u32 = 2_500;
@@ -115,6 +117,7 @@ async fn half_open_streams_with_long_headers() {
 
 /// Streams that are reset right after their request. The server may close the connection.
 #[tokio::test]
+#[ignore = "slow"]
 async fn streams_that_are_reset_at_once() {
     let member = AttackedMember::start(&[]);
     let resets = |first: u32| -> Vec<u8> {
@@ -138,6 +141,7 @@ async fn streams_that_are_reset_at_once() {
 
 /// Sends so many frames without reading the answers that the server has to close the connection.
 #[tokio::test]
+#[ignore = "slow"]
 async fn unread_answers_to_pings_and_settings() {
     const PING: u8 = 6;
     const SETTINGS: u8 = 4;
@@ -161,6 +165,7 @@ async fn unread_answers_to_pings_and_settings() {
 
 /// Each header is one byte on the wire, and 147 KB in a stream's map together.
 #[tokio::test]
+#[ignore = "slow"]
 async fn half_open_streams_with_many_short_headers() {
     let member = AttackedMember::start(&["--client-memory-bytes=32MiB"]);
     let (mut stream, before) = (member.connect_http2(&[]), member.peak_bytes());

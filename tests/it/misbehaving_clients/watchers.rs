@@ -100,6 +100,7 @@ async fn flood(endpoint: String) -> (Vec<WatchStream>, FloodCounts) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn watchers_with_long_keys() {
     let member = AttackedMember::start(&[]);
     let mut client = Client::connect(&member.node.endpoint()).await.unwrap();

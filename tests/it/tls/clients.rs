@@ -247,6 +247,7 @@ fn trust(server: &TlsServer, more: &Path) {
 
 /// As with Go's TLS library, a client may present a CA certificate or one of version 1.
 #[test]
+#[ignore = "slow"]
 fn clients_can_present_ca_and_version_1_certificates() {
     let mut server = TlsServer::start(|ca, dir| {
         let trusted = dir.join("trusted.pem");

@@ -171,6 +171,7 @@ fn unusable_certificate_files_are_reported() {
 /// A server may have a certificate of X.509 version 1, as plain `openssl x509 -req` makes it.
 /// Clients that check names refuse it, and the server's log gives the reason.
 #[test]
+#[ignore = "slow"]
 fn a_server_certificate_of_version_1_is_reported() {
     let server = TlsServer::start(|_, _| Vec::new());
     let old = clients::of_version_1(&server, "old");

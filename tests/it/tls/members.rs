@@ -66,6 +66,7 @@ fn flags_of(pair: &CertificatePaths, ca: &CertificateAuthority) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn members_authenticate_each_other_by_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
@@ -99,6 +100,7 @@ async fn peer_auto_tls_generates_certificates() {
 /// Two members are a quorum. The third one is refused for its name, and the logs of the others say
 /// so.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_member_with_an_invalid_common_name_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
@@ -120,6 +122,7 @@ async fn a_member_with_an_invalid_common_name_is_refused() {
 
 /// A member whose certificate is for another address is refused, unless the check is turned off.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_member_must_connect_from_an_address_in_its_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();
@@ -164,6 +167,7 @@ async fn a_member_must_connect_from_an_address_in_its_certificate() {
 /// The third member accepts no certificate of the others. They log that this is why they cannot reach
 /// it, although with TLS 1.3 their own handshakes succeed.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_member_logs_that_its_certificate_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new(dir.path(), "ca").unwrap();

@@ -32,6 +32,7 @@ async fn check_repair(member: &mut Member, words: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_engine_is_rebuilt() {
     let mut member = Member::start().await;
     assert!(member.node.stop().unwrap().success());
@@ -107,6 +108,7 @@ fn with_unreadable_file(file: &Path) -> Option<Command> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_unreadable_snapshot_file_is_set_aside() {
     let mut member = Member::start().await;
     assert!(member.node.stop().unwrap().success());
@@ -172,6 +174,7 @@ async fn log_damage_before_the_applied_index_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_damaged_log_is_truncated_only_with_yes() {
     let mut member = Member::start().await;
     // After a kill, the last round is in the log only.

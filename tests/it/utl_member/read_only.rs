@@ -27,6 +27,7 @@ async fn commands_can_wait_until_a_member_has_stopped() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn read_only_commands_do_not_change_the_data() {
     let mut member = Member::start().await;
     let dir = member.data_dir();

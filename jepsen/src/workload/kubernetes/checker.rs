@@ -298,6 +298,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_damaged_event_is_detected() {
         let history = recorded();
         let mut damaged = 0;

@@ -195,6 +195,7 @@ fn a_config_file_of_k3s_is_accepted() {
 
 /// A file that is cut off at any byte, or has any byte replaced, never causes a panic.
 #[test]
+#[ignore = "slow"]
 fn damaged_config_files_cause_no_panic() {
     let sample = "name: 'n1'\nlog-outputs: [stderr, /x]\nsocket-options:\n  reuse-port: false\n\
                   # a comment\npeer-transport-security: {cert-file: \"\"}\nmax-txn-ops: 5\n";

@@ -210,6 +210,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_copy_that_is_changed_cut_or_longer_fails_its_check() {
         #[expect(deprecated, reason = "users have such keys")]
         let classic = Recipients::Classic(vec![x25519::Identity::generate().to_public()]);

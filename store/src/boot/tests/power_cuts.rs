@@ -181,6 +181,7 @@ fn steps(follower: &Member, file: &Path) -> Vec<(&'static str, Member)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_installation_survives_a_power_cut() {
     let mut leader = Member::new();
     let store = state_at(&mut leader, SNAPSHOT.index);

@@ -139,6 +139,7 @@ fn next_rows(random: &mut StdRng, from: i64, count: i64) -> Vec<(Revision, Bytes
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_calls_and_power_cuts_match_a_map() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -193,6 +194,7 @@ fn random_calls_and_power_cuts_match_a_map() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scans_respect_their_bounds() {
     use Bound::{Excluded, Included, Unbounded};
     let mut fixture = Fixture::new();
@@ -318,6 +320,7 @@ fn damage_is_detected_when_the_files_are_opened() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_files_are_merged_if_there_are_too_many() {
     let mut fixture = Fixture::new();
     // Too long for a short file.

@@ -288,6 +288,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_index_matches_a_map_while_leaves_are_split_merged_and_removed() {
         let mut random = StdRng::seed_from_u64(3);
         let (mut index, mut model, mut main) = (Index::new(), BTreeMap::new(), 1);

@@ -185,6 +185,7 @@ fn rows_in(engine: &MemoryEngine, kind: u8) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_checkpoint_loses_nothing() {
     check_interrupted_checkpoints(history, &StoreOptions::default(), 1);
 }

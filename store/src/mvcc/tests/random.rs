@@ -337,6 +337,7 @@ proptest! {
 
     /// The deletions follow enough puts to have several keys, and few actions follow each.
     #[test]
+    #[ignore = "slow"]
     fn deletions_of_several_keys_match_the_model(
         rounds in vec((vec(put(), 4..12), deletion(), vec(action(), 1..8)), 1..5),
     ) {

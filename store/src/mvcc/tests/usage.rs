@@ -193,6 +193,7 @@ fn check_largest(response: &PrefixesResponse, expected_sums: &[PrefixUsage]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn prefix_sums_match_the_stored_keys() {
     let harness = Harness::new();
     let mut cluster = KubernetesKeys { harness, versions: Vec::new(), random: 5 };

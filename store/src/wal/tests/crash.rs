@@ -90,6 +90,7 @@ fn a_failed_or_interrupted_repair_loses_nothing() {
 /// records before contradicts the assumptions about disks: the member may refuse to start, but must
 /// not lose anything.
 #[test]
+#[ignore = "slow"]
 fn acknowledged_entries_survive_a_partial_write() {
     let (events, states) = record();
     let (mut cuts, mut refused) = (0, 0);

@@ -91,6 +91,7 @@ fn flip_all(step: usize, pattern: impl Fn(usize, u8) -> u8) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_anywhere_is_detected_or_harmless() {
     flip_all(1, |at, byte| byte ^ (1 << (at % 8)));
 }

@@ -55,6 +55,7 @@ fn an_intact_log_is_salvaged_completely() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_damage_after_the_applied_entry_ends_the_salvage() {
     let (disk, log) = disk_with_log();
     let path = segment_path(2);

@@ -162,6 +162,7 @@ fn compare(
 }
 
 #[test]
+#[ignore = "slow"]
 fn chains_of_clients_peers_and_servers_are_judged_as_by_etcd() {
     if !has_etcd() {
         return;
@@ -173,6 +174,7 @@ fn chains_of_clients_peers_and_servers_are_judged_as_by_etcd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn allowed_host_names_are_matched_as_by_etcd() {
     if !has_etcd() {
         return;

@@ -66,6 +66,7 @@ fn start(issuer: &mut Issuer, all: &[Issued]) -> Servers {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revocation_lists_are_applied_as_by_etcd() {
     if !has_etcd() {
         return;

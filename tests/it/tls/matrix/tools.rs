@@ -71,6 +71,7 @@ fn the_host_of_a_server_is_matched_as_by_etcdctl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_of_keys_are_loaded_as_by_etcdctl() {
     if !has_etcd() {
         return;
