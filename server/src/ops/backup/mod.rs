@@ -1,5 +1,5 @@
 //! Scheduled backups: one of the members with `--backup-to` copies a snapshot file to its
-//! [target], and checks the copy.
+//! [target](targets), and checks the copy.
 //!
 //! The members agree through [replicated records](records). A member that finds a backup due claims it,
 //! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
