@@ -12,7 +12,9 @@ use base::text;
 use store::datadir::{DataDir, DataDirError, Identity};
 
 use super::arguments::Arguments;
+use super::directories::Directories;
 use super::quoted;
+use super::systemd::systemctl;
 use crate::cli::config_command::service::{self, Service};
 use crate::cli::config_command::show;
 use crate::config::flags::{self, CommandLine};
@@ -161,8 +163,13 @@ impl Machine {
         self.service_state() == "activating"
     }
 
-    /// Fails if the member could not have its ports or its data directory.
+    pub(super) fn directories<'a>(&'a self, wal_dir: Option<&'a Path>) -> Directories<'a> {
+        Directories { data_dir: &self.data_dir, wal_dir, is_service: self.is_service }
+    }
+
+    /// Fails if the member could not have its ports or its directories.
     pub(super) fn check_can_start(&self, config: &Config) -> anyhow::Result<()> {
+        self.directories(config.wal_dir.as_deref()).check()?;
         if self.is_service_running() {
             return Ok(());
         }
@@ -181,8 +188,10 @@ impl Machine {
             .with_context(|| format!("cannot create {}; give --data-dir", self.data_dir.display()))
     }
 
-    /// Writes the config file. The service then has no other settings.
+    /// Prepares the directories, and writes the config file. The service then has no other settings.
     pub(super) fn write_settings(&self, settings: &Settings) -> anyhow::Result<()> {
+        let wal_dir = settings.given("wal-dir").map(|given| Path::new(&given.text));
+        self.directories(wal_dir).prepare()?;
         let file = &self.config_file;
         let dir = file.parent().expect("the path is absolute");
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -193,34 +202,6 @@ impl Machine {
         rewrite(file, &config_file(settings), mode)?;
         if self.is_service {
             remove_service_options()?;
-            self.give_to_service_user()?;
-        }
-        Ok(())
-    }
-
-    /// The member renews the certificates, and writes to the data directory.
-    fn give_to_service_user(&self) -> anyhow::Result<()> {
-        if let Some(owner) = service_owner()? {
-            run(Command::new("chown").arg(&owner).arg(self.data_dir.join(".")))?;
-            let own = [self.pki_dir(), self.data_dir.join("member")];
-            run(Command::new("chown")
-                .args(["-R", &owner])
-                .args(own.iter().filter(|it| it.exists())))?;
-        }
-        Ok(())
-    }
-
-    /// Lets the service write to the log in `folder`, which is in `wal_dir`.
-    pub(super) fn give_log_to_service_user(
-        &self,
-        wal_dir: &Path,
-        folder: &Path,
-    ) -> anyhow::Result<()> {
-        if self.is_service
-            && let Some(owner) = service_owner()?
-        {
-            run(Command::new("chown").arg(&owner).arg(wal_dir.join(".")))?;
-            run(Command::new("chown").args(["-R", &owner]).arg(folder))?;
         }
         Ok(())
     }
@@ -315,25 +296,6 @@ fn remove_service_options() -> anyhow::Result<()> {
 /// Writes a file of the operator with no more permissions than it had, because it may have secrets.
 fn rewrite(file: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
     replace_file(file, content, file.metadata().map_or(mode, |old| old.mode() & mode))
-}
-
-/// Returns the user of the service, as an argument of `chown`. `None` for root.
-fn service_owner() -> anyhow::Result<Option<String>> {
-    let user = systemctl(&["show", "--property=User", "--value", "kvd"])?;
-    let user = user.trim();
-    Ok((!["", "root"].contains(&user)).then(|| format!("{user}:")))
-}
-
-fn systemctl(args: &[&str]) -> anyhow::Result<String> {
-    run(Command::new("systemctl").args(args))
-}
-
-/// Runs a program to its end, and returns its output.
-fn run(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    let why = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {}", why.trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// First line of the config file.

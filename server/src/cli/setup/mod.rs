@@ -5,6 +5,7 @@
 
 mod arguments;
 mod backup_source;
+mod directories;
 mod etcd_nearby;
 mod help;
 mod init;
@@ -13,6 +14,7 @@ mod machine;
 mod member_settings;
 mod replay;
 mod restore;
+mod systemd;
 mod up;
 
 use std::io::IsTerminal as _;

@@ -11,7 +11,6 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 use base::text;
 use etcd_data::{Database, check_free_space, needed_bytes};
-use rustix::fs::{Access, access};
 use store::boot::open_engine_read_only;
 use store::cluster::InitialMembers;
 use store::datadir::{DataDir, DataDirBuilder, Identity};
@@ -21,6 +20,7 @@ use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevis
 
 use super::arguments::Arguments;
 use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT};
+use super::directories::{check_writable, nearest_existing};
 use super::machine::Machine;
 use super::{init, member_settings, print_line, replay};
 use crate::config::settings::Settings;
@@ -72,7 +72,7 @@ pub(super) fn replace_data(
     let staging_dir = machine.data_dir.join(STAGING_DIR);
     remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
     let revision = snapshot.revision()?.max(old_revision(machine));
-    let keys = build(&snapshot, revision, &staging_dir, &config, machine)
+    let keys = build(&snapshot, revision, &staging_dir, &config)
         .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
     // In the foreground, the member replaces this process, and nothing is dropped then.
     drop(file);
@@ -85,6 +85,7 @@ pub(super) fn replace_data(
         machine.move_data_aside(&free.expect("a number is free"))?;
     }
     fs::rename(staging_dir.join("member"), &member).context("cannot move the restored data")?;
+    machine.directories(config.wal_dir.as_deref()).prepare()?;
     remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
     Ok(keys)
 }
@@ -223,29 +224,20 @@ fn check_other_files(
     config: &Config,
 ) -> anyhow::Result<()> {
     machine.authority(arguments)?.fingerprint()?;
+    machine.directories(config.wal_dir.as_deref()).check()?;
     if let Some(wal_dir) = &config.wal_dir {
         // The member may run in another directory than this command.
         ensure!(
             wal_dir.is_absolute(),
             "wal-dir is a relative path in the settings; give --wal-dir with the absolute one"
         );
-        let existing = wal_dir.ancestors().find(|dir| dir.exists()).expect("the root exists");
-        check_writable("--wal-dir", existing)?;
-        check_free_space(existing, needed_bytes(0))?;
+        check_free_space(nearest_existing(wal_dir), needed_bytes(0))?;
     }
     if let Some(file) = &arguments.token_file {
         let file = std::path::absolute(file)?;
         check_writable("--token-file", file.parent().unwrap_or(&file))?;
     }
-    check_writable("--data-dir", &machine.data_dir)
-}
-
-fn check_writable(option: &str, dir: &Path) -> anyhow::Result<()> {
-    // The dot fails for a file.
-    access(dir.join("."), Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
-        let why = text::without_errno(&error);
-        anyhow!("cannot write to {}: {why}; give another {option}", dir.display())
-    })
+    Ok(())
 }
 
 /// Returns the revision of the stopped member's last checkpoint, or 0 if that cannot be read.
@@ -261,23 +253,20 @@ fn build(
     revision: i64,
     data_dir: &Path,
     config: &Config,
-    machine: &Machine,
 ) -> anyhow::Result<u64> {
     // The new cluster has another ID, so it ignores members of the old one that still run.
     let token = format!("restored-{:x}", rand::random::<u64>());
     let cluster = InitialMembers::new(&config.initial_cluster, &token);
     let builder = DataDirBuilder::begin(data_dir)?;
     // The old log stays where it is, so the old data is complete until the new data replaces it.
-    let wal_dir = config.wal_dir.as_deref();
-    let log_folder = wal_dir.map(|dir| builder.place_log_in_new_folder(dir)).transpose()?;
+    if let Some(dir) = &config.wal_dir {
+        builder.place_log_in_new_folder(dir)?;
+    }
     let revision = revision.saturating_add_unsigned(RESTORE_REVISION_BUMP);
     let source = WithBumpedRevision::new(snapshot, revision);
     let store = etcd_data::fill(&builder, &source, &cluster, &mut |_| ControlFlow::Continue(()))?;
     let keys = store.expect("the progress does not end the work").sizes().keys;
     let member = *cluster.members.keys().next().expect("the cluster has this member");
-    if let Some((dir, folder)) = wal_dir.zip(log_folder) {
-        machine.give_log_to_service_user(dir, &folder)?;
-    }
     builder.complete(Identity { cluster: cluster.cluster_id, member })?;
     builder.finish()?;
     Ok(keys)
