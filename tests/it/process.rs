@@ -424,3 +424,15 @@ async fn a_damaged_value_is_repaired_by_a_restart() {
     assert!(node.log().contains("rebuilding the engine"), "{}", node.log());
     assert_eq!(value(&node, "key050").await, Some(values[50].clone()));
 }
+
+/// `kubeadm reset` does this, and the next `kubeadm init` refuses a directory that is not empty.
+#[test]
+fn a_member_leaves_its_data_directory_empty_if_it_is_emptied_before_the_stop() {
+    let mut node = Node::start_one(Target::Kvd).unwrap();
+    crate::history::write(&node.endpoint(), "put secret value");
+    node.pause().unwrap();
+    fs::remove_dir_all(node.member_dir()).unwrap();
+    node.resume().unwrap();
+    node.stop().unwrap();
+    assert!(!node.member_dir().exists(), "{}", node.log_tail());
+}

@@ -39,7 +39,10 @@ impl Folder {
         let (Position { revision, sub }, unfinished) =
             (segment.summary.start, self.path.join(UNFINISHED));
         let write = || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+            // Not its parents: `kubeadm reset` removes the data first, and stops the member afterwards.
+            if !self.path.is_dir() {
+                DirBuilder::new().mode(0o700).create(&self.path)?;
+            }
             let mut file = File::options()
                 .write(true)
                 .create(true)

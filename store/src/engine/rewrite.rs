@@ -45,6 +45,8 @@ impl EngineCopy {
         open: OpenEngine<'_>,
     ) -> Result<Self, Fatal> {
         let copy = Self { original: original.into(), dir: original.with_extension(COPY_EXTENSION) };
+        // The copy would otherwise recreate a data directory that was removed under the member.
+        RealDisk.list(original).map_err(|error| Fatal::io("read", original, error))?;
         copy.remove()?;
         match copy.fill(rows, open) {
             Ok(()) => Ok(copy),

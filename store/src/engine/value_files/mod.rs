@@ -246,6 +246,8 @@ impl ValueFiles {
     fn create(&self, dir: &Path) -> io::Result<(u32, Arc<dyn DiskFile>)> {
         let mut unflushed = self.unflushed();
         if !unflushed.has_dir {
+            // Fails if the data directory was removed, which the next call would recreate.
+            self.disk.list(dir)?;
             self.disk.create_dir(&dir.join(VALUES_DIR))?;
             self.disk.sync_dir(dir)?;
             unflushed.has_dir = true;
