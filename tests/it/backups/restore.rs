@@ -79,8 +79,9 @@ async fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     let output =
         work_dir.refused("a", "a", &format!("restore {} --identity {}", damaged.display(), one.0));
     assert!(output.contains("is damaged, and nothing was changed"), "{output}");
-    // As Notepad saves it.
-    let windows = format!("\u{feff}{}", fs::read_to_string(&two.0).unwrap().replace('\n', "\r\n"));
+    // As Notepad saves it, after it was pasted with blanks.
+    let windows =
+        format!("\u{feff}{}", fs::read_to_string(&two.0).unwrap().replace('\n', " \r\n  "));
     fs::write(&two.0, windows).unwrap();
     let restored = work_dir.start("a", &format!("{restore} --identity {}", two.0));
     assert_eq!(restored.kvctl("get password --print-value-only"), "hunter2");

@@ -26,6 +26,8 @@ enum Quirk {
     Document(&'static str, &'static str),
     /// The step is made, and its response has this body.
     Body(Step, &'static str),
+    /// Data without a checksum is refused, as with Object Lock.
+    NeedsChecksum,
     /// The list has one object in each page.
     ShortPages,
     /// The list is empty, as if it lagged behind.
@@ -125,6 +127,7 @@ impl Bucket {
             "PUT" => Step::Put,
             _ => Step::Delete,
         };
+        let has_checksum = head.iter().any(|line| line.starts_with("content-md5: "));
         let key = path.trim_start_matches("/backups/");
         let is_now = |quirk: &mut Quirk| matches!(*quirk, Quirk::FailsOnce(at, ..) | Quirk::CutOnce(at) if at == step);
         let once = self.quirk.take_if(is_now);
@@ -133,6 +136,9 @@ impl Bucket {
                 if at == step =>
             {
                 error(status, code)
+            }
+            Some(Quirk::NeedsChecksum) if method == "PUT" && !has_checksum => {
+                error(400, "InvalidRequest")
             }
             Some(Quirk::Body(at, text)) if at == step => {
                 (self.make(step, key, query, body).0, text.into())
@@ -194,6 +200,7 @@ async fn expect_backups(quirks: &[Quirk]) {
 async fn servers_that_answer_differently_get_backups() {
     expect_backups(&[
         Quirk::StrictDelete,
+        Quirk::NeedsChecksum,
         Quirk::Document("", ""),
         Quirk::Document(
             " \n<?xml version='1.0'?>\n",
@@ -252,4 +259,19 @@ async fn a_lasting_error_fails_the_backup_and_leaves_the_older_one() {
         assert!(code == 1 && output.contains(reason), "{quirk:?}: {output}");
         assert!(bucket.lock().unwrap().objects == before, "{quirk:?}");
     }
+}
+
+#[tokio::test]
+async fn a_restore_continues_a_download_that_breaks() {
+    let (cluster, bucket) = start_with_bucket().await;
+    let args = &cluster.node(0).options().args;
+    let endpoint = args.iter().find(|it| it.starts_with("--backup-s3-endpoint")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    bucket.lock().unwrap().quirk = Some(Quirk::CutOnce(Step::Get));
+    let mut restore = Command::new(workspace_binary("kvd").unwrap());
+    restore.args(["restore", "s3://backups/kvd", endpoint, "--output=restored.db"]);
+    restore.args(["--foreground", "--address=127.0.0.1", "--data-dir=data"]).current_dir(&dir);
+    let output = restore.envs(cluster.node(0).options().env.clone()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(bucket.lock().unwrap().quirk, None, "the download was cut");
 }

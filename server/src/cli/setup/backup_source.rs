@@ -140,14 +140,19 @@ impl BackupSource {
             file.with_context(|| format!("cannot write to {}", data_dir.display()))?,
         );
         let copied = io::copy(&mut content, &mut file).and_then(|_| io::Write::flush(&mut file));
-        copied.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof if is_encrypted => {
+        copied.map_err(|error| match is_encrypted && is_damage(&error) {
+            true => {
                 anyhow!("{} is damaged, and nothing was changed; {OLDER_BACKUP_HINT}", self.shown)
             }
-            _ => anyhow!("cannot copy {}: {error}; nothing was changed", self.shown),
+            false => anyhow!("cannot copy {}: {error}; nothing was changed", self.shown),
         })?;
         Ok(copy)
     }
+}
+
+/// True if age has rejected the content. Disks and downloads fail with other kinds of errors.
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
 /// The keys in the file of `--identity`.
@@ -164,6 +169,8 @@ impl SecretKeys {
         let is_key = shown.to_string().starts_with("AGE-SECRET-KEY");
         ensure!(!is_key, "--identity takes the name of a file with the key, not the key itself");
         let text = text::read(&file).with_context(|| format!("--identity: cannot read {shown}"))?;
+        // A key that was pasted from a password manager or a note may have blanks around it.
+        let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
         let keys = IdentityFile::from_buffer(BufReader::new(text.as_bytes())).ok();
         let keys =
             keys.and_then(|keys| keys.into_identities().ok()).filter(|keys| !keys.is_empty());
@@ -186,6 +193,9 @@ impl SecretKeys {
                 "the backup is not encrypted for the key in {}; give the secret key of a public key in --backup-encrypt-to",
                 self.file.display()
             ),
+            DecryptError::Io(error) if !is_damage(&error) => {
+                anyhow!("cannot read the backup: {error}; nothing was changed")
+            }
             error => anyhow!("cannot decrypt the backup: {error}; {OLDER_BACKUP_HINT}"),
         })
     }

@@ -5,7 +5,7 @@
 //! where the log says so, however long the restore takes.
 
 use std::fs::{self, DirBuilder};
-use std::io::{IsTerminal as _, Read as _};
+use std::io::{Cursor, IsTerminal as _, Read};
 use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -152,18 +152,18 @@ impl<'a> FetchedLog<'a> {
             progress.update(number, files.len());
             let path = timeline.path(file);
             // An error of the target is no gap: the next attempt may succeed.
-            let content =
-                source.target.open(&path).with_context(|| format!("cannot open {path}"))?;
-            let mut plain = Vec::new();
-            let read = match keys.as_ref().filter(|_| is_encrypted(file)) {
-                Some(keys) => keys.open(content).map_err(anyhow::Error::from),
+            let content = read_whole(source.target.open(&path))
+                .with_context(|| format!("cannot read {path}"))?;
+            let plain = match keys.as_ref().filter(|_| is_encrypted(file)) {
+                Some(keys) => {
+                    read_whole(keys.open(Box::new(Cursor::new(content))).map_err(Into::into))
+                }
                 None => Ok(content),
             };
-            let read = read.and_then(|mut content| Ok(content.read_to_end(&mut plain)?));
-            match read.and_then(|_| log.add_times(file, &plain, index)) {
+            match plain.and_then(|plain| log.add_times(file, &plain, index).map(|()| plain)) {
                 // Another piece may overlap it.
                 Err(error) => log.gap = Some(format!("{path} cannot be used: {error}")),
-                Ok(()) => {
+                Ok(plain) => {
                     fs::write(dir.join(file.to_string()), plain)
                         .context("cannot keep a copy of the log")?;
                     log.pieces.push(*file);
@@ -290,6 +290,12 @@ impl Stop {
             Self::After { has_later, .. } => has_later,
         }
     }
+}
+
+fn read_whole(opened: anyhow::Result<Box<dyn Read>>) -> anyhow::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    opened?.read_to_end(&mut content)?;
+    Ok(content)
 }
 
 fn decode(payload: &[u8]) -> anyhow::Result<Entry> {

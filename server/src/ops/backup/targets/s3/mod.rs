@@ -4,6 +4,7 @@
 //! all. S3 cannot rename objects. So an empty object `NAME.unchecked` exists from before the upload until
 //! after the check, and a backup that has one is not listed.
 
+mod download;
 mod response;
 
 use std::collections::BTreeSet;
@@ -11,11 +12,15 @@ use std::io::{self, BufReader, Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use http::header::ETAG;
 use http::{Request, Response};
+use md5::{Digest as _, Md5};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::{Agent, Body};
 
+use self::download::Download;
 use self::response::{NOT_S3, Page, S3Error};
 use super::{Target, credentials};
 use crate::config::S3Options;
@@ -36,6 +41,7 @@ const UNCHECKED_SUFFIX: &str = ".unchecked";
 /// Seconds after which a backup that is still unchecked is one that a stopped member has left.
 const UNCHECKED_SECONDS_MAX: i64 = 24 * 3600;
 
+#[derive(Clone)]
 pub struct Bucket {
     agent: Agent,
     bucket: rusty_s3::Bucket,
@@ -133,7 +139,12 @@ impl Bucket {
             .method(A::METHOD.to_str())
             .uri(action.sign(SIGNATURE_LIFETIME).as_str());
         let result = match A::METHOD {
-            rusty_s3::Method::Put | rusty_s3::Method::Post => self.agent.run(request.body(body)?),
+            rusty_s3::Method::Put => {
+                // A bucket with Object Lock accepts no data without a checksum.
+                let checksum = BASE64_STANDARD.encode(Md5::digest(body));
+                self.agent.run(request.header("content-md5", checksum).body(body)?)
+            }
+            rusty_s3::Method::Post => self.agent.run(request.body(body)?),
             _ => self.agent.run(request.body(())?),
         };
         let mut response = result.map_err(|error| self.no_response(&error))?;
@@ -213,7 +224,7 @@ fn is(error: &anyhow::Error, kind: fn(&S3Error) -> bool) -> bool {
 }
 
 /// Repeats an attempt after a failure of the network, or a transient one of the server.
-fn with_retries<T>(attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+fn with_retries<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     for number in 1..S3_ATTEMPTS {
         match attempt() {
             Err(error) if error.downcast_ref().is_none_or(S3Error::is_transient) => {
@@ -259,7 +270,7 @@ impl Target for Bucket {
     }
 
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {
-        with_retries(|| self.download(name))
+        Ok(Box::new(Download::begin(self.clone(), name)?))
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
