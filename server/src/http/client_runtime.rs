@@ -94,7 +94,8 @@ impl ClientRuntime {
         Ok((handle, thread))
     }
 
-    pub async fn run(mut self, completions: CompletionReceiver) {
+    /// Serves clients until the member stops. Returns what the last copy of the WAL to the backups needs.
+    pub async fn run(mut self, completions: CompletionReceiver) -> Option<BackupTask> {
         tokio::spawn(crate::allocator::keep_collecting_free_memory());
         let (waker, compacted) = (self.waker.clone(), self.compacted.clone());
         let replica = Replica::new(self.shared.clone(), completions, waker, compacted);
@@ -107,10 +108,12 @@ impl ClientRuntime {
             spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
             self.spawn_storage_tasks(&replica);
         }
+        let backup_task = self.backup_task(&replica);
         let router =
             Router { services: self.services(replica, maintenance), pages: Arc::new(pages) };
         let options = connection_options(config);
         connection::serve(self.connections, router, options, self.stop).await;
+        backup_task
     }
 
     /// Starts the tasks that make backups, and that defragment at the start, if they are configured.

@@ -19,6 +19,7 @@ use crate::maintenance::thread::MaintenanceThread;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
 use crate::net::tls::{self, Connector};
+use crate::ops::backup::{self, BackupTask};
 use crate::ops::monitor::MonitorState;
 use crate::process::bootstrap::{self, PeerTransport};
 use crate::process::member::Member;
@@ -42,6 +43,8 @@ use crate::{limits, memory, stop};
 
 /// Longest time for which a stop waits for the last checkpoint, the history and the file of the wear counter.
 const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Time for the last copy of the WAL to the backups. Docker kills a container 10 s after SIGTERM.
+const STOP_BACKUP_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Clean shutdown: time limit for the transfer of leadership.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Connections of other members. Each member has a few.
@@ -144,7 +147,7 @@ impl Member {
             let reason = tokio::select! {
                 biased;
                 reason = wait_for_stop() => reason?,
-                ended = ready => return ended,
+                ended = ready => return ended.map(|()| None),
             };
             manager.stopping();
             tracing::info!("{reason}: stopping");
@@ -155,9 +158,8 @@ impl Member {
         // Also after an error, or the threads would not end.
         stop_clients.send_replace(true);
         clients_runtime.shutdown_timeout(limits::DRAIN_TIMEOUT);
-        for thread in threads {
-            thread.join().map_err(|_| anyhow!("a gRPC thread panicked"))?;
-        }
+        join_client_threads(threads)?;
+        let stopped = stopped.map(|backups| ship_rest_of_log(backups, config));
         stop_raft.send_replace(true);
         parts.join(&self.history)?;
         self.wal.close();
@@ -186,7 +188,7 @@ impl Member {
             self.wal.clone(),
             parts.waker.clone(),
         );
-        let backup_state = Arc::<crate::ops::backup::BackupState>::default();
+        let backup_state = Arc::<backup::BackupState>::default();
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();
@@ -537,6 +539,20 @@ impl MemberParts {
             wait_bounded(thread, STOP_WRITES_WAIT_MAX.saturating_sub(began.elapsed()));
         }
         Ok(())
+    }
+}
+
+fn join_client_threads(threads: Vec<JoinHandle<()>>) -> anyhow::Result<()> {
+    let joined = threads.into_iter().try_for_each(JoinHandle::join);
+    joined.map_err(|_| anyhow!("a gRPC thread panicked"))
+}
+
+fn ship_rest_of_log(backups: Option<BackupTask>, config: &Config) {
+    let (Some(task), is_forced) = (backups, config.force_new_cluster) else { return };
+    let shipping =
+        std::thread::Builder::new().spawn(move || backup::log::ship_rest(&task, is_forced));
+    if let Ok(thread) = shipping {
+        wait_bounded(thread, STOP_BACKUP_WAIT_MAX);
     }
 }
 

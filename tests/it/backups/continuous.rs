@@ -114,6 +114,16 @@ async fn a_restore_has_the_keys_leases_users_and_roles_of_its_moment() {
 }
 
 #[tokio::test]
+async fn a_member_that_is_stopped_ships_its_last_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_log(1, directory.path(), &["--backup-log-every=1h"]);
+    assert_eq!(kvctl_with_code(&cluster.endpoint(0), "backups now").0, 0);
+    let last = write(&cluster.endpoint(0), "put key value");
+    assert!(cluster.stop(0).unwrap().success());
+    assert_eq!(restored_revision(directory.path(), ""), last);
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn the_log_goes_on_when_the_leader_and_each_writer_die() {
     let directory = tempfile::tempdir().unwrap();

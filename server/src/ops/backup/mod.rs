@@ -59,6 +59,8 @@ const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub struct BackupState {
     /// Held while the member makes a backup or changes its report.
     lock: Arc<Mutex<()>>,
+    /// Held while the member copies its log, because each copy uses the same temporary file.
+    shipping: std::sync::Mutex<()>,
     pub stretch: std::sync::Mutex<Option<log::Stretch>>,
 }
 

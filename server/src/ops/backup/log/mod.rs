@@ -54,6 +54,36 @@ pub async fn follow(task: BackupTask, mut is_forced: bool) {
     }
 }
 
+/// Copies the entries that the last round has left. A member calls this when it stops, after its last client
+/// has got its response. Blocks for as long as the target does.
+pub fn ship_rest(task: &BackupTask, is_forced: bool) {
+    // Until a round has succeeded, a forced cluster may still have the timeline of the old one.
+    if task.config.log_interval.is_none() || is_forced && lock(&task.state.stretch).is_none() {
+        return;
+    }
+    let store = task.replica.store();
+    let Some(timeline) = records::timeline(&store).value else { return };
+    if let Err(error) = ship(task, timeline, store.applied(), None) {
+        tracing::warn!("the last writes before the stop are not in the backups: {error:#}");
+    }
+}
+
+fn ship(
+    task: &BackupTask,
+    timeline: Timeline,
+    applied: store::LogId,
+    known: Option<Shipped>,
+) -> anyhow::Result<Outcome> {
+    let BackupTask { config, wal, identity, replica, snapshots, state } = task.clone();
+    let _shipping = lock(&state.shipping);
+    // The log must not take the room of the next backup, whose file is larger than its data.
+    let backup_bytes = 2 * replica.store().used_bytes() + (256 << 10);
+    let target =
+        targets::open(&config, snapshots.space(), replica.disk().low_bytes(), backup_bytes)?;
+    let (member_id, recipients) = (identity.member_id, config.recipients);
+    Shipment { target, timeline, wal, member_id, recipients, applied, known }.run()
+}
+
 struct Follower {
     task: BackupTask,
     /// The timeline and the time of the newest backup, as they were when the target was examined.
@@ -105,19 +135,8 @@ impl Follower {
         applied: store::LogId,
         known: Option<Shipped>,
     ) -> anyhow::Result<Outcome> {
-        let BackupTask { config, wal, identity, replica, snapshots, .. } = self.task.clone();
-        let mut round = tokio::task::spawn_blocking(move || {
-            // The log must not take the room of the next backup, whose file is larger than its data.
-            let backup_bytes = 2 * replica.store().used_bytes() + (256 << 10);
-            let target = targets::open(
-                &config,
-                snapshots.space(),
-                replica.disk().low_bytes(),
-                backup_bytes,
-            )?;
-            let (member_id, recipients) = (identity.member_id, config.recipients);
-            Shipment { target, timeline, wal, member_id, recipients, applied, known }.run()
-        });
+        let task = self.task.clone();
+        let mut round = tokio::task::spawn_blocking(move || ship(&task, timeline, applied, known));
         if let Ok(result) = timeout(ROUND_TIMEOUT, &mut round).await {
             return result?;
         }
