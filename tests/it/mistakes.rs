@@ -64,7 +64,7 @@ fn a_snapshot_is_read_in_each_wrapping_and_other_files_are_named() {
     let node = Node::start_one(Target::Kvd).unwrap();
     let (dir, at) = (node.dir(), node.endpoint());
     let make = format!(
-        "kvctl --endpoints {at} put key value; kvctl --endpoints {at} snapshot save db; gzip -k db; zstd -q db
+        "kvctl --endpoints {at} put key value; kvctl --endpoints {at} snapshot save db; gzip -k db; zstd -q db; pzstd -q db -o db.pzst
          echo {{}} >state; python3 -m zipfile -c db.zip state db; tar -czf db.tgz db; age -r $(age-keygen | age-keygen -y) -o db.age db
          echo ' <!DOCTYPE html>' >page; for file in db db.gz db.zst db.zip; do head -c $(($(wc -c <$file) / 2)) $file >cut.$file; done"
     );
@@ -80,7 +80,7 @@ fn a_snapshot_is_read_in_each_wrapping_and_other_files_are_named() {
     ] {
         let read = |file| shell(dir, &reader.replace("FILE", file));
         let expected = read("db").ok();
-        for file in ["db.gz", "db.zip", "db.zst", "<(cat db)", "- < <(cat db.zip)"] {
+        for file in ["db.gz", "db.zip", "db.zst", "db.pzst", "<(cat db)", "- < <(cat db.zip)"] {
             assert_eq!(read(file).ok(), expected, "{reader}: {file}");
         }
         let others = [("db.tgz", "a tar archive"), ("db.age", "encrypted"), ("page", "a web page")];

@@ -15,6 +15,8 @@ const UNPACKED_BYTES_MAX: u64 = 16 << 30;
 
 const GZIP: &[u8] = b"\x1f\x8b";
 const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
+/// A skippable frame of zstd, with which pzstd begins its output.
+const PZSTD: &[u8] = b"\x50\x2a\x4d\x18";
 const ZIP: &[u8] = b"PK\x03\x04";
 
 const UNPACK: &str = "is packed in a format other than gzip, zip and zstd; unpack it first";
@@ -81,7 +83,9 @@ fn unpacked(mut file: File, bytes_max: u64) -> io::Result<File> {
     }
     let unpacked = match head(&file) {
         head if head.starts_with(GZIP) => copy(&mut MultiGzDecoder::new(file), bytes_max),
-        head if head.starts_with(ZSTD) => copy(&mut zstd::Decoder::new(file)?, bytes_max),
+        head if head.starts_with(ZSTD) || head.starts_with(PZSTD) => {
+            copy(&mut zstd::Decoder::new(file)?, bytes_max)
+        }
         head if head.starts_with(ZIP) => unzip(file, bytes_max),
         _ => return Ok(file),
     };
