@@ -18,7 +18,8 @@ use crate::session::{CallKind, Session};
     after_help = "Shows what each member had in its directory after its last backup, newest first.
 Each backup was checked when it was made. 'kvd restore' brings one back. Backups
 of other clusters, such as the one before a restore, are not listed. A note
-says between which times any second can be restored.
+says between which times any second can be restored; 'kvd restore DIR --list'
+shows all ranges and gaps.
 
 Examples:
   kvctl backups

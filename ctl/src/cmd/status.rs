@@ -173,6 +173,9 @@ fn screen(survey: &Survey, findings: &[Finding]) -> String {
     if let Some(backup) = survey.last_backup() {
         let _ = writeln!(out, "last backup: {backup}");
     }
+    if let Some(restorable) = survey.restorable() {
+        let _ = writeln!(out, "restorable: {restorable}");
+    }
     for (member, answer) in survey.answering() {
         if let Some(wear) = answer.wear() {
             let _ = writeln!(out, "wear of {}: {wear}", member.title());

@@ -77,8 +77,33 @@ pub struct Backups {
     pub interval: Option<f64>,
     /// Seconds since the newest backup of any member.
     pub age: Option<f64>,
+    /// Seconds since the start of the time of which this member's target can restore any second.
+    pub restorable: Option<f64>,
+    /// True if the recovery window has a gap before that.
+    pub has_gap: bool,
     /// Reason why the last backup of this member failed.
     pub error: Option<String>,
+}
+
+impl Backups {
+    fn read(&mut self, name: &str, value: f64, now: i64) {
+        if let Some(reason) = between(name, "kvd_backup_failed{reason=\"", "\"}") {
+            self.error = Some(unescape(reason));
+        }
+        match name {
+            "kvd_backup_enabled" => self.is_enabled = Some(value > 0.0),
+            "kvd_backup_expected" => self.is_expected = value > 0.0,
+            "kvd_backup_interval_seconds" => self.interval = Some(value),
+            "kvd_backup_last_success_timestamp_seconds" if value > 0.0 => {
+                self.age = Some(now as f64 - value);
+            }
+            "kvd_backup_restorable_from_timestamp_seconds" => {
+                self.restorable = Some(now as f64 - value);
+            }
+            "kvd_backup_window_gap" => self.has_gap = value > 0.0,
+            _ => {}
+        }
+    }
 }
 
 /// Bytes of a disk.
@@ -118,9 +143,6 @@ impl MemberMetrics {
             if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
                 metrics.kvd_version = Some(version.to_owned());
             }
-            if let Some(reason) = between(name, "kvd_backup_failed{reason=\"", "\"}") {
-                metrics.backups.error = Some(unescape(reason));
-            }
             if let Some(reason) = between(name, "kvd_notify_failed{reason=\"", "\"}") {
                 metrics.notify_error = Some(unescape(reason));
             }
@@ -128,12 +150,7 @@ impl MemberMetrics {
                 metrics.revocation_list_error = Some(unescape(reason));
             }
             match name {
-                "kvd_backup_enabled" => metrics.backups.is_enabled = Some(value > 0.0),
-                "kvd_backup_expected" => metrics.backups.is_expected = value > 0.0,
-                "kvd_backup_interval_seconds" => metrics.backups.interval = Some(value),
-                "kvd_backup_last_success_timestamp_seconds" if value > 0.0 => {
-                    metrics.backups.age = Some(now as f64 - value);
-                }
+                _ if name.starts_with("kvd_backup_") => metrics.backups.read(name, value, now),
                 "etcd_server_leader_changes_seen_total" => metrics.elections = value,
                 "process_start_time_seconds" => metrics.uptime = now as f64 - value,
                 "kvd_history_bytes" => metrics.history_bytes = Some(value as i64),

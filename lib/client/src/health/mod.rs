@@ -18,3 +18,9 @@ pub use summary::COLUMNS;
 pub use survey::{
     ClockOffset, Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
 };
+
+/// True on a control plane node whose store runs in kubeadm's pod, also while that is stopped.
+#[must_use]
+pub fn is_kubeadm_node() -> bool {
+    std::path::Path::new("/etc/kubernetes/pki/etcd/server.crt").exists()
+}

@@ -83,6 +83,13 @@ impl Survey {
             None => (!scheduled.is_empty()).then(|| "none yet".to_owned()),
         }
     }
+
+    /// Describes how far back the best target can restore any second. `None` if no WAL follows the backups.
+    pub fn restorable(&self) -> Option<String> {
+        let all = self.answers().filter_map(|it| it.metrics.as_ref().ok()?.backups.restorable);
+        let seconds = all.max_by(f64::total_cmp)?;
+        Some(format!("any second of the last {}", humanize_duration(seconds as u64)))
+    }
 }
 
 impl MemberAnswer {

@@ -37,6 +37,19 @@ pub(super) fn failed_or_overdue(survey: &Survey) -> Vec<Finding> {
     failed.chain(overdue).collect()
 }
 
+pub(super) fn gaps(survey: &Survey) -> Vec<Finding> {
+    let gaps = survey.answering().filter_map(|(member, answer)| {
+        let backups = &answer.metrics.as_ref().ok()?.backups;
+        let age = text::humanize_duration(backups.restorable.filter(|_| backups.has_gap)? as u64);
+        let what = format!("the backups of {} have a gap that ended {age} ago", member.title());
+        let why = "a restore to a time in the gap gives older data";
+        let fix =
+            "nothing can fill it; '\0kvd restore DIRECTORY --list\0' shows what can be restored";
+        Some(Finding::new(Severity::Advice, what, why, fix))
+    });
+    gaps.collect()
+}
+
 /// Returns what the running members report, if each of them is known to make no backups.
 fn reports_without_backups(survey: &Survey) -> Option<Vec<&Backups>> {
     let running = survey.members.iter().filter(|member| survey.is_running(member));

@@ -47,11 +47,11 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
             false => "",
         };
         format!(
-            "start {}, each on its machine: \0systemctl start {}\0{moved}; if a majority is lost permanently, \
+            "start {}, each on its machine: \0{}\0{moved}; if a majority is lost permanently, \
              create a new cluster from the data of a remaining member ({}), or from a backup (\0kvd \
              restore --help\0)",
             join_names(&stopped),
-            survey.service_name(),
+            service_command(survey, "start"),
             new_cluster(survey)
         )
     } else {
@@ -156,7 +156,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
         };
         let first = match reason.as_str() {
             "connection refused" => {
-                format!("on its machine: \0systemctl start {}\0", survey.service_name())
+                format!("on its machine: \0{}\0", service_command(survey, "start"))
             }
             _ => unreachable.cause.advice.clone(),
         };
@@ -179,6 +179,17 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
 fn is_from_init(survey: &Survey) -> bool {
     let mut metrics = survey.answers().filter_map(|answer| answer.metrics.as_ref().ok());
     metrics.any(|it| it.certificate_lifetime.is_some())
+}
+
+/// Returns the command that starts or stops a member. On a node of kubeadm, the kubelet runs it for as long as
+/// its manifest is in place.
+fn service_command(survey: &Survey, verb: &str) -> String {
+    const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+    match (crate::health::is_kubeadm_node() && !is_from_init(survey), verb) {
+        (false, _) => format!("systemctl {verb} {}", survey.service_name()),
+        (true, "start") => format!("ls {MANIFEST} && systemctl restart kubelet"),
+        (true, _) => format!("mv {MANIFEST} ~/etcd.yaml"),
+    }
 }
 
 /// Names the steps that make a new cluster of one member's data.
@@ -210,10 +221,10 @@ pub(super) fn card_change(survey: &Survey, member: &Member) -> String {
         return replacement(survey, member);
     }
     format!(
-        "\0kvctl snapshot save FILE\0 as a backup, \0systemctl stop {}\0, copy its settings, data directory \
+        "\0kvctl snapshot save FILE\0 as a backup, \0{}\0, copy its settings, data directory \
          and --wal-dir to the new card (cp -a) without member/wear.json, and start it there; writes \
          fail meanwhile, and the old card must not start again",
-        survey.service_name()
+        service_command(survey, "stop")
     )
 }
 

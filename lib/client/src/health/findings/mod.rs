@@ -133,6 +133,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::logs_on_btrfs,
     data::fragmented,
     backups::missing,
+    backups::gaps,
 ];
 
 impl Survey {
