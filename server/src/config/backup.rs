@@ -28,6 +28,8 @@ pub struct BackupConfig {
     /// Interval at which the log follows the backups; None: it does not.
     pub log_interval: Option<Duration>,
     pub keep: BackupsKept,
+    /// Time for which each moment stays restorable.
+    pub window: Duration,
     /// The options as they were given, for a member that replaces this one.
     pub given: BTreeMap<String, String>,
 }
@@ -73,6 +75,7 @@ impl BackupConfig {
         let count = |name| s.parse(name, |text| Ok(value::integer(text, 0, i64::MAX)? as usize));
         let (hourly, daily) = (count("backup-keep-hourly")?, count("backup-keep-daily")?);
         let keep = BackupsKept { hourly, daily, weekly: count("backup-keep-weekly")? };
+        let window = s.parse("backup-window", interval)?;
         let interval = s.parse("backup-every", interval)?;
         let log_interval = s.parse_changed("backup-log-every", log_interval)?;
         let (s3, recipients) =
@@ -91,6 +94,7 @@ impl BackupConfig {
                     interval,
                     log_interval,
                     keep,
+                    window,
                     given,
                 }))
             }

@@ -190,6 +190,7 @@ impl ClientRuntime {
             initial_corrupt_check: config.initial_corrupt_check,
             unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
             backup_interval: config.backup.as_ref().map(|backup| backup.interval),
+            backup_state: self.backup_state.clone(),
             certificate_lifetime: config
                 .join
                 .pki_dir

@@ -147,7 +147,8 @@ fn required_others(config: &Config) -> anyhow::Result<Vec<Url>> {
     ensure!(
         !others.is_empty(),
         "{}: it lists only this member; to join a cluster, list all its members as `kvctl member \
-         add` prints them",
+         add` prints them. If this member has lost its data and is the only one, restore a backup \
+         (kvd restore --help)",
         config.initial_cluster_origin
     );
     Ok(others)

@@ -10,7 +10,7 @@ use crate::ctl::terminal::Terminal;
 use crate::history::{self, Ran, changes, second_that_is_over, write};
 use crate::join::WorkDir;
 
-fn start_with_log(members: usize, directory: &Path, more: &[&str]) -> Cluster {
+pub(super) fn start_with_log(members: usize, directory: &Path, more: &[&str]) -> Cluster {
     start(members, directory, &[&["--backup-every=6h", "--backup-log-every=1s"], more].concat())
 }
 
@@ -25,7 +25,7 @@ pub(super) async fn wait_shipped(cluster: &Cluster) {
     cluster.wait("the log follows", is_shipped).await.unwrap();
 }
 
-fn restore_command(directory: &Path, options: &str, file: &Path) -> Command {
+pub(super) fn restore_command(directory: &Path, options: &str, file: &Path) -> Command {
     let mut command = Command::new(workspace_binary("kvd").unwrap());
     command
         .arg("restore")
@@ -37,7 +37,7 @@ fn restore_command(directory: &Path, options: &str, file: &Path) -> Command {
 }
 
 /// Restores to a file. Returns the result, and the revision of the file.
-fn restore(directory: &Path, options: &str) -> (Ran, Option<i64>) {
+pub(super) fn restore(directory: &Path, options: &str) -> (Ran, Option<i64>) {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("restored.db");
     let ran = history::run(restore_command(directory, options, &file));
@@ -50,7 +50,7 @@ fn restore(directory: &Path, options: &str) -> (Ran, Option<i64>) {
 }
 
 #[track_caller]
-fn restored_revision(directory: &Path, options: &str) -> i64 {
+pub(super) fn restored_revision(directory: &Path, options: &str) -> i64 {
     let (ran, revision) = restore(directory, options);
     ran.ok();
     revision.unwrap()
@@ -62,7 +62,7 @@ fn log_folders(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn pieces(directory: &Path) -> Vec<PathBuf> {
-    let folder = log_folders(directory).remove(0);
+    let folder = log_folders(directory).remove(0).join("w0000000");
     names(&folder)
         .into_iter()
         .filter(|name| name.contains("-from-"))
@@ -256,24 +256,27 @@ async fn a_cluster_that_has_lost_entries_does_not_mix_its_log_with_them() {
 }
 
 #[tokio::test]
-async fn a_log_that_cannot_be_written_is_reported_and_one_without_a_backup_is_removed() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut cluster = start_with_log(1, directory.path(), &[]);
+async fn a_log_that_cannot_be_written_is_reported_and_one_before_the_window_is_removed() {
+    let (parent, away) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = parent.path().join("backups");
+    fs::create_dir(&folder).unwrap();
+    let mut cluster = start_with_log(1, &folder, &[]);
     wait_shipped(&cluster).await;
-    let (folder, away) = (log_folders(directory.path()).remove(0), directory.path().join("away"));
     fs::rename(&folder, &away).unwrap();
     write(&cluster.endpoint(0), "put key value");
     let is_reported = async |wanted| {
         (kvctl(&cluster, "doctor").contains("the log does not follow") == wanted).then_some(())
     };
     cluster.wait("doctor names the failure", async || is_reported(true).await).await.unwrap();
+    assert!(!kvctl(&cluster, "backups").contains("can be restored"));
     fs::rename(&away, &folder).unwrap();
     cluster.wait("the failure ends", async || is_reported(false).await).await.unwrap();
 
-    let old = pieces(directory.path()).remove(0);
+    let old = pieces(&folder).remove(0);
     cluster.stop(0).unwrap();
     let keep_one = [
         "--backup-every=2s",
+        "--backup-window=1s",
         "--backup-keep-hourly=0",
         "--backup-keep-daily=0",
         "--backup-keep-weekly=0",
@@ -282,4 +285,94 @@ async fn a_log_that_cannot_be_written_is_reported_and_one_without_a_backup_is_re
     cluster.start_again(0).unwrap();
     let is_removed = async || (!old.exists()).then_some(());
     cluster.wait("the log of a removed backup is removed", is_removed).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_target_that_is_swapped_or_emptied_gets_a_backup_and_the_newest_writes() {
+    let parent = tempfile::tempdir().unwrap();
+    let [target, first, second] = ["target", "first", "second"].map(|it| parent.path().join(it));
+    fs::create_dir(&target).unwrap();
+    let cluster = start_with_log(1, &target, &[]);
+    let expect_newest = async |what: &str| {
+        let written = write(&cluster.endpoint(0), "put key value");
+        let has_write = async || (restore(&target, "").1 == Some(written)).then_some(());
+        cluster.wait(what, has_write).await.unwrap();
+        let is_held =
+            |line: &str| line.split(' ').all(|it| !it.ends_with(".db") || Path::new(it).exists());
+        let is_true = async || kvctl(&cluster, "backups").lines().all(is_held).then_some(());
+        cluster.wait("only files of this target are listed", is_true).await.unwrap();
+    };
+    expect_newest("the first disk").await;
+    fs::rename(&target, &first).and_then(|()| fs::create_dir(&target)).unwrap();
+    expect_newest("an empty disk").await;
+    fs::rename(&target, &second).and_then(|()| fs::rename(&first, &target)).unwrap();
+    expect_newest("the first disk again").await;
+    let backups = names(&target).into_iter().filter(|name| name.ends_with(".db"));
+    backups.for_each(|name| fs::remove_file(target.join(name)).unwrap());
+    expect_newest("a disk that has only the log").await;
+    let is_shown =
+        async || kvctl(&cluster, "status").contains("restorable: any second").then_some(());
+    cluster.wait("the status shows the range", is_shown).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lost_piece_is_reported_as_a_gap_and_the_log_begins_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_log(1, directory.path(), &[]);
+    wait_shipped(&cluster).await;
+    let lost = pieces(directory.path()).remove(0);
+    write(&cluster.endpoint(0), "put key value");
+    cluster.stop(0).unwrap();
+    fs::remove_file(lost).unwrap();
+    cluster.start_again(0).unwrap();
+    let is_reported = async || kvctl(&cluster, "doctor").contains("have a gap").then_some(());
+    cluster.wait("doctor names the gap", is_reported).await.unwrap();
+    let newest = write(&cluster.endpoint(0), "put key value");
+    cluster.stop(0).unwrap();
+    assert_eq!(restored_revision(directory.path(), ""), newest);
+    let listed = run("kvd", &["restore", directory.path().to_str().unwrap(), "--list"]);
+    let rows: Vec<_> = listed.lines().skip(1).collect();
+    assert!(
+        matches!(rows[..], [a, b] if a.ends_with("one backup") && b.contains(" 2-3 ")),
+        "{listed}"
+    );
+}
+
+#[tokio::test]
+async fn the_window_outlasts_backups_that_are_not_kept() {
+    let directory = tempfile::tempdir().unwrap();
+    let keep = ["--backup-keep-hourly=0", "--backup-keep-daily=0", "--backup-keep-weekly=0"];
+    let mut cluster =
+        start_with_log(1, directory.path(), &[&keep[..], &["--backup-every=1s"]].concat());
+    wait_shipped(&cluster).await;
+    let good = write(&cluster.endpoint(0), "put key right");
+    for _ in 0..4 {
+        next_backup(&cluster).await;
+    }
+    cluster.stop(0).unwrap();
+    assert_eq!(restored_revision(directory.path(), &format!("--revision {good}")), good);
+    let backups = names(directory.path()).into_iter().filter(|name| name.ends_with(".db"));
+    assert!(
+        backups.count() <= 4,
+        "the base, the next one, the newest, and one that the stop has left"
+    );
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_member_backs_up_to_its_own_target_although_another_makes_the_scheduled_backups() {
+    let [scheduled, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 2)).unwrap();
+    for (member, directory, every) in [(0, &scheduled, "1s"), (1, &other, "3s")] {
+        let args = format!("--backup-every={every} --backup-log-every=1s --backup-window=1s");
+        let to = format!("--backup-to={}", directory.path().display());
+        cluster.node_mut(member).options_mut().args =
+            args.split(' ').map(str::to_owned).chain([to]).collect();
+    }
+    cluster.start_all().unwrap();
+    assert_eq!(kvctl_with_code(&cluster.endpoint(1), "backups now").0, 0);
+    let known = names(other.path());
+    let is_new = |name: &String| name.ends_with(".db") && !known.contains(name);
+    let has_new = async || names(other.path()).iter().any(is_new).then_some(());
+    cluster.wait("a later backup in the second target", has_new).await.unwrap();
 }

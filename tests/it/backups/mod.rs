@@ -1,6 +1,7 @@
 //! Scheduled backups: which member makes them, which are kept, and what a failure leaves. `guides` and
 //! [`restore`] have their restoration.
 
+mod choice;
 mod continuous;
 mod on_request;
 mod restore;
@@ -178,7 +179,8 @@ async fn a_failure_is_reported_and_leaves_the_older_backups() {
 
     fs::rename(&moved, &directory).unwrap();
     next_backup(&cluster).await;
-    assert!(!kvctl(&cluster, "doctor").contains("backup"));
+    let has_ended = async || (!kvctl(&cluster, "doctor").contains("backup")).then_some(());
+    cluster.wait("the failure ends", has_ended).await.unwrap();
 }
 
 #[tokio::test]

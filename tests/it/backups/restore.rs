@@ -268,7 +268,12 @@ async fn the_log_in_s3_is_restored() {
 async fn old_backups_in_s3_are_removed_and_failures_keep_the_last() {
     let Some(mut s3) = S3Server::start() else { return };
     let [endpoint, credentials] = s3.options();
-    let keep = ["--backup-keep-hourly=0", "--backup-keep-daily=0", "--backup-keep-weekly=0"];
+    let keep = [
+        "--backup-keep-hourly=0",
+        "--backup-keep-daily=0",
+        "--backup-keep-weekly=0",
+        "--backup-log-every=0",
+    ];
     let cluster =
         start(1, Path::new("s3://backups/kvd"), &[&[&*endpoint, &credentials][..], &keep].concat());
     let first = next_backup(&cluster).await;

@@ -1,8 +1,9 @@
 //! The command lines of `kvd init`, `kvd join`, `kvd restore` and `kvd up`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use base::text::{self, Zone};
+use base::text::{self, Period, Zone};
 
 use super::help;
 use crate::config::flags::{self, CommandLine};
@@ -15,8 +16,8 @@ use crate::ops::join::address::Address;
 pub(super) enum Goal {
     #[default]
     Newest,
-    /// Unix time in milliseconds.
-    Time(i64),
+    /// The end of the period is meant.
+    Time(Period),
     Revision(i64),
 }
 
@@ -28,7 +29,7 @@ impl Goal {
     /// Parses the value of `--time` or `--revision`, which is to replace `self`.
     fn parse(self, option: &str, text: &str) -> Result<Self, String> {
         let goal = match option {
-            "time" => Self::Time(text::parse_time(text, Zone::Utc, text::now_ms())?.last_ms),
+            "time" => Self::Time(text::parse_time(text, Zone::Utc, text::now_ms())?),
             _ => Self::Revision(value::integer(text, 1, i64::MAX)?),
         };
         match (self, goal) {
@@ -66,6 +67,11 @@ pub(super) struct Arguments {
     pub(super) identity: Option<PathBuf>,
     /// `kvd restore --check`.
     pub(super) only_checks: bool,
+    /// `kvd restore --list`.
+    pub(super) only_lists: bool,
+    pub(super) cluster_id: Option<u64>,
+    pub(super) max_age: Option<Duration>,
+    pub(super) bumps_revision: bool,
     /// Sorted.
     pub(super) peers: Vec<Address>,
     pub(super) ca_cert: Option<PathBuf>,
@@ -132,6 +138,14 @@ impl Arguments {
             (Some("foreground"), _) if is_bare => self.foreground = true,
             (Some("arbiter"), _) if is_bare => options.push("--leader-priority=-1".to_owned()),
             (Some("check"), Restore) if is_bare => self.only_checks = true,
+            (Some("list"), Restore) if is_bare => self.only_lists = true,
+            (Some("bump-revision"), Restore) if is_bare => self.bumps_revision = true,
+            (Some("max-age"), Restore) => self.max_age = Some(value::duration(&value()?)?),
+            (Some("cluster"), Restore | Up) => {
+                let id = u64::from_str_radix(&value()?, 16);
+                self.cluster_id =
+                    Some(id.map_err(|_| "must be an ID as kvd restore --list shows it")?);
+            }
             (Some("peers"), Init | Up) => {
                 for peer in value()?.split(',') {
                     self.peers.push(Address::parse(peer.trim())?);
@@ -172,6 +186,17 @@ impl Arguments {
             }
             Command::Restore if self.only_checks && self.output.is_some() => {
                 "takes either --check or --output"
+            }
+            Command::Restore if self.only_lists && (self.only_checks || self.output.is_some()) => {
+                "takes neither --check nor --output with --list"
+            }
+            Command::Restore
+                if self.max_age.is_some() && (self.only_lists || self.goal != Goal::Newest) =>
+            {
+                "takes --max-age only for the newest moment, and not with --list"
+            }
+            Command::Restore if self.bumps_revision && self.output.is_none() => {
+                "takes --bump-revision only with --output; a restored member always has it"
             }
             Command::Join if self.member.is_none() => "needs the address of a member",
             Command::Join if self.token.is_some() == self.token_file.is_some() => {
@@ -223,7 +248,7 @@ mod tests {
             ("19700101T010000Z", 3600),
         ] {
             assert!(
-                Goal::Newest.parse("time", text) == Ok(Goal::Time(seconds * 1000 + 999)),
+                matches!(Goal::Newest.parse("time", text), Ok(Goal::Time(it)) if it.last_ms == seconds * 1000 + 999),
                 "{text}"
             );
         }

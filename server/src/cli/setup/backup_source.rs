@@ -10,10 +10,14 @@ use anyhow::{Context, anyhow, ensure};
 use base::text;
 use etcd_data::check_free_space;
 
-use super::arguments::Goal;
+use super::arguments::{Arguments, Goal};
+use super::choice;
 use crate::config::{Location, S3Options};
+use crate::ops::backup::catalog::Catalog;
 use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
+use crate::ops::backup::listing::Listing;
 use crate::ops::backup::targets::{Bucket, Directory, Target};
+use crate::replica::records::now;
 
 /// Name in the data directory of a backup that was downloaded or decrypted.
 const LOCAL_COPY: &str = "restoring.db";
@@ -28,6 +32,10 @@ pub(super) struct BackupSource {
     pub(super) target: Box<dyn Target>,
     /// False if the user has named the file, which is then restored without the log after it.
     pub(super) is_chosen: bool,
+    /// Unix time in seconds, if that is known.
+    pub(super) time: Option<i64>,
+    /// The highest revision in the directory or bucket, which clients may have seen.
+    pub(super) highest_revision: i64,
     name: String,
     bytes: u64,
     /// None for S3.
@@ -49,61 +57,67 @@ impl Drop for LocalFile {
     }
 }
 
-impl BackupSource {
-    /// Returns the file that `from` names, or the newest backup there that is not after the goal.
-    pub(super) fn find(from: &Location, goal: Goal, s3: &S3Options) -> anyhow::Result<Self> {
-        let option = goal.option();
-        let needs_directory =
-            || format!("{option} chooses among several backups; {from} is a file");
-        match from {
-            Location::Directory(path) => {
-                let metadata = path.metadata().with_context(|| format!("cannot open {from}"))?;
-                if metadata.is_dir() {
-                    let file = choose(&Directory::new(path.clone()), from, goal)?;
-                    return Ok(Self {
-                        is_chosen: true,
-                        ..Self::local(path.join(file.name()), file.bytes)
-                    });
-                }
-                ensure!(goal == Goal::Newest, needs_directory());
-                Ok(Self::local(path.clone(), metadata.len()))
+/// Returns the directory or bucket of `from`, and the name of the file in it if `from` names one.
+pub(super) fn open_target(
+    from: &Location,
+    s3: &S3Options,
+) -> anyhow::Result<(Box<dyn Target>, Option<String>)> {
+    match from {
+        Location::Directory(path) => {
+            if path.metadata().with_context(|| format!("cannot open {from}"))?.is_dir() {
+                return Ok((Box::new(Directory::new(path.clone())), None));
             }
-            Location::S3 { bucket, prefix } => {
-                let (parent, last) = prefix.rsplit_once('/').unwrap_or(("", prefix));
-                let is_file = BackupFile::parse(last, 0).is_some();
-                ensure!(!is_file || goal == Goal::Newest, needs_directory());
-                let target = Bucket::new(bucket, if is_file { parent } else { prefix }, s3)?;
-                let (file, shown) = if is_file {
-                    let file = target.list()?.into_iter().find(|file| file.name() == last);
-                    (file.with_context(|| format!("there is no backup {from}"))?, from.to_string())
-                } else {
-                    let file = choose(&target, from, goal)?;
-                    (file, format!("{from}/{}", file.name()))
-                };
-                let target = Box::new(target);
-                Ok(Self {
-                    shown,
-                    target,
-                    is_chosen: !is_file,
-                    name: file.name(),
-                    bytes: file.bytes,
-                    path: None,
-                })
-            }
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            Ok((Box::new(Directory::new(path.parent().unwrap_or(path).to_owned())), Some(name)))
+        }
+        Location::S3 { bucket, prefix } => {
+            let (parent, last) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+            let name = BackupFile::parse(last, 0).map(|_| last.to_owned());
+            let prefix = if name.is_some() { parent } else { prefix };
+            Ok((Box::new(Bucket::new(bucket, prefix, s3)?), name))
         }
     }
+}
 
-    fn local(path: PathBuf, bytes: u64) -> Self {
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let target = Box::new(Directory::new(path.parent().unwrap_or(&path).to_owned()));
-        Self {
-            shown: super::quoted(&path),
-            target,
-            is_chosen: false,
-            name,
-            bytes,
-            path: Some(path),
-        }
+impl BackupSource {
+    /// Returns the file that `from` names, or the backup there that fits the goal.
+    pub(super) fn find(
+        from: &Location,
+        arguments: &Arguments,
+        s3: &S3Options,
+    ) -> anyhow::Result<Self> {
+        let (target, named) = open_target(from, s3)?;
+        let listing = match (Listing::read(&*target, None), from) {
+            // A file can be restored whatever its directory permits.
+            (Err(_), Location::Directory(_)) if named.is_some() => Listing::default(),
+            (listing, _) => listing.with_context(|| format!("cannot read {from}"))?,
+        };
+        let revisions = Catalog::new(&listing, now()).ranges.into_iter().map(|it| it.revision);
+        let (highest_revision, is_chosen) = (revisions.max().unwrap_or(0), named.is_none());
+        let (name, time) = if let Some(name) = named {
+            let option = arguments.goal.option();
+            ensure!(
+                arguments.goal == Goal::Newest,
+                "{option} chooses among several backups; {from} is a file"
+            );
+            let time = BackupFile::parse(&name, 0).map(|file| file.time);
+            (name, time)
+        } else {
+            let chosen = choice::choose(&listing, from, arguments)?;
+            (chosen.file.name(), chosen.latest)
+        };
+        let (shown, bytes, path) = match from {
+            Location::Directory(path) => {
+                let path = if is_chosen { path.join(&name) } else { path.clone() };
+                (super::quoted(&path), path.metadata().map_or(0, |it| it.len()), Some(path))
+            }
+            Location::S3 { .. } => {
+                let file = listing.backups.iter().find(|file| file.name() == name);
+                let bytes = file.with_context(|| format!("there is no backup {from}"))?.bytes;
+                (if is_chosen { format!("{from}/{name}") } else { from.to_string() }, bytes, None)
+            }
+        };
+        Ok(Self { shown, target, is_chosen, time, highest_revision, name, bytes, path })
     }
 
     pub(super) fn is_encrypted(&self) -> bool {
@@ -199,38 +213,4 @@ impl SecretKeys {
             error => anyhow!("cannot decrypt the backup: {error}; {OLDER_BACKUP_HINT}"),
         })
     }
-}
-
-/// Returns the newest backup that is not after the goal.
-fn choose(target: &dyn Target, from: &Location, goal: Goal) -> anyhow::Result<BackupFile> {
-    let all = target.list().with_context(|| format!("cannot read {from}"))?;
-    let oldest = all.last().with_context(|| {
-        format!(
-            "{from} has no backups of kvd; give the whole value of --backup-to, or a snapshot file"
-        )
-    })?;
-    let chosen = all.iter().find(|file| match goal {
-        Goal::Newest => true,
-        Goal::Time(time_ms) => file.time <= time_ms.div_euclid(1000),
-        Goal::Revision(revision) => file.revision <= revision,
-    });
-    let option = goal.option();
-    let chosen = chosen.with_context(|| {
-        format!("{option}: no backup is that old; the oldest is {}", oldest.name())
-    })?;
-    let highest = all.iter().max_by_key(|file| file.revision).unwrap_or(chosen);
-    ensure!(
-        goal != Goal::Newest || highest.revision == chosen.revision,
-        "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
-         clock was wrong; name the file to restore",
-        chosen.name(),
-        highest.name()
-    );
-    if all.iter().any(|file| file.cluster_id != chosen.cluster_id) {
-        super::print_line(&format!(
-            "{from} has backups of several clusters. This one is of {:x}.",
-            chosen.cluster_id
-        ));
-    }
-    Ok(*chosen)
 }

@@ -86,7 +86,7 @@ pub(super) const RESTORE: &str = "\
 kvd restore: start a new cluster from a backup
 
 Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME | --revision N] [--identity FILE]
-                   [--check | --output FILE] [options of kvd init]
+                   [--list | --check | --output FILE] [options of kvd init]
 
 Checks the newest backup at the place of --backup-to, applies the WAL that follows it, and makes the
 result the data of this machine's member. Given any snapshot file, it restores that file alone. The
@@ -98,19 +98,30 @@ Options:
   --time <time>
       Restore this moment, such as 2027-03-01T14:30:05+01:00, \"2027-03-01 14:30\" or \"10m ago\". A time
       without a zone is in UTC, as in the names of the files. A day or a minute stands for its end.
+      If the backups do not reach the time, a warning says how much older the data is.
   --revision <number>
       Restore the state of this revision.
+  --cluster <id>
+      Use the backups of this cluster, if several unrelated ones share the directory. Default: the
+      cluster of this machine's member.
   --identity <file>
       File with the secret key of age, for a backup that is encrypted.
+  --list
+      Only print the ranges of time and revisions that can be restored. This needs no member and no key.
   --check
       Only check the settings, the key, the checksums and the free space. The member goes on running.
+  --max-age <duration>
+      Fail if the newest moment that can be restored is older than this. For a scheduled --check.
   --output <file>
       Only write the moment to a new snapshot file, for kvutl snapshot restore or kvctl undo
       --from-backup. This needs no member.
+  --bump-revision
+      With --output: raise the file's revision as a restore does, above every revision in the backups.
 For S3, the options --backup-s3-* of kvd apply: those of this machine's member, or those given here.
 
 Examples:
-  sudo kvd restore /mnt/usb/kvd --check
+  sudo kvd restore /mnt/usb/kvd --list
+  sudo kvd restore /mnt/usb/kvd --check --max-age 1h
   sudo kvd restore /mnt/usb/kvd
   sudo kvd restore /mnt/usb/kvd --time 2027-03-01T14:30:05+01:00
   kvd restore /mnt/usb/kvd --revision 48929 --output before.db

@@ -169,6 +169,7 @@ impl Machine {
 
     /// Fails if the member could not have its ports or its directories.
     pub(super) fn check_can_start(&self, config: &Config) -> anyhow::Result<()> {
+        super::kubeadm::check_ports(self, config)?;
         self.directories(config.wal_dir.as_deref()).check()?;
         if self.is_service_running() {
             return Ok(());

@@ -5,13 +5,16 @@
 
 mod arguments;
 mod backup_source;
+mod choice;
 mod directories;
 mod etcd_nearby;
 mod help;
 mod init;
 mod join;
+mod kubeadm;
 mod machine;
 mod member_settings;
+mod outcome;
 mod replay;
 mod restore;
 mod systemd;
@@ -39,6 +42,9 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
         }
         Parsed::Run(arguments) => *arguments,
     };
+    if let Some(backup) = arguments.backup.as_ref().filter(|_| arguments.only_lists) {
+        return restore::list(&arguments, backup);
+    }
     if let Some((backup, output)) = arguments.backup.as_ref().zip(arguments.output.as_ref()) {
         return restore::to_file(&arguments, backup, output);
     }

@@ -5,14 +5,14 @@
 //! where the log says so, however long the restore takes.
 
 use std::fs::{self, DirBuilder};
-use std::io::{Cursor, IsTerminal as _, Read};
+use std::io::{Cursor, Read};
 use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use base::text::{self, Zone};
 use etcd_data::check_free_space;
 use store::disk::remove_all;
@@ -23,9 +23,11 @@ use store::snapshot::{self, Snapshot};
 
 use super::arguments::{Arguments, Goal};
 use super::backup_source::{BackupSource, LocalFile, SecretKeys};
+use super::outcome::Reached;
 use super::print_line;
 use crate::history::timeline::{self, Found, Run};
-use crate::ops::backup::log;
+use crate::ops::backup::catalog::pieces_after;
+use crate::ops::backup::listing::Listing;
 use crate::ops::backup::log::pieces::{self, Kind, LogFile, Timeline};
 
 /// Names of the folder for the pieces and the engine, and of the result.
@@ -41,50 +43,31 @@ pub(super) fn reach_goal(
     dir: &Path,
 ) -> anyhow::Result<Option<LocalFile>> {
     let (goal, revision) = (arguments.goal, backup.revision()?);
+    let time_ms = source.time.map(|time| time * 1000);
+    let backup_alone =
+        || Reached { revision, time_ms, damage: None }.check(arguments).map(|()| None);
     if !source.is_chosen || goal == Goal::Revision(revision) {
-        return Ok(None);
+        return backup_alone();
     }
     let scratch = Scratch::create(dir.join(SCRATCH_DIR))?;
     let Some(log) = FetchedLog::fetch(source, backup, arguments, &scratch.0)? else {
         print_line("No log follows this backup, so it is restored as it is.");
-        // Scripts have always got the backup before their time.
-        let asks = matches!(goal, Goal::Time(_))
-            && Timeline::of(backup).is_some()
-            && std::io::stdin().is_terminal();
-        let gap = asks.then_some("it was removed for its age, so the data is older than --time");
-        return check_reached(goal, revision, gap).map(|()| None);
+        return backup_alone();
     };
     let bytes = backup.packed_bytes()?;
     check_free_space(dir, 2 * bytes)?;
     let store = open_store(backup, &scratch.0)?;
-    let is_at_goal = log.apply(&store, goal)?;
+    let reached = log.apply(&store, goal)?;
     print_line(&format!(
         "With the log that follows it, the data has revision {}.",
         store.revision()
     ));
-    check_reached(goal, store.revision(), log.gap.as_deref().filter(|_| !is_at_goal))?;
+    Reached { time_ms: reached.time_ms.or(time_ms), ..reached }.check(arguments)?;
     let sizes = store.sizes();
     check_free_space(dir, sizes.live_bytes + sizes.history_bytes)?;
     let result = LocalFile { path: dir.join(RESULT_FILE), is_copy: true };
     snapshot::save(&store.snapshot_source(), &result.path, &mut |_| ControlFlow::Continue(()))?;
     Ok(Some(result))
-}
-
-/// Asks if less than the goal is to be restored.
-fn check_reached(goal: Goal, revision: i64, gap: Option<&str>) -> anyhow::Result<()> {
-    let why = match (gap, goal) {
-        (Some(gap), _) => format!("the log cannot be read any further: {gap}"),
-        (None, Goal::Revision(wanted)) if revision < wanted => {
-            format!("there is no log up to revision {wanted}")
-        }
-        (None, _) => return Ok(()),
-    };
-    if super::confirm(&format!("Warning: {why}.\nGo on with revision {revision}?")) == Some(true) {
-        return Ok(());
-    }
-    bail!(
-        "{why}. Nothing was changed. To restore as far as that is possible, give --revision {revision}"
-    )
 }
 
 /// A folder that is removed when this is dropped.
@@ -135,8 +118,8 @@ impl<'a> FetchedLog<'a> {
         else {
             return Ok(None);
         };
-        let files = log::list(&*source.target, timeline, index)?;
-        if !files.iter().any(|file| file.last.index == index || file.continues(index)) {
+        let files = pieces_after(&Listing::read(&*source.target, Some(timeline))?, timeline, index);
+        if files.is_empty() {
             return Ok(None);
         }
         let is_encrypted =
@@ -192,10 +175,14 @@ impl<'a> FetchedLog<'a> {
         Ok(())
     }
 
-    /// Applies the entries up to the goal. Returns false if they end before it.
-    fn apply(&self, store: &Store, goal: Goal) -> anyhow::Result<bool> {
-        let (stop, mut progress) = (self.stop_of(goal), Progress::new("Applying the log"));
-        let mut last_change_ms = None;
+    /// Applies the entries up to the goal.
+    fn apply(&self, store: &Store, goal: Goal) -> anyhow::Result<Reached> {
+        let wanted_ms = if let Goal::Time(period) = goal { Some(period.last_ms) } else { None };
+        // The clock of a machine that has just been set up may be behind.
+        let times =
+            timeline::Timeline::new(self.runs.clone(), text::now_ms().max(wanted_ms.unwrap_or(0)));
+        let (stop, mut progress) = (Stop::of(goal, &times), Progress::new("Applying the log"));
+        let (mut last_change_ms, mut latest_ms) = (None, None);
         let mut apply_all = || {
             for (number, file) in self.pieces.iter().enumerate() {
                 progress.update(number, self.pieces.len());
@@ -209,6 +196,9 @@ impl<'a> FetchedLog<'a> {
                         return Ok(());
                     }
                     ensure!(id > store.applied(), "{file} does not continue the entries before it");
+                    let time_ms =
+                        time_of(&entry).filter(|it| times.is_reliable(id.index as i64, *it));
+                    latest_ms = latest_ms.max(time_ms);
                     if store.apply_within(id, entry.input(), None)?.events.is_some() {
                         last_change_ms = time_of(&entry).filter(|time_ms| *time_ms != 0);
                     }
@@ -228,29 +218,12 @@ impl<'a> FetchedLog<'a> {
                 text::format_time(time_ms, Zone::Utc)
             ));
         }
-        Ok(stop.is_reached(store))
-    }
-
-    fn stop_of(&self, goal: Goal) -> Stop {
-        let time_ms = match goal {
-            Goal::Newest => return Stop::Never,
-            Goal::Revision(revision) => return Stop::AtRevision(revision),
-            Goal::Time(time_ms) => time_ms,
-        };
-        // The clock of a machine that has just been set up may be behind.
-        let now_ms = text::now_ms().max(time_ms);
-        match timeline::Timeline::new(self.runs.clone(), now_ms).find(time_ms) {
-            Found::Within(run) => Stop::InRun { first: run.first, time_ms },
-            Found::Between { earlier, later, undated } => {
-                if undated > 0 {
-                    print_line(&format!(
-                        "Warning: the next {undated} commands have no reliable time, and are left out; \
-                         --revision can reach them."
-                    ));
-                }
-                Stop::After { index: earlier.unwrap_or(0), has_later: later.is_some() }
-            }
-        }
+        let is_at_goal = stop.is_reached(store);
+        Ok(Reached {
+            revision: store.revision(),
+            time_ms: wanted_ms.filter(|_| is_at_goal).or(latest_ms),
+            damage: self.gap.clone().filter(|_| !is_at_goal),
+        })
     }
 }
 
@@ -272,6 +245,26 @@ enum Stop {
 }
 
 impl Stop {
+    fn of(goal: Goal, times: &timeline::Timeline) -> Self {
+        let time_ms = match goal {
+            Goal::Newest => return Self::Never,
+            Goal::Revision(revision) => return Self::AtRevision(revision),
+            Goal::Time(period) => period.last_ms,
+        };
+        match times.find(time_ms) {
+            Found::Within(run) => Self::InRun { first: run.first, time_ms },
+            Found::Between { earlier, later, undated } => {
+                if undated > 0 {
+                    print_line(&format!(
+                        "Warning: the next {undated} commands have no reliable time, and are left out; \
+                         --revision can reach them."
+                    ));
+                }
+                Self::After { index: earlier.unwrap_or(0), has_later: later.is_some() }
+            }
+        }
+    }
+
     /// True if the entry with this index and time is not to be applied.
     fn is_before(self, store: &Store, index: i64, entry_ms: Option<i64>) -> bool {
         match self {

@@ -19,13 +19,15 @@ use store::mvcc::StoreOptions;
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
 use super::arguments::Arguments;
-use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT};
+use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT, open_target};
 use super::directories::{check_writable, nearest_existing};
 use super::machine::Machine;
-use super::{init, member_settings, print_line, replay};
+use super::{choice, init, member_settings, print_line, replay};
 use crate::config::settings::Settings;
 use crate::config::{Config, Location, S3Options};
+use crate::ops::backup::listing::Listing;
 use crate::ops::backup::targets::{Directory, Target as _};
+use crate::replica::records::now;
 
 /// Directory in the data directory in which the new data is built.
 const STAGING_DIR: &str = "restoring";
@@ -53,7 +55,7 @@ fn prepare(
     let settings = member_settings::merge(arguments, machine, &address)?;
     let config = member_settings::check(&settings)?;
     check_is_no_data_dir(from, &config)?;
-    let source = BackupSource::find(from, arguments.goal, &S3Options::parse(&settings)?)?;
+    let source = BackupSource::find(from, arguments, &S3Options::parse(&settings)?)?;
     Ok((settings, config, source))
 }
 
@@ -71,7 +73,7 @@ pub(super) fn replace_data(
     machine.stop_service()?;
     let staging_dir = machine.data_dir.join(STAGING_DIR);
     remove_all(&staging_dir).with_context(|| format!("cannot remove {}", staging_dir.display()))?;
-    let revision = snapshot.revision()?.max(old_revision(machine));
+    let revision = snapshot.revision()?.max(old_revision(machine)).max(source.highest_revision);
     let keys = build(&snapshot, revision, &staging_dir, &config)
         .map_err(|error| anyhow!("{error:#}. The member is stopped, and its data is unchanged"))?;
     // In the foreground, the member replaces this process, and nothing is dropped then.
@@ -186,25 +188,50 @@ fn damaged(error: &dyn Display) -> anyhow::Error {
     anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER_BACKUP_HINT}.")
 }
 
-/// `--output`. It works on any machine, and changes nothing else.
-pub(super) fn to_file(arguments: &Arguments, from: &Location, output: &Path) -> anyhow::Result<()> {
-    let s3 = match from {
+/// Returns the options for S3 of a command that needs no member: those given, or those of this machine's.
+fn s3_options(arguments: &Arguments, from: &Location) -> anyhow::Result<S3Options> {
+    Ok(match from {
         Location::Directory(_) => S3Options::parse(&arguments.settings)?,
         Location::S3 { .. } => {
             let machine = Machine::examine(arguments)?;
             let address = init::own_address(arguments, &machine)?;
             S3Options::parse(&member_settings::merge(arguments, &machine, &address)?)?
         }
-    };
+    })
+}
+
+/// `--list`. It reads only the names of files, so it needs no key.
+pub(super) fn list(arguments: &Arguments, from: &Location) -> anyhow::Result<()> {
+    let (target, named) = open_target(from, &s3_options(arguments, from)?)?;
+    ensure!(named.is_none(), "--list needs the directory of --backup-to; {from} is a file");
+    let listing = Listing::read(&*target, None).with_context(|| format!("cannot read {from}"))?;
+    let mut catalog = choice::catalog(&listing, from, now())?;
+    catalog.ranges.retain(|range| arguments.cluster_id.is_none_or(|id| id == range.cluster_id()));
+    print_line(&choice::table(&catalog));
+    Ok(())
+}
+
+/// `--output`. It works on any machine, and changes nothing else.
+pub(super) fn to_file(arguments: &Arguments, from: &Location, output: &Path) -> anyhow::Result<()> {
+    let s3 = s3_options(arguments, from)?;
     let (output, shown) = (std::path::absolute(output)?, super::quoted(output));
     ensure!(!output.exists(), "{shown} exists; give --output a new file");
     let dir = output.parent().context("--output needs the name of a file")?;
     check_writable("--output", dir)?;
-    let source = BackupSource::find(from, arguments.goal, &s3)?;
+    let source = BackupSource::find(from, arguments, &s3)?;
     print_line(&format!("Reading {}.", source.shown));
     let scratch =
         replay::Scratch::create(dir.join(format!("kvd-restore-{:x}", rand::random::<u64>())))?;
-    let (file, snapshot) = open_goal(arguments, &source, &scratch.0)?;
+    let (mut file, snapshot) = open_goal(arguments, &source, &scratch.0)?;
+    let mut revision = snapshot.revision()?;
+    if arguments.bumps_revision {
+        revision =
+            revision.max(source.highest_revision).saturating_add_unsigned(RESTORE_REVISION_BUMP);
+        let (bumped, path) =
+            (WithBumpedRevision::new(&snapshot, revision), scratch.0.join("bumped.db"));
+        store::snapshot::save(&bumped, &path, &mut |_| ControlFlow::Continue(()))?;
+        file = LocalFile { path, is_copy: true };
+    }
     let copy = || {
         let mut new = fs::File::options().write(true).create_new(true).mode(0o600).open(&output)?;
         std::io::copy(&mut store::snapshot::open_given(&file.path)?, &mut new)?;
@@ -213,7 +240,7 @@ pub(super) fn to_file(arguments: &Arguments, from: &Location, output: &Path) -> 
     let written =
         if file.is_copy { fs::rename(&file.path, &output).map_err(Into::into) } else { copy() };
     written.with_context(|| format!("cannot write {shown}"))?;
-    print_line(&format!("{shown} has revision {}.", snapshot.revision()?));
+    print_line(&format!("{shown} has revision {revision}."));
     Ok(())
 }
 

@@ -162,6 +162,13 @@ pub static BACKUPS: &[OptionSpec] = &[
          turns that off. Default: 10s, and 1m for S3.",
     ),
     option(
+        "backup-window",
+        Duration,
+        "24h",
+        "How far back any second can be restored. The backups and the WAL that this needs are kept, \
+         whatever the --backup-keep-* options say.",
+    ),
+    option(
         "backup-keep-hourly",
         Integer(0, 200),
         "4",

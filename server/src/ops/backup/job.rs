@@ -1,4 +1,4 @@
-//! Makes one backup: copies a snapshot file to the target, checks the copy, and removes old backups. Runs
+//! Makes one backup: copies a snapshot file to the target, checks the copy, and removes old files. Runs
 //! on a thread that may wait for disks and servers.
 
 use std::path::PathBuf;
@@ -7,10 +7,13 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use super::content::Content;
-use super::files::{self, BackupFile};
+use super::files::BackupFile;
+use super::listing::Listing;
 use super::log::pieces::{Kind, LogFile};
+use super::records;
+use super::retention::{Retention, Verdict};
 use super::targets::{Bucket, Directory, Target};
-use crate::config::{BackupConfig, BackupsKept, Location};
+use crate::config::{BackupConfig, Location};
 use crate::raft::Identity;
 use crate::replica::records::now;
 use crate::storage::snapshots::Snapshots;
@@ -26,8 +29,7 @@ pub(super) struct Job {
     pub(super) mount_point: Option<PathBuf>,
     /// Bytes that stay free on the member's own disk.
     pub(super) reserve: u64,
-    /// Number of the newest backups that stay, whatever the options say.
-    pub(super) spared: usize,
+    pub(super) retention: Retention,
 }
 
 pub(super) struct JobResult {
@@ -48,7 +50,8 @@ impl Job {
                     Directory::new(path).with_reserve(self.snapshots.space(), self.reserve);
                 let mount_point = directory.mount_point(self.mount_point.as_deref())?;
                 let used_bytes = self.store_handle.load().used_bytes();
-                directory.prepare(self.identity.member_id, used_bytes)?;
+                let prepare = || directory.prepare(self.identity.member_id, used_bytes);
+                prepare().or_else(|_| self.remove_old_log(&directory).and_then(|()| prepare()))?;
                 Ok(JobResult { mount_point: Some(mount_point), ..self.copy_to(&directory)? })
             }
             Location::S3 { bucket, prefix } => {
@@ -60,7 +63,7 @@ impl Job {
     }
 
     fn copy_to(self, target: &dyn Target) -> anyhow::Result<JobResult> {
-        let Job { store_handle, snapshots, config, identity, spared, .. } = self;
+        let Job { store_handle, snapshots, config, identity, retention, .. } = self;
         let snapshot = snapshots.open_current(&store_handle.load())?;
         let snapshot = snapshot.context("the member's own disk has no room for a snapshot file")?;
         // After the snapshot, so that the backup has no change of a later time.
@@ -74,42 +77,41 @@ impl Job {
             bytes: 0,
             is_encrypted: content.is_encrypted(),
         };
-        file.bytes = target.add(&file.name(), identity.member_id, &mut content)?;
-        if let Some(timeline) = content.timeline.filter(|_| config.log_interval.is_some()) {
-            let mark = LogFile { last: content.applied, kind: Kind::Backup { time } };
+        // Before the backup, so that no reader finds that without its mark.
+        let timeline = content.timeline.filter(|_| config.log_interval.is_some());
+        let mark = timeline.map(|timeline| {
+            let kind = Kind::Backup { time, cluster_id: Some(identity.cluster_id) };
+            let path = timeline.path(&LogFile { last: content.applied, kind });
             let created = target.create_folder(&timeline.folder());
-            if let Err(error) =
-                created.and_then(|()| target.put(&timeline.path(&mark), identity.member_id, &[]))
-            {
+            if let Err(error) = created.and_then(|()| target.put(&path, identity.member_id, &[])) {
                 tracing::warn!("the log may not follow the new backup: {error:#}");
             }
-        }
+            path
+        });
+        let added = target.add(&file.name(), identity.member_id, &mut content);
+        file.bytes = added.inspect_err(|_| drop(remove_all(target, mark.as_slice())))?;
         let shown = format!("{}/{}", config.location, file.name());
         tracing::info!(file = %shown, bytes = file.bytes, "made and checked a backup");
-        Ok(remove_old(target, config.keep, spared, file))
+        let (files, removed) = match Listing::read(target, None) {
+            Ok(listing) => {
+                let Verdict { kept, expired } = retention.apply(&listing, file);
+                (kept, remove_all(target, &expired))
+            }
+            Err(error) => (vec![file], Err(error)),
+        };
+        Ok(JobResult { mount_point: None, files, removal_error: removed.err() })
+    }
+
+    /// Old files are otherwise removed only after a backup, for which a full disk would never have room.
+    fn remove_old_log(&self, target: &dyn Target) -> anyhow::Result<()> {
+        let Some(timeline) = records::timeline(&self.store_handle.load()).value else {
+            return Ok(());
+        };
+        let listing = Listing::read(target, Some(timeline))?;
+        remove_all(target, &self.retention.make_room(&listing, timeline, now()))
     }
 }
 
-/// Removes the backups of the cluster that are not kept, and reports the others. Those with a later time
-/// or a higher revision than the new one stay and do not count: one of the clocks was wrong, or they are
-/// of an earlier cluster with the same ID.
-fn remove_old(target: &dyn Target, keep: BackupsKept, spared: usize, new: BackupFile) -> JobResult {
-    let mut result = JobResult { mount_point: None, files: Vec::new(), removal_error: None };
-    let mut files = target.list().unwrap_or_else(|error| {
-        result.removal_error = Some(error);
-        Vec::new()
-    });
-    files.retain(|file| file.cluster_id == new.cluster_id && file.time <= new.time);
-    files.retain(|file| file.revision <= new.revision && file.name() != new.name());
-    // The list of a server may not have the new object yet.
-    files.insert(0, new);
-    let kept = files::to_keep(&files, keep);
-    for (position, file) in files.into_iter().enumerate() {
-        if kept.contains(&position) || position < spared {
-            result.files.push(file);
-        } else if let Err(error) = target.remove(&file.name()) {
-            result.removal_error.get_or_insert(error.context(file.name()));
-        }
-    }
-    result
+fn remove_all(target: &dyn Target, paths: &[String]) -> anyhow::Result<()> {
+    paths.iter().try_for_each(|path| target.remove(path).with_context(|| path.clone()))
 }

@@ -5,7 +5,8 @@
 //! makes it, and reports the result. The leader claims later than the others. A member whose attempt has
 //! failed pauses, so that another one tries, and then tries again.
 //!
-//! Between two backups, the [log] follows.
+//! Between two backups, the [log] follows. The [catalog] says what a target can restore, and
+//! [retention] what stays there.
 //!
 //! A client may also [request](BackupTask::back_up_now) a backup from a member. That needs no claim.
 //!
@@ -15,11 +16,14 @@
 //! - Older backups are removed only after that, and only those of this cluster.
 //! - The store does not wait for the target, which may hang: the copy is made from a snapshot file.
 
+pub mod catalog;
 mod content;
 pub mod files;
 mod job;
+pub mod listing;
 pub mod log;
 pub mod records;
+mod retention;
 pub mod targets;
 
 use std::sync::Arc;
@@ -32,6 +36,7 @@ use tokio::time::{sleep, timeout};
 
 use self::log::pieces::Timeline;
 use self::records::{Claim, Report};
+use self::retention::Retention;
 use crate::config::BackupConfig;
 use crate::consensus::Unavailable;
 use crate::limits::BACKUP_TIMEOUT;
@@ -197,7 +202,7 @@ impl BackupTask {
             identity: self.identity,
             mount_point: before.mount_point.clone(),
             reserve: self.replica.disk().low_bytes(),
-            spared,
+            retention: Retention { keep: self.config.keep, window: self.config.window, spared },
         };
         let mut task = tokio::task::spawn_blocking(move || job.run());
         let result = match timeout(BACKUP_TIMEOUT, &mut task).await {

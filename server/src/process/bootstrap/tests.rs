@@ -127,7 +127,8 @@ fn errors_explain_an_invalid_initial_cluster() {
         (
             "--initial-cluster a=http://127.0.0.1:11 --initial-cluster-state existing",
             "--initial-cluster: it lists only this member; to join a cluster, list all its \
-             members as `kvctl member add` prints them",
+             members as `kvctl member add` prints them. If this member has lost its data and is the \
+             only one, restore a backup (kvd restore --help)",
         ),
     ] {
         assert_eq!(error_text(origin(&config("a", A, flags), None, false, no_peers())), want);

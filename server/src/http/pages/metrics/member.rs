@@ -7,7 +7,7 @@ use base::panics;
 use proto::etcdserverpb::AlarmType;
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
-use crate::ops::backup::records;
+use crate::ops::backup::{BackupState, records};
 use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
@@ -33,6 +33,7 @@ pub struct MemberMetrics {
     pub sets_local_ip: bool,
     /// None: this member makes no backups.
     pub backup_interval: Option<Duration>,
+    pub backup_state: Arc<BackupState>,
     pub unhealthy_while_defragmenting: bool,
     pub monitor: Arc<MonitorState>,
     /// None: this member does not renew its certificate.
@@ -130,6 +131,22 @@ impl MemberMetrics {
         let newest = records::newest_backup(&store).unwrap_or(0).unsigned_abs();
         let help = "Time of the newest checked backup of any member; 0 if there is none.";
         text.gauge("kvd_backup_last_success_timestamp_seconds", help, newest);
+        if let Some(stretch) = *panics::lock(&self.backup_state.stretch) {
+            let help = "Start of the time of which this member's target can restore any second.";
+            text.gauge(
+                "kvd_backup_restorable_from_timestamp_seconds",
+                help,
+                stretch.from.unsigned_abs(),
+            );
+            let help = "End of the time of which this member's target can restore any second.";
+            text.gauge(
+                "kvd_backup_restorable_until_timestamp_seconds",
+                help,
+                stretch.until.unsigned_abs(),
+            );
+            let help = "1 if this member's target has a gap within --backup-window.";
+            text.gauge("kvd_backup_window_gap", help, u64::from(stretch.follows_gap));
+        }
         let failed = &METRICS.disk.failed_backups;
         text.counter("kvd_backup_failures_total", "Backups of this member that failed.", failed);
         let report = records::report(&store, self.identity.member_id).value;

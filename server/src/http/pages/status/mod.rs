@@ -104,6 +104,7 @@ fn render(cluster: &ClusterSurvey, own_id: u64, changes: Option<Markup>) -> Mark
                         h1 { "kvd: " (state) }
                         p { (survey.headline()) }
                         p { "last good backup: " (survey.last_backup().unwrap_or("none are scheduled".into())) }
+                        @if let Some(restorable) = survey.restorable() { p { "restorable: " (restorable) } }
                     }
                     (figures::chart("Writes a second", "", &writes))
                 }

@@ -1,10 +1,17 @@
 //! The files in which the log follows the backups. They are in the folder `kvd-log-TIMELINE`.
 //!
 //! ```text
-//! 000000005120-t3-backup-1803880800    empty: the backup of this time ends with entry 5120, of term 3
-//! 000000005188-t3-from-5121            a piece: the entries 5121 to 5188; with `.age` if it is encrypted
+//! 000000005120-t3-backup-1803880800-8a3c41f07b22d9e5
+//!     The mark of a backup, an empty file: cluster 8a3c... made it at this time, and it ends with entry
+//!     5120, of term 3.
+//! w0000000/000000005188-t3-from-5121-1803880810-r4893
+//!     A piece with the entries 5121 to 5188. Its latest command has this time, and it ends at revision
+//!     4893. The name ends with `.age` if the piece is encrypted.
 //! ```
 //! Names sort by their last entry. A piece is one frame of `storage/frame.rs`.
+//!
+//! In the first format, names end after their fourth part, and the pieces are not in subfolders. A folder may
+//! have files of both formats.
 
 use std::fmt;
 
@@ -15,15 +22,23 @@ use store::LogId;
 use store::mvcc::RECORDS;
 use store::snapshot::Snapshot;
 
-use crate::ops::backup::files::ENCRYPTED_SUFFIX;
+use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
 use crate::storage::frame;
 
 /// The replicated record that has the [`Timeline`].
 pub const TIMELINE_RECORD: &str = "backup/timeline";
 
+/// Start of the name of each timeline's folder.
+pub const FOLDER_PREFIX: &str = "kvd-log-";
+
+/// Indexes whose pieces share a subfolder. A folder on FAT has room for about 10,900 names of this length.
+const SUBFOLDER_INDEXES: u64 = 8192;
+
 /// Names one sequence of log entries. A cluster that is restored or forced has a new one, because it gives
 /// other entries the same indexes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize,
+)]
 pub struct Timeline(pub u64);
 
 impl Timeline {
@@ -34,11 +49,27 @@ impl Timeline {
     }
 
     pub fn folder(self) -> String {
-        format!("kvd-log-{:016x}", self.0)
+        format!("{FOLDER_PREFIX}{:016x}", self.0)
+    }
+
+    /// Returns the folder that has the file, relative to the target.
+    pub fn folder_of(self, file: &LogFile) -> String {
+        match file.piece_end() {
+            Some(_) => format!("{}/w{:07}", self.folder(), file.last.index / SUBFOLDER_INDEXES),
+            None => self.folder(),
+        }
     }
 
     pub fn path(self, file: &LogFile) -> String {
-        format!("{}/{file}", self.folder())
+        format!("{}/{file}", self.folder_of(file))
+    }
+
+    /// The inverse of [`Self::path`].
+    pub fn parse_path(path: &str) -> Option<(Self, LogFile)> {
+        let (number, rest) = path.strip_prefix(FOLDER_PREFIX)?.split_once('/')?;
+        let timeline = Self(u64::from_str_radix(number, 16).ok()?);
+        let file = LogFile::parse(rest.rsplit('/').next()?)?;
+        (timeline.path(&file) == path).then_some((timeline, file))
     }
 }
 
@@ -48,52 +79,72 @@ pub struct LogFile {
     pub kind: Kind,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Times are Unix times in seconds. The optional fields are `None` in the first format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The mark of the backup with this Unix time in seconds.
-    Backup {
-        time: i64,
-    },
-    Piece {
-        first: u64,
-        is_encrypted: bool,
-    },
+    Piece { first: u64, is_encrypted: bool, end: Option<PieceEnd> },
+    Backup { time: i64, cluster_id: Option<u64> },
+}
+
+/// Each field is 0 if the member that wrote the piece did not know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PieceEnd {
+    pub time: i64,
+    pub revision: i64,
 }
 
 impl LogFile {
-    pub fn parse(name: &str) -> Option<Self> {
+    fn parse(name: &str) -> Option<Self> {
         let plain = name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name);
-        let [index, term, kind, number] = plain.split('-').collect::<Vec<_>>()[..] else {
-            return None;
-        };
+        let parts: Vec<&str> = plain.split('-').collect();
+        let [index, term, kind, number, more @ ..] = &parts[..] else { return None };
         let last =
             LogId { index: index.parse().ok()?, term: term.strip_prefix('t')?.parse().ok()? };
-        let kind = match kind {
-            "backup" => Kind::Backup { time: number.parse().ok()? },
-            _ => Kind::Piece { first: number.parse().ok()?, is_encrypted: plain != name },
+        let kind = if *kind == "backup" {
+            let cluster_id = more.first().and_then(|id| u64::from_str_radix(id, 16).ok());
+            Kind::Backup { time: number.parse().ok()?, cluster_id }
+        } else {
+            let end = || {
+                let revision = more.get(1)?.strip_prefix('r')?.parse().ok()?;
+                Some(PieceEnd { time: more[0].parse().ok()?, revision })
+            };
+            Kind::Piece { first: number.parse().ok()?, is_encrypted: plain != name, end: end() }
         };
-        Some(Self { last, kind }).filter(|file| file.to_string() == name)
+        Some(Self { last, kind })
     }
 
-    /// Returns a text that sorts before the names of all files that end with this entry or a later one.
-    pub fn before(index: u64) -> String {
-        format!("{index:012}")
+    pub fn is_piece(&self) -> bool {
+        matches!(self.kind, Kind::Piece { .. })
+    }
+
+    /// `None` for a mark, and for a piece of the first format.
+    pub fn piece_end(&self) -> Option<PieceEnd> {
+        if let Kind::Piece { end, .. } = self.kind { end } else { None }
     }
 
     /// True if this is a piece with the entry that follows `index`.
     pub fn continues(&self, index: u64) -> bool {
         matches!(self.kind, Kind::Piece { first, .. } if first <= index + 1 && index < self.last.index)
     }
+
+    pub fn is_mark_of(&self, backup: &BackupFile) -> bool {
+        matches!(self.kind, Kind::Backup { time, cluster_id }
+            if time == backup.time && cluster_id.is_none_or(|id| id == backup.cluster_id))
+    }
 }
 
 impl fmt::Display for LogFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-t{}-", Self::before(self.last.index), self.last.term)?;
+        write!(f, "{:012}-t{}-", self.last.index, self.last.term)?;
         match self.kind {
-            Kind::Backup { time } => write!(f, "backup-{time}"),
-            Kind::Piece { first, is_encrypted: false } => write!(f, "from-{first}"),
-            Kind::Piece { first, is_encrypted: true } => {
-                write!(f, "from-{first}{ENCRYPTED_SUFFIX}")
+            Kind::Backup { time, cluster_id: None } => write!(f, "backup-{time}"),
+            Kind::Backup { time, cluster_id: Some(id) } => write!(f, "backup-{time}-{id:x}"),
+            Kind::Piece { first, is_encrypted, end } => {
+                write!(f, "from-{first}")?;
+                if let Some(PieceEnd { time, revision }) = end {
+                    write!(f, "-{time}-r{revision}")?;
+                }
+                f.write_str(if is_encrypted { ENCRYPTED_SUFFIX } else { "" })
             }
         }
     }
@@ -141,4 +192,41 @@ pub fn decode(
         "it has other entries than its name says"
     );
     Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_paths_of_both_formats_are_recognized_and_no_others() {
+        for (path, is_known) in [
+            ("000000005120-t3-backup-1803880800", true),
+            ("000000005120-t3-backup-1803880800-8a3c", true),
+            ("000000005188-t3-from-5121.age", true),
+            ("w0000000/000000008191-t3-from-5121-1803880810-r4893", true),
+            ("w0000001/000000008192-t3-from-5121-0-r0.age", true),
+            ("w0000000/000000008192-t3-from-5121-1803880810-r4893", false),
+            ("000000005188-t3-from-5121-1803880810-r4893", false),
+            ("000000005188-t3-from-5121-copy", false),
+            ("w0000000/8a3c.unfinished", false),
+        ] {
+            let parsed = Timeline::parse_path(&format!("{}/{path}", Timeline(7).folder()));
+            assert_eq!(
+                parsed.map(|(timeline, _)| timeline),
+                is_known.then_some(Timeline(7)),
+                "{path}"
+            );
+        }
+    }
+
+    /// A folder on FAT has 65,536 slots. A name takes one, and one more for each 13 characters.
+    #[test]
+    fn a_full_subfolder_fits_on_fat() {
+        let end = Some(PieceEnd { time: 9_999_999_999, revision: 999_999_999_999 });
+        let kind = Kind::Piece { first: 999_999_999_999, is_encrypted: true, end };
+        let name = LogFile { last: LogId { term: 999_999, index: 999_999_999_999 }, kind };
+        let slots = 1 + name.to_string().len().div_ceil(13) as u64;
+        assert!(slots * SUBFOLDER_INDEXES < 65_536, "{slots}");
+    }
 }

@@ -60,10 +60,31 @@ impl Directory {
         let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(self.reserve);
         ensure!(
             free >= bytes,
-            "its disk is full: {} are free for backups, and one has {}; free some space, or keep fewer backups",
+            "its disk is full: {} are free for backups, and one has {}; free some space, keep fewer backups, or shorten --backup-window",
             humanize_bytes(free),
             humanize_bytes(bytes)
         );
+        Ok(())
+    }
+
+    fn collect_paths(&self, folder: &str, start: &str, paths: &mut Vec<String>) -> io::Result<()> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        let entries = match fs::read_dir(self.path.join(folder)) {
+            // Another member may have removed it meanwhile.
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            let path = format!("{folder}/{}", entry.file_name().to_string_lossy());
+            if *path < *start && !start.starts_with(&path) {
+                continue;
+            }
+            match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                true => self.collect_paths(&path, start, paths)?,
+                false => paths.push(path),
+            }
+        }
         Ok(())
     }
 
@@ -108,13 +129,20 @@ impl Target for Directory {
         // Not in steps: another machine may be reading it from a shared directory.
         match fs::remove_file(self.path.join(name)) {
             // Another member may share the directory.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => Ok(removed?),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
         }
+        if let Some((subfolder, _)) = name.rsplit_once('/').filter(|(it, _)| it.contains('/')) {
+            // This fails until the subfolder is empty.
+            let _ = fs::remove_dir(self.path.join(subfolder));
+        }
+        Ok(())
     }
 
     fn create_folder(&self, folder: &str) -> anyhow::Result<()> {
-        match DirBuilder::new().mode(0o700).create(self.path.join(folder)) {
+        let path = self.path.join(folder);
+        let sync_parent = |()| File::open(path.parent().unwrap_or(&path))?.sync_all();
+        match DirBuilder::new().mode(0o700).create(&path).and_then(sync_parent) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             created => created.with_context(|| format!("cannot create the folder {folder}")),
         }
@@ -145,12 +173,23 @@ impl Target for Directory {
         write().with_context(|| format!("cannot write to {}", folder.display()))
     }
 
-    fn names_after(&self, folder: &str, start: &str) -> anyhow::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(self.path.join(folder))? {
-            names.extend(entry?.file_name().into_string().ok().filter(|name| **name > *start));
+    fn paths(&self, prefix: &str, start: &str) -> anyhow::Result<Vec<String>> {
+        let (mut paths, mut denied) = (Vec::new(), None);
+        for entry in fs::read_dir(&self.path)? {
+            let Ok(name) = entry?.file_name().into_string() else { continue };
+            if !name.starts_with(prefix) {
+                continue;
+            }
+            let listed = self.collect_paths(&name, start, &mut paths);
+            let is_denied =
+                listed.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied);
+            match listed.with_context(|| format!("cannot read the folder {name}")) {
+                Err(error) if is_denied => denied = Some(error),
+                listed => listed?,
+            }
         }
-        Ok(names)
+        // Beside folders that can be read, that of another cluster may belong to another user.
+        denied.filter(|_| paths.is_empty()).map_or(Ok(paths), Err)
     }
 }
 

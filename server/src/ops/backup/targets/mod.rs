@@ -6,6 +6,7 @@ mod mounts;
 mod s3;
 
 use std::io::Read;
+use std::path::Path;
 
 pub use self::directory::Directory;
 pub use self::s3::Bucket;
@@ -23,6 +24,7 @@ pub trait Target {
 
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read>>;
 
+    /// Removes a file, and the subfolder of the log that it leaves empty.
     fn remove(&self, name: &str) -> anyhow::Result<()>;
 
     fn create_folder(&self, folder: &str) -> anyhow::Result<()>;
@@ -30,22 +32,26 @@ pub trait Target {
     /// Writes a small file in a folder. It appears whole or not at all.
     fn put(&self, path: &str, member_id: u64, content: &[u8]) -> anyhow::Result<()>;
 
-    /// Returns the names in a folder, at least those that sort after `start`.
-    fn names_after(&self, folder: &str, start: &str) -> anyhow::Result<Vec<String>>;
+    /// Returns the paths of the files below the folders whose names begin with `prefix`. It may leave out
+    /// those that sort before `start`.
+    fn paths(&self, prefix: &str, start: &str) -> anyhow::Result<Vec<String>>;
 }
 
 /// Returns a member's target for the log. It leaves `reserve` bytes free on the member's own disk, and
-/// `backup_bytes` on any.
+/// `backup_bytes` on any. `mount_point` is that of the last backup.
 pub fn open(
     config: &BackupConfig,
+    mount_point: Option<&Path>,
     space: &Space,
     reserve: u64,
     backup_bytes: u64,
 ) -> anyhow::Result<Box<dyn Target>> {
     Ok(match &config.location {
-        Location::Directory(path) => Box::new(
-            Directory::new(path.clone()).with_reserve(space, reserve).leaving(backup_bytes),
-        ),
+        Location::Directory(path) => {
+            let directory = Directory::new(path.clone());
+            directory.mount_point(mount_point)?;
+            Box::new(directory.with_reserve(space, reserve).leaving(backup_bytes))
+        }
         Location::S3 { bucket, prefix } => Box::new(Bucket::new(bucket, prefix, &config.s3)?),
     })
 }

@@ -17,6 +17,7 @@ use base64::prelude::BASE64_STANDARD;
 use http::header::ETAG;
 use http::{Request, Response};
 use md5::{Digest as _, Md5};
+use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::{Agent, Body};
 
@@ -88,22 +89,20 @@ impl Bucket {
 
     /// Returns the names and sizes of the objects that may be backups.
     fn objects(&self) -> anyhow::Result<Vec<(String, u64)>> {
-        self.objects_with(files::NAME_PREFIX, None)
+        let mut action = self.listing(files::NAME_PREFIX);
+        action.with_delimiter("/");
+        let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
+        Ok(self.all_pages(action)?.iter().map(|(key, bytes)| (name(key), *bytes)).collect())
     }
 
-    /// Returns the names and sizes of the objects with a prefix, but not below a further slash. A server may
-    /// leave out those up to `start`.
-    fn objects_with(
-        &self,
-        prefix: &str,
-        start: Option<&str>,
-    ) -> anyhow::Result<Vec<(String, u64)>> {
+    fn listing(&self, prefix: &str) -> ListObjectsV2<'_> {
         let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
         action.with_prefix(self.key(prefix));
-        if let Some(start) = start {
-            action.with_start_after(self.key(start));
-        }
-        action.with_delimiter("/");
+        action
+    }
+
+    /// Returns the key and the size of each object.
+    fn all_pages(&self, mut action: ListObjectsV2<'_>) -> anyhow::Result<Vec<(String, u64)>> {
         let (mut sizes, mut tokens) = (Vec::new(), BTreeSet::new());
         loop {
             let page = match self.send(&action, &[]) {
@@ -288,10 +287,14 @@ impl Target for Bucket {
             .map(drop)
     }
 
-    fn names_after(&self, folder: &str, start: &str) -> anyhow::Result<Vec<String>> {
-        let objects =
-            self.objects_with(&format!("{folder}/"), Some(&format!("{folder}/{start}")))?;
-        Ok(objects.into_iter().map(|(name, _)| name).collect())
+    fn paths(&self, prefix: &str, start: &str) -> anyhow::Result<Vec<String>> {
+        let mut action = self.listing(prefix);
+        if !start.is_empty() {
+            action.with_start_after(self.key(start));
+        }
+        // The server may have encoded the part of the key before it.
+        let path = |(key, _): &(String, u64)| Some(key[key.rfind(prefix)?..].to_owned());
+        Ok(self.all_pages(action)?.iter().filter_map(path).collect())
     }
 }
 

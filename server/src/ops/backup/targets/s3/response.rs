@@ -37,7 +37,7 @@ pub(super) fn upload_id(xml: &str) -> anyhow::Result<String> {
 /// A part of the list of objects.
 #[derive(Debug, PartialEq)]
 pub(super) struct Page {
-    /// The name of each object after its last slash, and its size.
+    /// The key of each object, and its size.
     pub(super) objects: Vec<(String, u64)>,
     /// `None` on the last page.
     pub(super) next_token: Option<String>,
@@ -53,7 +53,7 @@ impl Page {
             // Servers differ in whether they encode the slashes.
             let key = text(node, "Key")?.replace("%2F", "/").replace("%2f", "/");
             let size = text(node, "Size").and_then(|size| size.parse().ok());
-            Some((key.rsplit('/').next()?.to_owned(), size.unwrap_or(0)))
+            Some((key, size.unwrap_or(0)))
         };
         let contents = root.children().filter(|node| is_named(*node, "Contents"));
         let is_truncated = text(root, "IsTruncated").map(|it| it.eq_ignore_ascii_case("true"));
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!([next("true", "t"), next("", "t")].map(|it| it.unwrap().unwrap()), ["t", "t"]);
         assert!(next("true", "").is_err());
         let keys = "<Contents><Size>7</Size><Key>p/a</Key></Contents><Contents><Key>p%2fb</Key></Contents>";
-        assert_eq!(page(keys).unwrap().objects, [("a".into(), 7), ("b".into(), 0)]);
+        assert_eq!(page(keys).unwrap().objects, [("p/a".into(), 7), ("p/b".into(), 0)]);
         for other in ["<html></html>", "<ListAllMyBucketsResult/>"] {
             assert_eq!(Page::parse(other).unwrap_err().to_string(), NOT_S3);
         }

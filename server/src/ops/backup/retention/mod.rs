@@ -1,0 +1,140 @@
+//! Chooses the files to remove from a target after a backup.
+//!
+//! `--backup-keep-*` choose single backups to keep. In addition, every moment of the recovery window stays
+//! restorable: that needs the *base*, which is the newest backup from before the window, and the log after
+//! it.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use super::catalog::{Backup, Catalog, Range, TOLERANCE};
+use super::files::{self, BackupFile};
+use super::listing::Listing;
+use super::log::pieces::{LogFile, Timeline};
+use crate::config::BackupsKept;
+use crate::history::timeline::is_dated;
+
+#[derive(Clone, Copy)]
+pub(super) struct Retention {
+    pub(super) keep: BackupsKept,
+    pub(super) window: Duration,
+    /// Number of the newest backups that stay, whatever the options say.
+    pub(super) spared: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Verdict {
+    /// The backups of the cluster that stay, newest first. The first is the new one.
+    pub(super) kept: Vec<BackupFile>,
+    /// Paths in the target.
+    pub(super) expired: Vec<String>,
+}
+
+impl Retention {
+    /// Judges the files of the cluster that has just made the backup `new`. Backups with a later time or a
+    /// higher revision stay and do not count: one of the clocks was wrong, or they are of an earlier cluster
+    /// with the same ID.
+    pub(super) fn apply(self, listing: &Listing, new: BackupFile) -> Verdict {
+        let mut catalog = Catalog::new(listing, new.time);
+        catalog.ranges.retain(|range| range.cluster_id() == new.cluster_id);
+        let is_new = |backup: &Backup| backup.file.name() == new.name();
+        let own = catalog.ranges.iter().find(|range| range.backups.iter().any(is_new));
+        let timeline = own.and_then(Range::timeline);
+        let start = self.window_start(&catalog, timeline, new);
+        // There are several after a forced start.
+        let timelines = || listing.timelines().filter(|it| catalog.of(*it).next().is_some());
+        let needed: Vec<_> =
+            timelines().flat_map(|it| needed_backups(&catalog, it, start)).collect();
+        let is_older = |file: &BackupFile| {
+            file.cluster_id == new.cluster_id
+                && file.time <= new.time
+                && file.revision <= new.revision
+                && file.name() != new.name()
+        };
+        // The list of a server may not have the new object yet.
+        let older = listing.backups.iter().copied().filter(is_older);
+        let files: Vec<_> = std::iter::once(new).chain(older).collect();
+        let misdated = replaced_misdated(&catalog, new);
+        let dated: Vec<_> = files.iter().copied().filter(|it| !misdated.contains(it)).collect();
+        let chosen: Vec<_> =
+            files::to_keep(&dated, self.keep).iter().map(|at| dated[*at]).collect();
+        let mut verdict = Verdict::default();
+        for (position, file) in files.into_iter().enumerate() {
+            if chosen.contains(&file) || position < self.spared || needed.contains(&file) {
+                verdict.kept.push(file);
+            } else {
+                verdict.expired.push(file.name());
+            }
+        }
+        let mut left = listing.backups.clone();
+        left.retain(|file| !verdict.expired.contains(&file.name()));
+        let logs = timelines().flat_map(|it| expired_log(listing, &left, &catalog, it, start));
+        verdict.expired.extend(logs);
+        verdict
+    }
+
+    /// Returns the paths of the log that is older than the window, for a disk that has no room for a backup.
+    pub(super) fn make_room(self, listing: &Listing, timeline: Timeline, now: i64) -> Vec<String> {
+        let start = now - self.window.as_secs() as i64;
+        expired_log(listing, &listing.backups, &Catalog::new(listing, now), timeline, start)
+    }
+
+    /// The window is measured back from the backup before the new one. So neither a single backup with a
+    /// clock that is ahead nor the first one after an outage can shorten it.
+    fn window_start(self, catalog: &Catalog, timeline: Option<Timeline>, new: BackupFile) -> i64 {
+        let ranges = catalog.ranges.iter().filter(|range| range.timeline() == timeline);
+        let files = ranges.flat_map(|range| &range.backups).map(|backup| backup.file);
+        let earlier = files.take_while(|file| file.name() != new.name());
+        let previous = earlier.filter(|file| is_dated(file.time * 1000)).last().unwrap_or(new);
+        match previous.time - new.time > TOLERANCE {
+            // One of the two clocks is wrong, and it may be this member's.
+            true => i64::MIN,
+            false => previous.time.min(new.time) - self.window.as_secs() as i64,
+        }
+    }
+}
+
+/// Returns the misdated backups that a reliable one follows. They must not outlive the log that shows them to
+/// be misdated. The new backup does not count as reliable, because it is judged by its own clock.
+fn replaced_misdated(catalog: &Catalog, new: BackupFile) -> Vec<BackupFile> {
+    let is_reliable = |it: &&Backup| !it.is_misdated() && it.file.name() != new.name();
+    let last = catalog.backups().filter(is_reliable).map(|it| it.index).max().unwrap_or(0);
+    let marked = catalog.backups().filter(|it| (1..last).contains(&it.index));
+    marked.filter(|it| it.is_misdated() && it.file.name() != new.name()).map(|it| it.file).collect()
+}
+
+/// Returns the base, the backup that is to become the next base, and each later one that begins a range.
+fn needed_backups(catalog: &Catalog, timeline: Timeline, start: i64) -> Vec<BackupFile> {
+    let from_base = from_base(catalog, timeline, start);
+    let beginnings = catalog.of(timeline).filter(|range| range.has_log()).map(Range::first);
+    let later = beginnings.filter(|it| from_base.first().is_some_and(|base| it.index > base.index));
+    from_base.iter().copied().take(2).chain(later).map(|backup| backup.file).collect()
+}
+
+/// Returns the base and all later backups. While there is none from before the window, the oldest is the base.
+fn from_base(catalog: &Catalog, timeline: Timeline, start: i64) -> Vec<&Backup> {
+    let mut backups: Vec<&Backup> = catalog.of(timeline).flat_map(|range| &range.backups).collect();
+    backups.drain(..backups.iter().rposition(|backup| backup.is_before(start)).unwrap_or(0));
+    backups
+}
+
+/// Returns the paths of the pieces before the base, and of the marks there whose backups are not `left`.
+fn expired_log(
+    listing: &Listing,
+    left: &[BackupFile],
+    catalog: &Catalog,
+    timeline: Timeline,
+    start: i64,
+) -> Vec<String> {
+    let base = from_base(catalog, timeline, start).first().map_or(0, |base| base.index);
+    // The last piece stays, because it shows where the log goes on.
+    let last_shipped = listing.last_shipped(timeline);
+    let is_expired = |file: &&LogFile| match file.is_piece() {
+        true => file.last.index < last_shipped,
+        false => !left.iter().any(|backup| file.is_mark_of(backup)),
+    };
+    let before_base = listing.log(timeline).iter().take_while(|file| file.last.index < base);
+    before_base.filter(is_expired).map(|file| timeline.path(file)).collect()
+}
