@@ -1,10 +1,10 @@
 //! The current programs open the data that older versions have written.
 //!
-//! `tests/data/format-*` has one folder for each data format: archives of data directories,
+//! `tests/data` has one folder for each data format and release: archives of data directories,
 //! snapshot files, and scripts (`*.txt`) of shell lines with the answers of that version's
 //! programs. A script runs in a directory with a copy of the folder. `start a=URL,b=URL` starts the
-//! members whose data is in `a.data` and `b.data`, with the peer URLs in that data; `kvctl` uses
-//! the first of them. `UPDATE_GOLDENFILES=1 cargo test -p kvd-tests formats::` records the answers,
+//! members whose data is in `a.data` and `b.data`, with the peer URLs in that data; options for them may
+//! follow. `kvctl` uses the first of them. `UPDATE_GOLDENFILES=1 cargo test -p kvd-tests formats::` records the answers,
 //! or with `KVD_BIN` those of the programs in that folder.
 
 use std::env;
@@ -95,7 +95,8 @@ fn run_script(script: &str, format: &Path) -> Result<String> {
 }
 
 /// Starts the members of a cluster with their existing data.
-fn start(cluster: &str, dir: &Path) -> Result<Vec<Node>> {
+fn start(line: &str, dir: &Path) -> Result<Vec<Node>> {
+    let (cluster, more) = line.split_once(' ').unwrap_or((line, ""));
     let mut members = Vec::new();
     for member in cluster.split(',') {
         let (name, url) = member.split_once('=').context("a member is NAME=URL")?;
@@ -103,6 +104,9 @@ fn start(cluster: &str, dir: &Path) -> Result<Vec<Node>> {
         options.name = name.to_owned();
         options.peer_port = url.rsplit(':').next().unwrap_or_default().parse().context("a port")?;
         options.initial_cluster = Some(cluster.to_owned());
+        options
+            .args
+            .extend(more.split_whitespace().map(|it| it.replace("$PWD", &dir.to_string_lossy())));
         let mut node = Node::prepare(options)?;
         ensure!(node.data_dir().is_dir(), "there is no data of {name}");
         node.spawn()?;
