@@ -15,8 +15,8 @@ stop_etcd() { on "$1" "kill -$2 \$(cat ~/pid); while kill -0 \$(cat ~/pid) 2>/de
 etcd_logs() { on "$1" "timeout 60 sh -c \"until grep -q '$2' ~/log; do sleep 0.1; done\" || ! cat ~/log"; }
 
 kops_before() {
-  machine pi1 10.0.0.1
-  copy_to pi1 kubernetes-1-pi1/pki/etcd /pki
+  machine pi1
+  copy_to pi1 pki-pi1 /pki
   on pi1 'cat >~/variables' <<END
 ETCD_NAME=etcd-a ETCD_DATA_DIR=/data/token ETCD_LOGGER=zap ETCD_LOG_OUTPUTS=stdout ETCD_ENABLE_V2=false
 ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:4001 ETCD_ADVERTISE_CLIENT_URLS=https://pi1:4001
@@ -57,7 +57,7 @@ kops_after() {
 bitnami_before() {
   local n
   for n in 1 2 3; do
-    machine pi$n 10.0.0.$n
+    machine pi$n
     on pi$n 'cat >~/variables' <<END
 ETCD_NAME=pi$n ETCD_DATA_DIR=/bitnami/etcd/data ETCD_LOG_LEVEL=info ETCD_INITIAL_CLUSTER_TOKEN=etcd-cluster-k8s
 ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 ETCD_ADVERTISE_CLIENT_URLS=http://pi$n:2379

@@ -1,46 +1,17 @@
 # Setup and checks for the guides with `kvd init`.
 # NAME_before runs before the commands of a guide, and NAME_after checks their result.
 
-# Creates machines on which kvd detects systemd. In arguments of kvd, `K1…` is replaced by the last printed token.
-with_systemd() { # HOW-MANY
-  local n
-  new_machines "$1"
-  for ((n = 1; n <= $1; n++)); do add_systemd $n; done
-}
-
-add_systemd() { # NUMBER-OF-THE-MACHINE
-  local root=$lan/pi$1/root
-  mkdir -p "$root/run/systemd/system"
-  rm -f "$root/usr/bin/systemctl"
-  printf '#!/bin/bash\nsource /mock_services.sh\nsystemctl "$@"\n' >"$root/usr/bin/systemctl"
-  chmod +x "$root/usr/bin/systemctl"
-  cat >>"$root/mock_services.sh" <<'END'
-copy_token() {
-  local printed
-  printed=$(cat)
-  echo "$printed"
-  ! [[ $printed =~ K1[0-9a-f]{64} ]] || echo "${BASH_REMATCH[0]}" >/lan/token
-}
-kvd() { command kvd "${@/K1…/$(cat /lan/token 2>/dev/null)}" | copy_token; }
-kvctl() { command kvctl "$@" | copy_token; }
-END
-}
-
 # Waits until the cluster has this many members and all are voters.
 until_voters() { # HOW-MANY
   until_true pi1 "[ \"\$(kvctl member list | cut -d, -f2,6 | uniq -c | xargs)\" = '$1 started, false' ]"
 }
 
-joined() { # HOW-MANY
+joined() { # HOW-MANY [HOW-MANY-MACHINES]
   local n
-  with_systemd 3
+  new_machines "${2-$1}"
   on pi1 "kvd init && kvctl put greeting hello"
   for ((n = 2; n <= $1; n++)); do on pi$n "kvd join pi1 --token K1…"; done
   until_voters "$1"
-}
-
-new_card() { # MACHINE
-  on "$1" "kill -9 \$(cat /run/kvd.pid); rm -rf /run/kvd.pid /var/lib/kvd /etc/kvd"
 }
 
 all_three_work() {
@@ -54,7 +25,7 @@ all_three_work() {
 }
 
 three_pis_join_before() {
-  with_systemd 3
+  new_machines 3
   wait_for_slow_members
 }
 
@@ -63,13 +34,13 @@ three_pis_join_after() {
   on pi2 "! curl -s --cacert /var/lib/kvd/pki/ca.crt https://10.0.0.1:2379/version"
 }
 
-one_pi_before() { with_systemd 1; }
+one_pi_before() { new_machines 1; }
 one_pi_after() { until_true pi1 "kvctl doctor"; }
 
-monitoring_before() { status_page_before && wait_for_slow_members; }
+monitoring_before() { status_page_before; wait_for_slow_members; }
 monitoring_after() { on pi1 "kvctl status" | grep '3 of 3 members'; }
 
-arbiter_before() { with_systemd 3; }
+arbiter_before() { new_machines 3; }
 
 arbiter_after() {
   until_voters 3
@@ -77,18 +48,18 @@ arbiter_after() {
     grep -o 'pi3 <span class=.badge.>arbiter'"
 }
 
-laptop_before() { joined 2 && wait_for_slow_members; }
+laptop_before() { joined 2 3; wait_for_slow_members; }
 laptop_after() { on pi3 "cd / && kvctl get greeting | grep hello"; }
 
-program_before() { joined 1; }
+program_before() { joined 1 3; }
 program_after() { on pi1 "kvctl history /sensors/hall | grep 'sensor (10.0.0.3)'"; }
 
-users_before() { joined 1 && wait_for_slow_members; }
+users_before() { joined 1; wait_for_slow_members; }
 users_after() { on pi1 "kvctl get /shop/open | grep yes && ! kvctl --user shop:other-secret get greeting"; }
 
 from_etcd_before() {
   local n all=pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380
-  with_systemd 3
+  new_machines 3
   for n in 1 2 3; do
     mock_service pi$n etcd /var/lib/etcd "etcd --name pi$n --data-dir default --initial-cluster $all \
 --listen-peer-urls http://10.0.0.$n:2380 --initial-advertise-peer-urls http://10.0.0.$n:2380"
@@ -106,11 +77,11 @@ from_etcd_after() {
 # A client uses a name that only the old certificates have.
 own_ca_before() {
   local n pki=/etc/kvd jobs= all=pi1=https://10.0.0.1:2380,pi2=https://10.0.0.2:2380,pi3=https://10.0.0.3:2380
-  with_systemd 3
+  new_machines 3
   copy_to pi1 ca.pem /root/ca/ca.crt
   copy_to pi1 ca-key.pem /root/ca/ca.key
   for n in 1 2 3; do
-    copy_to pi$n kubernetes-3-pi$n/pki/etcd $pki
+    copy_to pi$n pki-pi$n $pki
     echo "FLAGS=\"--name=pi$n --data-dir=/var/lib/kvd --initial-cluster=$all --listen-client-urls=https://0.0.0.0:2379 \
 --advertise-client-urls=https://10.0.0.$n:2379 --listen-peer-urls=https://10.0.0.$n:2380 \
 --initial-advertise-peer-urls=https://10.0.0.$n:2380 --cert-file=$pki/server.crt --key-file=$pki/server.key \
@@ -139,8 +110,6 @@ own_ca_after() {
 # The same for a cluster without TLS, whose peer URLs change.
 plain_to_ca_before() {
   members
-  local n
-  for n in 1 2 3; do add_systemd $n; done
   copy_to pi1 ca.pem /root/ca/ca.crt
   copy_to pi1 ca-key.pem /root/ca/ca.key
   on pi1 "kvctl put greeting hello"
@@ -152,7 +121,7 @@ plain_to_ca_after() {
 }
 
 one_to_three_before() {
-  with_systemd 3
+  new_machines 3
   on pi1 "echo 'FLAGS=\"--name=first --data-dir=/var/lib/kvd --max-txn-ops=7\"' >/etc/default/kvd
     echo AWS_SECRET_ACCESS_KEY=secret >>/etc/default/kvd; chmod 600 /etc/default/kvd
     systemctl start kvd; kvctl put greeting hello -w fields | grep 'ID\|Revision' >before"
@@ -166,7 +135,7 @@ one_to_three_after() {
   on pi1 "grep AWS_SECRET /etc/default/kvd && stat -c %a /etc/default/kvd{,.before-init} | xargs | grep -x '600 600'"
 }
 
-one_more_machine_before() { joined 2; }
+one_more_machine_before() { joined 2 3; }
 
 one_more_machine_after() { all_three_work; }
 
@@ -188,7 +157,7 @@ new_address_before() {
   joined 3
   on pi3 "ip addr del 10.0.0.3/24 dev eth0; ip addr add 10.0.0.9/24 dev eth0"
   restart_without_leader pi3
-  until_true pi3 "grep 'does not have the advertised address 10.0.0.3; .* run kvd init' /var/log/kvd.log"
+  until_true pi3 "journalctl -u kvd | grep 'does not have the advertised address 10.0.0.3; .* run kvd init'"
 }
 
 new_address_after() {
@@ -205,9 +174,9 @@ all_addresses_before() {
   for n in 1 2 3; do on pi$n "ip addr del 10.0.0.$n/24 dev eth0; ip addr add 10.0.1.$n/24 dev eth0"; done
   for n in 1 2 3; do restart_without_leader pi$n; done
   # The command prints the steps before it waits for a leader.
-  on pi1 "cp /run/kvd.pid old.pid; env kvd init &>init.log & echo \$! >init.pid"
+  on pi1 "pid_of_service >old.pid; env kvd init &>init.log & echo \$! >init.pid"
   until_true pi1 "grep -x '  sudo kvd init --peers ADDRESS,ADDRESS,ADDRESS' init.log"
-  until_true pi1 "test -s /run/kvd.pid && ! cmp /run/kvd.pid old.pid"
+  until_true pi1 "pid_of_service | grep -vxf old.pid | grep -vx 0"
   on pi1 "end \$(cat init.pid)"
 }
 
@@ -248,15 +217,15 @@ dead_machines_after() {
 }
 
 scheduled_backups_before() {
-  joined 2
-  on pi2 "mkdir -p /mnt/usb && mount -t tmpfs -o size=1m usb /mnt/usb && echo 'backup-every: 1s' >>/etc/kvd/kvd.yaml"
+  joined 2 3
+  on pi2 "mkdir -p /mnt/usb && mount -t tmpfs -o size=2m usb /mnt/usb && echo 'backup-every: 1s' >>/etc/kvd/kvd.yaml"
 }
 
 scheduled_backups_after() {
   until_true pi1 "kvctl backups | grep 'pi2  */mnt/usb/kvd/kvd-'"
   # Fills the USB stick. The loop fills it again if the removal of a backup frees space.
   until_true pi2 "cat /dev/zero >>/mnt/usb/other || true; { kvctl status || true; } | grep 'its disk is full'" 2>/dev/null
-  on pi2 "kvutl snapshot status /mnt/usb/kvd/*.db && ! ls /mnt/usb/kvd/*.unfinished"
+  on pi2 "ls /mnt/usb/kvd/*.db | xargs -n1 kvutl snapshot status && ! ls /mnt/usb/kvd/*.unfinished"
   # Unmounts the USB stick. The backup directory also exists in the empty mount point.
   on pi2 "systemctl stop kvd && umount /mnt/usb && mkdir /mnt/usb/kvd && systemctl start kvd"
   until_true pi1 "{ kvctl status || true; } | grep 'no disk is mounted at /mnt/usb'"
@@ -265,6 +234,7 @@ scheduled_backups_after() {
   on pi3 "kvd join pi1 --token K1…"
   until_voters 3
   new_card pi2
+  on pi2 "install -d -o kvd /mnt/usb/kvd"
   on pi1 "kvctl member replace pi2"
   on pi2 "kvd join pi1 --token K1…"
   until_voters 3
@@ -274,26 +244,63 @@ scheduled_backups_after() {
 
 back_to_backup_before() {
   joined 3
-  on pi2 "mkdir -p /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
+  on pi2 "install -d -o kvd /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
   until_true pi1 "kvctl backups | grep /mnt/usb"
-  on pi1 "kvctl put greeting later"
-  # kvd restore refuses a newer backup that is damaged, and does not change the data.
-  on pi2 "cp -r /mnt/usb/kvd damaged && echo damaged >damaged/kvd-1-29990101T000000Z-r9.db
+  on pi1 "kvctl put other later"
+  # kvd restore refuses a backup that is damaged, and does not change the data.
+  on pi2 "cp -r /mnt/usb/kvd damaged && for file in damaged/*.db; do echo damaged >\$file; done
     { kvd restore damaged 2>&1 || true; } | grep 'it is not a snapshot'
     { kvd restore damaged --check 2>&1 || true; } | grep 'it is not a snapshot'
     { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'no backup is that old'
-    kvctl get greeting | grep later; cp /var/lib/kvd/pki/ca.crt ."
+    kvctl get other | grep later; cp /var/lib/kvd/pki/ca.crt ."
 }
 
 back_to_backup_after() {
   all_three_work
+  on pi1 "kvctl get other | grep later"
   on pi2 "cmp ca.crt /var/lib/kvd/pki/ca.crt && ls -d /var/lib/kvd/before-restore-*/wal"
   on pi1 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
 }
 
+new_machine_before() {
+  new_machines 1
+  plug_in_stick pi1
+  on pi1 "install -d -o kvd /mnt/usb/kvd && kvd init --backup-to /mnt/usb/kvd && kvctl backups now"
+  on pi1 "kvctl put greeting hello && systemctl stop kvd"
+  # The user kvd gets another ID on the new card.
+  destroy pi1
+  machine pi1
+  on pi1 "adduser --quiet --system --group other && dpkg -i /opt/release/apt/pool/kvd_*.deb"
+  plug_in_stick pi1
+}
+
+# The restored member makes backups, and they are restored in turn, with the data and the WAL on another disk.
+new_machine_after() {
+  on pi1 "kvctl get greeting | grep hello && ps -o user= -p \$(pid_of_service) | grep -x kvd"
+  on pi1 "kvctl put greeting again && systemctl stop kvd"
+  new_card pi1
+  plug_in_stick pi1
+  on pi1 "kvd restore /mnt/usb/kvd --data-dir /srv/data --wal-dir /srv/wal && kvctl get greeting | grep again"
+  on pi1 "kvctl get greeting -w fields | grep '\"Revision\" : 2000000'"
+}
+
+fire_drill_before() {
+  joined 1 3
+  on pi1 "install -d -o kvd /lan/stick/kvd && echo 'backup-to: /lan/stick/kvd' >>/etc/kvd/kvd.yaml"
+  on pi1 "systemctl restart kvd && kvctl backups now"
+  on pi3 "mkdir /mnt/nas && mount --bind -o ro /lan/stick /mnt/nas"
+}
+
+fire_drill_after() {
+  on pi3 "systemctl list-timers | grep kvd-drill && test ! -e /var/lib/kvd"
+  destroy pi1
+  on pi3 "sed -i 's/--max-age [0-9a-z]*/--max-age 1s/' /etc/systemd/system/kvd-drill.service && systemctl daemon-reload"
+  until_true pi3 "! systemctl start kvd-drill && journalctl -u kvd-drill | grep 'more than --max-age allows'"
+}
+
 to_a_second_before() {
   joined 2
-  on pi2 "mkdir -p /mnt/usb/kvd && printf 'backup-to: /mnt/usb/kvd\nbackup-log-every: 1s\n' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
+  on pi2 "install -d -o kvd /mnt/usb/kvd && printf 'backup-to: /mnt/usb/kvd\nbackup-log-every: 1s\n' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
   until_true pi1 "kvctl backups | grep /mnt/usb"
   on pi1 "kvctl put /app/a one && kvctl put /app/b two && kvctl put /app/c three && kvctl del --prefix /app/"
   until_true pi2 "kvd restore /mnt/usb/kvd --revision 6 --check"
@@ -331,7 +338,7 @@ purge_secret_after() {
 
 encrypted_backups_before() {
   joined 2
-  on pi2 "mkdir /mnt/kvd && printf 'backup-to: /mnt/kvd\nbackup-every: 2s\n' >>/etc/kvd/kvd.yaml"
+  on pi2 "install -d -o kvd /mnt/kvd && printf 'backup-to: /mnt/kvd\nbackup-every: 2s\n' >>/etc/kvd/kvd.yaml"
 }
 
 encrypted_backups_after() {

@@ -1,102 +1,15 @@
-# Setup and checks, as in setup.sh, for kubeadm and distributions of Kubernetes.
-
-# Starts one or three control plane nodes with etcd, or with the given image of kvd, and writes some objects.
-nodes() { # HOW-MANY [IMAGE]
-  local n
-  for ((n = 1; n <= $1; n++)); do
-    machine "pi$n" "10.0.0.$n"
-    copy_to "pi$n" "kubernetes-$1-pi$n" /etc/kubernetes
-    if [ $# = 2 ]; then
-      on "pi$n" "echo $2 >/run/images; sed -i 's#image: .*#image: $2#' /etc/kubernetes/manifests/etcd.yaml"
-    fi
-    on "pi$n" "kubelet etcd & kubelet kube-apiserver" &
-  done
-  until_true pi1 "$etcdctl endpoint health --cluster"
-  for ((n = 1; n <= $1; n++)); do until_true "pi$n" "[ \$(cat /var/log/acknowledged) -gt 3 ]"; done
-  on pi1 "for name in a b c; do $etcdctl put /registry/pods/default/\$name of-etcd; done"
-}
-
-etcdctl='etcdctl --cacert /etc/kubernetes/pki/etcd/ca.crt --cert /etc/kubernetes/pki/etcd/healthcheck-client.crt \
-  --key /etc/kubernetes/pki/etcd/healthcheck-client.key'
-
-# Checks that the API server of a node writes again, and that all of its acknowledged writes exist.
-check_api_server() { # MACHINE
-  local count
-  count=$(on "$1" "cat /var/log/acknowledged")
-  until_true "$1" "[ \$(cat /var/log/acknowledged) -gt $count ]"
-  [ "$(on "$1" "$etcdctl get /registry/events/$1/ --prefix --keys-only" | grep -c "$1")" -ge "$count" ]
-}
-
-kubeadm_before() {
-  machine pi1 10.0.0.1
-  copy_to pi1 kubernetes-1-pi1 /root/kubernetes
-  on pi1 "kubelet etcd & kubelet kube-apiserver" &
-}
-
-# The probes of kubeadm's pod succeed, and the API server writes.
-kubeadm_after() {
-  until_true pi1 "curl -sf http://127.0.0.1:2381/readyz"
-  on pi1 "curl -sf http://127.0.0.1:2381/livez"
-  is_kvd pi1
-  until_true pi1 "[ \$(cat /var/log/acknowledged) -gt 3 ]"
-}
-
-is_kvd() { on "$1" "curl -s http://127.0.0.1:2381/metrics | grep -c ^kvd_"; }
-
-one_node_before() { nodes 1; }
-
-one_node_after() { on_kvd 1; }
-
-one_node_back() { back_on_etcd 1; }
-
-# Checks that all nodes run kvd with the data of etcd, and that the API servers still write.
-on_kvd() { # HOW-MANY
-  local n
-  for ((n = 1; n <= $1; n++)); do
-    is_kvd pi$n
-    on pi$n "$etcdctl get /registry/pods/default/c" | grep of-etcd
-  done
-  for ((n = 1; n <= $1; n++)); do check_api_server pi$n; done
-}
-
-# Checks that all nodes run etcd again with the data, at a bumped revision, so that clients notice the restore.
-back_on_etcd() { # HOW-MANY
-  local n
-  until_true pi1 "$etcdctl endpoint health --cluster"
-  for ((n = 1; n <= $1; n++)); do
-    on pi$n "pgrep -x etcd && ! curl -s http://127.0.0.1:2381/metrics | grep ^kvd_"
-    on pi$n "$etcdctl get /registry/pods/default/c -w fields" | grep '"Value" : "of-etcd"'
-    on pi$n "$etcdctl get none -w fields" | grep -E '"Revision" : 1000[0-9]{6}$'
-  done
-  for ((n = 1; n <= $1; n++)); do check_api_server pi$n; done
-}
-
-three_nodes_before() { nodes 3; }
-
-three_nodes_after() { on_kvd 3; }
-
-three_nodes_back() { back_on_etcd 3; }
-
-upgrade_image_before() {
-  nodes 3 localhost/kvd/etcd:3.7.4-kvd.0.1.0
-  on pi1 "pgrep -x etcd >~/old.pid"
-}
-
-upgrade_image_after() {
-  on pi1 "pgrep -x etcd >~/new.pid; ! cmp ~/old.pid ~/new.pid"
-  on pi1 "$etcdctl get /registry/pods/default/c" | grep of-etcd
-  for n in 1 2 3; do check_api_server pi$n; done
-}
+# Setup and checks, as in setup.sh, for distributions of Kubernetes. Their programs are stand-ins.
 
 # Installs a systemd unit that replaces a service in tests. The unit does only what the guide needs.
 mock_service() { # MACHINE NAME DIRECTORY COMMAND
-  printf '[Service]\nWorkingDirectory=%s\nExecStart=%s\n' "$3" "$4" >"$lan/$1/root/etc/systemd/system/$2.service"
-  on "$1" "mkdir -p $3"
+  printf '[Service]\nWorkingDirectory=%s\nExecStart=%s\n[Install]\nWantedBy=multi-user.target\n' "$3" "$4" \
+    >"$lan/$1/root/etc/systemd/system/$2.service"
+  on "$1" "mkdir -p $3 && systemctl daemon-reload"
 }
 
 # Creates a machine with a mock distribution, which writes to the datastore in its configuration file.
 distribution() { # NAME FILE
-  with_systemd 1
+  new_machines 1
   on pi1 "useradd kube-apiserver"
   mock_service pi1 "$1" / "external-datastore $2"
 }
@@ -115,7 +28,7 @@ rke2_before() { distribution rke2-server /etc/rancher/rke2/config.yaml; }
 rke2_after() { uses_kvd; }
 
 k3s_sqlite_before() {
-  with_systemd 1
+  new_machines 1
   on pi1 "mkdir -p /etc/rancher/k3s"
   # k3s runs kine if it has no configured datastore.
   mock_service pi1 k3s /var/lib/rancher/k3s/server "kine 127.0.0.1:2399"
@@ -142,7 +55,7 @@ with_etcd() { # NAME DIRECTORY COMMAND
 }
 
 k3s_etcd_before() {
-  with_systemd 1
+  new_machines 1
   on pi1 "mkdir -p /etc/rancher/k3s && echo 'cluster-init: true' >/etc/rancher/k3s/config.yaml"
   mock_service pi1 k3s / "sleep infinity"
   with_etcd pi1-1f2e3d4c /var/lib/rancher/k3s/server/db/etcd "etcdctl put /registry/a of-k3s"
@@ -193,8 +106,8 @@ talos_etcd() { # MACHINE DIRECTORY-OF-PROGRAMS FLAGS
 talos_before() {
   local n pki=/system/secrets/etcd
   for n in 1 2; do
-    machine pi$n 10.0.0.$n
-    copy_to pi$n kubernetes-3-pi$n/pki/etcd $pki
+    machine pi$n
+    copy_to pi$n pki-pi$n $pki
     on pi$n "mkdir -p /var/lib/etcd && chown -R 60:60 /var/lib/etcd $pki"
   done
   talosctl="etcdctl --cacert $pki/ca.crt --cert $pki/healthcheck-client.crt --key $pki/healthcheck-client.key"
@@ -236,7 +149,7 @@ END
 }
 
 rke2_image_before() {
-  machine pi1 10.0.0.1
+  machine pi1
   rke2_file /db/etcd 2379 'initial-cluster: pi1-1f2e3d4c=http://127.0.0.1:2380'
 }
 

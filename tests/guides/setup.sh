@@ -1,17 +1,31 @@
 # Setup and checks for the guides. NAME_before runs before the commands of a guide, and NAME_after checks their result.
 
-until_true() { # MACHINE COMMAND
-  until on "$1" "$2" >/dev/null 2>&1; do sleep 0.1; done
+until_true() { retry 300 on "$1" "$2"; } # MACHINE COMMAND
+
+with_package() { # MACHINE
+  machine "$1"
+  on "$1" 'dpkg -i /opt/release/apt/pool/kvd_*.deb >/dev/null'
+}
+
+without_package() { # MACHINE
+  machine "$1"
+  copy_to "$1" kvd.service /etc/systemd/system/kvd.service
+  on "$1" 'install /opt/bin/kv{d,ctl,utl} /usr/local/bin && systemctl daemon-reload'
 }
 
 # Creates machines with kvd installed.
-new_machines() { # HOW-MANY
+new_machines() { # HOW-MANY [without_package]
   local n
-  for ((n = 1; n <= $1; n++)); do
-    machine pi$n 10.0.0.$n
-    copy_to pi$n kvd.service /etc/systemd/system/kvd.service
-  done
+  for ((n = 1; n <= $1; n++)); do "${2-with_package}" pi$n; done
 }
+
+new_card() { # MACHINE
+  destroy "$1"
+  with_package "$1"
+}
+
+# Mounts the same disk at /mnt/usb, on whichever machine and card.
+plug_in_stick() { on "$1" 'mkdir -p /lan/stick /mnt/usb && mount --bind /lan/stick /mnt/usb'; }
 
 one_by_hand_before() { new_machines 1; }
 
@@ -57,13 +71,13 @@ three_pis_after() {
 }
 
 upgrade_before() {
-  members
-  for n in 1 2 3; do on pi$n "cp /usr/local/bin/kvd ~/kvd; cp /run/kvd.pid ~/old.pid"; done
+  members without_package
+  for n in 1 2 3; do on pi$n "cp /usr/local/bin/kvd ~/kvd; pid_of_service >~/old.pid"; done
 }
 
 upgrade_after() {
   keys '' | grep -x 5
-  for n in 1 2 3; do on pi$n "! cmp -s /run/kvd.pid ~/old.pid"; done
+  for n in 1 2 3; do on pi$n "! pid_of_service | cmp -s - ~/old.pid"; done
 }
 
 # The followers start no election within 50 s.
@@ -85,25 +99,24 @@ stopped_leader_after() {
 
 # KVD_RELEASE_BEFORE is the server of an older release. If it is not set, the test uses this release.
 release_before_before() {
-  members
+  members without_package
   cp "${KVD_RELEASE_BEFORE:-$given/bin/kvd}" "$lan/pi1/root/root/kvd"
-  on pi1 "cp /run/kvd.pid ~/old.pid"
+  on pi1 "pid_of_service >~/old.pid"
 }
 
 release_before_after() {
   keys '' | grep -x 5
-  on pi1 "! cmp -s /run/kvd.pid ~/old.pid"
+  on pi1 "! pid_of_service | cmp -s - ~/old.pid"
 }
 
 choose_card_before() { new_machines 1; }
 choose_card_after() { on pi1 "! ls /var/lib | grep kv"; }
 
 # Starts a cluster of three kvd members, and writes five keys.
-members() {
+members() { # [without_package]
   local all=pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380 n jobs=
+  new_machines 3 "$@"
   for n in 1 2 3; do
-    machine pi$n 10.0.0.$n
-    copy_to pi$n kvd.service /etc/systemd/system/kvd.service
     echo "FLAGS=\"--name=pi$n --data-dir=/var/lib/kvd --listen-client-urls=http://0.0.0.0:2379 \
 --advertise-client-urls=http://10.0.0.$n:2379 --listen-peer-urls=http://10.0.0.$n:2380 \
 --initial-advertise-peer-urls=http://10.0.0.$n:2380 --initial-cluster=$all\"" \
@@ -142,7 +155,7 @@ forgotten_password_after() {
 
 dead_member_before() {
   members
-  on pi3 "kill -9 \$(cat /run/kvd.pid); rm -rf /run/kvd.pid /var/lib/kvd"
+  on pi3 "systemctl kill --signal KILL kvd; systemctl stop kvd; rm -rf /var/lib/kvd"
 }
 
 dead_member_after() {
@@ -158,7 +171,7 @@ lost_quorum_before() {
   # Enables auth, so that no client can log in after the quorum is lost.
   on pi1 "$kvctl user add root:secret && $kvctl auth enable"
   kvctl+=' --user root:secret'
-  for n in 2 3; do on pi$n "kill -9 \$(cat /run/kvd.pid); rm -rf /run/kvd.pid /var/lib/kvd"; done
+  for n in 2 3; do destroy pi$n; done
 }
 
 lost_quorum_after() {

@@ -1,8 +1,8 @@
 //! Runs the commands in the `console` blocks of the manual as they are written there.
 //!
-//! Each guide has its own machines (`tests/guides/machines.sh`) with real processes. Its commands
-//! run in order, and then a check verifies the result that the guide promises
-//! (`setup.sh`, `join.sh`, `kubernetes.sh` and `installers.sh` in `tests/guides`).
+//! Each guide has its own machines (`tests/guides/machines.sh`) with a real systemd and the package.
+//! Its commands run in order, and then a check verifies the result that the guide promises (the other
+//! scripts in `tests/guides`). `tests/guides/run` prepares the machines and starts these tests.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,19 +11,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
-use harness::{go_binary, has_etcd, has_programs, skip, workspace_binary};
+use harness::{go_binary, skip, workspace_binary};
 
 /// Defines a test for each guide, from the name of its functions in those files, its page and its
-/// heading. The guide after `then` is the way back, which begins where the first one ends.
+/// heading. A guide after `then` begins where the one before it ends.
 macro_rules! guides {
-    ($($name:ident $guide:literal $(then $back:literal)?),* $(,)?) => {
+    ($($name:ident $guide:literal $(then $back:literal)*),* $(,)?) => {
         $(#[test]
         #[ignore = "slow"]
         fn $name() {
-            run(stringify!($name), &[$guide $(, $back)?]);
+            run(stringify!($name), &[$guide $(, $back)*]);
         })*
 
-        const GUIDES: &[&str] = &[$($guide $(, $back)?),*];
+        const GUIDES: &[&str] = &[$($guide $(, $back)*),*];
     };
 }
 
@@ -46,23 +46,31 @@ guides!(
     new_address "machines#The address of a machine has changed",
     all_addresses "machines#All addresses have changed",
     dead_machines "machines#Most machines are dead",
-    scheduled_backups "backups#Every six hours",
-    encrypted_backups "backups#Encrypted",
+    scheduled_backups "backups#Set up backups",
+    encrypted_backups "backups#Encrypt backups",
     undo_deletion "history#A deletion by mistake",
     looking_back "history#Looking back",
     purge_secret "history#Removing a secret",
-    to_a_second "backups#Back to a second",
+    to_a_second "backups#Point-in-time recovery",
     status_page "monitoring#The status page",
     prometheus "monitoring#Prometheus",
     notifications "monitoring#Notifications",
     wear "monitoring#Wear",
-    back_to_backup "backups#Back to a backup",
+    back_to_backup "backups#Restore the cluster",
+    new_machine "backups#Restore on a new machine",
+    fire_drill "backups#Run a fire drill",
     three_pis_tls "setup-by-hand#Three members with your own certificates",
     three_pis "setup-by-hand#Three members without TLS",
-    kubeadm "kubeadm#A new cluster",
-    one_node "kubeadm#An existing cluster with one control plane node"
+    kubeadm_new "kubeadm#A new cluster",
+    kubeadm_backups "kubeadm-backups#Set up backups"
+        then "kubeadm-backups#Restore one control plane node"
+        then "kubeadm-backups#Restore on a new card"
+        then "kubeadm-backups#Set up backups",
+    kubeadm_backups_of_three "kubeadm-backups#Set up backups"
+        then "kubeadm-backups#Restore three control plane nodes",
+    kubeadm_one_node "kubeadm#An existing cluster with one control plane node"
         then "back-to-etcd#kubeadm, one control plane node",
-    three_nodes "kubeadm#An existing cluster with three control plane nodes"
+    kubeadm_three_nodes "kubeadm#An existing cluster with three control plane nodes"
         then "back-to-etcd#kubeadm, three control plane nodes",
     k3s "k3s#A new cluster",
     k3s_sqlite "k3s#A server with SQLite" then "back-to-etcd#k3s with SQLite",
@@ -71,7 +79,7 @@ guides!(
     k0s_etcd "k0s#A controller with its own etcd" then "back-to-etcd#k0s",
     rke2 "rke2",
     upgrade "upgrade#The programs",
-    upgrade_image "upgrade#The image in kubeadm's pods",
+    kubeadm_upgrade "upgrade#The image in kubeadm's pods",
     release_before "upgrade#Back to the release before",
     monitoring "monitoring#At the command line",
     backup "recovery-by-hand#Backup and restore",
@@ -234,6 +242,7 @@ fn every_guide_has_a_test() {
     let found: Vec<String> = read().into_keys().collect();
     let mut known: Vec<&str> = GUIDES.to_vec();
     known.sort_unstable();
+    known.dedup();
     assert_eq!(found, known);
 }
 
@@ -254,7 +263,7 @@ fn guides_create_the_data_before_they_start_a_member() {
             continue;
         }
         for Step { commands, .. } in steps {
-            let commands = commands.replace("&&\n", "&& ");
+            let commands = commands.replace("&&\n", "&& ").replace("kvd-drill", "drill");
             let start = |line: &&str| {
                 [" start kvd", " --now kvd", "&& kvd init"].iter().any(|it| line.contains(it))
             };
@@ -275,30 +284,31 @@ fn quoted(text: &str) -> String {
 }
 
 fn run(name: &str, guides: &[&str]) {
-    if !can_unshare() {
-        return skip("the machines of the guides need root");
-    }
-    if !has_etcd() || !has_programs(&["ip", "age", "curl", "openssl"]) {
-        return;
-    }
-    let given = tempfile::tempdir().unwrap();
+    let Some(release) = std::env::var_os("KVD_RELEASE") else {
+        return skip("tests/guides/run prepares the machines for the guides");
+    };
+    // Not in /tmp, which may be in memory.
+    let given = tempfile::tempdir_in("/var/tmp").unwrap();
     prepare(given.path());
-    let dir = given.path().display();
-    let mut script =
-        format!(". {dir}/machines.sh {dir}\n. {dir}/setup.sh\n. {dir}/kubernetes.sh\n");
-    writeln!(script, ". {dir}/join.sh\n. {dir}/installers.sh\n{name}_before").unwrap();
+    let (dir, tag) = (given.path().display(), image_tag(Path::new(&release)));
+    let scripts = root().join("tests/guides").display().to_string();
+    let mut script = format!("tag={tag}\n. {}/machines.sh {dir}\n", quoted(&scripts));
+    for file in ["setup", "join", "kubernetes", "kubeadm", "installers"] {
+        writeln!(script, ". {}/{file}.sh", quoted(&scripts)).unwrap();
+    }
+    writeln!(script, "{name}_before").unwrap();
     let all = read();
-    let mut checks = ["after", "back"].into_iter();
+    let mut checks = ["after", "back", "again", "last"].into_iter();
     for guide in guides {
         for Step { machines, commands } in &all[*guide] {
-            let commands = quoted(commands);
+            let commands = quoted(&commands.replace("TAG", &tag));
             for machine in machines {
                 writeln!(script, "on {machine} {commands} & jobs=\"${{jobs-}} $!\"").unwrap();
             }
             // Only with its number does `wait` return the exit status of a job.
             script.push_str("for job in ${jobs-}; do wait $job; done; jobs=\n");
         }
-        writeln!(script, "{name}_{}", checks.next().expect("one way back")).unwrap();
+        writeln!(script, "{name}_{}", checks.next().expect("at most four guides")).unwrap();
     }
     if guides.is_empty() {
         writeln!(script, "{name}_after").unwrap();
@@ -314,24 +324,20 @@ fn run(name: &str, guides: &[&str]) {
 const NAMESPACES: [&str; 7] =
     ["--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-fn can_unshare() -> bool {
-    let tried = Command::new("unshare").args(NAMESPACES).arg("true").output();
-    tried.is_ok_and(|output| output.status.success())
+fn image_tag(release: &Path) -> String {
+    let mut names = fs::read_dir(release).unwrap().map(|entry| entry.unwrap().file_name());
+    let tag = |name: &str| Some(name.strip_prefix("kvd-etcd-")?.strip_suffix(".tar")?.to_owned());
+    names.find_map(|name| tag(name.to_str()?)).expect("the release has an image")
 }
 
-/// Creates the files that all machines need: programs, and what kubeadm creates.
+/// Creates the files that all machines need: programs and certificates.
 fn prepare(dir: &Path) {
-    for file in
-        ["machines.sh", "mock_services.sh", "setup.sh", "join.sh", "kubernetes.sh", "installers.sh"]
-    {
-        fs::copy(root().join("tests/guides").join(file), dir.join(file)).unwrap();
-    }
+    fs::copy(root().join("tests/guides/shell.sh"), dir.join("shell.sh")).unwrap();
     fs::copy(root().join("server/kvd.service"), dir.join("kvd.service")).unwrap();
     let bin = dir.join("bin");
     fs::create_dir(&bin).unwrap();
-    for program in ["kube-apiserver", "external-datastore"] {
-        fs::copy(root().join("tests/guides").join(program), bin.join(program)).unwrap();
-    }
+    let stand_in = "external-datastore";
+    fs::copy(root().join("tests/guides").join(stand_in), bin.join(stand_in)).unwrap();
     let ours = ["kvd", "kvctl", "kvutl"].map(|name| workspace_binary(name).unwrap());
     let theirs = ["etcd", "etcdctl", "etcdutl", "kine"].map(|name| go_binary(name).unwrap());
     for program in ours.iter().chain(&theirs) {
@@ -346,30 +352,19 @@ fn prepare(dir: &Path) {
     for (program, name) in [("kvd", "etcd"), ("kvctl", "etcdctl"), ("kvutl", "etcdutl")] {
         std::os::unix::fs::symlink(format!("../{program}"), image.join(name)).unwrap();
     }
-    let nodes = [("pi1", "10.0.0.1"), ("pi2", "10.0.0.2"), ("pi3", "10.0.0.3")];
     let ca = CertificateAuthority::new(dir, "ca").unwrap();
-    for members in [&nodes[..1], &nodes[..]] {
-        for node in members {
-            let etc = dir.join(format!("kubernetes-{}-{}", members.len(), node.0));
-            write_kubernetes(&etc, &ca, node, members);
-        }
+    for (name, address) in [("pi1", "10.0.0.1"), ("pi2", "10.0.0.2"), ("pi3", "10.0.0.3")] {
+        write_certificates(&dir.join(format!("pki-{name}")), &ca, name, address);
     }
 }
 
-/// Writes the part of a node's `/etc/kubernetes` that concerns etcd.
-fn write_kubernetes(
-    etc: &Path,
-    ca: &CertificateAuthority,
-    (name, address): &(&str, &str),
-    all: &[(&str, &str)],
-) {
-    let pki = etc.join("pki/etcd");
-    fs::create_dir_all(&pki).unwrap();
-    fs::create_dir(etc.join("manifests")).unwrap();
+/// Writes the certificates that an installer makes for etcd on one machine.
+fn write_certificates(pki: &Path, ca: &CertificateAuthority, name: &str, address: &str) {
+    fs::create_dir(pki).unwrap();
     fs::copy(&ca.cert, pki.join("ca.crt")).unwrap();
-    let hosts = [*name, "localhost", "127.0.0.1", *address, "etcd.lan"];
+    let hosts = [name, "localhost", "127.0.0.1", address, "etcd.lan"];
     for (role, common_name) in
-        [("server", *name), ("peer", *name), ("healthcheck-client", "kube-etcd-healthcheck-client")]
+        [("server", name), ("peer", name), ("healthcheck-client", "kube-etcd-healthcheck-client")]
     {
         let pair = ca.issue(
             role,
@@ -379,37 +374,4 @@ fn write_kubernetes(
         fs::rename(pair.cert, pki.join(format!("{role}.crt"))).unwrap();
         fs::rename(pair.key, pki.join(format!("{role}.key"))).unwrap();
     }
-    let cluster: Vec<_> =
-        all.iter().map(|(name, address)| format!("{name}=https://{address}:2380")).collect();
-    let file = "/etc/kubernetes/pki/etcd";
-    let flags = [
-        format!("advertise-client-urls=https://{address}:2379"),
-        format!("cert-file={file}/server.crt"),
-        "client-cert-auth=true".into(),
-        "data-dir=/var/lib/etcd".into(),
-        "feature-gates=InitialCorruptCheck=true".into(),
-        format!("initial-advertise-peer-urls=https://{address}:2380"),
-        format!("initial-cluster={}", cluster.join(",")),
-        format!("key-file={file}/server.key"),
-        format!("listen-client-urls=https://127.0.0.1:2379,https://{address}:2379"),
-        "listen-metrics-urls=http://127.0.0.1:2381".into(),
-        format!("listen-peer-urls=https://{address}:2380"),
-        format!("name={name}"),
-        format!("peer-cert-file={file}/peer.crt"),
-        "peer-client-cert-auth=true".into(),
-        format!("peer-key-file={file}/peer.key"),
-        format!("peer-trusted-ca-file={file}/ca.crt"),
-        "snapshot-count=10000".into(),
-        format!("trusted-ca-file={file}/ca.crt"),
-        "watch-progress-notify-interval=5s".into(),
-    ];
-    let flags: String = flags.iter().map(|flag| format!("    - --{flag}\n")).collect();
-    let manifest = format!(
-        "apiVersion: v1\nkind: Pod\nmetadata:\n  name: etcd\n  namespace: kube-system\nspec:\n  \
-         containers:\n  - command:\n    - etcd\n{flags}    image: registry.k8s.io/etcd:3.6.5-0\n    \
-         name: etcd\n"
-    );
-    fs::write(etc.join("manifests/etcd.yaml"), manifest).unwrap();
-    let manifest = "spec:\n  containers:\n  - command:\n    - kube-apiserver\n";
-    fs::write(etc.join("manifests/kube-apiserver.yaml"), manifest).unwrap();
 }

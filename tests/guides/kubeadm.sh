@@ -1,0 +1,235 @@
+# shellcheck shell=bash disable=SC2016,SC2154 # Commands in quotes are for the machine's shell; see machines.sh for the variables.
+# Setup and checks, as in setup.sh, for the guides about kubeadm. containerd, the kubelet, kubeadm and the control plane are
+# real. There is no kube-proxy and no DNS, because a privileged pod could write to /proc/sys.
+
+install_containerd() { # MACHINE
+  local root=$lan/$1/root
+  mkdir -p "$root"/etc/{cni/net.d,systemd/system/containerd.service.d}
+  cat >"$root/etc/systemd/system/containerd.service.d/machine.conf" <<'END'
+[Service]
+OOMScoreAdjust=0
+ExecStartPre=
+ExecStartPre=sh -c 'findmnt -nlt cgroup -o TARGET | xargs -rn1 mount -o remount,bind,rw'
+ExecStartPre=sysctl -q net.ipv4.ip_forward=1
+END
+  cat >"$root/etc/containerd/config.toml" <<END
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "$(cat "$KVD_KUBERNETES/pause")"
+restrict_oom_score_adj = true
+cni.bin_dir = "/usr/lib/cni"
+END
+  cat >"$root/etc/cni/net.d/pods.conflist" <<END
+{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.${1#pi}.0/24"}}]}
+END
+}
+
+install_kubelet() { # MACHINE
+  local root=$lan/$1/root
+  ln -s /opt/kubernetes/bin/{kubeadm,kubelet,kubectl} "$root/usr/local/bin"
+  # The kubelet insists on these values and on a kernel log. It reads plain files, and the kernel keeps its own settings.
+  cat >"$root/etc/before-kubelet" <<'END'
+ln -sf null /dev/kmsg
+for pair in vm/overcommit_memory=1 kernel/panic=10 kernel/panic_on_oops=1; do
+  file=/run/kubelet-${pair#*/}
+  [ -e $file ] || { echo ${pair#*=} >$file && mount --bind -o ro $file /proc/sys/${pair%=*}; }
+done
+END
+  cat >"$root/etc/systemd/system/kubelet.service" <<'END'
+[Unit]
+After=containerd.service
+StartLimitIntervalSec=0
+ConditionPathExists=/var/lib/kubelet/config.yaml
+[Service]
+EnvironmentFile=-/var/lib/kubelet/kubeadm-flags.env
+ExecStartPre=sh -e /etc/before-kubelet
+ExecStart=kubelet --config=/var/lib/kubelet/config.yaml --kubeconfig=/etc/kubernetes/kubelet.conf \
+  --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf $KUBELET_KUBEADM_ARGS
+Restart=always
+RestartSec=3
+[Install]
+WantedBy=multi-user.target
+END
+  # It continues the ClusterConfiguration of a guide; see shell.sh.
+  cat >"$root/etc/kubeadm-machine.yaml" <<END
+kubernetesVersion: $("$KVD_KUBERNETES/bin/kubeadm" version -o short)
+imageRepository: localhost/k8s
+controlPlaneEndpoint: pi1:6443
+---
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: InitConfiguration
+nodeRegistration: {taints: []}
+skipPhases: [addon]
+---
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+cgroupDriver: cgroupfs
+protectKernelDefaults: true
+oomScoreAdj: 0
+imageGCHighThresholdPercent: 100
+evictionHard: {nodefs.available: 100Mi}
+END
+}
+
+# A machine that is ready for kubeadm. It has kvd's package for the commands, and the archive of the image.
+node() { # MACHINE
+  with_package "$1"
+  install_containerd "$1"
+  install_kubelet "$1"
+  on "$1" 'systemctl daemon-reload && systemctl start containerd && systemctl -q enable kubelet
+    ln -s /opt/release/kvd-etcd-*.tar .
+    ctr --namespace k8s.io images import /opt/kubernetes/images.tar'
+}
+
+# Starts one or three control plane nodes with etcd, or with kvd under the given tag, and a Pod.
+cluster() { # HOW-MANY [TAG]
+  local n
+  for ((n = 1; n <= $1; n++)); do
+    node "pi$n"
+    [[ $# == 1 ]] || on "pi$n" "ctr --namespace k8s.io images import kvd-etcd-$tag.tar
+      [ $2 = $tag ] || ctr --namespace k8s.io images tag localhost/kvd/etcd:{$tag,$2}"
+  done
+  on pi1 "printf '%s\n' 'apiVersion: kubeadm.k8s.io/v1beta4' 'kind: ClusterConfiguration' \
+    '${2:+"etcd: {local: {imageRepository: localhost/kvd, imageTag: $2\}\}"}' >kubeadm.yaml
+    kubeadm init --config kubeadm.yaml"
+  for ((n = 2; n <= $1; n++)); do
+    on pi1 "tar -C /etc/kubernetes -c pki/{,front-proxy-,etcd/}ca.{crt,key} pki/sa.{key,pub} |
+      ssh pi$n 'mkdir -p /etc/kubernetes && tar -C /etc/kubernetes -x'"
+    on "pi$n" "$(on pi1 'kubeadm token create --print-join-command') --control-plane"
+  done
+  start_pod
+  for ((n = 1; n <= $1; n++)); do start_writer "pi$n"; done
+}
+
+start_pod() {
+  until_true pi1 'kubectl get serviceaccount default'
+  on pi1 'kubectl run web --image localhost/k8s/busybox:1 --overrides "{\"spec\": {\"nodeName\": \"pi1\"}}" -- sleep 99999
+    kubectl wait pod/web --for condition=Ready --timeout=3m
+    pgrep -fx "sleep 99999" >web.pid'
+}
+
+# Creates ConfigMaps through the node's own API server, and notes each one that was acknowledged.
+start_writer() { # MACHINE
+  cat >"$lan/$1/root/root/writer" <<'END'
+cd /etc/kubernetes/pki
+for ((n = 1; ; n++)); do
+  curl -sf -m 5 -o /dev/null --cacert ca.crt --cert apiserver-kubelet-client.crt --key apiserver-kubelet-client.key \
+    --json "{\"metadata\": {\"name\": \"$HOSTNAME-$n\"}}" "https://$HOSTNAME:6443/api/v1/namespaces/default/configmaps" &&
+    echo "configmap/$HOSTNAME-$n" >>"/lan/acknowledged-$HOSTNAME"
+  sleep 0.5
+done
+END
+  on "$1" 'systemd-run --quiet --unit writer bash /root/writer'
+  until_true "$1" "test -s /lan/acknowledged-$1"
+}
+
+has_all_writes() {
+  on pi1 'sort /lan/acknowledged-* >expected; kubectl get configmaps -o name | sort | comm -23 expected - | diff - /dev/null'
+}
+
+# Checks that each API server writes again, that no acknowledged write is lost, and that the Pod was never restarted.
+cluster_works() { # HOW-MANY
+  local n
+  for ((n = 1; n <= $1; n++)); do
+    until_true "pi$n" "[ \$(wc -l </lan/acknowledged-pi$n) -gt $(wc -l <"$lan/shared/acknowledged-pi$n") ]"
+  done
+  retry 120 has_all_writes
+  on pi1 'kubectl get pod web && pgrep -fx "sleep 99999" | diff - web.pid'
+}
+
+is_kvd() { on "$1" 'curl -s http://127.0.0.1:2381/metrics | grep -c ^kvd_'; }
+
+on_kvd() { # HOW-MANY
+  local n
+  for ((n = 1; n <= $1; n++)); do is_kvd "pi$n"; done
+  cluster_works "$1"
+}
+
+# The revision is bumped, so that clients notice the restore.
+back_on_etcd() { # HOW-MANY
+  local n
+  cluster_works "$1"
+  for ((n = 1; n <= $1; n++)); do
+    on "pi$n" "curl -sf http://127.0.0.1:2381/metrics >metrics && ! grep ^kvd_ metrics"
+    on "pi$n" "kvctl get none -w fields" | grep -E '"Revision" : 1000[0-9]{6}$'
+  done
+}
+
+kubeadm_new_before() { node pi1; }
+
+# The package on such a node must not start a service on the pod's port, nor advise that.
+kubeadm_new_after() {
+  start_pod
+  is_kvd pi1
+  on pi1 'kvctl snapshot save backup.db; mv /etc/kubernetes/manifests/etcd.yaml .; while pgrep -x etcd; do sleep 1; done
+    for command in init "restore backup.db" "restore backup.db --check"; do
+      { kvd $command 2>&1 || true; } | grep "belongs to its etcd pod"
+    done
+    test ! -e /etc/kvd && { systemctl is-active kvd || true; } | grep -x inactive'
+}
+
+kubeadm_one_node_before() { cluster 1; }
+kubeadm_one_node_after() { on_kvd 1; }
+kubeadm_one_node_back() { back_on_etcd 1; }
+
+kubeadm_three_nodes_before() { cluster 3; }
+kubeadm_three_nodes_after() { on_kvd 3; }
+kubeadm_three_nodes_back() { back_on_etcd 3; }
+
+kubeadm_upgrade_before() {
+  cluster 3 3.7.4-kvd.0.1.0
+  on pi1 'pgrep -x etcd >old.pid'
+}
+
+kubeadm_upgrade_after() {
+  on pi1 "grep etcd:$tag /etc/kubernetes/manifests/etcd.yaml && pgrep -x etcd | grep -vxf old.pid"
+  on_kvd 3
+}
+
+# Waits until the backups have all acknowledged writes, and then removes the data under the running pods.
+lose_data() { # HOW-MANY
+  local n second
+  until_true pi1 'kvctl backups 2>&1 | grep "Any second from"'
+  for ((n = 1; n <= $1; n++)); do on "pi$n" 'systemctl stop writer'; done
+  second=$(date +%s)
+  until_true pi1 "[ \$(kvctl backups -w json | grep -o 'log_until.:[0-9]*' | head -1 | cut -d: -f2) -gt $second ]"
+  for ((n = 1; n <= $1; n++)); do on "pi$n" 'rm -rf /var/lib/etcd/*'; done
+  for ((n = 1; n <= $1; n++)); do on "pi$n" 'pkill -KILL -x etcd || true'; done
+  # The kubelet starts the pod again, which must not found an empty cluster.
+  until_true pi1 'grep -h "has lost its data" /var/log/pods/*etcd*/etcd/*.log'
+  on pi1 'test ! -e /var/lib/etcd/member/wal'
+}
+
+is_restored() { # HOW-MANY
+  local n
+  retry 300 has_all_writes
+  for ((n = 1; n <= $1; n++)); do
+    on "pi$n" "mv /lan/acknowledged-{,before-}pi$n"
+    start_writer "pi$n"
+  done
+  on_kvd "$1"
+  on pi1 'kvctl backups now && kvd restore /mnt/usb/kvd --list | cut -d" " -f1 | uniq | wc -l | grep -x 3'
+}
+
+kubeadm_backups_before() { cluster 1 "$tag"; plug_in_stick pi1; }
+kubeadm_backups_after() { lose_data 1; }
+
+kubeadm_backups_back() {
+  is_restored 1
+  on pi1 'systemctl stop writer; kvctl backups now; kvctl get none -w fields | sed -n "s/.Revision. : //p" >/lan/revision'
+  destroy pi1
+  node pi1
+  plug_in_stick pi1
+}
+
+kubeadm_backups_again() {
+  has_all_writes
+  on pi1 '[ "$(kvctl get none -w fields | sed -n "s/.Revision. : //p")" -gt "$(cat /lan/revision)" ]'
+  until_true pi1 'pgrep -fx "sleep 99999"'
+}
+
+kubeadm_backups_last() { on pi1 'kvd restore /mnt/usb/kvd --max-age 5m --output last.db | grep "revision 4000000"'; }
+
+kubeadm_backups_of_three_before() { cluster 3 "$tag"; plug_in_stick pi1; }
+kubeadm_backups_of_three_after() { lose_data 3; }
+kubeadm_backups_of_three_back() { is_restored 3; }
