@@ -39,8 +39,8 @@ impl From<Gap> for Unanswered {
 
 pub fn changes(view: &View, request: &ChangesRequest) -> ChangesResponse {
     let after = request.after.map_or(1, |moment| view.resolve(moment).low);
-    let until = request.until.map_or(view.revision, |moment| view.resolve(moment).high);
-    let mut span = Position::after(after)..Position::after(until.min(view.revision));
+    let until = request.until.map_or(Resolved::exactly(view.revision), |it| view.resolve(it));
+    let mut span = Position::after(after)..Position::after(until.high.min(view.revision));
     let order = if request.newest_first { Order::NewestFirst } else { Order::OldestFirst };
     match (request.from.map(Position::from), order) {
         (None, _) => {}
@@ -51,6 +51,7 @@ pub fn changes(view: &View, request: &ChangesRequest) -> ChangesResponse {
     let mut page =
         ChangePage { view, request, keys, response: Default::default(), bytes: 0, read_bytes: 0 };
     let scanned = view.scan(span.clone(), order, &mut page);
+    view.omissions_around(until, &mut page);
     let mut response = page.response;
     if let Err(gap) = scanned {
         let ends =
@@ -72,6 +73,7 @@ pub fn diff(view: &View, request: &DiffRequest) -> Result<DiffResponse, Unanswer
     let mut after =
         Versions::new(before.keys, |it| if it.is_delete { Bytes::new() } else { it.kv });
     view.scan(span, Order::NewestFirst, &mut after)?;
+    view.omissions_around(to, &mut after);
     let kept = after.found.iter().filter(|(key, _)| !after.is_omitted(key));
     let diffs = kept.filter_map(|(key, version)| {
         let diff =

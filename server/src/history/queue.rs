@@ -65,10 +65,7 @@ impl Queue {
         };
         // One large revision, such as the deletion of all keys, leaves room for those after it.
         let half = self.bytes_max / 2;
-        let bytes = match events.is_large() {
-            true => half,
-            false => events.events.iter().map(|it| it.put_bytes() + CHANGE_BYTES).sum(),
-        };
+        let bytes: usize = events.events.iter().map(|it| it.put_bytes() + CHANGE_BYTES).sum();
         let mut work = lock(&self.work);
         work.wanted.revision = events.main;
         if work.bytes >= self.bytes_max {

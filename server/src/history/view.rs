@@ -67,11 +67,14 @@ pub struct Resolved {
     pub high: i64,
     /// Number of changes directly after `low` that have no reliable time.
     pub undated: u64,
+    /// The last revision before the next dated change. Omitted changes have no time, so those up to here may
+    /// be on either side of the moment.
+    pub omitted_until: i64,
 }
 
 impl Resolved {
     pub fn exactly(revision: i64) -> Self {
-        Self { low: revision, high: revision, undated: 0 }
+        Self { low: revision, high: revision, undated: 0, omitted_until: revision }
     }
 
     pub fn check_exact(self) -> Result<i64, Gap> {
@@ -97,6 +100,30 @@ impl View {
             });
         }
         Self { segments, timeline: Timeline::new(runs, now_ms()), revision }
+    }
+
+    /// Makes each revision of which a part is missing a gap, so that no answer takes the rest for all of it.
+    pub(super) fn without_cut_revisions(mut self) -> Self {
+        for adjacent in self.segments.chunk_by_mut(|a, b| a.span.end == b.span.start) {
+            let (start, end) = (adjacent[0].span.start, adjacent[adjacent.len() - 1].span.end);
+            let first = Position::after(start.revision - i64::from(start.sub == 0));
+            let last = Position::after(end.revision - 1);
+            for Listed { span, .. } in adjacent {
+                span.start = span.start.max(first);
+                span.end = span.end.min(last).max(span.start);
+            }
+        }
+        self
+    }
+
+    /// Reports the keys whose changes are omitted just after a moment, and may belong before it.
+    pub fn omissions_around(&self, moment: Resolved, visitor: &mut impl Visitor) {
+        let span = Position::after(moment.low)..Position::after(moment.omitted_until);
+        for (part, source) in self.parts(span) {
+            if let Some(segment) = source.and_then(|source| source.open().ok()) {
+                report_omissions(&segment, &part, visitor);
+            }
+        }
     }
 
     /// Visits the wanted records of a span, until the visitor breaks or a gap is reached.
@@ -146,7 +173,7 @@ impl View {
         let high = later.map_or(self.revision, |later| later - 1);
         let parts = self.parts(Position::after(low)..Position::after(high));
         let has_gap = parts.iter().any(|(_, source)| source.is_none());
-        Resolved { low, high: if has_gap { high } else { low }, undated }
+        Resolved { low, high: if has_gap { high } else { low }, undated, omitted_until: high }
     }
 
     /// Returns the revision before the first segment, if that was opened by this time.
@@ -157,14 +184,16 @@ impl View {
     }
 
     fn resolve_within(&self, run: Run, time_ms: i64) -> Resolved {
-        let (mut search, last) =
-            (TimeSearch { time_ms, revision: run.first, undated: 0 }, run.last.min(self.revision));
-        let span = Position::after(run.first - 1)..Position::after(last);
+        let last = run.last.min(self.revision);
+        let mut search = TimeSearch { time_ms, revision: run.first, undated: 0, later: None };
+        // The first revision is known to be early enough, and may be cut.
+        let span = Position::after(run.first)..Position::after(last);
         let is_exact = self.scan(span, Order::OldestFirst, &mut search).is_ok();
         Resolved {
             low: search.revision,
             high: if is_exact { search.revision } else { last },
             undated: search.undated,
+            omitted_until: search.later.map_or(last, |later| later - 1),
         }
     }
 }
@@ -178,16 +207,20 @@ impl Source {
     }
 }
 
+fn report_omissions(segment: &Segment, span: &Range<Position>, visitor: &mut impl Visitor) {
+    let omitted = segment.summary.omitted.iter();
+    let omitted = omitted
+        .filter(|it| it.last >= span.start.revision && Position::after(it.first - 1) < span.end);
+    omitted.for_each(|omission| visitor.omitted(&omission.keys));
+}
+
 fn scan_segment(
     segment: &Segment,
     span: Range<Position>,
     order: Order,
     visitor: &mut impl Visitor,
 ) -> Result<ControlFlow<()>, Gap> {
-    let omitted = segment.summary.omitted.iter();
-    let omitted = omitted
-        .filter(|it| it.last >= span.start.revision && Position::after(it.first - 1) < span.end);
-    omitted.for_each(|omission| visitor.omitted(&omission.keys));
+    report_omissions(segment, &span, visitor);
     for block in in_order(segment.blocks().map_err(|_| Gap(span.clone()))?, order) {
         let part = block.span.start.max(span.start)..block.span.end.min(span.end);
         if part.is_empty() || !block.keys().any(|key| visitor.wants(key)) {
@@ -215,6 +248,8 @@ struct TimeSearch {
     time_ms: i64,
     revision: i64,
     undated: u64,
+    /// The revision that has ended the search.
+    later: Option<i64>,
 }
 
 impl Visitor for TimeSearch {
@@ -224,6 +259,7 @@ impl Visitor for TimeSearch {
 
     fn visit(&mut self, record: Record) -> ControlFlow<()> {
         if record.time_ms > self.time_ms {
+            self.later = Some(record.position.revision);
             return ControlFlow::Break(());
         }
         match timeline::is_dated(record.time_ms) {
