@@ -382,3 +382,44 @@ async fn wear_is_counted_over_restarts() {
     cluster.start_again(0).unwrap();
     assert!(last > 850_000_000_000 && written(&cluster) >= last);
 }
+
+#[tokio::test]
+async fn a_mass_deletion_is_announced_once_with_its_author_and_its_undo() {
+    let webhook = Webhook::start();
+    let notify = format!("--notify={}", webhook.url);
+    let mut cluster = start(1, &[&notify, "--notify-after=5s", "--notify-deletions=3"]);
+    let put = |prefix: &str, options: &str| {
+        for number in 0..3 {
+            kvctl(&cluster, &format!("put {prefix}{number} value{options}"));
+        }
+    };
+    let lease = kvctl(&cluster, "lease grant 3").split(' ').nth(1).unwrap().to_owned();
+    put("/leased/", &format!(" --lease {lease}"));
+    put("/routine/", "");
+    put("/app/", "");
+    let has_expired = async || kvctl(&cluster, "get --prefix /leased/").is_empty().then_some(());
+    cluster.wait("the lease expires", has_expired).await.unwrap();
+    (0..3).for_each(|number| drop(kvctl(&cluster, &format!("del /routine/{number}"))));
+    let deletion = crate::history::write(&cluster.endpoint(0), "del --prefix /app/");
+    let is_recorded = async || cluster.node(0).log().contains("sent a notification").then_some(());
+    cluster.wait("the message is sent", is_recorded).await.unwrap();
+    kvctl(&cluster, "put /registry/namespaces/shop value");
+    cluster.stop(0).unwrap();
+    cluster.start_again(0).unwrap();
+    kvctl(&cluster, "del /registry/namespaces/shop");
+    webhook.wait_for(&cluster, "deletion", None, 2).await;
+    let posts = webhook.posts.lock().unwrap().clone();
+    let bodies: Vec<_> =
+        posts.iter().map(|it| &it.body).filter(|it| it.contains(r#""deletion""#)).collect();
+    let [keys, namespace] = bodies[..] else { panic!("{bodies:?}") };
+    assert!(
+        keys.contains(&format!(r#""127.0.0.1 has deleted 3 keys in revision {deletion}""#)),
+        "{keys}"
+    );
+    assert!(keys.contains(&format!("kvctl undo {deletion}")), "{keys}");
+    assert!(
+        namespace.contains("kvctl kube undelete namespace shop --apply")
+            && !namespace.contains("3 keys"),
+        "{namespace}"
+    );
+}

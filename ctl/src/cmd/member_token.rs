@@ -11,6 +11,7 @@ use proto::kvdpb::{
 use super::member_name::MemberName;
 use crate::failure::Failure;
 use crate::format::{Cell, Listing, RowStyle};
+use crate::operations::history_checks;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::{CallKind, Session};
@@ -110,6 +111,7 @@ impl MemberReplace {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let (mut session, is_json) = open(globals).await?;
         let replaces = MemberName::new(&self.old).find(&mut session).await?;
+        history_checks::warn_of_last_copy(&mut session, replaces).await;
         let request = CreateTokenRequest { ttl: self.lifetime.ttl.as_secs(), uses: 1, replaces };
         create(&mut session, request, is_json).await
     }

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
 use crate::format::columns;
+use crate::operations::history_checks;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::survey::{check_auth_enabled, survey_cluster};
@@ -173,6 +174,9 @@ fn screen(survey: &Survey, findings: &[Finding]) -> String {
     if let Some(backup) = survey.last_backup() {
         let _ = writeln!(out, "last backup: {backup}");
     }
+    if let Some(reach) = survey.history_reach() {
+        let _ = writeln!(out, "history: {reach}");
+    }
     if let Some(restorable) = survey.restorable() {
         let _ = writeln!(out, "restorable: {restorable}");
     }
@@ -214,6 +218,9 @@ impl Doctor {
         let is_json = options.style.is_json()?;
         let mut survey = survey_cluster(&options).await?;
         check_auth_enabled(&options, &mut survey).await;
+        if let Some((_, true)) = survey.longest_history() {
+            survey.busiest_prefix = history_checks::busiest_prefix(&options).await;
+        }
         let findings = survey.findings();
         let state = survey.state(&findings);
         if is_json {

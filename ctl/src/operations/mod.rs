@@ -5,6 +5,7 @@ pub(crate) mod backup_file;
 pub(crate) mod delete_confirmation;
 pub(crate) mod dry_run;
 pub(crate) mod history;
+pub(crate) mod history_checks;
 pub(crate) mod key_tree;
 pub(crate) mod lease;
 pub(crate) mod pages;

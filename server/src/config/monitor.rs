@@ -26,6 +26,8 @@ pub struct NotifyConfig {
     pub format: NotifyFormat,
     /// Time for which a member must be away.
     pub delay: Duration,
+    /// Keys that one request must delete for a notification; 0: no deletion causes one.
+    pub deleted_keys_min: u64,
     /// The options as they were given, for members that join.
     pub given: BTreeMap<String, String>,
 }
@@ -40,10 +42,13 @@ pub enum NotifyFormat {
 impl MonitorConfig {
     pub(super) fn parse(s: &Settings) -> Result<MonitorConfig, Error> {
         let delay = s.parse("notify-after", delay)?;
+        let deleted_keys_min =
+            s.parse("notify-deletions", |text| value::integer(text, 0, i64::MAX))? as u64;
         let notify = s.parse_changed("notify", value::http_url)?.map(|url| NotifyConfig {
             format: format(s.text("notify-format"), url.host().unwrap_or_default()),
             url,
             delay,
+            deleted_keys_min,
             given: s.given_with_prefix("notify"),
         });
         Ok(MonitorConfig { notify, endurance_bytes: s.parse_changed("card-tbw", terabytes)? })

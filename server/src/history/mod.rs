@@ -18,6 +18,7 @@
 //! - The history never goes beyond the store: a start cuts off what the log may not bring back.
 
 mod folder;
+pub mod mass_deletions;
 pub mod purge;
 pub mod query;
 mod queue;
@@ -57,6 +58,15 @@ pub struct History {
     /// Number of the last request for a round that the recorder has completed.
     rounds: watch::Sender<u64>,
     is_disk_short: AtomicBool,
+    reach: Mutex<Option<Reach>>,
+}
+
+/// How far back the history goes.
+#[derive(Clone, Copy)]
+pub struct Reach {
+    pub oldest_ms: i64,
+    /// True if its size limits it, and not its retention.
+    pub is_full: bool,
 }
 
 impl History {
@@ -74,11 +84,17 @@ impl History {
             open: Mutex::new(OpenSegment::new(Position::after(revision))),
             rounds: watch::Sender::new(0),
             is_disk_short: AtomicBool::new(false),
+            reach: Mutex::default(),
         }
     }
 
     pub fn is_on(&self) -> bool {
         self.config.is_some()
+    }
+
+    /// `None` without a history.
+    pub fn reach(&self) -> Option<Reach> {
+        *lock(&self.reach)
     }
 
     /// Called after each command, before the next one is applied.
@@ -137,6 +153,10 @@ impl History {
 
     /// Returns the history up to `revision`, which has to be [recorded](Self::wait_recorded). Blocks.
     pub fn view(&self, revision: i64) -> View {
+        self.view_with_cut_revisions(revision).without_cut_revisions()
+    }
+
+    fn view_with_cut_revisions(&self, revision: i64) -> View {
         // Before the files are listed, because the recorder writes it before it begins the next one.
         let open = lock(&self.open).clone();
         View::new(&self.folder, open, revision)

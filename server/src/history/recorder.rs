@@ -19,7 +19,7 @@ use super::purge::Purging;
 use super::queue::{AppliedRevision, Work};
 use super::record::{Keys, Position, Record};
 use super::segment::{OpenSegment, Segment};
-use super::{History, folder, timeline};
+use super::{History, Reach, folder, timeline};
 use crate::config::HistoryConfig;
 use crate::storage::maintenance_waker::MaintenanceWaker;
 use crate::storage::store_handle::StoreHandle;
@@ -192,6 +192,7 @@ impl Recorder {
             }
             let excess = self.history.folder.bytes().saturating_sub(self.config.bytes);
             self.history.folder.remove_oldest(|freed, _| freed < excess);
+            self.measure_reach();
         }
         *lock(&self.history.open) = OpenSegment::new(start);
         self.filled_since = None;
@@ -205,6 +206,23 @@ impl Recorder {
             Err(error) => error.raw_os_error().is_none(),
         };
         self.history.folder.remove_oldest(|_, path| is_expired(path));
+        self.measure_reach();
+    }
+
+    fn measure_reach(&self) {
+        let folder = &self.history.folder;
+        let oldest = folder.list().into_iter().find_map(|(_, path)| Segment::open(&path).ok());
+        let summary =
+            oldest.map_or_else(|| lock(&self.history.open).summary.clone(), |it| it.summary);
+        // After a start, the changes that the log brings back are older than their segment.
+        let times =
+            summary.runs.iter().map(|run| run.first_ms).filter(|it| timeline::is_dated(*it));
+        let oldest_ms = times.take(1).fold(summary.opened_ms, i64::min);
+        // Segments are removed whole, so a full history has up to two of them less than its limit.
+        let slack = self.config.bytes / u64::from(SEGMENTS_MIN) * 2;
+        let is_full =
+            folder.bytes() >= self.config.bytes - slack && summary.start > Position::FIRST;
+        *lock(&self.history.reach) = Some(Reach { oldest_ms, is_full });
     }
 
     fn warn(&mut self, error: &io::Error) {

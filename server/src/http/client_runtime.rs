@@ -104,7 +104,7 @@ impl ClientRuntime {
         let maintenance = Arc::new(self.maintenance(&replica));
         let pages = self.pages(&replica, maintenance.clone());
         if let Some(tasks) = tasks {
-            spawn_monitor_tasks(&pages.monitor, config, &self.wal, &tasks.report);
+            spawn_monitor_tasks(&pages.monitor, config, &self.wal, &tasks.report, &self.history);
             spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
             self.spawn_storage_tasks(&replica);
         }
@@ -191,6 +191,7 @@ impl ClientRuntime {
             unhealthy_while_defragmenting: config.unhealthy_while_defragmenting,
             backup_interval: config.backup.as_ref().map(|backup| backup.interval),
             backup_state: self.backup_state.clone(),
+            history: self.history.clone(),
             certificate_lifetime: config
                 .join
                 .pki_dir
@@ -340,12 +341,18 @@ fn spawn_member_tasks(
 }
 
 /// Starts the tasks that report on the member's health, count its wear, and send notifications.
-fn spawn_monitor_tasks(monitor: &Monitor, config: &Config, wal: &Wal, report: &ReportSource) {
+fn spawn_monitor_tasks(
+    monitor: &Monitor,
+    config: &Config,
+    wal: &Wal,
+    report: &ReportSource,
+    history: &Arc<crate::history::History>,
+) {
     monitor.publish_report(report);
     tokio::spawn(monitor::activity::keep_sampling(monitor.clone(), wal.clone()));
     tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
     if let Some(notify) = config.monitor.notify.clone() {
-        tokio::spawn(monitor::notify::run(monitor.clone(), notify));
+        tokio::spawn(monitor::notify::run(monitor.clone(), notify, history.clone()));
     }
 }
 

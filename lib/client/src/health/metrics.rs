@@ -29,6 +29,10 @@ pub struct MemberMetrics {
     pub unreachable_peers: Vec<String>,
     /// Bytes of old versions of keys. `None` for an etcd.
     pub history_bytes: Option<i64>,
+    /// Seconds for which the history of changes goes back. `None` without one.
+    pub history_reach: Option<f64>,
+    /// True if its size limits that.
+    pub is_history_full: bool,
     /// The disk of the data directory. None for an etcd.
     pub disk: Option<Disk>,
     pub backups: Backups,
@@ -153,6 +157,10 @@ impl MemberMetrics {
                 _ if name.starts_with("kvd_backup_") => metrics.backups.read(name, value, now),
                 "etcd_server_leader_changes_seen_total" => metrics.elections = value,
                 "process_start_time_seconds" => metrics.uptime = now as f64 - value,
+                "kvd_history_oldest_timestamp_seconds" => {
+                    metrics.history_reach = Some((now as f64 - value).max(0.0));
+                }
+                "kvd_history_full" => metrics.is_history_full = value > 0.0,
                 "kvd_history_bytes" => metrics.history_bytes = Some(value as i64),
                 "kvd_election_timeout_seconds" => metrics.election_timeout = Some(value),
                 "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),

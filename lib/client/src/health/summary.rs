@@ -84,6 +84,18 @@ impl Survey {
         }
     }
 
+    /// Describes how far back the longest history goes. `None` if no member has one.
+    pub fn history_reach(&self) -> Option<String> {
+        Some(format!("the last {}", humanize_duration(self.longest_history()?.0 as u64)))
+    }
+
+    /// Returns its seconds, and true if its size limits it.
+    pub fn longest_history(&self) -> Option<(f64, bool)> {
+        let all = self.answers().filter_map(|answer| answer.metrics.as_ref().ok());
+        let reaches = all.filter_map(|it| Some((it.history_reach?, it.is_history_full)));
+        reaches.max_by(|a, b| a.0.total_cmp(&b.0))
+    }
+
     /// Describes how far back the best target can restore any second. `None` if no WAL follows the backups.
     pub fn restorable(&self) -> Option<String> {
         let all = self.answers().filter_map(|it| it.metrics.as_ref().ok()?.backups.restorable);

@@ -28,6 +28,8 @@ pub struct Survey {
     pub authorities: Vec<Certificate>,
     /// Members that run, and whose version of kvd sends no report to other members.
     pub without_report: Vec<u64>,
+    /// The prefix of keys that takes the most room in the newest history, if kvctl has looked for it.
+    pub busiest_prefix: Option<String>,
     /// True if a member has made the survey, and not kvctl.
     pub is_by_member: bool,
     /// Time of the survey by this machine's clock, in seconds since 1970.

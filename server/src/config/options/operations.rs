@@ -230,6 +230,13 @@ pub static MONITORING: &[OptionSpec] = &[
          fifth of it.",
     ),
     option(
+        "notify-deletions",
+        Integer(0, 1_000_000_000),
+        "100",
+        "Number of keys that one request must delete to cause a notification. Deleting a namespace or \
+         a CRD of Kubernetes causes one, too. 0 turns both off.",
+    ),
+    option(
         "card-tbw",
         Text,
         "",

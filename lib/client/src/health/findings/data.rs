@@ -302,3 +302,15 @@ pub(super) fn uncompacted(survey: &Survey) -> Vec<Finding> {
     );
     vec![Finding::new(Severity::Warning, what, why, fix)]
 }
+
+pub(super) fn short_history(survey: &Survey) -> Vec<Finding> {
+    let Some((seconds, true)) = survey.longest_history() else { return Vec::new() };
+    let reach = text::humanize_duration(seconds as u64);
+    let mut what = format!("the history is full, and goes back only {reach}");
+    if let Some(prefix) = &survey.busiest_prefix {
+        what += &format!("; the largest share of its newest changes is below {prefix}");
+    }
+    let why = "older mistakes cannot be undone without a backup";
+    let fix = "add the busiest keys to --history-exclude, or raise --history-bytes";
+    vec![Finding::new(Severity::Advice, what, why, fix)]
+}

@@ -134,6 +134,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::fragmented,
     backups::missing,
     backups::gaps,
+    data::short_history,
 ];
 
 impl Survey {

@@ -44,6 +44,8 @@ fn answer(member_id: u64) -> MemberAnswer {
         uptime: 36_000.0,
         lost_data: None,
         history_bytes: Some(20 << 20),
+        history_reach: None,
+        is_history_full: false,
         disk: Some(Disk { free: 9e9, size: 32e9, reserve: 256e6 }),
     };
     MemberAnswer {

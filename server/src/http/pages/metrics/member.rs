@@ -7,6 +7,7 @@ use base::panics;
 use proto::etcdserverpb::AlarmType;
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
+use crate::history::History;
 use crate::ops::backup::{BackupState, records};
 use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
@@ -34,6 +35,7 @@ pub struct MemberMetrics {
     /// None: this member makes no backups.
     pub backup_interval: Option<Duration>,
     pub backup_state: Arc<BackupState>,
+    pub history: Arc<History>,
     pub unhealthy_while_defragmenting: bool,
     pub monitor: Arc<MonitorState>,
     /// None: this member does not renew its certificate.
@@ -115,6 +117,19 @@ impl MemberMetrics {
         text.gauge(name, help, self.election_timeout.as_secs_f64());
         let priority = i64::from(self.leader_priority);
         text.gauge("kvd_leader_priority", "Value of --leader-priority.", priority);
+    }
+
+    /// Writes how far back the history goes.
+    pub fn history(&self, text: &mut MetricsPage) {
+        let Some(reach) = self.history.reach() else { return };
+        let help = "Time from which on this member's history has the changes of keys.";
+        text.gauge(
+            "kvd_history_oldest_timestamp_seconds",
+            help,
+            reach.oldest_ms.unsigned_abs() / 1000,
+        );
+        let help = "1 if --history-bytes limits how far back the history goes.";
+        text.gauge("kvd_history_full", help, u64::from(reach.is_full));
     }
 
     /// Writes the state of backups.

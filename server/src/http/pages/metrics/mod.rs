@@ -15,6 +15,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     sources.server(&mut text);
     sources.elections(&mut text);
     sources.backups(&mut text);
+    sources.history(&mut text);
     consensus(&mut text);
     sources.data(&mut text);
     sources.alarms(&mut text);

@@ -105,6 +105,7 @@ fn render(cluster: &ClusterSurvey, own_id: u64, changes: Option<Markup>) -> Mark
                         p { (survey.headline()) }
                         p { "last good backup: " (survey.last_backup().unwrap_or("none are scheduled".into())) }
                         @if let Some(restorable) = survey.restorable() { p { "restorable: " (restorable) } }
+                        @if let Some(reach) = survey.history_reach() { p { "history: " (reach) } }
                     }
                     (figures::chart("Writes a second", "", &writes))
                 }

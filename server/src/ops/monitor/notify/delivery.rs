@@ -59,6 +59,19 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// It is an event, so no message says that it is over.
+    pub(super) fn deletion(cluster_id: u64, sender: &'a str, what: &'a str, fix: &'a str) -> Self {
+        Self {
+            state: State::Problem,
+            severity: Severity::Warning,
+            topic: "deletion",
+            what,
+            why: Some("a deletion can be undone for as long as the history has it"),
+            fix: Some(fix),
+            ..Self::test(cluster_id, sender)
+        }
+    }
+
     pub(super) fn of(change: &'a Change, cluster_id: u64, sender: &'a str) -> Self {
         let Change { finding, after } = change;
         Self {

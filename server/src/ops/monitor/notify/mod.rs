@@ -8,26 +8,32 @@
 //! A notification counts as sent only after the target has accepted it. It is repeated if its sender
 //! stops before another member has seen that, or if a partition has a sender on each side.
 
+mod deletions;
 mod delivery;
 mod sent;
 mod tracker;
 
+use std::sync::Arc;
+
 use base::panics::lock;
 
+use self::deletions::Announcer;
 use self::delivery::{Message, NOTIFY_SURVEY_INTERVAL_MAX};
 use self::tracker::Tracker;
 use super::Monitor;
 use crate::config::NotifyConfig;
+use crate::history::History;
 
 pub(super) use self::sent::{SentNotification, SentNotifications};
 
 /// Sends notifications for as long as the member runs.
-pub async fn run(monitor: Monitor, config: NotifyConfig) {
+pub async fn run(monitor: Monitor, config: NotifyConfig, history: Arc<History>) {
     let Some(sent) = &monitor.state.sent else { return };
     let interval = (config.delay / 10).min(NOTIFY_SURVEY_INTERVAL_MAX);
     let mut tracker = Tracker::new(config.delay);
+    let mut announcer = Announcer { history, searched: 0 };
     loop {
-        let result = send_due(&monitor, &config, sent, &mut tracker).await;
+        let result = send_due(&monitor, &config, sent, &mut tracker, &mut announcer).await;
         let before =
             std::mem::replace(&mut *lock(&monitor.state.notify_error), result.clone().err());
         if let (Err(reason), None) = (result, before) {
@@ -44,6 +50,7 @@ async fn send_due(
     config: &NotifyConfig,
     sent: &SentNotifications,
     tracker: &mut Tracker,
+    announcer: &mut Announcer,
 ) -> Result<(), String> {
     let survey = monitor.survey().await;
     survey.notifications.iter().for_each(|other| sent.merge(other.clone()));
@@ -64,5 +71,5 @@ async fn send_due(
         tracing::info!(state = ?message.state, what = message.what, "sent a notification");
         sent.merge(change.after);
     }
-    Ok(())
+    announcer.send_due(monitor, config).await.inspect_err(|_| sent.set_can_deliver(false))
 }
