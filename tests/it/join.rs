@@ -150,7 +150,7 @@ impl Member {
         let _ = self.process.wait();
     }
 
-    fn try_kvctl(&self, line: &str) -> Output {
+    pub(crate) fn try_kvctl(&self, line: &str) -> Output {
         let mut command = Command::new(workspace_binary("kvctl").unwrap());
         command.arg(format!("--endpoints=https://{}", self.address));
         for (flag, file) in [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")] {

@@ -118,7 +118,7 @@ impl History {
                 limit => output.print_newest(reader, request.clone(), limit).await?,
             };
         let has_gap = note_gaps(&pages.gaps, self.since.is_some());
-        if !output.has_printed && !self.follow && !has_gap {
+        if !output.has_printed && !self.follow && !has_gap && !reader.has_left_out() {
             print::kvctl_note("the history has no such changes");
         }
         while let Some(revision) = pages.revision.filter(|_| self.follow) {

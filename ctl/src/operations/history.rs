@@ -1,21 +1,25 @@
 //! Reads the history page by page. What the member of the session lacks is requested from the others.
 
+use std::collections::BTreeMap;
+
 use proto::etcdserverpb::RangeResponse;
 use proto::kvdpb::{
-    Change, ChangesRequest, ChangesResponse, DiffRequest, Gap, HistoryRangeRequest, KeyDiff,
-    KeyRange, Moment, PurgeRequest,
+    Change, ChangesRequest, ChangesResponse, DiffRequest, DiffResponse, Gap, HistoryRangeRequest,
+    KeyDiff, KeyRange, Moment, PurgeRequest,
 };
 use tonic::{Code, Response, Status};
 
+use super::history_join::{differences, is_among};
+use super::pages::Pages;
 use crate::arguments::moment::after_revision;
 use crate::failure::{Exit, Failure};
-use crate::format::printable;
+use crate::format::{parse, printable};
 use crate::keys::{Keys, after, prefix_end};
 use crate::print;
 use crate::session::{CallKind, Connection, Session};
 
 pub(crate) struct HistoryReader<'a> {
-    session: &'a mut Session,
+    pub(super) session: &'a mut Session,
     /// `None` until one of them is needed.
     others: Option<Vec<Session>>,
     /// The keys that a note has named as left out.
@@ -36,12 +40,14 @@ pub(crate) struct ChangePages {
     pub(crate) revision: Option<i64>,
     /// Changes that no member has.
     pub(crate) gaps: Vec<Gap>,
+    /// Keys whose changes are excluded or purged.
+    pub(crate) left_out: Vec<KeyRange>,
 }
 
 impl ChangePages {
     /// The limit of the request applies to the first page only.
     pub(crate) fn new(request: ChangesRequest) -> Self {
-        Self { request: Some(request), revision: None, gaps: Vec::new() }
+        Self { request: Some(request), revision: None, gaps: Vec::new(), left_out: Vec::new() }
     }
 
     pub(crate) async fn next(
@@ -54,11 +60,14 @@ impl ChangePages {
             async move { to.history().changes(request).await }
         };
         let lacking = |page: &ChangesResponse| page.gap.map_or(0, |gap| gap.last - gap.first + 1);
-        let page = reader.ask(CallKind::Read, call, lacking).await?;
+        let page = reader.ask(CallKind::Read, call, lacking).await?.map_err(|it| failure(&it))?;
         let revision =
             *self.revision.get_or_insert(page.header.map_or(0, |header| header.revision));
         self.gaps.extend(page.gap);
-        reader.note_left_out(page.left_out);
+        let new: Vec<_> =
+            page.left_out.into_iter().filter(|it| !self.left_out.contains(it)).collect();
+        self.left_out.extend_from_slice(&new);
+        reader.note_left_out(new);
         let until = request.until.or(Some(after_revision(revision)));
         self.request =
             page.next.map(|from| ChangesRequest { from: Some(from), until, limit: 0, ..request });
@@ -71,6 +80,13 @@ impl<'a> HistoryReader<'a> {
         Self { session, others: None, noted: Vec::new() }
     }
 
+    /// Has no note name these keys if the history leaves them out.
+    pub(crate) fn without_notes_about(mut self, keys: impl IntoIterator<Item = Keys>) -> Self {
+        self.noted
+            .extend(keys.into_iter().map(|Keys { key, range_end }| KeyRange { key, range_end }));
+        self
+    }
+
     /// Returns the keys as they were at a moment. The header has its revision.
     pub(crate) async fn range(
         &mut self,
@@ -80,47 +96,120 @@ impl<'a> HistoryReader<'a> {
     ) -> Result<RangeResponse, Failure> {
         let Keys { key, range_end } = keys;
         let mut request = HistoryRangeRequest { key, range_end, at: Some(at), serializable };
-        let mut whole = RangeResponse::default();
-        while !request.key.is_empty() {
+        let (mut whole, mut refusal) = (RangeResponse::default(), None);
+        // Only the member itself can give further pages without a leader.
+        while !request.key.is_empty() && (serializable || whole.header.is_none()) {
             let call = |to: Connection| {
                 let request = request.clone();
                 async move { to.history().range(request).await }
             };
-            let mut page = self.ask(CallKind::Read, call, |_| 0).await?;
+            let mut page = match self.ask(CallKind::Read, call, |_| 0).await? {
+                Err(status) if is_gap(&status) && !serializable => {
+                    refusal = Some(status);
+                    break;
+                }
+                page => page.map_err(|status| failure(&status))?,
+            };
             self.note_left_out(page.left_out);
             note_undated(page.undated_changes);
             whole.kvs.extend(page.kvs);
             page.header.get_or_insert_default().revision = page.revision;
-            (whole.header, whole.count) = (page.header, whole.kvs.len() as i64);
+            whole.header = page.header;
             (request.key, request.at) = (page.next_key, Some(after_revision(page.revision)));
         }
+        if !request.key.is_empty() {
+            let rest = Keys { key: request.key, range_end: request.range_end };
+            let revision = self.resolve(&rest, request.at).await?;
+            let joined =
+                self.joined_range(rest, revision).await?.ok_or_else(|| lacking(refusal))?;
+            whole.kvs.extend(joined.kvs);
+            whole.header = joined.header;
+        }
+        whole.count = whole.kvs.len() as i64;
         Ok(whole)
+    }
+
+    /// Takes the present keys back to a revision.
+    async fn joined_range(
+        &mut self,
+        keys: Keys,
+        revision: i64,
+    ) -> Result<Option<RangeResponse>, Failure> {
+        let (mut pages, mut kvs, mut header) =
+            (Pages::with_values(keys.clone()), BTreeMap::new(), None);
+        while let Some(page) = pages.next(self.session).await? {
+            header = header.or(page.header);
+            for kv in page.kvs {
+                kvs.insert(parse(&kv)?.key.to_vec(), kv);
+            }
+        }
+        let (mut header, mut left_out) = (header.unwrap_or_default(), Vec::new());
+        let span = [revision, std::mem::replace(&mut header.revision, revision)];
+        let Some(changed) = differences(self, &keys, span, &mut left_out).await? else {
+            return Ok(None);
+        };
+        for (key, diff) in changed {
+            match diff.before {
+                Some(before) => kvs.insert(key, before),
+                None => kvs.remove(&key),
+            };
+        }
+        kvs.retain(|key, _| !is_among(&left_out, key));
+        let kvs = kvs.into_values().collect();
+        Ok(Some(RangeResponse { header: Some(header), kvs, ..RangeResponse::default() }))
     }
 
     /// Without `to`, it compares with the present.
     pub(crate) async fn diff(
         &mut self,
-        keys: Keys,
+        mut keys: Keys,
         from: Moment,
         to: Option<Moment>,
     ) -> Result<Diff, Failure> {
-        let Keys { key, range_end } = keys;
-        let mut request = DiffRequest { key, range_end, from: Some(from), to, serializable: false };
-        let mut diff = Diff { from: 0, keys: Vec::new() };
-        while !request.key.is_empty() {
-            let call = |to: Connection| {
-                let request = request.clone();
-                async move { to.history().diff(request).await }
-            };
-            let page = self.ask(CallKind::Read, call, |_| 0).await?;
-            self.note_left_out(page.left_out);
-            note_undated(page.undated_changes);
-            diff.keys.extend(page.diffs);
-            (diff.from, request.key) = (page.from_revision, page.next_key);
-            (request.from, request.to) =
-                (Some(after_revision(diff.from)), Some(after_revision(page.to_revision)));
+        let (mut diffs, mut left_out, mut refusal) = (Vec::new(), Vec::new(), None);
+        let span = match self.diff_page(&keys, Some(from), to).await? {
+            Ok(page) => {
+                self.note_left_out(page.left_out.clone());
+                note_undated(page.undated_changes);
+                (diffs, left_out, keys.key) = (page.diffs, page.left_out, page.next_key);
+                [page.from_revision, page.to_revision]
+            }
+            Err(status) if is_gap(&status) => {
+                refusal = Some(status);
+                [self.resolve(&keys, Some(from)).await?, self.resolve(&keys, to).await?]
+            }
+            Err(status) => return Err(failure(&status)),
+        };
+        if !keys.key.is_empty() {
+            let rest = differences(self, &keys, span, &mut left_out).await?;
+            diffs.extend(rest.ok_or_else(|| lacking(refusal))?.into_values());
         }
-        Ok(diff)
+        Ok(Diff { from: span[0], keys: diffs })
+    }
+
+    async fn diff_page(
+        &mut self,
+        keys: &Keys,
+        from: Option<Moment>,
+        to: Option<Moment>,
+    ) -> Result<Result<DiffResponse, Status>, Failure> {
+        let Keys { key, range_end } = keys.clone();
+        let request = DiffRequest { key, range_end, from, to, serializable: false };
+        let call = |to: Connection| {
+            let request = request.clone();
+            async move { to.history().diff(request).await }
+        };
+        self.ask(CallKind::Read, call, |_| 0).await
+    }
+
+    /// Returns the revision of a moment, or of the present. The user must be permitted to read the keys.
+    pub(crate) async fn resolve(
+        &mut self,
+        keys: &Keys,
+        moment: Option<Moment>,
+    ) -> Result<i64, Failure> {
+        let page = self.diff_page(keys, moment, moment).await?;
+        Ok(page.map_err(|status| failure(&status))?.from_revision)
     }
 
     /// Returns the revision up to which the changes are removed.
@@ -135,7 +224,10 @@ impl<'a> HistoryReader<'a> {
             async move { to.history().purge(request).await }
         };
         let purged = self.ask(CallKind::UnboundedWrite, call, |_| 0);
-        Ok(print::while_waiting("rewriting the history", purged).await?.revision)
+        Ok(print::while_waiting("rewriting the history", purged)
+            .await?
+            .map_err(|it| failure(&it))?
+            .revision)
     }
 
     /// Returns the first response that lacks nothing, or else the one that lacks the fewest revisions.
@@ -144,7 +236,7 @@ impl<'a> HistoryReader<'a> {
         kind: CallKind,
         make: F,
         lacking: impl Fn(&T) -> i64,
-    ) -> Result<T, Failure>
+    ) -> Result<Result<T, Status>, Failure>
     where
         F: Fn(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -170,7 +262,7 @@ impl<'a> HistoryReader<'a> {
                 _ => {}
             }
         }
-        best.map_err(|status| failure(&status))
+        Ok(best)
     }
 
     /// True if an answer has lacked keys that are excluded or purged.
@@ -212,6 +304,16 @@ fn with_own_errors<T>(
     }
 }
 
+/// Keys that are excluded or purged have the same code, but no other source may give those.
+fn is_gap(status: &Status) -> bool {
+    status.code() == Code::OutOfRange && status.message().contains("lacks revision")
+}
+
+/// `refusal` is the answer of the member that was asked first, if it has had a gap.
+fn lacking(refusal: Option<Status>) -> Failure {
+    failure(&refusal.unwrap_or_else(|| Status::out_of_range("the history lacks revisions")))
+}
+
 fn failure(status: &Status) -> Failure {
     let message = match status.code() {
         Code::Unimplemented => {
@@ -220,8 +322,8 @@ fn failure(status: &Status) -> Failure {
                 .to_owned()
         }
         Code::OutOfRange => format!(
-            "{}; no member that responds has them. 'kvctl history' shows what is there, and 'kvctl undo \
-             --from-backup' takes keys from a backup",
+            "{}; no member that responds has them. 'kvctl history' shows what is there, and 'kvd restore \
+             BACKUPS --time TIME --output old.db' writes an older moment to a file for --from-backup",
             status.message()
         ),
         _ => status.message().to_owned(),

@@ -6,6 +6,7 @@ pub(crate) mod delete_confirmation;
 pub(crate) mod dry_run;
 pub(crate) mod history;
 pub(crate) mod history_checks;
+mod history_join;
 pub(crate) mod key_tree;
 pub(crate) mod lease;
 pub(crate) mod pages;

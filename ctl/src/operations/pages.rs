@@ -35,6 +35,12 @@ impl Pages {
         Self { request: RangeRequest { limit, keys_only: false, ..names.request }, ..names }
     }
 
+    /// Reads an earlier revision in place of the present one.
+    pub(crate) fn at(mut self, revision: i64) -> Self {
+        self.request.revision = revision;
+        self
+    }
+
     pub(crate) async fn next(
         &mut self,
         session: &mut Session,

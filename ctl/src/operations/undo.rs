@@ -60,9 +60,22 @@ impl Target {
         Ok(Self { key, wanted, present: left.clone(), left })
     }
 
+    /// Such a key needs a revision of its own. That is the object's `resourceVersion`, after which a watcher
+    /// resumes, so it would miss the rest of a shared revision.
+    fn is_kubernetes_object(&self) -> bool {
+        let mut versions = self.wanted.iter().chain(&self.present);
+        self.key.starts_with(b"/registry/")
+            || versions.any(|kv| kube::is_object(&kv.value) || is_custom_resource(&kv.value))
+    }
+
     fn bytes(&self) -> usize {
         2 * self.key.len() + self.wanted.as_ref().map_or(0, |kv| kv.value.len())
     }
+}
+
+/// True for JSON as the API server writes it, below whatever `--etcd-prefix` it has.
+fn is_custom_resource(value: &[u8]) -> bool {
+    [&br#"{"apiVersion":"#[..], br#"{"kind":"#].iter().any(|start| value.starts_with(start))
 }
 
 /// Revisions do not count, so that an undo can follow another one.
@@ -120,7 +133,8 @@ impl Plan {
         let mut progress = Progress::new("undoing", Unit::Keys);
         while !rest.is_empty() {
             progress.update(count - rest.len() as u64, count);
-            let start = rest.len() - batch_length(rest.iter().rev(), keys_max);
+            let plain = rest.iter().rev().take_while(|it| !it.is_kubernetes_object());
+            let start = rest.len() - batch_length(plain, keys_max);
             let Some(done) =
                 transact(session, CallKind::Write, self.txn(&rest[start..]), &mut keys_max).await?
             else {

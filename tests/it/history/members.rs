@@ -134,3 +134,19 @@ async fn the_time_of_a_wrong_clock_is_marked_on_all_members_and_passed_over() {
         assert_eq!(kvctl(&endpoint, "get key --at 1h~ago").ok(), "");
     }
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn gaps_at_different_members_are_filled_from_each_other() {
+    let mut cluster = start(3, &SMALL_LOG);
+    let good = write(&cluster.endpoint(0), "put key right");
+    write(&cluster.endpoint(0), "put key wrong");
+    for member in cluster.member_indices() {
+        cluster.stop(member).unwrap();
+        return_by_snapshot(&mut cluster, member).await;
+    }
+    let at = &cluster.endpoint(0);
+    assert_eq!(kvctl(at, &format!("get key --at {good}")).ok(), "key\nright\n");
+    kvctl(at, &format!("undo key --to {good} --yes")).ok();
+    assert_eq!(kvctl(at, "get key").ok(), "key\nright\n");
+}

@@ -1,6 +1,7 @@
 //! The history as users see it, through kvctl and the gateway. `kvsim` and `kvjepsen mixed --recall` compare
 //! it with watchers and reads under faults.
 
+mod large;
 mod members;
 mod undo;
 
@@ -225,7 +226,9 @@ async fn excluded_keys_are_named_and_the_limits_remove_the_oldest_changes() {
     kvctl(at, "get --prefix / --at 4").fails_with("left out");
     kvctl(at, "get /registry/leases/0001 --at 4").fails_with("--history-exclude");
 
-    put_many(&mut client, "other/", 40, 20_000).await;
+    let last = put_many(&mut client, "other/", 40, 20_000).await;
+    assert_eq!(kvctl(at, "get kept --at 2").ok(), "kept\n1\n", "the store still has it");
+    compact(&mut client, last).await;
     kvctl(at, "get kept --at 2").fails_with("the history lacks revisions 3 to");
     kvctl(at, "history --since 2").fails_with("the history begins after revision");
     let bytes: u64 =
