@@ -58,9 +58,6 @@ enum Output {
     Name,
 }
 
-/// The object is missing if the value cannot be read.
-type Found = (KeyValue, Option<Object>);
-
 impl Get {
     pub(super) async fn run(
         self,
@@ -78,96 +75,125 @@ impl Get {
         let at = self.at.map(When::at);
         let namespaces = if self.all_namespaces { Namespaces::All } else { Namespaces::Default };
         let targets = self.selection.targets(&mut source, &decoder, at, namespaces).await?;
-        let (mut found, mut is_incomplete) = (Vec::new(), false);
+        let is_one = matches!(&targets[..], [only] if only.name.is_some()) && !self.all_namespaces;
+        let mut table = Listing::new(&["namespace", "name", "created", "revision", "note"]);
+        let mut list = self.output.map(|output| ObjectList { output, is_one, printed: 0 });
+        let (mut selected, mut is_incomplete) = (0, false);
         for target in &targets {
-            let mut kvs = source.read(target.keys.clone(), at).await?;
-            kvs.retain(|kv| decoder.place(&kv.key).is_some_and(|place| target.selects(place)));
-            if kvs.is_empty() && target.name.is_some() {
+            let mut exists = false;
+            let visit = |kv: KeyValue| {
+                if !decoder.place(&kv.key).is_some_and(|place| target.selects(place)) {
+                    return Ok(());
+                }
+                exists = true;
+                let object = decoder.decode(&kv, self.detail());
+                if self
+                    .selector
+                    .as_ref()
+                    .is_some_and(|it| !object.as_ref().is_some_and(|object| it.selects(object)))
+                {
+                    return Ok(());
+                }
+                selected += 1;
+                let Some(list) = &mut list else {
+                    table.push(
+                        RowStyle::Plain,
+                        row(&kv, object.as_ref(), &decoder, targets.len() > 1),
+                    );
+                    return Ok(());
+                };
+                object.map_or(Ok(()), |object| list.print(object))
+            };
+            source.each(target.keys.clone(), at, visit).await?;
+            if !exists && target.name.is_some() {
                 print::kvctl_note(&target.not_found(at.is_some()));
                 is_incomplete = true;
             }
-            found.extend(kvs.into_iter().filter_map(|kv| self.select(kv, &mut decoder)));
         }
-        let is_one = matches!(&targets[..], [only] if only.name.is_some()) && !self.all_namespaces;
-        match self.output {
-            None if found.is_empty() && !is_incomplete => {
-                print::kvctl_note("there are no such objects")
-            }
-            _ if found.is_empty() && is_incomplete => {}
-            None => print::listing(
-                globals.resolve()?.style,
-                &table(&found, &decoder, targets.len() > 1),
-            )?,
-            Some(output) => {
-                print_objects(output, found.into_iter().filter_map(|(_, object)| object), is_one)?
-            }
+        match list {
+            _ if selected == 0 && is_incomplete => {}
+            None if selected == 0 => print::kvctl_note("there are no such objects"),
+            None => print::listing(globals.resolve()?.style, &table)?,
+            Some(list) => list.finish()?,
         }
         decoder.finish(is_incomplete)
     }
 
-    fn select(&self, kv: KeyValue, decoder: &mut Decoder) -> Option<Found> {
-        let detail = match self.output {
+    fn detail(&self) -> Detail {
+        match self.output {
             None | Some(Output::Name) => Detail::Metadata,
             _ if self.show_managed_fields => Detail::All,
             _ => Detail::WithoutManagedFields,
-        };
-        let object = decoder.decode(&kv, detail);
-        let is_selected =
-            |selector: &Selector| object.as_ref().is_some_and(|it| selector.selects(it));
-        self.selector.as_ref().is_none_or(is_selected).then_some((kv, object))
+        }
     }
 }
 
-fn table(found: &[Found], decoder: &Decoder, with_kinds: bool) -> Listing {
-    let mut listing = Listing::new(&["namespace", "name", "created", "revision", "note"]);
+/// The object is missing if the value cannot be read.
+fn row(kv: &KeyValue, object: Option<&Object>, decoder: &Decoder, with_kinds: bool) -> Vec<Cell> {
     let cell = |text: &str| if text.is_empty() { Cell::Missing } else { Cell::text(text) };
-    for (kv, object) in found {
-        let place = decoder.place(&kv.key).expect("the key was selected by its place");
-        let name =
-            if with_kinds { &format!("{}/{}", place.resource(), place.name) } else { place.name };
-        let created = object.as_ref().map_or("", |it| it.text("/metadata/creationTimestamp"));
-        let note = object
-            .as_ref()
-            .map_or("unreadable", |it| if it.is_terminating() { "terminating" } else { "" });
-        let cells = vec![
-            cell(place.namespace),
-            cell(name),
-            cell(created),
-            Cell::Count(kv.mod_revision),
-            cell(note),
-        ];
-        listing.push(RowStyle::Plain, cells);
-    }
-    listing
+    let place = decoder.place(&kv.key).expect("the key was selected by its place");
+    let name =
+        if with_kinds { &format!("{}/{}", place.resource(), place.name) } else { place.name };
+    let created = object.map_or("", |it| it.text("/metadata/creationTimestamp"));
+    let note =
+        object.map_or("unreadable", |it| if it.is_terminating() { "terminating" } else { "" });
+    vec![cell(place.namespace), cell(name), cell(created), Cell::Count(kv.mod_revision), cell(note)]
 }
 
-fn print_objects(
+/// Prints objects as one `List`, each as soon as it is read.
+struct ObjectList {
     output: Output,
-    objects: impl Iterator<Item = Object>,
+    /// True if the user has named one object, which is printed without a list around it.
     is_one: bool,
-) -> Result<(), Failure> {
-    if output == Output::Name {
-        return print::data(
-            objects.map(|object| object.full_name() + "\n").collect::<String>().as_bytes(),
-        );
+    printed: usize,
+}
+
+impl ObjectList {
+    fn print(&mut self, object: Object) -> Result<(), Failure> {
+        self.printed += 1;
+        if self.output == Output::Name {
+            return print::line(&object.full_name());
+        }
+        if self.is_one {
+            return print::data(self.text(&object.json).as_bytes());
+        }
+        let ([head, tail], whole) = (self.frame(), self.list(vec![object.json]));
+        let separator = if self.output == Output::Json { ",\n" } else { "\n" };
+        let before = if self.printed == 1 { &head } else { separator };
+        print::data([before, &whole[head.len()..whole.len() - tail.len()]].concat().as_bytes())
     }
-    let mut items: Vec<Value> = objects.map(|object| object.json).collect();
-    let whole = if is_one {
-        let Some(only) = items.pop() else { return Ok(()) };
-        only
-    } else {
+
+    fn finish(self) -> Result<(), Failure> {
+        match self.printed {
+            _ if self.output == Output::Name || self.is_one => Ok(()),
+            0 => print::data(self.list(Vec::new()).as_bytes()),
+            _ => print::data(self.frame()[1].as_bytes()),
+        }
+    }
+
+    /// Returns the text of a list before the line of its first item, and after the end of its last.
+    fn frame(&self) -> [String; 2] {
+        let text = self.list(vec![json!(0)]);
+        let item = text.find('0').expect("only the item has this digit");
+        let line = text[..item].rfind('\n').map_or(0, |at| at + 1);
+        [text[..line].to_owned(), text[item + 1..].to_owned()]
+    }
+
+    fn list(&self, items: Vec<Value>) -> String {
         let mut list =
             json!({ "apiVersion": "v1", "kind": "List", "metadata": { "resourceVersion": "" } });
         list["items"] = items.into();
-        list
-    };
-    if output == Output::Yaml {
-        return print::data(view::yaml(&whole).as_bytes());
+        self.text(&list)
     }
-    let mut text = Vec::new();
-    let mut serializer =
-        Serializer::with_formatter(&mut text, PrettyFormatter::with_indent(b"    "));
-    whole.serialize(&mut serializer).expect("writing JSON to memory does not fail");
-    text.push(b'\n');
-    print::data(&text)
+
+    fn text(&self, json: &Value) -> String {
+        if self.output == Output::Yaml {
+            return view::yaml(json);
+        }
+        let mut text = Vec::new();
+        let mut serializer =
+            Serializer::with_formatter(&mut text, PrettyFormatter::with_indent(b"    "));
+        json.serialize(&mut serializer).expect("writing JSON to memory does not fail");
+        String::from_utf8(text).expect("JSON is UTF-8") + "\n"
+    }
 }

@@ -78,6 +78,23 @@ impl Source {
         }
     }
 
+    /// Like [`Self::read`], but the present keys of a cluster are not all in memory at once.
+    pub(super) async fn each(
+        &mut self,
+        keys: Keys,
+        at: Option<Moment>,
+        mut visit: impl FnMut(KeyValue) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (Self::Cluster(session), None) = (&mut *self, at) else {
+            return self.read(keys, at).await?.into_iter().try_for_each(visit);
+        };
+        let mut pages = Pages::with_values(keys);
+        while let Some(page) = pages.next(session).await? {
+            page.kvs.iter().try_for_each(|kv| visit(parse(kv)?))?;
+        }
+        Ok(())
+    }
+
     /// Without a moment, it reads the present, and needs no history.
     pub(super) async fn read(
         &mut self,

@@ -13,6 +13,9 @@ use crate::formats::{DEPTH_MAX, parse_json_or_cbor};
 use crate::schema::{self, IfEmpty, JSON_SCHEMA, Type};
 use crate::{Detail, Error, invalid};
 
+/// Each further one would be compared with all before it.
+const WARNINGS_MAX: usize = 32;
+
 pub(super) struct Decoder {
     detail: Detail,
     depth: usize,
@@ -151,7 +154,8 @@ impl Decoder {
     }
 
     fn warn(&mut self, warning: String) {
-        if !self.warnings.contains(&warning) {
+        let has_room = self.warnings.len() < WARNINGS_MAX || warning == crate::NOT_UTF8;
+        if has_room && !self.warnings.contains(&warning) {
             self.warnings.push(warning);
         }
     }
