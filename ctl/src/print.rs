@@ -199,6 +199,7 @@ pub(crate) async fn while_waiting<T>(what: &str, work: impl Future<Output = T>) 
 pub(crate) enum Unit {
     Bytes,
     Keys,
+    Steps,
 }
 
 /// Progress of one operation, which a word names. It is shown if the operation takes more than a
@@ -248,7 +249,7 @@ impl Drop for Progress {
 fn progress_bar(what: &'static str, unit: Unit, begun: Instant) -> ProgressBar {
     let numbers = match unit {
         Unit::Bytes => "{decimal_bytes}/{decimal_total_bytes}, {decimal_bytes_per_sec}",
-        Unit::Keys => "{human_pos}/{human_len}, {rate}",
+        Unit::Keys | Unit::Steps => "{human_pos}/{human_len}, {rate}",
     };
     let template = format!("{{msg}} {{bar:30}} {numbers}, {{eta}} left");
     let style = ProgressStyle::with_template(&template).expect("the template is a good one");
@@ -268,6 +269,7 @@ fn progress_line(unit: Unit, done: u64, all: u64, took: Duration) -> String {
     let amount = |count: u64| match unit {
         Unit::Bytes => go::humanize_bytes(count),
         Unit::Keys => format!("{count} keys"),
+        Unit::Steps => format!("{count} steps"),
     };
     let rate = done as f64 / took.as_secs_f64();
     let left = Duration::try_from_secs_f64(all.saturating_sub(done) as f64 / rate);

@@ -8,17 +8,20 @@
 //! Values are not trusted: a damaged one is an error, and what is not understood is shown with a warning.
 
 mod definition;
+pub mod deletion;
 mod encryption;
 mod formats;
 mod manifest;
 mod object;
 mod protobuf;
+pub mod requests;
 pub mod resources;
 mod schema;
 pub mod selector;
 mod stored;
 pub mod undelete;
 pub mod view;
+pub mod volumes;
 
 pub use encryption::Keyring;
 pub use formats::parse_yaml;

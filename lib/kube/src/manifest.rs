@@ -104,9 +104,7 @@ pub fn rollback(earlier: &Object, present: &Object) -> Result<(Value, Vec<String
         )));
     }
     let ([mut wanted, mut now], mut notes) = ([earlier, present].map(manifest), Vec::new());
-    let kept = KEPT_IN_ROLLBACK.iter().filter(|(kind, _)| kind.is_empty() || present.is(kind));
-    let would_delete = present.is("PersistentVolume") && earlier.text(POLICY) != "Retain";
-    for pointer in kept.map(|(_, pointer)| *pointer).chain(would_delete.then_some(POLICY)) {
+    for pointer in kept_in_rollback(earlier, present) {
         remove(&mut wanted, pointer);
         remove(&mut now, pointer);
         let value = present.json.pointer(pointer);
@@ -117,21 +115,30 @@ pub fn rollback(earlier: &Object, present: &Object) -> Result<(Value, Vec<String
             ));
         }
         if let Some(value) = value {
-            let names = pointer[1..].rsplit('/').map(|name| name.replace("~1", "/"));
-            merge_patch(
-                &mut wanted,
-                &names.fold(value.clone(), |inner, name| json!({ name: inner })),
-            );
+            set(&mut wanted, pointer, value);
         }
     }
     if mark_removed(&mut wanted, &now) {
         notes.push(
             "a list has got entries since. kubectl apply removes only those that it has added itself; \
-             'kubectl replace -f -' removes all"
+             --apply or 'kubectl replace -f -' removes all"
                 .to_owned(),
         );
     }
     Ok((wanted, notes))
+}
+
+/// Returns the fields that a rollback leaves as they are.
+pub(crate) fn kept_in_rollback(earlier: &Object, present: &Object) -> Vec<&'static str> {
+    let kept = KEPT_IN_ROLLBACK.iter().filter(|(kind, _)| kind.is_empty() || present.is(kind));
+    let would_delete = present.is("PersistentVolume") && earlier.text(POLICY) != "Retain";
+    kept.map(|(_, pointer)| *pointer).chain(would_delete.then_some(POLICY)).collect()
+}
+
+/// Sets the field at a JSON pointer, and creates the objects around it.
+pub(crate) fn set(json: &mut Value, pointer: &str, value: &Value) {
+    let names = pointer[1..].rsplit('/').map(|name| name.replace("~1", "/"));
+    merge_patch(json, &names.fold(value.clone(), |inner, name| json!({ name: inner })));
 }
 
 /// Sets the fields that only `now` has to null, which makes kubectl remove them. Returns true if a list whose

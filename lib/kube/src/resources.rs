@@ -61,12 +61,13 @@ static BUILT_IN: LazyLock<Vec<Resource>> = LazyLock::new(|| {
     resources.collect()
 });
 
-fn plural(singular: &str) -> String {
+#[must_use]
+pub fn plural(singular: &str) -> String {
     match singular.strip_suffix('y') {
-        _ if singular == "endpoints" => singular.to_owned(),
+        _ if singular.eq_ignore_ascii_case("endpoints") => singular.to_owned(),
         _ if singular.ends_with('s') => format!("{singular}es"),
-        Some(stem) => format!("{stem}ies"),
-        None => format!("{singular}s"),
+        Some(stem) if !stem.ends_with(['a', 'e']) => format!("{stem}ies"),
+        _ => format!("{singular}s"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Makes the manifests that bring deleted objects back.
+//! Plans which deleted objects come back, in which order, and with which manifests.
 //!
 //! # Invariants
 //! - An object that exists is not printed, except for a volume that has lost its claim.
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::Object;
 use crate::manifest::{POLICY, manifest};
 use crate::object::remove;
+use crate::{requests, volumes};
 
 /// `""` is the place of the kinds that are not named. The Secret with the token of a missing account is deleted,
 /// and a quota refuses new objects until it is counted.
@@ -41,10 +42,22 @@ const ORDER: [&str; 24] = [
     "CronJob",
     "ResourceQuota",
 ];
+/// These come after all others: while their servers do not run yet, they would block other requests.
+const LAST: [&str; 5] = [
+    "APIService",
+    "MutatingAdmissionPolicyBinding",
+    "ValidatingAdmissionPolicyBinding",
+    "MutatingWebhookConfiguration",
+    "ValidatingWebhookConfiguration",
+];
 /// `kubectl apply` copies a manifest into an annotation, which has this limit.
 const APPLY_BYTES_MAX: usize = 256 << 10;
 /// Names that a note lists before it counts the rest.
 const NAMES_MAX: usize = 5;
+const NOT_PRESERVED: &str = "manifests cannot preserve owners, finalizers, field managers and the last applied \
+    configuration: your next 'kubectl apply' may remove fields, and 'helm upgrade' may need --force-conflicts. \
+    --apply preserves them";
+const MADE_AGAIN: &str = "controllers make them again";
 
 /// An object in its last version before the deletion began.
 pub struct Deleted {
@@ -53,6 +66,8 @@ pub struct Deleted {
     pub present: Option<Object>,
     /// True for the object that the user has named. It comes back even if a controller would make it.
     pub is_named: bool,
+    /// The option of `undelete` that selects this version, such as `--to 4711`.
+    pub origin: String,
 }
 
 /// What the cluster has now.
@@ -69,63 +84,118 @@ pub struct Surroundings {
 
 #[derive(Default)]
 pub struct Plan {
-    pub manifests: Vec<Value>,
+    /// Volumes that need the policy `Retain` before anything else, or their data goes with their claims.
+    pub endangered: Vec<String>,
+    /// Reason why nothing can come back yet.
+    pub blocked: Option<String>,
+    /// True if objects are left out that can come back when their deletion has ended.
+    pub is_partial: bool,
+    pub items: Vec<Item>,
     /// For the user: what is left out or changed, and what is lost.
     pub notes: Vec<String>,
+    /// What holds only if the manifests are given to `kubectl apply`.
+    pub notes_for_manifests: Vec<String>,
 }
 
-/// # Errors
-/// A message for the user, if nothing can come back yet.
-pub fn plan(mut deleted: Vec<Deleted>, now: &Surroundings) -> Result<Plan, String> {
-    if let Some(named) = deleted
-        .iter()
-        .find(|it| it.is_named && it.present.as_ref().is_some_and(Object::is_terminating))
-    {
-        return Err(format!(
-            "{} is still being deleted, and would take new objects with it; run this again when it is gone",
-            named.object.full_name()
+pub struct Item {
+    pub manifest: Value,
+    pub original: Object,
+    pub action: Action,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    /// It exists: a volume that is reserved for its claim again, or the record of an uninstalled release.
+    Patch,
+    /// An interrupted run has created it; see [`requests`].
+    Finish,
+}
+
+impl Item {
+    /// Items of one stage do not depend on each other.
+    #[must_use]
+    pub fn stage(&self) -> Option<usize> {
+        rank(self.original.kind())
+    }
+
+    #[must_use]
+    pub fn may_block_requests(&self) -> bool {
+        LAST.contains(&self.original.kind())
+    }
+}
+
+/// Returns the first names, and the number of the others.
+#[must_use]
+pub fn name_some(names: &[String]) -> String {
+    let more = names.len().checked_sub(NAMES_MAX + 1).map(|more| format!(" and {} more", more + 1));
+    names[..names.len().min(NAMES_MAX)].join(", ") + &more.unwrap_or_default()
+}
+
+/// `routine` are the names of deleted objects that were left out before.
+#[must_use]
+pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings) -> Plan {
+    let mut plan = Plan { endangered: volumes::endangered(&deleted, now), ..Plan::default() };
+    let is_blocking =
+        |it: &&Deleted| it.is_named && it.present.as_ref().is_some_and(Object::is_terminating);
+    if let Some(Deleted { present: Some(named), .. }) = deleted.iter().find(is_blocking) {
+        let reasons =
+            Some(named.waits_for()).filter(|it| !it.is_empty()).map(|it| format!(" ({it})"));
+        plan.blocked = Some(format!(
+            "{} is still being deleted{}, and would take new objects with it; run this again when it is gone",
+            named.full_name(),
+            reasons.unwrap_or_default()
         ));
+        return plan;
     }
     deleted.sort_by_key(|it| rank(it.object.kind()));
-    let (mut plan, mut left_out) = (Plan::default(), BTreeMap::<&str, Vec<String>>::new());
-    let is_missing = |object: &Object| missing_parent(object, &deleted, now);
-    for Deleted { object, present, is_named } in &deleted {
-        let reason = match present {
+    let mut left_out = BTreeMap::from([(MADE_AGAIN, routine)]);
+    let parents = parents(&deleted, now);
+    for one @ Deleted { object, present, is_named, .. } in &deleted {
+        plan.notes.extend(volumes::advice(one, &now.volumes));
+        let action = match present {
             Some(present) if present.is_terminating() => {
-                Some("they are still being deleted; run this again later")
+                let (name, reasons) = (present.full_name(), present.waits_for());
+                plan.notes
+                    .extend((!reasons.is_empty()).then(|| format!("{name} waits: {reasons}")));
+                plan.is_partial = true;
+                Err("they are still being deleted; run this again later")
             }
-            Some(_) => Some("they exist"),
-            None => is_missing(object)
-                .or_else(|| (!is_named).then(|| reason_to_skip(object, &deleted)).flatten()),
+            Some(present) if !present.is_alive() => Ok(Action::Patch),
+            Some(present) if requests::is_unfinished(present) => Ok(Action::Finish),
+            Some(_) => Err("they exist"),
+            None => missing_parent(object, &parents)
+                .or_else(|| (!is_named).then(|| reason_to_skip(object, &deleted, now)).flatten())
+                .map_or(Ok(Action::Create), Err),
         };
-        match reason {
-            Some(reason) => left_out.entry(reason).or_default().push(object.full_name()),
-            None => plan.add(object, now),
+        match action {
+            Ok(action) => plan.add(object, action, now),
+            Err(reason) => left_out.entry(reason).or_default().push(object.full_name()),
         }
     }
-    plan.manifests.sort_by_key(|manifest| rank(manifest["kind"].as_str().unwrap_or_default()));
-    for (reason, names) in left_out {
-        let more =
-            names.len().checked_sub(NAMES_MAX + 1).map(|more| format!(" and {} more", more + 1));
-        let names = names[..names.len().min(NAMES_MAX)].join(", ") + &more.unwrap_or_default();
-        plan.notes.push(format!("left out, because {reason}: {names}"));
+    plan.items.sort_by_key(Item::stage);
+    for (reason, names) in left_out.into_iter().filter(|(_, names)| !names.is_empty()) {
+        plan.notes.push(format!("left out, because {reason}: {}", name_some(&names)));
     }
     plan.add_general_notes();
-    Ok(plan)
+    plan
 }
 
 fn rank(kind: &str) -> Option<usize> {
-    let position = |kind| ORDER.iter().position(|listed| *listed == kind);
+    let position = |kind| ORDER.iter().chain(&LAST).position(|listed| *listed == kind);
     position(kind).or_else(|| position(""))
 }
 
+/// Returns the namespaces and definitions that exist, or come back.
+fn parents<'a>(deleted: &'a [Deleted], now: &'a Surroundings) -> Vec<&'a Object> {
+    let returning = deleted.iter().filter(|it| it.present.is_none()).map(|it| &it.object);
+    let returning =
+        returning.filter(|it| it.is("Namespace") || it.kind() == "CustomResourceDefinition");
+    returning.chain(&now.namespaces).chain(&now.definitions).collect()
+}
+
 /// Returns the reason why kubectl could not create the object.
-fn missing_parent(
-    object: &Object,
-    deleted: &[Deleted],
-    now: &Surroundings,
-) -> Option<&'static str> {
-    let returning = || deleted.iter().filter(|it| it.is_named).map(|it| &it.object);
+fn missing_parent(object: &Object, parents: &[&Object]) -> Option<&'static str> {
     let is_its_namespace =
         |it: &Object| it.is("Namespace") && it.name() == object.namespace() && !it.is_terminating();
     let is_its_definition = |it: &Object| {
@@ -133,11 +203,11 @@ fn missing_parent(
             && !it.is_terminating()
     };
     let is_built_in = crate::schema::find_kind(object.text("/apiVersion"), object.kind()).is_some();
-    if !object.namespace().is_empty() && !returning().chain(&now.namespaces).any(is_its_namespace) {
+    if !object.namespace().is_empty() && !parents.iter().copied().any(is_its_namespace) {
         Some("their namespace is gone; undelete that first")
     } else if !is_built_in && !object.warnings.is_empty() {
         Some("this kvctl does not know their kind")
-    } else if !is_built_in && !returning().chain(&now.definitions).any(is_its_definition) {
+    } else if !is_built_in && !parents.iter().copied().any(is_its_definition) {
         Some("their CustomResourceDefinition is gone; undelete that first")
     } else {
         None
@@ -145,11 +215,11 @@ fn missing_parent(
 }
 
 /// Returns the reason why an object does not come back with its namespace, definition or owner.
-fn reason_to_skip(object: &Object, deleted: &[Deleted]) -> Option<&'static str> {
-    let controller = object.controller();
-    // A controller would make these again without their data, or with other passwords.
-    let has_data = object.is("Secret")
-        || object.is("PersistentVolumeClaim") && controller.is_none_or(|it| it["kind"] != "Pod");
+fn reason_to_skip(
+    object: &Object,
+    deleted: &[Deleted],
+    now: &Surroundings,
+) -> Option<&'static str> {
     let has_selector = |it: &Deleted| {
         it.object.is("Service")
             && it.object.name() == object.name()
@@ -160,12 +230,14 @@ fn reason_to_skip(object: &Object, deleted: &[Deleted]) -> Option<&'static str> 
         json.as_object().map(|it| it.len()) > Some(3)
             || json["metadata"].as_object().map(|it| it.len()) > Some(2)
     };
-    let is_made_again = controller.is_some() && !has_data
-        || object.is("ConfigMap") && object.name() == "kube-root-ca.crt"
+    let is_made_again = object.is_routine()
         || object.is("ServiceAccount") && object.name() == "default" && !has_own_fields()
-        || object.is("Endpoints") && deleted.iter().any(has_selector)
-        || object.is("Event")
-        || (object.group(), object.kind()) == ("coordination.k8s.io", "Lease");
+        || object.is("Endpoints") && deleted.iter().any(has_selector);
+    let last_version =
+        || now.deleted_volumes.iter().find(|it| it.name() == object.name()).unwrap_or(object);
+    let is_erased = object.is("PersistentVolume")
+        && last_version().text(POLICY) != "Retain"
+        && !object.text("/spec/claimRef/name").is_empty();
     let has_ended =
         |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
     let is_finished = object.is("Pod")
@@ -173,16 +245,35 @@ fn reason_to_skip(object: &Object, deleted: &[Deleted]) -> Option<&'static str> 
         || (object.group(), object.kind()) == ("batch", "Job")
             && object.list("/status/conditions").iter().any(has_ended);
     match () {
-        () if is_made_again => Some("controllers make them again"),
+        () if is_made_again => Some(MADE_AGAIN),
+        () if object.is("Node") => Some("their machines may be gone; undelete a Node by its name"),
+        () if is_installed_again(object, deleted) => Some("their Helm release was installed again"),
+        () if is_erased => Some("their policy has deleted their data"),
         () if is_finished => Some("they had finished, and would run again"),
         () if object.is_terminating() => Some("they were being deleted before"),
         () => None,
     }
 }
 
+/// True for a record of Helm if another installation has taken the name of one of its release's records. Helm
+/// would take the old record with the highest number for the current one.
+fn is_installed_again(record: &Object, deleted: &[Deleted]) -> bool {
+    let release =
+        |it: &'_ Object| [it.namespace(), it.text("/metadata/labels/name")].map(str::to_owned);
+    let is_replaced = |Deleted { object, present, .. }: &Deleted| {
+        present.as_ref().is_some_and(|it| it.is_alive() && it.json["data"] != object.json["data"])
+            && object.release_status().is_some()
+            && release(object) == release(record)
+    };
+    record.release_status().is_some() && deleted.iter().any(is_replaced)
+}
+
 impl Plan {
-    fn add(&mut self, object: &Object, now: &Surroundings) {
+    fn add(&mut self, object: &Object, action: Action, now: &Surroundings) {
         let (mut json, name) = (manifest(object), object.full_name());
+        if action != Action::Create {
+            return self.items.push(Item { manifest: json, original: object.clone(), action });
+        }
         for warning in &object.warnings {
             self.notes.push(format!(
                 "{name} is incomplete, because {warning}; a newer kvctl has all of it"
@@ -194,6 +285,15 @@ impl Plan {
         }
         if object.is("Service") {
             self.free_addresses(&name, &mut json, &now.services);
+            for ingress in object.list("/status/loadBalancer/ingress") {
+                let Some(address) = ingress["ip"].as_str().or(ingress["hostname"].as_str()) else {
+                    continue;
+                };
+                self.notes.push(format!(
+                    "{name} had the address {address}; its load balancer may choose another, unless the Service \
+                     requests that one"
+                ));
+            }
         } else if object.is("PersistentVolumeClaim") && !object.text("/spec/volumeName").is_empty()
         {
             self.bind(object, &mut json, now);
@@ -206,11 +306,11 @@ impl Plan {
             self.retain(&mut json, "its data is gone if it was released before");
         }
         if json.to_string().len() >= APPLY_BYTES_MAX {
-            self.notes.push(format!(
+            self.notes_for_manifests.push(format!(
                 "kubectl apply refuses {name} for its size; then run this again with 'kubectl create -f -'"
             ));
         }
-        self.manifests.push(json);
+        self.items.push(Item { manifest: json, original: object.clone(), action });
     }
 
     /// Lets the API server choose the addresses and ports that another Service has got meanwhile.
@@ -287,7 +387,11 @@ impl Plan {
             (reference["uid"], reference["resourceVersion"]) = (Value::Null, Value::Null);
         }
         self.retain(&mut reserved, "its deletion may have begun");
-        self.manifests.push(reserved);
+        let action = if exists { Action::Patch } else { Action::Create };
+        // A volume that was deleted with the claim is in the plan already.
+        self.items
+            .retain(|it| !it.original.is("PersistentVolume") || it.original.name() != volume_name);
+        self.items.push(Item { manifest: reserved, original: volume.clone(), action });
     }
 
     fn retain(&mut self, volume: &mut Value, risk: &str) {
@@ -304,22 +408,24 @@ impl Plan {
     }
 
     fn add_general_notes(&mut self) {
-        let has = |kind: &str| self.manifests.iter().any(|manifest| manifest["kind"] == kind);
+        let has = |kind: &str| self.items.iter().any(|item| item.original.kind() == kind);
+        if has("ServiceAccount") || has("Namespace") {
+            self.notes.push(
+                "tokens of the old ServiceAccounts stay invalid; new Pods get new ones".to_owned(),
+            );
+        }
         let notes = [
             (
-                has("ServiceAccount") || has("Namespace"),
-                "tokens of the old ServiceAccounts stay invalid; new Pods get new ones",
-            ),
-            (
-                has("CustomResourceDefinition") && self.manifests.len() > 1,
+                has("CustomResourceDefinition") && self.items.len() > 1,
                 "run this twice: kubectl takes the resources only when their definition is established",
             ),
             (
                 has("PersistentVolume"),
                 "apply these manifests only once; for another attempt, run this command again",
             ),
+            (!self.items.is_empty(), NOT_PRESERVED),
         ];
-        self.notes.extend(
+        self.notes_for_manifests.extend(
             notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()),
         );
     }

@@ -162,3 +162,151 @@ fn a_claim_gets_its_volume_again_unless_that_is_gone_or_taken() {
     store(at, "persistentvolumeclaims/shop/data", "v1/PersistentVolumeClaim", json!({}));
     assert!(kvctl(at, "kube undelete pv disk").ok().contains("uid: uid-data"));
 }
+
+#[test]
+fn everything_since_a_moment_comes_back_as_it_was_before_the_mistake() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    let release = |status: &str| {
+        let labels = json!({ "metadata": { "labels": { "owner": "helm", "status": status } } });
+        store(at, "secrets/shop/release", "v1/Secret", labels)
+    };
+    let owned = json!({ "metadata": { "ownerReferences": [{ "controller": true }] } });
+    store(at, "namespaces/other", "v1/Namespace", json!({}));
+    store(at, "configmaps/shop/obsolete", "v1/ConfigMap", json!({}));
+    delete(at, "configmaps/");
+    let since = store(at, "pods/shop/web-1", "v1/Pod", owned);
+    store(
+        at,
+        "jobs/shop/finished",
+        "batch/v1/Job",
+        json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } }),
+    );
+    store(at, "minions/pi4", "v1/Node", json!({}));
+    delete(at, "pods/ jobs/ minions/");
+    // These are later than the moment, but earlier than the mistake.
+    store(at, "secrets/shop/db", "v1/Secret", json!({ "data": { "password": "bmV3" } }));
+    store(at, "clusterroles/reader", "rbac.authorization.k8s.io/v1/ClusterRole", json!({}));
+    let webhook = "admissionregistration.k8s.io/v1/ValidatingWebhookConfiguration";
+    store(at, "validatingwebhookconfigurations/policy", webhook, json!({}));
+    release("deployed");
+    let began = release("uninstalling");
+    store(at, "example.org/widgets/shop/one", "example.org/v1/Widget", json!({ "size": 0 }));
+    delete(
+        at,
+        "deployments/ secrets/ example.org/ apiextensions.k8s.io/ clusterroles/ validating namespaces/shop",
+    );
+
+    let all = kvctl(at, &format!("kube undelete --since {since} -A"));
+    assert!(
+        all.err.contains("make them again: pod/web-1") && all.err.contains("--apply preserves"),
+        "{}",
+        all.err
+    );
+    let manifests = all.ok();
+    assert!(
+        ["bmV3", "status: deployed", "size: 1"].iter().all(|it| manifests.contains(it)),
+        "{manifests}"
+    );
+    assert_eq!(
+        printed(&manifests),
+        "CustomResourceDefinition/widgets.example.org Namespace/shop ClusterRole/reader Secret/db Secret/release \
+         Widget/one Deployment/db Deployment/web ValidatingWebhookConfiguration/policy"
+    );
+    store(at, "namespaces/shop", "v1/Namespace", json!({}));
+    for (options, expected) in [
+        ("-n other".to_owned(), "Deployment/db"),
+        ("-A -l app=web".to_owned(), "Deployment/web"),
+        ("secrets,clusterroles -n shop".to_owned(), "ClusterRole/reader Secret/db Secret/release"),
+        (format!("-A --until {}", began + 2), "Secret/release Deployment/db Deployment/web"),
+    ] {
+        assert_eq!(
+            printed(&kvctl(at, &format!("kube undelete --since {since} {options}")).ok()),
+            expected
+        );
+    }
+    let named = kvctl(at, "kube undelete namespace shop").err;
+    assert!(named.contains("deployment.apps/web") && named.contains("-A --apply"), "{named}");
+    let plan = kvctl(at, &format!("kube undelete --since {since} -A --dry-run"));
+    assert!(
+        plan.err.contains("Would restore 8 objects") && plan.out.contains("secret/db in shop"),
+        "{}",
+        plan.err
+    );
+    kvctl(at, "kube undelete --since 1h -A --apply --yes --kubectl /none").fails_with("--kubectl");
+    kvctl(at, "kube undelete namespace other").fails_with("--since 1h -n other");
+}
+
+#[test]
+fn the_data_of_a_claim_comes_first() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    let spec = json!({ "persistentVolumeReclaimPolicy": "Delete", "claimRef": { "namespace": "shop", "name": "data" } });
+    store(at, "persistentvolumes/disk", "v1/PersistentVolume", json!({ "spec": spec }));
+    let claim =
+        |json| store(at, "persistentvolumeclaims/shop/data", "v1/PersistentVolumeClaim", json);
+    let good = claim(json!({ "spec": { "volumeName": "disk" } }));
+    let terminating = json!({ "deletionTimestamp": "2027-01-01T00:00:00Z", "finalizers": ["kubernetes.io/pvc-protection"] });
+    claim(json!({ "metadata": terminating, "spec": { "volumeName": "disk" } }));
+    let later = write(at, "put other key");
+    assert!(
+        kvctl(at, &format!("kube undelete --since {later} -A"))
+            .err
+            .contains("kubectl patch pv disk")
+    );
+    for words in ["pvc data -n shop", "--since 1h -A"] {
+        let advice = kvctl(at, &format!("kube undelete {words}")).err;
+        assert!(
+            advice.contains("kubectl patch pv disk") && advice.contains("a Pod still uses it"),
+            "{advice}"
+        );
+    }
+    delete(at, "persistentvolumeclaims/");
+    claim(json!({}));
+    let advice = kvctl(at, "kube undelete pvc data -n shop").err;
+    assert!(
+        advice.contains("released volume disk") && advice.contains(&format!("--to {good} --apply")),
+        "{advice}"
+    );
+
+    let condition = json!({ "status": "True", "message": "Discovery~failed" });
+    let stuck = json!({ "metadata": { "deletionTimestamp": "2027-01-01T00:00:00Z" }, "status": { "conditions": [condition] } });
+    store(at, "namespaces/shop", "v1/Namespace", stuck);
+    let ran = kvctl(at, "kube undelete namespace shop");
+    assert!(ran.err.contains("kubectl patch pv disk"), "{}", ran.err);
+    ran.fails_with("an APIService has lost its server");
+}
+
+#[test]
+fn undo_gives_each_object_a_revision_of_its_own() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    let deletion = write(at, "del --prefix /registry/");
+    kvctl(at, &format!("undo {deletion} --yes")).ok();
+    assert_eq!(write(at, "put other key"), deletion + 7);
+}
+
+#[test]
+fn the_records_of_a_release_that_was_installed_again_stay_deleted() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    let record = |version: u8, content: &str| {
+        let labels = json!({ "owner": "helm", "name": "web", "status": "deployed" });
+        let record = json!({ "metadata": { "labels": labels }, "data": { "release": content } });
+        store(at, &format!("secrets/shop/web.v{version}"), "v1/Secret", record)
+    };
+    record(1, "b2xk");
+    record(2, "b2xk");
+    delete(at, "secrets/shop/web.");
+    record(1, "bmV3");
+    let ran = kvctl(at, "kube undelete --since 1h -A");
+    assert!(
+        ran.err.contains("installed again: secret/web.v2") && ran.out.is_empty(),
+        "{}",
+        ran.err
+    );
+}

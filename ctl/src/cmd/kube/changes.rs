@@ -184,9 +184,7 @@ impl Deleted {
             };
             // The key names the object, so one that cannot be read is listed, too.
             if !with_all
-                && decoder
-                    .try_decode(before, Detail::Metadata)
-                    .is_ok_and(|it| it.controller().is_some())
+                && decoder.try_decode(before, Detail::Metadata).is_ok_and(|it| it.is_routine())
             {
                 hidden += 1;
                 return Ok(());

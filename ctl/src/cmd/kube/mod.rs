@@ -1,9 +1,13 @@
 //! `kube`: reads, restores and repairs the objects of Kubernetes without its API server. The crate `kube`
 //! understands the values; these modules find the keys.
 
+mod apply;
 mod changes;
+mod deletions;
 mod get;
+mod kubectl;
 mod repair;
+mod rollback;
 mod selection;
 mod store;
 mod undelete;
@@ -22,7 +26,7 @@ Examples:
   kvctl kube get deployment web -n shop -o yaml
   kvctl kube history deployment web -n shop
   kvctl kube deleted --since 1h
-  kvctl kube undelete namespace shop | kubectl apply -f -"
+  kvctl kube undelete --since 5m -A --apply"
 )]
 pub(crate) struct Kube {
     #[command(flatten)]
@@ -41,10 +45,10 @@ enum Command {
     Diff(changes::Diff),
     /// Lists deleted objects
     Deleted(changes::Deleted),
-    /// Prints the manifests that bring back a deleted object and what was deleted with it
+    /// Brings back deleted objects: all since a moment, or one with what it contained
     Undelete(undelete::Undelete),
-    /// Prints the manifest that makes an object as it was
-    Rollback(undelete::Rollback),
+    /// Makes an object as it was at a moment
+    Rollback(rollback::Rollback),
     /// Changes a stored object, without the checks of the API server
     Edit(repair::Edit),
     /// Removes a stored object at once, without its finalizers

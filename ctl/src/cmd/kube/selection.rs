@@ -151,6 +151,12 @@ impl Target {
             && self.name.as_ref().is_none_or(|wanted| wanted == place.name)
     }
 
+    /// The name of its resource, without the group.
+    pub(super) fn plural(&self) -> String {
+        let resource = Place { folder: &self.folder, namespace: "", name: "" }.resource();
+        resource.split('.').next().unwrap_or_default().to_owned()
+    }
+
     /// Returns the stored form of the one object.
     pub(super) async fn require(
         &self,

@@ -1,0 +1,78 @@
+//! Decides from an object's metadata whether its deletion has begun, and whether that can be a mistake.
+
+use crate::Object;
+
+impl Object {
+    /// False once its deletion has begun. For a release of Helm, that is when Helm marks it as uninstalled.
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        !self.is_terminating()
+            && !self.release_status().is_some_and(|it| it.starts_with("uninstall"))
+    }
+
+    /// Returns the status of Helm's record of a release, which is a Secret or a ConfigMap.
+    #[must_use]
+    pub fn release_status(&self) -> Option<&str> {
+        let is_record = self.text("/metadata/labels/owner") == "helm"
+            && (self.is("Secret") || self.is("ConfigMap"));
+        is_record.then(|| self.text("/metadata/labels/status"))
+    }
+
+    /// True if the cluster deletes and creates such objects by itself, and nothing is lost with one.
+    #[must_use]
+    pub fn is_routine(&self) -> bool {
+        let controller = self.controller();
+        // A controller would make these again without their data, or with other passwords.
+        let has_data = self.is("Secret")
+            || self.is("PersistentVolumeClaim") && controller.is_none_or(|it| it["kind"] != "Pod");
+        let is_of_cluster = matches!(
+            (self.group(), self.kind()),
+            ("" | "events.k8s.io", "Event")
+                | ("coordination.k8s.io", "Lease")
+                | ("networking.k8s.io", "IPAddress")
+                | ("certificates.k8s.io", "CertificateSigningRequest")
+                | ("storage.k8s.io", "VolumeAttachment" | "CSINode")
+        );
+        let is_managed =
+            !self.text("/metadata/labels/endpoints.kubernetes.io~1managed-by").is_empty();
+        controller.is_some() && !has_data
+            || is_of_cluster
+            || self.is("ConfigMap") && self.name() == "kube-root-ca.crt"
+            || self.is("Endpoints") && is_managed
+    }
+
+    /// True if its deletion may be the first step of a mistake. Helm prunes old records at each upgrade, and
+    /// controllers delete their own Secrets, finished Jobs and Pods, released volumes, and Nodes.
+    #[must_use]
+    pub fn may_begin_mistake(&self) -> bool {
+        !self.is_routine()
+            && !["Job", "Pod", "PersistentVolume", "Node"].contains(&self.kind())
+            && self.controller().is_none()
+            && self.release_status() != Some("superseded")
+    }
+
+    /// Says what an object that is being deleted waits for.
+    #[must_use]
+    pub fn waits_for(&self) -> String {
+        let conditions = self.list("/status/conditions").iter().filter(|it| it["status"] == "True");
+        let messages =
+            conditions.filter(|_| self.is("Namespace")).filter_map(|it| it["message"].as_str());
+        let mut reasons: Vec<String> = messages.map(str::to_owned).collect();
+        if reasons.iter().any(|it| it.contains("Discovery failed")) {
+            reasons.push(
+                "an APIService has lost its server; 'kubectl get apiservices' shows it as not available, and the \
+                 deletion goes on when you delete that"
+                    .to_owned(),
+            );
+        }
+        for finalizer in self.list("/metadata/finalizers").iter().filter_map(|it| it.as_str()) {
+            reasons.push(match finalizer {
+                "kubernetes.io/pvc-protection" => {
+                    "a Pod still uses it, and has to be deleted first".to_owned()
+                }
+                _ => format!("the finalizer {finalizer} has not ended"),
+            });
+        }
+        reasons.join("; ")
+    }
+}
