@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import secrets
 import subprocess
 import tempfile
@@ -10,7 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 KVD = ROOT / "target/debug"
-KUBERNETES = ROOT / "target/go/kubernetes-1.38"
+KUBERNETES = Path(os.environ.get("KUBE_BIN", ROOT / "target/go/kubernetes-1.38"))
 STORE_PORT, API_PORT = 12379, 16443
 ENDPOINTS = ",".join(f"http://127.0.0.1:{STORE_PORT + 100 * member}" for member in range(3))
 API_SERVER_FLAGS = f"""--etcd-servers={ENDPOINTS} --bind-address=127.0.0.1 --secure-port={API_PORT}
