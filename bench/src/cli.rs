@@ -50,6 +50,8 @@ pub(crate) enum Command {
     /// Runs kvd with and without its history, and measures queries of a full one
     #[command(after_help = EXAMPLES)]
     History(History),
+    /// Measures the CPU time and the memory of kvctl when it reads and undoes 3,000 and 30,000 objects
+    Undo(Undo),
     /// Runs one row of compare against kvd and prints its CPU time by step; needs perf
     #[command(after_help = EXAMPLES)]
     Profile(Profile),
@@ -369,6 +371,19 @@ mod tests {
         let Command::Run(run) = cli.command else { panic!("the command is not run") };
         assert_eq!((run.scenario().keys, run.scenario().clients), (1000, 7));
     }
+}
+
+#[derive(Args)]
+pub(crate) struct Undo {
+    /// kvd's binary
+    #[arg(long)]
+    pub(crate) kvd: PathBuf,
+    /// kvctl's binary
+    #[arg(long)]
+    pub(crate) kvctl: PathBuf,
+    /// Parent of the data directories
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) dir: PathBuf,
 }
 
 #[derive(Args)]

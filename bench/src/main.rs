@@ -32,6 +32,7 @@ mod profile;
 mod cli;
 mod print;
 mod table;
+mod undo;
 
 use std::fs;
 use std::process::ExitCode;
@@ -60,6 +61,7 @@ fn run(cli: &Cli) -> Result<()> {
         Command::Compare(options) => compare(options),
         Command::Kubernetes(options) => kubernetes::run(options),
         Command::History(options) => history::run(options),
+        Command::Undo(options) => undo::run(options),
         Command::Profile(options) => profile::run(options),
         Command::Growth(options) => growth::run(options),
     }
