@@ -241,7 +241,7 @@ mod tests {
                     bytes: 0,
                     is_encrypted,
                 });
-                format!("{revision:012}-t1-backup-{time}-1")
+                format!("{revision:012}-t1-backup-{time}-1-r{revision}")
             };
             listing
                 .add([Timeline::parse_path(&format!("{}/{name}", Timeline(1).folder())).unwrap()]);

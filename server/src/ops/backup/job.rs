@@ -9,7 +9,7 @@ use anyhow::Context;
 use super::content::Content;
 use super::files::BackupFile;
 use super::listing::Listing;
-use super::log::pieces::{Kind, LogFile};
+use super::log::pieces::LogFile;
 use super::records;
 use super::retention::{Retention, Verdict};
 use super::targets::{Bucket, Directory, Target};
@@ -80,8 +80,7 @@ impl Job {
         // Before the backup, so that no reader finds that without its mark.
         let timeline = content.timeline.filter(|_| config.log_interval.is_some());
         let mark = timeline.map(|timeline| {
-            let kind = Kind::Backup { time, cluster_id: Some(identity.cluster_id) };
-            let path = timeline.path(&LogFile { last: content.applied, kind });
+            let path = timeline.path(&LogFile::mark_of(&file, content.applied));
             let created = target.create_folder(&timeline.folder());
             if let Err(error) = created.and_then(|()| target.put(&path, identity.member_id, &[])) {
                 tracing::warn!("the log may not follow the new backup: {error:#}");

@@ -1,9 +1,9 @@
 //! The files in which the log follows the backups. They are in the folder `kvd-log-TIMELINE`.
 //!
 //! ```text
-//! 000000005120-t3-backup-1803880800-8a3c41f07b22d9e5
-//!     The mark of a backup, an empty file: cluster 8a3c... made it at this time, and it ends with entry
-//!     5120, of term 3.
+//! 000000005120-t3-backup-1803880800-8a3c41f07b22d9e5-r4825
+//!     An empty file that marks the backup with this time, cluster and revision. That backup ends with
+//!     entry 5120, of term 3.
 //! w0000000/000000005188-t3-from-5121-1803880810-r4893
 //!     A piece with the entries 5121 to 5188. Its latest command has this time, and it ends at revision
 //!     4893. The name ends with `.age` if the piece is encrypted.
@@ -83,7 +83,14 @@ pub struct LogFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Piece { first: u64, is_encrypted: bool, end: Option<PieceEnd> },
-    Backup { time: i64, cluster_id: Option<u64> },
+    Backup { time: i64, origin: Option<Origin> },
+}
+
+/// The time alone does not identify a backup: a machine without a clock may start with the same one twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    cluster_id: u64,
+    revision: i64,
 }
 
 /// Each field is 0 if the member that wrote the piece did not know it.
@@ -100,14 +107,17 @@ impl LogFile {
         let [index, term, kind, number, more @ ..] = &parts[..] else { return None };
         let last =
             LogId { index: index.parse().ok()?, term: term.strip_prefix('t')?.parse().ok()? };
+        let revision = || more.get(1)?.strip_prefix('r')?.parse().ok();
         let kind = if *kind == "backup" {
-            let cluster_id = more.first().and_then(|id| u64::from_str_radix(id, 16).ok());
-            Kind::Backup { time: number.parse().ok()?, cluster_id }
-        } else {
-            let end = || {
-                let revision = more.get(1)?.strip_prefix('r')?.parse().ok()?;
-                Some(PieceEnd { time: more[0].parse().ok()?, revision })
+            let origin = || {
+                Some(Origin {
+                    revision: revision()?,
+                    cluster_id: u64::from_str_radix(more[0], 16).ok()?,
+                })
             };
+            Kind::Backup { time: number.parse().ok()?, origin: origin() }
+        } else {
+            let end = || Some(PieceEnd { revision: revision()?, time: more[0].parse().ok()? });
             Kind::Piece { first: number.parse().ok()?, is_encrypted: plain != name, end: end() }
         };
         Some(Self { last, kind })
@@ -127,9 +137,15 @@ impl LogFile {
         matches!(self.kind, Kind::Piece { first, .. } if first <= index + 1 && index < self.last.index)
     }
 
+    /// Returns the mark of a backup that ends with the entry `last`.
+    pub fn mark_of(backup: &BackupFile, last: LogId) -> Self {
+        let origin = Some(Origin { cluster_id: backup.cluster_id, revision: backup.revision });
+        Self { last, kind: Kind::Backup { time: backup.time, origin } }
+    }
+
     pub fn is_mark_of(&self, backup: &BackupFile) -> bool {
-        matches!(self.kind, Kind::Backup { time, cluster_id }
-            if time == backup.time && cluster_id.is_none_or(|id| id == backup.cluster_id))
+        *self == Self::mark_of(backup, self.last)
+            || self.kind == Kind::Backup { time: backup.time, origin: None }
     }
 }
 
@@ -137,8 +153,10 @@ impl fmt::Display for LogFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:012}-t{}-", self.last.index, self.last.term)?;
         match self.kind {
-            Kind::Backup { time, cluster_id: None } => write!(f, "backup-{time}"),
-            Kind::Backup { time, cluster_id: Some(id) } => write!(f, "backup-{time}-{id:x}"),
+            Kind::Backup { time, origin: None } => write!(f, "backup-{time}"),
+            Kind::Backup { time, origin: Some(Origin { cluster_id, revision }) } => {
+                write!(f, "backup-{time}-{cluster_id:x}-r{revision}")
+            }
             Kind::Piece { first, is_encrypted, end } => {
                 write!(f, "from-{first}")?;
                 if let Some(PieceEnd { time, revision }) = end {
@@ -202,7 +220,7 @@ mod tests {
     fn the_paths_of_both_formats_are_recognized_and_no_others() {
         for (path, is_known) in [
             ("000000005120-t3-backup-1803880800", true),
-            ("000000005120-t3-backup-1803880800-8a3c", true),
+            ("000000005120-t3-backup-1803880800-8a3c-r4825", true),
             ("000000005188-t3-from-5121.age", true),
             ("w0000000/000000008191-t3-from-5121-1803880810-r4893", true),
             ("w0000001/000000008192-t3-from-5121-0-r0.age", true),

@@ -66,8 +66,7 @@ impl World {
         let (last, time) = (self.append(), self.clock(member));
         let revision = last.index as i64;
         let new = BackupFile { cluster_id: 1, time, revision, bytes: 1, is_encrypted: false };
-        let mark = LogFile { last, kind: Kind::Backup { time, cluster_id: Some(1) } };
-        self.listing.add([(TIMELINE, mark)]);
+        self.listing.add([(TIMELINE, LogFile::mark_of(&new, last))]);
         self.listing.backups.push(new);
         self.listing.backups.sort_by_key(|file| std::cmp::Reverse((file.time, file.revision)));
         self.shipped.get_or_insert(last.index);
