@@ -42,7 +42,8 @@ impl Retention {
         let is_new = |backup: &Backup| backup.file.name() == new.name();
         let own = catalog.ranges.iter().find(|range| range.backups.iter().any(is_new));
         let timeline = own.and_then(Range::timeline);
-        let start = self.window_start(&catalog, timeline, new);
+        let is_behind = timeline.is_some_and(|it| is_behind(listing.log(it), new.time));
+        let start = if is_behind { i64::MIN } else { self.window_start(&catalog, timeline, new) };
         // There are several after a forced start.
         let timelines = || listing.timelines().filter(|it| catalog.of(*it).next().is_some());
         let needed: Vec<_> =
@@ -56,7 +57,8 @@ impl Retention {
         // The list of a server may not have the new object yet.
         let older = listing.backups.iter().copied().filter(is_older);
         let files: Vec<_> = std::iter::once(new).chain(older).collect();
-        let misdated = replaced_misdated(&catalog, new);
+        let mut misdated: Vec<_> = timelines().flat_map(|it| superseded(&catalog, it)).collect();
+        misdated.retain(|file| file.name() != new.name());
         let dated: Vec<_> = files.iter().copied().filter(|it| !misdated.contains(it)).collect();
         let chosen: Vec<_> =
             files::to_keep(&dated, self.keep).iter().map(|at| dated[*at]).collect();
@@ -88,21 +90,23 @@ impl Retention {
         let files = ranges.flat_map(|range| &range.backups).map(|backup| backup.file);
         let earlier = files.take_while(|file| file.name() != new.name());
         let previous = earlier.filter(|file| is_dated(file.time * 1000)).last().unwrap_or(new);
-        match previous.time - new.time > TOLERANCE {
-            // One of the two clocks is wrong, and it may be this member's.
-            true => i64::MIN,
-            false => previous.time.min(new.time) - self.window.as_secs() as i64,
-        }
+        previous.time.min(new.time) - self.window.as_secs() as i64
     }
 }
 
+/// True if most of the log is in the future of a clock, which then cannot judge what is old.
+fn is_behind(log: &[LogFile], now: i64) -> bool {
+    let times = || log.iter().filter_map(LogFile::piece_end).map(|end| end.time);
+    2 * times().filter(|time| time - TOLERANCE > now).count() > times().count()
+}
+
 /// Returns the misdated backups that a reliable one follows. They must not outlive the log that shows them to
-/// be misdated. The new backup does not count as reliable, because it is judged by its own clock.
-fn replaced_misdated(catalog: &Catalog, new: BackupFile) -> Vec<BackupFile> {
-    let is_reliable = |it: &&Backup| !it.is_misdated() && it.file.name() != new.name();
-    let last = catalog.backups().filter(is_reliable).map(|it| it.index).max().unwrap_or(0);
-    let marked = catalog.backups().filter(|it| (1..last).contains(&it.index));
-    marked.filter(|it| it.is_misdated() && it.file.name() != new.name()).map(|it| it.file).collect()
+/// be misdated. The last backup does not count as reliable, because it may be judged by its own clock.
+fn superseded(catalog: &Catalog, timeline: Timeline) -> Vec<BackupFile> {
+    let mut backups: Vec<&Backup> = catalog.of(timeline).flat_map(|range| &range.backups).collect();
+    backups.pop();
+    backups.truncate(backups.iter().rposition(|it| !it.is_misdated()).unwrap_or(0));
+    backups.iter().skip(1).filter(|it| it.is_misdated()).map(|it| it.file).collect()
 }
 
 /// Returns the base, the backup that is to become the next base, and each later one that begins a range.
@@ -116,6 +120,8 @@ fn needed_backups(catalog: &Catalog, timeline: Timeline, start: i64) -> Vec<Back
 /// Returns the base and all later backups. While there is none from before the window, the oldest is the base.
 fn from_base(catalog: &Catalog, timeline: Timeline, start: i64) -> Vec<&Backup> {
     let mut backups: Vec<&Backup> = catalog.of(timeline).flat_map(|range| &range.backups).collect();
+    let misdated = superseded(catalog, timeline);
+    backups.retain(|backup| !misdated.contains(&backup.file));
     backups.drain(..backups.iter().rposition(|backup| backup.is_before(start)).unwrap_or(0));
     backups
 }

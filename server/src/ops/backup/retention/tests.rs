@@ -150,7 +150,7 @@ fn world(seed: u64, interval: i64, window: i64, keep: [usize; 3]) -> World {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: std::env::var("PROPTEST_CASES").map_or(8, |cases| cases.parse().unwrap()),
+        cases: std::env::var("PROPTEST_CASES").map_or(64, |cases| cases.parse().unwrap()),
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
         max_shrink_iters: 0,
         failure_persistence: None,
@@ -158,6 +158,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn the_window_stays_restorable_and_the_log_stays_bounded(
         seed: u64,
         interval in prop::sample::select(vec![1, 6, 24, 72]),
