@@ -70,7 +70,7 @@ class ControlPlane(contextlib.ExitStack):
         process = subprocess.Popen([program, *flags], cwd=self.dir, env={}, stdout=log, stderr=log)
         self.callback(process.wait)
         # The API server takes a minute to stop by itself.
-        self.callback(process.terminate if program.parent == KVD else process.kill)
+        self.callback(process.terminate if KVD in program.parents else process.kill)
         return process
 
     def start_api_server(self):
