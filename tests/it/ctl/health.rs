@@ -68,11 +68,12 @@ async fn a_healthy_member_has_no_findings() {
         assert_eq!(doctor.contains("advice: no member makes backups"), target == Target::Kvd);
         let (code, screen) = run_line(&endpoint, "ctl status");
         let lines: Vec<&str> = screen.lines().collect();
-        assert_eq!((code, lines.len()), (0, 7 + usize::from(target == Target::Kvd)), "{screen}");
+        assert_eq!((code, lines.len()), (0, if target == Target::Kvd { 9 } else { 7 }), "{screen}");
         assert!(lines[0].ends_with(": 1 of 1 members answer, n1 leads, revision 1"), "{screen}");
         assert!(lines[2].starts_with("NAME  ROLE    VERSION"), "{screen}");
         assert!(lines[3].starts_with("n1    leader  3."), "{screen}");
         assert_eq!(lines[6], "alarms: none");
+        assert_eq!(screen.contains("\nhistory: the last "), target == Target::Kvd, "{screen}");
         let kvd_version = (target == Target::Kvd).then_some(env!("CARGO_PKG_VERSION"));
         assert_eq!(member["kvd_version"].as_str(), kvd_version, "{new}");
         assert_eq!(lines[3].split_whitespace().next_back(), kvd_version.or(Some("-")), "{screen}");
