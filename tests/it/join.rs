@@ -575,7 +575,7 @@ fn backups_survive_a_new_cluster_and_each_restore_has_higher_revisions() {
         ends.filter(|end| end.ends_with(".db")).max().filter(|newest| newest.ends_with("-r1.db"))
     });
     drop(empty);
-    assert!(work_dir.refused("a", "new", "restore backups").contains("has a lower revision than"));
+    assert!(work_dir.refused("a", "new", "restore backups").contains("choose one with --cluster"));
 
     let restore = format!("restore {} --wal-dir log", backup_of(revision).unwrap());
     work_dir.refused("a", "new", &format!("{restore} --token-file missing/token"));
