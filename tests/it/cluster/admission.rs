@@ -105,14 +105,17 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
         let put = PutRequest { key: "a".into(), value: vec![1; 1 << 20], ..Default::default() };
         writes.spawn(async move { client.kv.put(put).await.unwrap_err() });
     }
-    let answers = writes.join_all().await;
-    assert!(answers.iter().any(|status| status.message() == "etcdserver: too many requests"));
-    let large = log_bytes(&cluster, leader);
-    assert_eq!((large - first) >> 20, 3, "the window of 4 MiB has room for these");
+    let written = async || Some(log_bytes(&cluster, leader)).filter(|it| (it - first) >> 20 >= 3);
+    let large = cluster.wait("the leader's window is full", written).await.unwrap();
+    // Before the large ones time out, because the follower then replaces its silent connection.
     let mut small = client.clone();
     tokio::spawn(async move { put_once(&mut small, "b", "").await });
     let is_written = async || (log_bytes(&cluster, leader) > large).then_some(());
     cluster.wait("a small write passes the large ones", is_written).await.unwrap();
+    let answers = writes.join_all().await;
+    assert!(answers.iter().any(|status| status.message() == "etcdserver: too many requests"));
+    let mebibytes = (log_bytes(&cluster, leader) - first) >> 20;
+    assert_eq!(mebibytes, 3, "the window of 4 MiB has room for these");
     drop(hung);
     put(&cluster, followers[0], "a", "1").await;
 }
