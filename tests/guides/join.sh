@@ -216,6 +216,31 @@ dead_machines_after() {
   on pi1 "cmp /var/lib/kvd{,.old}/pki/ca.crt"
 }
 
+standby_before() { joined 2 3; }
+
+# The standby stays a learner and gets new writes, and the cluster admits a second learner. Then the main site is lost.
+standby_after() {
+  until_true pi1 "kvctl put last replicated"
+  until_true pi3 "kvctl get last --consistency s | grep replicated"
+  until_true pi1 "{ kvctl status || true; } | grep '^pi3  *learner'"
+  until_true pi1 "kvctl member add pi4 --learner --peer-urls https://10.0.0.4:2380"
+  on pi1 "scp /var/lib/kvd/pki/{ca.crt,client.crt,client.key} pi3:"
+  destroy pi1
+  destroy pi2
+}
+
+# A client of the old cluster keeps its certificate, and new machines can join.
+standby_back() {
+  local n
+  on pi3 "kvctl --endpoints https://10.0.0.3:2379 --cacert ca.crt --cert client.crt --key client.key get last | grep replicated"
+  on pi3 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
+  for n in 1 2; do
+    with_package pi$n
+    on pi$n "kvd join pi3 --token K1…"
+  done
+  all_three_work
+}
+
 scheduled_backups_before() {
   joined 2 3
   on pi2 "mkdir -p /mnt/usb && mount -t tmpfs -o size=2m usb /mnt/usb && echo 'backup-every: 1s' >>/etc/kvd/kvd.yaml"

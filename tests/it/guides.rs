@@ -37,20 +37,22 @@ guides!(
     forgotten_password "access#The password of root is forgotten",
     from_etcd "from-etcd#Three members",
     own_ca "from-etcd#A cluster that already runs kvd",
-    choose_card "sizing#The card",
+    choose_card "sizing#Test the SD card",
     one_by_hand "setup-by-hand#One member",
     other_machines "setup-by-hand#One member with a certificate",
-    one_to_three "machines#From one Pi to three",
-    one_more_machine "machines#One more machine",
-    dead_card "machines#A machine or its card is dead",
-    new_address "machines#The address of a machine has changed",
+    one_to_three "machines#Grow from one Pi to three",
+    one_more_machine "machines#Add or remove a machine",
+    dead_card "machines#Replace a failed machine or card",
+    new_address "machines#One address has changed",
     all_addresses "machines#All addresses have changed",
     dead_machines "machines#Most machines are dead",
+    standby "disaster-recovery#Keep a standby at another site"
+        then "disaster-recovery#Fail over to the standby",
     scheduled_backups "backups#Set up backups",
     encrypted_backups "backups#Encrypt backups",
-    undo_deletion "history#A deletion by mistake",
-    looking_back "history#Looking back",
-    purge_secret "history#Removing a secret",
+    undo_deletion "history#Undo a mistake",
+    looking_back "history#Browse the history",
+    purge_secret "history#Purge a secret",
     to_a_second "backups#Point-in-time recovery",
     status_page "monitoring#The status page",
     prometheus "monitoring#Prometheus",
@@ -78,9 +80,9 @@ guides!(
     k0s "k0s#A new cluster",
     k0s_etcd "k0s#A controller with its own etcd" then "back-to-etcd#k0s",
     rke2 "rke2",
-    upgrade "upgrade#The programs",
-    kubeadm_upgrade "upgrade#The image in kubeadm's pods",
-    release_before "upgrade#Back to the release before",
+    upgrade "upgrade#Upgrade the binary",
+    kubeadm_upgrade "upgrade#Upgrade kubeadm's pods",
+    release_before "upgrade#Downgrade",
     monitoring "monitoring#At the command line",
     backup "recovery-by-hand#Backup and restore",
     dead_member "recovery-by-hand#A member is dead",
@@ -255,11 +257,13 @@ fn guides_create_the_data_before_they_start_a_member() {
         "setup-by-hand#Three members without TLS",
         "rke2",
     ];
+    let joining =
+        ["recovery-by-hand#A member is dead", "disaster-recovery#Keep a standby at another site"];
     let mut starts = 0;
     for (guide, steps) in read() {
         // A new cluster has no data. The new member of an existing one gets all data from the others.
         let is_new = guide.ends_with("#A new cluster") || new.contains(&guide.as_str());
-        if is_new || guide == "recovery-by-hand#A member is dead" {
+        if is_new || joining.contains(&guide.as_str()) {
             continue;
         }
         for Step { commands, .. } in steps {
