@@ -14,6 +14,8 @@ use store::Thresholds;
 
 /// Time for which clients run and faults happen.
 pub const FAULT_TIME: Duration = Duration::from_secs(60);
+/// Long enough for a leader with the longest heartbeat interval to notice its disk, and to resign.
+const HUNG_DISK_TIME: Duration = Duration::from_secs(20);
 const FAULTS: std::ops::RangeInclusive<usize> = 4..=16;
 /// Number of members from which one may lose its data, or be down during an election.
 pub const REDUNDANT_MEMBERS: usize = 3;
@@ -119,6 +121,8 @@ pub enum Fault {
     OldImageOfFollower,
     /// Without other faults, the leader dies while each sync takes this time. A new leader must commit.
     SlowElection(Duration),
+    /// Without other faults, the syncs of the target hang. Writes at the other members must go on.
+    HungDisk,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -220,7 +224,13 @@ impl Plan {
         let bad_disk = has_bad_disk.then(|| rng.random_range(0..members));
         let grows = !has_bad_disk && rng.random_ratio(1, 5);
         let sync_time = Duration::from_micros(log_uniform(rng, 100, 30_000));
-        let priorities = draw_priorities(&mut StdRng::seed_from_u64(seed.rotate_left(32)), members);
+        let side_rng = &mut StdRng::seed_from_u64(seed.rotate_left(32));
+        let mut priorities = draw_priorities(side_rng, members, 1);
+        let may_hang = members >= REDUNDANT_MEMBERS && !has_bad_disk;
+        let hung_disk = (may_hang && side_rng.random_ratio(1, 3)).then(|| {
+            priorities = draw_priorities(side_rng, members, 3);
+            draw_hung_disk(side_rng, members)
+        });
         Self {
             seed,
             machines: priorities
@@ -243,7 +253,7 @@ impl Plan {
                 makes_backups: seed % 3 == 1,
                 thresholds: draw_thresholds(&mut StdRng::seed_from_u64(seed)),
             },
-            faults: draw_faults(rng, members, bad_disk),
+            faults: numbered(draw_faults(rng, members, bad_disk).into_iter().chain(hung_disk)),
         }
     }
 
@@ -264,9 +274,9 @@ impl MachinePlan {
     }
 }
 
-/// A quarter of the plans have arbiters, and members that are preferred as leaders.
-fn draw_priorities(rng: &mut StdRng, members: usize) -> Vec<i32> {
-    let choices: &[i32] = if rng.random_ratio(1, 4) { &[-1, -1, 0, 0, 1] } else { &[0] };
+/// So many quarters of the plans have arbiters, and members that are preferred as leaders.
+fn draw_priorities(rng: &mut StdRng, members: usize, quarters: u32) -> Vec<i32> {
+    let choices: &[i32] = if rng.random_ratio(quarters, 4) { &[-1, -1, 0, 0, 1] } else { &[0] };
     (0..members).map(|_| pick(rng, choices)).collect()
 }
 
@@ -303,6 +313,19 @@ fn draw_faults(rng: &mut StdRng, members: usize, bad_disk: Option<usize>) -> Vec
         let duration = Duration::from_millis(log_uniform(rng, 128, 16_000));
         faults.push(PlannedFault { number: 0, at, duration, target, fault });
     }
+    faults
+}
+
+fn draw_hung_disk(rng: &mut StdRng, members: usize) -> PlannedFault {
+    let member = Target::Member(rng.random_range(0..members));
+    let target = pick(rng, &[Target::Leader, Target::Leader, member]);
+    let at = Duration::from_millis(rng.random_range(0..FAULT_TIME.as_millis() as u64 / 2));
+    PlannedFault { number: 0, at, duration: HUNG_DISK_TIME, target, fault: Fault::HungDisk }
+}
+
+/// Orders faults by their time, and numbers them.
+fn numbered(faults: impl Iterator<Item = PlannedFault>) -> Vec<PlannedFault> {
+    let mut faults: Vec<_> = faults.collect();
     faults.sort_by_key(|fault| fault.at);
     faults.into_iter().zip(1..).map(|(fault, number)| PlannedFault { number, ..fault }).collect()
 }
@@ -345,6 +368,7 @@ mod tests {
         let sizes: BTreeSet<usize> = plans.iter().map(|plan| plan.machines.len()).collect();
         assert_eq!(sizes, (1..=5).collect());
         let faults = || plans.iter().flat_map(|plan| &plan.faults);
+        assert!(faults().any(|planned| planned.fault == Fault::HungDisk));
         for draw in KINDS.iter().chain(BAD_DISK_KINDS) {
             let kind = std::mem::discriminant(&draw(&mut StdRng::seed_from_u64(0)));
             assert!(faults().any(|planned| std::mem::discriminant(&planned.fault) == kind));

@@ -1,9 +1,10 @@
 //! The state that the tasks of the raft thread share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use base::panics::lock;
 use tokio::sync::watch;
 
 use super::guards::elections::Elections;
@@ -16,6 +17,9 @@ use super::read::confirmation::Confirmations;
 use crate::consensus::RaftStatus;
 use crate::storage::store_handle::StoreHandle;
 use crate::versions::Versions;
+
+/// Time for which a leader that has resigned because of its disk does not ask for the leadership again.
+const SLOW_DISK_PENALTY: Duration = Duration::from_secs(5 * 60);
 
 /// Context that the raft loop shares with the peer service and the other tasks of its thread.
 #[derive(Clone)]
@@ -38,6 +42,8 @@ pub struct RaftContext {
     pub leader_priority: i32,
     /// Set when this member begins to stop.
     pub is_stopping: Arc<AtomicBool>,
+    /// The last time that this member led, and its disk lagged behind the commits.
+    pub disk_lagged_at: Arc<Mutex<Option<Instant>>>,
     /// Held during a membership change, so that there is one at a time.
     pub membership_lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -47,8 +53,11 @@ impl RaftContext {
         *self.status.borrow()
     }
 
-    /// The leader priority that other members get.
+    /// The leader priority that counts: the lowest possible while this member is unfit to lead.
     pub fn reported_priority(&self) -> i32 {
-        if self.is_stopping.load(Ordering::Relaxed) { i32::MIN } else { self.leader_priority }
+        let is_unfit = self.is_stopping.load(Ordering::Relaxed)
+            || self.admission.disk.is_full()
+            || lock(&self.disk_lagged_at).is_some_and(|at| at.elapsed() < SLOW_DISK_PENALTY);
+        if is_unfit { i32::MIN } else { self.leader_priority }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use base::panics::lock;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -162,7 +163,7 @@ impl RaftDriver {
                     Admin::MoveLeader(to) => transfer::move_leader(&raft, &context, to).await,
                     Admin::PrepareStop => {
                         context.is_stopping.store(true, Ordering::Relaxed);
-                        transfer::transfer_to_any(&raft, &context, i32::MIN).await
+                        transfer::transfer_to_any(&raft, &context).await
                     }
                 }
             };
@@ -233,10 +234,9 @@ impl RaftDriver {
                 "this member's disk is slower than that of the other members; transferring the \
                  leadership"
             );
-            // A member with a lower priority would hand the leadership back.
+            *lock(&self.context.disk_lagged_at) = Some(Instant::now());
             let (raft, context) = (self.raft.clone(), self.context.clone());
-            let priority = context.leader_priority;
-            tokio::spawn(async move { transfer::transfer_to_any(&raft, &context, priority).await });
+            tokio::spawn(async move { transfer::transfer_to_any(&raft, &context).await });
         }
     }
 

@@ -130,6 +130,7 @@ impl RaftContext {
             max_learners: start.options.max_learners,
             leader_priority: start.options.leader_priority,
             is_stopping: Arc::default(),
+            disk_lagged_at: Arc::default(),
             membership_lock: Arc::default(),
         }
     }

@@ -19,6 +19,8 @@ use crate::plan::{FAULT_TIME, Fault, Links, PlannedFault, REDUNDANT_MEMBERS, Tar
 
 /// Time in which a cluster with a majority and without other faults must commit a write.
 pub const RECOVERY_TIME: Duration = Duration::from_secs(30);
+/// Time in which a member must commit a write while the disk of another one hangs.
+const HUNG_DISK_WAIT_MAX: Duration = Duration::from_secs(12);
 /// Interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -69,8 +71,10 @@ impl<'a> Nemesis<'a> {
         sleep(planned.at.saturating_sub(os::elapsed())).await;
         // The test's process may just have continued after a pause. This lets its clients send.
         sleep(Duration::from_micros(rand::rng().random_range(0..3000))).await;
-        let is_exclusive =
-            matches!(planned.fault, Fault::OldImageOfFollower | Fault::SlowElection(_));
+        let is_exclusive = matches!(
+            planned.fault,
+            Fault::OldImageOfFollower | Fault::SlowElection(_) | Fault::HungDisk
+        );
         let _guards = match is_exclusive {
             true => (None, Some(self.active.write().await)),
             false => (Some(self.active.read().await), None),
@@ -137,6 +141,7 @@ impl<'a> Nemesis<'a> {
             }
             Fault::OldImageOfFollower => self.restore_old_follower_image(member).await?,
             Fault::SlowElection(sync_time) => self.elect_on_slow_disks(sync_time).await?,
+            Fault::HungDisk => self.write_beside_hung_disk(member, duration).await?,
         }
         Ok(())
     }
@@ -202,6 +207,38 @@ impl<'a> Nemesis<'a> {
             "no leader commits an entry within {RECOVERY_TIME:?}, with syncs of {sync_time:?}"
         );
         nodes.iter().for_each(Node::reset_sync_time);
+        Ok(())
+    }
+
+    /// A leader commits without its own disk for a while, so writes alone do not show that all is well.
+    async fn write_beside_hung_disk(&self, hung: usize, duration: Duration) -> Result<()> {
+        let _membership_guard = self.membership.lock().await;
+        self.catch_up(None).await;
+        let mut others = self.cluster.present_members();
+        others.retain(|member| *member != hung);
+        if others.len() < REDUNDANT_MEMBERS - 1 {
+            os::trace("== the fault is skipped: the cluster has too few members");
+            return Ok(());
+        }
+        let (node, end) = (&self.cluster.nodes[hung], os::elapsed() + duration);
+        node.machine.set_sync_time(duration..=duration);
+        for &member in others.iter().cycle().take_while(|_| os::elapsed() < end) {
+            let committed = async {
+                while self.try_commit(member).await.is_err() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            ensure!(
+                timeout(HUNG_DISK_WAIT_MAX, committed).await.is_ok(),
+                "{} commits no write while the disk of {} hangs",
+                self.cluster.nodes[member].name,
+                node.name
+            );
+            sleep(5 * POLL_INTERVAL).await;
+        }
+        let leads = self.cluster.last_leader().is_some_and(|(_, leader)| leader == hung);
+        ensure!(!leads, "{} still leads after its disk has hung for {duration:?}", node.name);
+        node.reset_sync_time();
         Ok(())
     }
 }

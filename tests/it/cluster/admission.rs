@@ -120,9 +120,9 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
     put(&cluster, followers[0], "a", "1").await;
 }
 
-/// The leader's log has to store every write first, whichever member has received it.
+/// The leader's log has to store every write first, so it refuses those of all members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_full_disk_refuses_forwarded_writes() {
+async fn a_leader_with_a_full_disk_hands_the_leadership_on() {
     let target = Target::from_env().unwrap();
     if target == Target::Etcd {
         return;
@@ -132,10 +132,14 @@ async fn a_leader_with_a_full_disk_refuses_forwarded_writes() {
     put(&cluster, full, "a", "1").await;
     cluster.kill(full).unwrap();
     let all_there_is = format!("--disk-reserve-bytes={}", i64::MAX);
-    cluster.node_mut(full).options_mut().args.push(all_there_is);
+    cluster.node_mut(full).options_mut().args.extend([all_there_is, "--leader-priority=1".into()]);
     cluster.start_again(full).unwrap();
     cluster.move_leader(full).await.unwrap();
-    let mut client = cluster.client((full + 1) % 3).await.unwrap();
+    let other = cluster.client((full + 1) % 3).await.unwrap();
+    let is_accepted = async || try_put(&mut other.clone(), "b", "1").await.ok();
+    cluster.wait("the other members accept puts", is_accepted).await.unwrap();
+    assert!(cluster.node(full).log().contains("disk is full or slow; transferring the leadership"));
+    let mut client = cluster.client(full).await.unwrap();
     let status = put_once(&mut client, "a", "2").await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");

@@ -1,5 +1,6 @@
 //! `--leader-priority`: an arbiter votes and may win an election, and then hands the leadership on.
 
+use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::WatchRequest;
 
 use super::*;
@@ -79,4 +80,24 @@ async fn a_preferred_leader_that_stops_does_not_get_the_leadership_back() {
     cluster.stop(0).unwrap();
     put(&cluster, 1, "key", "value").await;
     assert_eq!([1, 2].map(|member| transfers(&cluster, member)), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_preferred_leader_with_a_hung_disk_resigns() {
+    if !FaultyDisk::is_possible() {
+        return;
+    }
+    let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 3)).unwrap();
+    cluster.node_mut(0).options_mut().args.push("--leader-priority=1".to_owned());
+    cluster.start_all().unwrap();
+    let leads = async || (cluster.leader().await.ok()? == 0).then_some(());
+    cluster.wait("the preferred member leads", leads).await.unwrap();
+    let hung_id = cluster.id(0).await.unwrap();
+    let _hung = FaultyDisk::of(cluster.node(0), DiskFault::Hangs).unwrap();
+    put(&cluster, 1, "key", "first").await;
+    let resigned =
+        async || (![0, hung_id].contains(&cluster.status(1).await?.leader)).then_some(());
+    cluster.wait("a member with a lower priority leads", resigned).await.unwrap();
+    put(&cluster, 2, "key", "second").await;
 }

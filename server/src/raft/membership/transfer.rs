@@ -61,7 +61,7 @@ pub fn preferred_leader(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
     let metrics = metrics.borrow_watched();
     let has_applied_own_entry =
         metrics.last_applied.is_some_and(|id| *id.leader_id == metrics.vote.leader_id.term);
-    successor(&metrics, context, context.leader_priority + 1)
+    successor(&metrics, context, context.reported_priority() + 1)
         .filter(|id| has_applied_own_entry && has_reached(&metrics, *id, &metrics))
 }
 
@@ -74,24 +74,24 @@ pub async fn transfer_to_preferred(
     to: u64,
 ) {
     let answer = probe::probe(context, pool, to).await;
-    if answer.is_ok_and(|answer| answer.leader_priority > context.leader_priority) {
-        tracing::info!("member {to:x} has a higher --leader-priority; transferring the leadership");
+    if answer.is_ok_and(|answer| answer.leader_priority > context.reported_priority()) {
+        let why = match context.reported_priority() {
+            i32::MIN => "is fitter to lead, because this member's disk is full or slow",
+            _ => "has a higher --leader-priority",
+        };
+        tracing::info!("member {to:x} {why}; transferring the leadership");
         // The driver tries again.
         let _ = move_leader(raft, context, to).await;
     }
 }
 
-/// Transfers leadership to the best voter with at least this priority. Does nothing if this member does
-/// not lead, or if no such voter has caught up.
-pub async fn transfer_to_any(
-    raft: &RaftNode,
-    context: &RaftContext,
-    priority_min: i32,
-) -> Result<(), AdminError> {
+/// Transfers leadership to the best other voter. Does nothing if this member does not lead, or if no
+/// voter has caught up.
+pub async fn transfer_to_any(raft: &RaftNode, context: &RaftContext) -> Result<(), AdminError> {
     if context.status().leader != context.member_id {
         return Ok(());
     }
-    let best = successor(&raft.metrics().borrow_watched(), context, priority_min);
+    let best = successor(&raft.metrics().borrow_watched(), context, i32::MIN);
     let Some(to) = best else { return Ok(()) };
     // Any other leader will do.
     transfer(raft, context, to, |leader| ![0, context.member_id].contains(&leader)).await
