@@ -10,6 +10,8 @@ use proto::etcdserverpb::{
 use tokio::task::JoinSet;
 use tonic::Streaming;
 
+use crate::http2::{self, Http2Connection};
+
 const MB: usize = 1_000_000;
 
 /// Starts a member with 6 MiB for large requests, 12 MiB for large responses, and a ring of 1 MiB.
@@ -134,5 +136,48 @@ async fn a_compaction_after_a_large_deletion_cancels_no_watcher() {
     client.kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
     for _ in 0..WATCHERS {
         assert_eq!(responses.message().await.unwrap().unwrap().events.len(), KEYS);
+    }
+}
+
+/// Starts a call on a raw connection, and waits for the head of its response, which it never reads on.
+fn stalled_list(node: &Node, method: &str) -> Http2Connection {
+    let mut connection = Http2Connection::connect(node);
+    let message = [&[0, 0, 0, 0, 8][..], &prost::Message::encode_to_vec(&all())].concat();
+    let head = http2::call(1, method, b"\x0f\x10\x10application/grpc");
+    connection.send(&[head, http2::frame(http2::DATA, http2::END_STREAM, 1, &message)].concat());
+    while connection.receive().kind != http2::HEADERS {}
+    connection
+}
+
+/// Work that waited for a stalled list would get it evicted, so the lists show whether any did.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_work_does_not_wait_behind_large_lists() {
+    const NAMES: usize = 5000;
+    let (node, mut client) = small_member().await;
+    let mut start_revision = 0;
+    for number in 0..40 {
+        let written = client.kv.put(put(number, 300_000)).await.unwrap().into_inner();
+        start_revision = written.header.unwrap().revision - 39;
+    }
+    let name = |number| PutRequest { key: format!("n/{number}").into(), ..Default::default() };
+    let op = |number| RequestOp { request: Some(Request::RequestPut(name(number))) };
+    let success = (0..NAMES).map(op).collect();
+    client.kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
+    for (method, count) in [("/etcdserverpb.KV/Range", 1), ("/etcdserverpb.KV/RangeStream", 5)] {
+        let lists: Vec<_> = (0..count).map(|_| stalled_list(&node, method)).collect();
+        let (key, range_end) = ("n/".into(), "n0".into());
+        let names = RangeRequest { key, range_end, keys_only: true, ..Default::default() };
+        assert_eq!(client.kv.range(names).await.unwrap().get_ref().kvs.len(), NAMES);
+        client.kv.put(PutRequest { prev_kv: true, ..put(0, 300_000) }).await.unwrap();
+        let options = WatchCreateRequest { start_revision, ..Default::default() };
+        watch(&node, 1, options).await.message().await.unwrap().unwrap();
+        for mut list in lists {
+            let window = (1_u32 << 30).to_be_bytes();
+            let update = |stream| http2::frame(http2::WINDOW_UPDATE, 0, stream, &window);
+            list.send(&[update(0), update(1)].concat());
+            let mut frames = std::iter::repeat_with(|| list.receive());
+            let end = frames.find(|it| [http2::HEADERS, http2::RST_STREAM].contains(&it.kind));
+            assert_eq!(end.unwrap().kind, http2::HEADERS, "{method} was evicted");
+        }
     }
 }

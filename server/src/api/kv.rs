@@ -114,11 +114,9 @@ impl Kv {
             return Ok((Box::pin(tokio_stream::iter(pieces.map(Ok))), memory));
         }
         self.barrier(range.serializable).await?;
-        // The memory of one chunk is reserved until the stream ends, because tonic keeps its buffer.
         let chunk_bytes = self.request_bytes_max.min(responses::bytes_max());
         let all_bytes = self.replica.store().range_response_bytes(range);
-        let memory =
-            responses::for_read(Some(all_bytes.unwrap_or(chunk_bytes).min(chunk_bytes))).await?;
+        let memory = responses::for_stream(all_bytes, chunk_bytes).await?;
         let authorized_at =
             self.replica.authorizer().authorize_read(client, &[Need::of_range(range)]).await?;
         let read = self.replica.store().range_stream(range).map_err(status::refused)?;

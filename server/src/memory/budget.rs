@@ -55,6 +55,8 @@ struct Share {
     bytes: usize,
     /// `None` while it is empty and does not wait.
     place: Option<Place>,
+    /// Bytes by which it may exceed the small size, and still count as small.
+    allowance: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -80,7 +82,12 @@ impl Budget {
 
     /// Returns an empty reservation.
     pub fn reservation(&'static self) -> Reservation {
-        Reservation(Arc::new(Mutex::new(Share { budget: self, bytes: 0, place: None })))
+        self.reservation_with_allowance(0)
+    }
+
+    /// Returns an empty reservation that counts as small up to `allowance` bytes more than others.
+    pub fn reservation_with_allowance(&'static self, allowance: usize) -> Reservation {
+        Reservation(Arc::new(Mutex::new(Share { budget: self, bytes: 0, place: None, allowance })))
     }
 }
 
@@ -109,7 +116,8 @@ impl Pool {
 impl Share {
     /// Takes the size, and leaves the queue.
     fn set(&mut self, pools: &mut Pools, bytes: usize) {
-        let place = *self.place.get_or_insert_with(|| pools.arrive(bytes));
+        let place =
+            *self.place.get_or_insert_with(|| pools.arrive(bytes.saturating_sub(self.allowance)));
         let pool = &mut pools.pools[place.pool];
         if pool.queue.remove(&place.arrival).is_some() {
             pool.used_by_waiting -= self.bytes;
@@ -155,7 +163,8 @@ impl Reservation {
             return Poll::Ready(());
         }
         let pools = &mut *lock(&share.budget.0);
-        let place = *share.place.get_or_insert_with(|| pools.arrive(bytes));
+        let place =
+            *share.place.get_or_insert_with(|| pools.arrive(bytes.saturating_sub(share.allowance)));
         let pool = &mut pools.pools[place.pool];
         let waiter = Waiter { missing_bytes: bytes - share.bytes, waker: cx.waker().clone() };
         if pool.queue.insert(place.arrival, waiter).is_none() {

@@ -33,6 +33,16 @@ pub async fn for_read(expected_bytes: Option<usize>) -> Result<Reservation, Stat
     reserved(expected_bytes.filter(|bytes| *bytes <= bytes_max()).unwrap_or_else(large)).await
 }
 
+/// Waits for the memory of one chunk, which a stream uses again for each. A long stream is a large response,
+/// however small its chunks are, because it keeps that memory for as long.
+pub async fn for_stream(
+    all_bytes: Option<usize>,
+    chunk_bytes: usize,
+) -> Result<Reservation, Status> {
+    let large = thresholds().small_response_bytes + 1;
+    for_read(Some(all_bytes.unwrap_or(usize::MAX).min(chunk_bytes.max(large)))).await
+}
+
 /// Waits for the memory of a write before it is proposed, because applying it cannot wait.
 pub async fn for_write(expected_bytes: Option<usize>) -> Result<Reservation, Status> {
     reserved(expected_bytes.unwrap_or(usize::MAX).min(bytes_max())).await
@@ -93,7 +103,9 @@ pub struct ReservedMessages<S, M> {
 
 impl<S, M> ReservedMessages<S, M> {
     pub fn new(messages: S) -> Self {
-        Self { messages, waiting: None, memory: RESPONSES.reservation() }
+        // A watcher that resumes gets a full batch, and the revision that has filled it.
+        let memory = RESPONSES.reservation_with_allowance(thresholds().watch_batch_bytes);
+        Self { messages, waiting: None, memory }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The size of a response, from the index alone, so that its memory can be reserved before its rows are read.
 //!
 //! The sizes are those of the current state, and may differ when the request is executed. `None` stands for
-//! a request with more keys than one step examines.
+//! a request with more keys than a small response can have.
 
 use std::ops::ControlFlow;
 
@@ -48,7 +48,7 @@ struct Sizer<'s> {
 
 impl<'s> Sizer<'s> {
     fn new(store: &'s Store) -> Self {
-        Self { store, budget: thresholds().inline_candidates }
+        Self { store, budget: thresholds().small_response_bytes / ROW_OVERHEAD_BYTES + 1 }
     }
 
     fn txn(&mut self, request: &TxnRequest) -> Option<usize> {
