@@ -64,6 +64,7 @@ mod blocking_threads;
 mod consensus;
 pub mod limits;
 pub mod observer;
+mod rpc;
 mod stop;
 
 mod remedy;

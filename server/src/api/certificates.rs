@@ -13,12 +13,13 @@ use proto::kvdpb::{
 use tonic::{Request, Response, Status};
 
 use super::{Identity, disk, status};
-use crate::auth::devices::{DeviceAccess, DeviceRecord, RECORD_PREFIX};
+use crate::auth::devices::{DeviceRecord, RECORD_PREFIX};
 use crate::limits::{DEVICE_DAYS_MAX, DEVICE_NAME_BYTES_MAX, DEVICE_PREFIX_BYTES_MAX, DEVICES_MAX};
 use crate::net::tls;
 use crate::net::tls::pki::{self, Authority, DeviceKey};
 use crate::replica::Replica;
 use crate::replica::records::{Record, now};
+use crate::rpc::DeviceAccess;
 
 const DAY_SECONDS: i64 = 24 * 3600;
 

@@ -11,10 +11,11 @@ use store::{LogId, Refusal};
 use tokio::sync::watch;
 use tonic::Request;
 
-use super::devices::{self, DeviceAccess, DeviceRecord};
-use super::{Access, Passwords, Tokens};
+use super::devices::{self, DeviceRecord};
+use super::{Passwords, Tokens};
 use crate::net::connection::Origin;
 use crate::net::tls::Device;
+use crate::rpc::{Access, DeviceAccess};
 use crate::storage::store_handle::StoreHandle;
 
 /// Authentication and authorization, shared by all runtimes.
@@ -130,18 +131,14 @@ impl Authorizer {
         }
     }
 
-    /// Checks the access rule of the method at `path`.
-    pub async fn check_access(&self, path: &str, client: &Client) -> Result<(), Denied> {
-        match Access::of(path) {
-            None => Err(Denied(Refusal::PermissionDenied)),
-            Some(Access::Fields) if path.starts_with("/etcdserverpb.KV/") => {
-                self.wait_for_token(client).await
-            }
-            Some(Access::Open | Access::Fields) => Ok(()),
-            Some(Access::User) => self.check_user(client).await,
-            // The limits of a device may permit it, although no device is root.
-            Some(Access::Root) if path == devices::COMPACT => self.check_root_role(client).await,
-            Some(Access::Root) => self.check_root(client).await,
+    /// Checks the access rule of an RPC.
+    pub async fn check_access(&self, access: Access, client: &Client) -> Result<(), Denied> {
+        match access {
+            Access::Open | Access::Fields => Ok(()),
+            Access::Keys => self.wait_for_token(client).await,
+            Access::User => self.check_user(client).await,
+            Access::RootRole => self.check_root_role(client).await,
+            Access::Root => self.check_root(client).await,
         }
     }
 
@@ -348,14 +345,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unlisted_methods_are_denied() {
+    async fn methods_for_root_are_denied_to_other_users() {
         let authorizer = authorizer();
-        let denied = authorizer.check_access("/etcdserverpb.KV/New", &named(ROOT)).await;
-        assert_eq!(denied, Err(Denied(Refusal::PermissionDenied)));
-        let path = "/etcdserverpb.Maintenance/Snapshot";
-        assert_eq!(authorizer.check_access(path, &named(ROOT)).await, Ok(()));
+        assert_eq!(authorizer.check_access(Access::Root, &named(ROOT)).await, Ok(()));
         assert_eq!(
-            authorizer.check_access(path, &named("user")).await,
+            authorizer.check_access(Access::Root, &named("user")).await,
             Err(Denied(Refusal::PermissionDenied))
         );
     }

@@ -9,67 +9,17 @@ use store::mvcc::{Need, Store, prefix_range};
 
 use crate::net::tls::Device;
 use crate::net::tls::device::Fingerprint;
+use crate::rpc::DeviceAccess::{self, ReadOnly, ReadWrite};
+use crate::rpc::{Access, Rpc};
 
 pub const RECORD_PREFIX: &str = "device/";
 
-/// Each level includes those before it. None includes administration.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum DeviceAccess {
-    StatusOnly,
-    ReadOnly,
-    ReadWrite,
-}
-
-use DeviceAccess::{ReadOnly, ReadWrite, StatusOnly};
-
-/// The RPCs and pages for devices, each with the level that it needs. All others are refused. A path
-/// that ends with a slash stands for all below it.
-const PATHS: &[(&str, DeviceAccess)] = &[
-    ("/status", StatusOnly),
-    ("/metrics", StatusOnly),
-    ("/version", StatusOnly),
-    ("/health", StatusOnly),
-    ("/livez", StatusOnly),
-    ("/livez/", StatusOnly),
-    ("/readyz", StatusOnly),
-    ("/readyz/", StatusOnly),
-    // The path of the RPC is checked when the gateway calls it.
-    ("/v3/", StatusOnly),
-    ("/grpc.health.v1.Health/", StatusOnly),
-    ("/etcdserverpb.Maintenance/Status", StatusOnly),
-    // Raising or disarming an alarm requires root, which no device is.
-    ("/etcdserverpb.Maintenance/Alarm", StatusOnly),
-    ("/etcdserverpb.Cluster/MemberList", StatusOnly),
-    ("/etcdserverpb.Auth/AuthStatus", StatusOnly),
-    ("/etcdserverpb.Auth/Authenticate", StatusOnly),
-    ("/etcdserverpb.KV/Range", ReadOnly),
-    ("/etcdserverpb.KV/RangeStream", ReadOnly),
-    ("/etcdserverpb.KV/Txn", ReadOnly),
-    ("/etcdserverpb.Watch/Watch", ReadOnly),
-    ("/etcdserverpb.Lease/LeaseTimeToLive", ReadOnly),
-    ("/etcdserverpb.Lease/LeaseLeases", ReadOnly),
-    ("/v3electionpb.Election/Leader", ReadOnly),
-    ("/v3electionpb.Election/Observe", ReadOnly),
-    ("/kvdpb.Usage/Prefixes", ReadOnly),
-    ("/kvdpb.History/Changes", ReadOnly),
-    ("/kvdpb.History/Range", ReadOnly),
-    ("/kvdpb.History/Diff", ReadOnly),
-    ("/etcdserverpb.KV/Put", ReadWrite),
-    ("/etcdserverpb.KV/DeleteRange", ReadWrite),
-    (COMPACT, ReadWrite),
-    ("/etcdserverpb.Lease/LeaseGrant", ReadWrite),
-    ("/etcdserverpb.Lease/LeaseRevoke", ReadWrite),
-    ("/etcdserverpb.Lease/LeaseKeepAlive", ReadWrite),
-    ("/v3lockpb.Lock/Lock", ReadWrite),
-    ("/v3lockpb.Lock/Unlock", ReadWrite),
-    ("/v3electionpb.Election/Campaign", ReadWrite),
-    ("/v3electionpb.Election/Proclaim", ReadWrite),
-    ("/v3electionpb.Election/Resign", ReadWrite),
+/// The pages that every device may request. A path that ends with a slash stands for all below it. The gateway
+/// checks the RPC that it calls.
+const PAGES: [&str; 9] = [
+    "/status", "/metrics", "/version", "/health", "/livez", "/livez/", "/readyz", "/readyz/",
+    "/v3/",
 ];
-
-/// Removes the history of all keys, so a device with a prefix may not call it.
-pub(super) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 
 /// An unknown field may be a limit of a later release. The certificate is refused then.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -93,12 +43,13 @@ impl DeviceRecord {
         (record.fingerprint == device.fingerprint).then_some(record)
     }
 
-    /// True if the device may call this RPC, or request this page.
-    pub fn permits_path(&self, path: &str) -> bool {
-        let covers =
-            |listed: &str| listed == path || listed.ends_with('/') && path.starts_with(listed);
-        PATHS.iter().any(|(listed, needed)| covers(listed) && self.access >= *needed)
-            && (path != COMPACT || self.prefix.is_empty())
+    pub fn permits_rpc(&self, rpc: &Rpc) -> bool {
+        rpc.device.is_some_and(|needed| self.access >= needed)
+            && (rpc.access != Access::RootRole || self.prefix.is_empty())
+    }
+
+    pub fn permits_page(path: &str) -> bool {
+        PAGES.iter().any(|page| *page == path || page.ends_with('/') && path.starts_with(page))
     }
 
     /// True if the device has a permission that a request needs.

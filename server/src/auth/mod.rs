@@ -3,7 +3,6 @@
 //! ```text
 //!  authorizer  credentials of a call (a token, or the name in a certificate), and its permissions;
 //!              the services call it
-//!  access      access rule of each RPC; an RPC without one is refused
 //!  devices     limits of the certificates of single devices
 //!  tokens/     from a token to a user: random tokens that members store, or signed claims
 //!  passwords   hashing, on separate threads
@@ -19,13 +18,11 @@
 //! - A device is never root. Its limits are checked before a proposal, so a command does not carry them.
 //! - Passwords are neither in log entries nor in log lines.
 
-mod access;
 mod authorizer;
 pub mod devices;
 mod passwords;
 mod tokens;
 
-pub use access::Access;
 pub use authorizer::{AuthorizedAt, Authorizer, Client, CommonName, Denied};
 pub use passwords::{PasswordError, Passwords};
 pub use tokens::Tokens;

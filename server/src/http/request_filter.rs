@@ -55,7 +55,7 @@ impl RequestFilter {
     ) -> Option<Response<Body>> {
         let is_status_link = || {
             request.method() == Method::GET
-                && request.uri().path() == "/status"
+                && ["/", "/status"].contains(&request.uri().path())
                 && browser::opens_window(request.headers())
         };
         (self.is_forged(request.headers(), info) && !is_status_link())

@@ -30,6 +30,7 @@ use crate::api::{
     self, Auth, Backups, Certificates, Cluster, Election, Health, History, JoinTokens, Lease, Lock,
     Maintenance, Usage, status,
 };
+use crate::auth::devices::DeviceRecord;
 use crate::auth::{Client, CommonName};
 use crate::consensus::Unavailable;
 use crate::http::deadline::{self, deadline_of};
@@ -41,6 +42,7 @@ use crate::net::page::Answer;
 use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
 use crate::replica::Replica;
+use crate::rpc::{Content, Lifetime, Ready, Role, Rpc};
 use crate::telemetry::metrics::{MessageScanner, Method};
 use crate::telemetry::pending_call::PendingCall;
 use crate::telemetry::spans::CallSpan;
@@ -84,12 +86,16 @@ impl Services {
     }
 
     /// Refuses an RPC or a page that the certificate of a device does not permit.
-    pub(super) fn check_device<B>(&self, request: &Request<B>) -> Result<(), Status> {
+    pub(super) fn check_device<B>(
+        &self,
+        request: &Request<B>,
+        permits: impl FnOnce(&DeviceRecord) -> bool,
+    ) -> Result<(), Status> {
         let Some(device) = request.extensions().get::<Arc<Device>>() else { return Ok(()) };
         match self.replica.authorizer().device_record(device) {
             None => Err(status::unknown_certificate()),
             Some(record) if record.is_revoked => Err(status::revoked_certificate()),
-            Some(record) if record.permits_path(request.uri().path()) => Ok(()),
+            Some(record) if permits(&record) => Ok(()),
             Some(_) => Err(status::refused(Refusal::PermissionDenied)),
         }
     }
@@ -126,8 +132,8 @@ impl Services {
             _ => request,
         };
         let request = gzip::decompressed(request, self.message_bytes_max, &memory);
-        let response_future = self.dispatch(request);
-        let memory = (!QUEUE_PATHS.contains(&method.path())).then_some(memory);
+        let response_future = self.dispatch(method.rpc(), request);
+        let memory = (method.rpc().lifetime != Lifetime::Queued).then_some(memory);
         async move {
             let response = response_future.await?;
             drop(memory);
@@ -140,59 +146,56 @@ impl Services {
         }
     }
 
-    fn dispatch(&self, request: Request<RequestBody>) -> Answer {
-        if !self.replica.status().is_learner || LEARNER_PATHS.contains(&request.uri().path()) {
-            return self.check_and_call(request);
+    fn dispatch(&self, rpc: &'static Rpc, request: Request<RequestBody>) -> Answer {
+        if !self.replica.status().is_learner || rpc.role == Role::AnyRole {
+            return self.check_and_call(rpc, request);
         }
         let this = self.clone();
         Box::pin(async move {
             match this.replica.is_learner().await {
                 true => Ok(status::not_for_learner().into_http()),
-                false => this.check_and_call(request).await,
+                false => this.check_and_call(rpc, request).await,
             }
         })
     }
 
-    fn check_and_call(&self, request: Request<RequestBody>) -> Answer {
-        let permitted = self.check_device(&request);
-        if let Err(status) =
-            permitted.and_then(|()| self.check(request.headers(), request.uri().path()))
-        {
+    fn check_and_call(&self, rpc: &'static Rpc, request: Request<RequestBody>) -> Answer {
+        let permitted = self.check_device(&request, |device| device.permits_rpc(rpc));
+        if let Err(status) = permitted.and_then(|()| self.check(rpc, request.headers())) {
             return error_response(status);
         }
-        if self.is_ready_for(request.uri().path()) {
-            return self.call_if_permitted(request);
+        if self.is_ready_for(rpc) {
+            return self.call_if_permitted(rpc, request);
         }
         let this = self.clone();
         Box::pin(async move {
-            let is_local = LOCAL_PATHS.contains(&request.uri().path());
             let ready = tokio::select! {
                 caught_up = this.replica.catch_up() => caught_up,
-                true = this.replica.wait_replayed(), if is_local => Ok(()),
+                true = this.replica.wait_replayed(), if rpc.ready == Ready::Replayed => Ok(()),
             };
             match ready {
-                Ok(()) => this.call_if_permitted(request).await,
+                Ok(()) => this.call_if_permitted(rpc, request).await,
                 Err(why) => Ok(status::unavailable(why).into_http()),
             }
         })
     }
 
     /// False if a call has to wait until this member has caught up after its start.
-    fn is_ready_for(&self, path: &str) -> bool {
+    fn is_ready_for(&self, rpc: &Rpc) -> bool {
         let replica = &self.replica;
         replica.has_caught_up()
-            || STATUS_PATHS.contains(&path)
-            || LOCAL_PATHS.contains(&path) && replica.has_replayed()
+            || rpc.ready == Ready::Started
+            || rpc.ready == Ready::Replayed && replica.has_replayed()
     }
 
-    fn call_if_permitted(&self, request: Request<RequestBody>) -> Answer {
+    fn call_if_permitted(&self, rpc: &'static Rpc, request: Request<RequestBody>) -> Answer {
         if !self.replica.authorizer().is_enabled() {
             return self.call_service(request);
         }
         let client = Client::new(request.headers(), request.extensions());
         let this = self.clone();
         Box::pin(async move {
-            match this.replica.authorizer().check_access(request.uri().path(), &client).await {
+            match this.replica.authorizer().check_access(rpc.access, &client).await {
                 Ok(()) => this.call_service(request).await,
                 Err(denied) => Ok(Status::from(denied).into_http()),
             }
@@ -232,10 +235,10 @@ impl Services {
     }
 
     /// Refuses calls that this member may not answer.
-    fn check(&self, headers: &HeaderMap, path: &str) -> Result<(), Status> {
+    fn check(&self, rpc: &Rpc, headers: &HeaderMap) -> Result<(), Status> {
         api::check_client_version(headers)?;
         let raft_status = self.replica.status();
-        if self.replica.is_diverging() && DATA_PATHS.iter().any(|data| path.starts_with(data)) {
+        if self.replica.is_diverging() && rpc.content == Content::Data {
             return Err(status::refused(Refusal::Corrupt));
         }
         if raft_status.leader == 0 && api::needs_leader(headers) {
@@ -244,56 +247,6 @@ impl Services {
         Ok(())
     }
 }
-
-/// Calls that may wait for ever. They do not keep the memory of their request.
-const QUEUE_PATHS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
-
-/// Calls that a member answers while it replays its log.
-const STATUS_PATHS: [&str; 3] = [
-    "/etcdserverpb.Maintenance/Status",
-    "/grpc.health.v1.Health/Check",
-    "/grpc.health.v1.Health/Watch",
-];
-
-/// Calls that a member answers before it knows the current users and roles. Writes are checked when
-/// they are applied, and the others only use the state that their permissions belong to.
-const LOCAL_PATHS: [&str; 15] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.KV/DeleteRange",
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Maintenance/Defragment",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Cluster/MemberList",
-    "/kvdpb.Backups/List",
-    "/kvdpb.History/Changes",
-    "/kvdpb.History/Range",
-    "/kvdpb.History/Diff",
-    "/kvdpb.Usage/Prefixes",
-];
-
-/// Calls that a learner answers. A range must be serializable.
-const LEARNER_PATHS: [&str; 4] = [
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.KV/Range",
-    "/kvdpb.Usage/Prefixes",
-];
-
-/// Calls that a member refuses when its data differs from that of the others.
-const DATA_PATHS: [&str; 8] = [
-    "/etcdserverpb.KV/",
-    "/etcdserverpb.Watch/",
-    "/etcdserverpb.Lease/",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/v3lockpb.Lock/",
-    "/v3electionpb.Election/",
-    "/kvdpb.Usage/",
-    "/kvdpb.History/",
-];
 
 pub(super) fn error_response(status: Status) -> Answer {
     Box::pin(ready(Ok(status.into_http())))

@@ -32,7 +32,7 @@ impl Drop for PendingCall {
     fn drop(&mut self) {
         let took = self.began.elapsed();
         if self.method.kind() == proto::MethodKind::Unary {
-            slow::log_slow_call(self.method.path(), took);
+            slow::log_slow_call(self.method.rpc().path, took);
         }
         if !self.is_answered {
             self.method.ended(Code::Cancelled, self.is_timed.then_some(took));

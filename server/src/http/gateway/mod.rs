@@ -2,7 +2,7 @@
 //! `RangeStream`, the health service and those of `kvdpb` other than `History` have no JSON form.
 //!
 //! ```text
-//!  POST /v3/kv/range  {"key":"YQ=="}        finds the gRPC method of the path in `ROUTES`
+//!  POST /v3/kv/range  {"key":"YQ=="}        finds the gRPC method of the path in `rpc`
 //!          │ messages.rs: JSON -> protobuf, by the descriptors of the .proto files
 //!          ▼
 //!  /etcdserverpb.KV/Range                   the same services and checks as for gRPC clients
@@ -29,7 +29,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, TE};
-use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use hyper::body::Body;
 use tokio::sync::mpsc;
@@ -45,19 +44,12 @@ use crate::net::incoming::Incoming;
 use crate::net::page::Answer;
 use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
+use crate::rpc::Rpc;
 use crate::telemetry::metrics;
 
 /// Marks calls from the gateway, so that the certificate of the connection does not authenticate
 /// them, as in etcd.
 pub const GATEWAY_HEADER: HeaderName = HeaderName::from_static("grpcgateway-accept");
-
-/// Replaces the prefix `/v3beta/` of old clients.
-pub fn rename_old_path<B>(request: &mut Request<B>) {
-    let Some(rest) = request.uri().path().strip_prefix("/v3beta/") else { return };
-    if let Ok(path) = format!("/v3/{rest}").parse::<PathAndQuery>() {
-        *request.uri_mut() = Uri::from(path);
-    }
-}
 
 /// Responds to a request below `/v3/`.
 pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
@@ -204,69 +196,9 @@ where
     Ok(true)
 }
 
-/// Paths below `/v3/`, each with its call. Some calls have two.
-const ROUTES: &[(&str, &str)] = &[
-    ("kv/range", "/etcdserverpb.KV/Range"),
-    ("kv/put", "/etcdserverpb.KV/Put"),
-    ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
-    ("kv/txn", "/etcdserverpb.KV/Txn"),
-    ("kv/compaction", "/etcdserverpb.KV/Compact"),
-    ("watch", "/etcdserverpb.Watch/Watch"),
-    ("lease/grant", "/etcdserverpb.Lease/LeaseGrant"),
-    ("lease/revoke", "/etcdserverpb.Lease/LeaseRevoke"),
-    ("kv/lease/revoke", "/etcdserverpb.Lease/LeaseRevoke"),
-    ("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive"),
-    ("lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive"),
-    ("kv/lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive"),
-    ("lease/leases", "/etcdserverpb.Lease/LeaseLeases"),
-    ("kv/lease/leases", "/etcdserverpb.Lease/LeaseLeases"),
-    ("cluster/member/add", "/etcdserverpb.Cluster/MemberAdd"),
-    ("cluster/member/remove", "/etcdserverpb.Cluster/MemberRemove"),
-    ("cluster/member/update", "/etcdserverpb.Cluster/MemberUpdate"),
-    ("cluster/member/list", "/etcdserverpb.Cluster/MemberList"),
-    ("cluster/member/promote", "/etcdserverpb.Cluster/MemberPromote"),
-    ("maintenance/alarm", "/etcdserverpb.Maintenance/Alarm"),
-    ("maintenance/status", "/etcdserverpb.Maintenance/Status"),
-    ("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment"),
-    ("maintenance/hash", "/etcdserverpb.Maintenance/Hash"),
-    ("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV"),
-    ("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot"),
-    ("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader"),
-    ("maintenance/downgrade", "/etcdserverpb.Maintenance/Downgrade"),
-    ("auth/enable", "/etcdserverpb.Auth/AuthEnable"),
-    ("auth/disable", "/etcdserverpb.Auth/AuthDisable"),
-    ("auth/status", "/etcdserverpb.Auth/AuthStatus"),
-    ("auth/authenticate", "/etcdserverpb.Auth/Authenticate"),
-    ("auth/user/add", "/etcdserverpb.Auth/UserAdd"),
-    ("auth/user/get", "/etcdserverpb.Auth/UserGet"),
-    ("auth/user/list", "/etcdserverpb.Auth/UserList"),
-    ("auth/user/delete", "/etcdserverpb.Auth/UserDelete"),
-    ("auth/user/changepw", "/etcdserverpb.Auth/UserChangePassword"),
-    ("auth/user/grant", "/etcdserverpb.Auth/UserGrantRole"),
-    ("auth/user/revoke", "/etcdserverpb.Auth/UserRevokeRole"),
-    ("auth/role/add", "/etcdserverpb.Auth/RoleAdd"),
-    ("auth/role/get", "/etcdserverpb.Auth/RoleGet"),
-    ("auth/role/list", "/etcdserverpb.Auth/RoleList"),
-    ("auth/role/delete", "/etcdserverpb.Auth/RoleDelete"),
-    ("auth/role/grant", "/etcdserverpb.Auth/RoleGrantPermission"),
-    ("auth/role/revoke", "/etcdserverpb.Auth/RoleRevokePermission"),
-    ("lock/lock", "/v3lockpb.Lock/Lock"),
-    ("lock/unlock", "/v3lockpb.Lock/Unlock"),
-    ("election/campaign", "/v3electionpb.Election/Campaign"),
-    ("election/proclaim", "/v3electionpb.Election/Proclaim"),
-    ("election/leader", "/v3electionpb.Election/Leader"),
-    ("election/resign", "/v3electionpb.Election/Resign"),
-    ("election/observe", "/v3electionpb.Election/Observe"),
-    ("history/changes", "/kvdpb.History/Changes"),
-    ("history/range", "/kvdpb.History/Range"),
-    ("history/diff", "/kvdpb.History/Diff"),
-    ("history/purge", "/kvdpb.History/Purge"),
-];
-
 /// Returns the gRPC path for a path of the gateway, and the message types of the call.
 fn find_route(path: &str) -> Option<(&'static str, Arc<GatewayCall>)> {
-    let below = path.strip_prefix("/v3/")?;
-    let (_, path) = ROUTES.iter().find(|(known, _)| *known == below)?;
+    let path = Rpc::of_route(path)?.path;
     Some((path, call(path)?))
 }
 
@@ -278,7 +210,10 @@ mod tests {
 
     #[test]
     fn every_path_is_routed_to_its_rpc() {
-        for (path, call) in ROUTES {
+        let routes = crate::rpc::RPCS
+            .iter()
+            .flat_map(|rpc| rpc.routes.iter().map(|route| (route, &rpc.path)));
+        for (path, call) in routes {
             assert!(
                 find_route(&format!("/v3/{path}")).is_some_and(|(found, _)| found == *call),
                 "{path}"

@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 
 use super::instruments::{Buckets, Histogram};
 use super::text::MetricsPage;
+use crate::rpc::{RPCS, Rpc};
 
 /// Counters of a gRPC method.
 struct MethodCounts {
@@ -67,8 +68,8 @@ impl Method {
         METHODS.iter().position(|method| method.path == path).map(Method)
     }
 
-    pub fn path(self) -> &'static str {
-        METHODS[self.0].path
+    pub fn rpc(self) -> &'static Rpc {
+        &RPCS[self.0]
     }
 
     pub fn kind(self) -> MethodKind {
