@@ -34,6 +34,11 @@ pub const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Bytes that a client may send on a stream before the service reads them.
 pub const H2_STREAM_WINDOW: u32 = 64 << 10;
 
+/// The same for members, and for a few connections of clients that send large requests. Each of those may hold
+/// the unread bytes of eight such streams.
+pub const H2_WIDE_STREAM_WINDOW: u32 = 1 << 20;
+pub const H2_WIDE_CONNECTIONS_MAX: usize = 16;
+
 /// Largest header list that a client may send, in bytes; some tokens have tens of kilobytes.
 pub const H2_HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
 

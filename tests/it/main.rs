@@ -40,6 +40,7 @@ mod range_stream;
 mod reference;
 mod scripts;
 mod short_memory;
+mod simple_clients;
 mod slow;
 mod slow_disk;
 mod snapshot;

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode, Uri};
 use tonic::body::Body;
 
 /// Future of a response.
@@ -33,3 +33,17 @@ pub fn error(status: StatusCode, text: String) -> Response<Body> {
 }
 
 pub const TEXT: &str = "text/plain; charset=utf-8";
+
+/// Replaces repeated slashes, which come from a base URL that ends in one, and the prefix `/v3beta/` of old
+/// clients. `None` if the path has neither.
+pub fn canonical_uri(uri: &Uri) -> Option<Uri> {
+    let mut path = uri.path().to_owned();
+    while path.contains("//") {
+        path = path.replace("//", "/");
+    }
+    if let Some(rest) = path.strip_prefix("/v3beta/") {
+        path = format!("/v3/{rest}");
+    }
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    (path != uri.path()).then(|| (path + &query).parse().ok())?
+}

@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
+use super::half_close::WatchedSocket;
 use super::handler::{ConnectionHandler, ConnectionInfo, ConnectionResult, Socket, wait_stopped};
 use crate::limits;
 use crate::net::incoming::Incoming;
@@ -26,14 +27,17 @@ pub(super) async fn serve<S: ConnectionHandler>(
     stop: &mut watch::Receiver<bool>,
 ) -> ConnectionResult {
     let has_request = &AtomicBool::new(false);
+    let stream = &WatchedSocket::new(stream);
     let service = service_fn(move |request: http::Request<_>| {
         has_request.store(true, Relaxed);
+        stream.request_begins(request.uri());
         services.serve(request.map(Incoming::Http1), &info)
     });
     let mut connection = Builder::new()
+        .half_close(true)
         .header_read_timeout(None)
         .max_buf_size(BUFFER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream.clone()), service);
     let no_request = async {
         tokio::time::sleep(limits::PREFACE_TIMEOUT).await;
         if has_request.load(Relaxed) {
@@ -41,7 +45,9 @@ pub(super) async fn serve<S: ConnectionHandler>(
         }
     };
     let result = tokio::select! {
+        biased;
         result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => result,
+        () = stream.abandoned() => return Ok(()),
         () = no_request => return Err("timed out waiting for the first request".into()),
         () = wait_stopped(stop) => {
             Pin::new(&mut connection).graceful_shutdown();

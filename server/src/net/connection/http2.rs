@@ -3,9 +3,8 @@
 //! ```text
 //! socket ◀─▶ write_coalescing ◀─▶ frame_limits ◀─▶ authority ◀─▶ h2 ◀─▶ services
 //! ```
-//! This is h2 without hyper's server, because that fixes the window of a connection at its start. The window
-//! has to grow with the calls, or a few that wait for memory would block all others. The task of the connection
-//! also runs its calls, which saves a small read an eighth of its CPU time.
+//! This is h2 without hyper's server, because that fixes the [windows](super::windows) at the start. The task
+//! of the connection also runs its calls, which saves a small read an eighth of its CPU time.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -28,15 +27,11 @@ use super::handler::{
     ServedProtocols, Socket, wait_stopped,
 };
 use super::http2_call::call;
+use super::windows::{CONNECTION_WINDOW_MIN, Windows, stream_window};
 use super::write_coalescing::coalesce_writes;
 use crate::limits;
 use crate::net::PEER_FRAME_BYTES_MAX;
 
-/// Smallest window of a connection. h2 derives from it how many small frames it buffers.
-const CONNECTION_WINDOW_MIN: usize = 2 << 20;
-const CONNECTION_WINDOW_MAX: usize = 1 << 30;
-/// Window of a stream of another member.
-const MEMBER_STREAM_WINDOW: u32 = 1 << 20;
 /// Bytes that h2 takes from the response to a client before it has written those before.
 const SEND_BUFFER_BYTES: usize = 16 << 10;
 
@@ -70,7 +65,7 @@ async fn serve_calls<S: ConnectionHandler>(
     options: &ConnectionOptions,
     stop: &mut watch::Receiver<bool>,
 ) -> Result<(), h2::Error> {
-    let (mut calls, mut window) = (FuturesUnordered::new(), CONNECTION_WINDOW_MIN);
+    let (mut calls, mut windows) = (FuturesUnordered::new(), Windows::new(options.remote));
     let mut stopped = pin!(wait_stopped(stop).fuse());
     poll_fn(|cx| {
         if stopped.poll_unpin(cx).is_ready() {
@@ -81,14 +76,14 @@ async fn serve_calls<S: ConnectionHandler>(
                 return Poll::Ready(Ok(()));
             };
             // tokio's budget is for the socket, whose reads would leave none to the calls.
-            calls.push(unconstrained(call(services, request, responder, info, options.remote)));
+            let upload = windows.upload_signal();
+            let call = call(services, request, responder, info, options.remote, upload);
+            calls.push(unconstrained(call));
         }
         while let Poll::Ready(Some(_)) = calls.poll_next_unpin(cx) {}
-        // Streams whose data is not read, such as those that wait for memory, must not block the others.
-        let needed = (calls.len() + 1).next_power_of_two() * stream_window(options) as usize;
-        if needed.min(CONNECTION_WINDOW_MAX) > window {
-            window = needed.min(CONNECTION_WINDOW_MAX);
-            connection.set_target_window_size(window as u32);
+        if windows.adjust(&mut connection, calls.len()) {
+            // h2 sends the change when it is polled.
+            cx.waker().wake_by_ref();
         }
         Poll::Pending
     })
@@ -113,18 +108,11 @@ async fn keep_alive(
     }
 }
 
-fn stream_window(options: &ConnectionOptions) -> u32 {
-    match options.remote {
-        Remote::Client { .. } => limits::H2_STREAM_WINDOW,
-        Remote::Member => MEMBER_STREAM_WINDOW,
-    }
-}
-
 fn builder(options: &ConnectionOptions) -> Builder {
     let mut builder = Builder::new();
     builder
-        .initial_connection_window_size(CONNECTION_WINDOW_MIN as u32)
-        .initial_window_size(stream_window(options))
+        .initial_connection_window_size(CONNECTION_WINDOW_MIN)
+        .initial_window_size(stream_window(options.remote))
         .max_concurrent_streams(options.streams_max)
         // A client may cancel all its calls at once, and the default would end its connection for that.
         .max_pending_accept_reset_streams(options.streams_max as usize)

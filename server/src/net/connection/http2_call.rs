@@ -17,7 +17,7 @@ use tonic::body::Body;
 use super::frame_limits::is_above_stream_limit;
 use super::handler::{ConnectionHandler, ConnectionInfo, Remote};
 use crate::limits;
-use crate::net::incoming::Incoming;
+use crate::net::incoming::{Incoming, UploadSignal};
 
 /// Extension of a request whose stream was opened above [`limits::STREAMS_MAX`]. The services refuse
 /// such calls. They still serve pages, so that health checks work.
@@ -31,6 +31,7 @@ pub(super) fn call<S: ConnectionHandler>(
     mut responder: SendResponse<Bytes>,
     info: &ConnectionInfo,
     remote: Remote,
+    upload: UploadSignal,
 ) -> impl Future<Output = Result<(), h2::Error>> + use<S> {
     let (mut head, stream) = request.into_parts();
     if let Some(Ok(host)) = head.uri.authority().map(|it| HeaderValue::from_str(it.as_str())) {
@@ -40,7 +41,8 @@ pub(super) fn call<S: ConnectionHandler>(
         head.extensions.insert(AboveStreamLimit);
     }
     let is_head = head.method == Method::HEAD;
-    let (body, unread) = Incoming::of_http2(stream, head.headers.contains_key(CONTENT_LENGTH));
+    let (body, unread) =
+        Incoming::of_http2(stream, head.headers.contains_key(CONTENT_LENGTH), upload);
     let answer = services.serve(Request::from_parts(head, body), info);
     async move {
         let Ok(response) = tokio::select! {

@@ -5,11 +5,13 @@ mod frame_limits;
 pub(super) mod frames;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod half_close;
 mod handler;
 mod http1;
 mod http2;
 mod http2_call;
 mod rewound;
+mod windows;
 mod write_coalescing;
 
 use std::future::pending;
