@@ -1,5 +1,6 @@
 //! Initial inputs for each fuzz target.
 
+mod certificates;
 mod server_inputs;
 mod store_inputs;
 
@@ -19,6 +20,7 @@ pub fn all() -> Result<Seeds, Box<dyn Error>> {
         ("config", server_inputs::config()),
         ("connection", server_inputs::connection()),
         ("kube", kubernetes_objects()),
+        ("x509", certificates::chains()?),
     ])
 }
 
