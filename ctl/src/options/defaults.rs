@@ -69,7 +69,7 @@ impl GlobalArgs {
                 };
                 match &contexts.current {
                     Some(name) => contexts.defaults(name)?,
-                    None if has_flags => Defaults::default(),
+                    None if has_flags && !self.names_only_own_cluster() => Defaults::default(),
                     None => node::find(Path::new("/")),
                 }
             }
@@ -79,6 +79,14 @@ impl GlobalArgs {
             .filter(|flag| is_set(flag.name))
             .for_each(|flag| flag.remove_invalidated(&mut defaults.values));
         Ok(defaults)
+    }
+
+    /// True if the flags say no more than which members of this machine's own cluster to use. The
+    /// certificates of this machine are valid there, too.
+    fn names_only_own_cluster(&self) -> bool {
+        let others = |flag: &str| self.flag_value(flag).filter(|_| flag != "endpoints");
+        let is_own = |endpoints: &[String]| !node::cluster_of(Path::new("/"), endpoints).is_empty();
+        !selects_cluster(others) && self.endpoints.as_deref().is_some_and(is_own)
     }
 
     /// Returns the effective connection settings: flag, value and origin.

@@ -4,7 +4,7 @@ pub(crate) mod contexts;
 mod defaults;
 mod discovery;
 pub(crate) mod environment;
-mod node;
+pub(crate) mod node;
 pub(crate) mod password;
 
 use std::path::PathBuf;

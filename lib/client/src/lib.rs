@@ -2,6 +2,7 @@
 //! describing their changes.
 
 pub mod changes;
+pub mod config_file;
 pub mod dns;
 pub mod health;
 pub mod transport;

@@ -11,6 +11,8 @@ pub struct Error {
     pub remedy: String,
     /// True if the command line itself is wrong, for which etcd exits with 2.
     usage: bool,
+    /// The whole text, with options as flags however the user writes them.
+    pub with_flags: String,
 }
 
 impl Error {
@@ -19,7 +21,9 @@ impl Error {
         why: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Error {
-        Error { subject: what.into(), reason: why.into(), remedy: remedy.into(), usage: false }
+        let (subject, reason, remedy) = (what.into(), why.into(), remedy.into());
+        let with_flags = format!("{subject}: {reason}; {remedy}");
+        Error { subject, reason, remedy, usage: false, with_flags }
     }
 
     /// Parses an error text of another module, of the form `what: why; remedy`.
@@ -38,9 +42,9 @@ impl Error {
     /// Creates an error about a value. It counts as a wrong command line only if the value came
     /// from a flag.
     pub fn of_value(origin: &Origin, why: impl Into<String>, remedy: impl Into<String>) -> Error {
-        let mut error = Error::new(origin.to_string(), why, remedy);
-        error.usage = matches!(origin, Origin::Flag(_));
-        error
+        let error = Error::new(origin.to_string(), why, remedy);
+        let (reason, remedy) = (origin.respell(error.reason), origin.respell(error.remedy));
+        Error { reason, remedy, usage: matches!(origin, Origin::Flag(_)), ..error }
     }
 
     /// True if the error is about this place, in the form in which errors print it.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::options::OptionSpec;
+use super::options::{self, OptionSpec};
 
 /// Place where a value was given. Errors begin with its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +35,23 @@ impl Origin {
             Origin::Flag(name) | Origin::Variable(name) => name,
             Origin::File { key, .. } => key,
         }
+    }
+
+    /// Replaces the flags in a message by keys, if the user writes settings in a file. The flags of a
+    /// command in it stay.
+    pub(super) fn respell(&self, text: String) -> String {
+        let has_command = ["kvd ", "kvctl ", "kvutl "].iter().any(|program| text.contains(program));
+        if has_command || !matches!(self, Origin::File { .. }) {
+            return text;
+        }
+        let as_key = |word: &str| {
+            let flag = word.strip_prefix("--")?;
+            let end = flag.find(|c: char| c != '-' && !c.is_ascii_alphanumeric());
+            let (name, rest) = flag.split_at(end.unwrap_or(flag.len()));
+            let key = options::by_name(name)?.key;
+            Some(rest.strip_prefix('=').map_or(format!("{key}{rest}"), |it| format!("{key}: {it}")))
+        };
+        text.split_inclusive(' ').map(|word| as_key(word).unwrap_or(word.to_owned())).collect()
     }
 
     /// True if the option was given under its old name, which begins with `experimental-`.

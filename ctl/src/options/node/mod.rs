@@ -6,12 +6,13 @@
 //! that a distribution's own store has ([`BUILT_IN`]). kine's sockets are ignored, because kine is
 //! no etcd. Only root can read most of these files, so other users usually get no settings.
 
-use std::collections::BTreeMap;
+mod member;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use base::text;
-use client::transport::{Address, scheme};
+use client::health::{MEMBER_ENDPOINTS_FILE, without_scheme};
 use saphyr_parser::{Event, Parser};
 
 use crate::options::environment::Defaults;
@@ -117,6 +118,7 @@ const BUILT_IN: [BuiltIn; 4] = [
     },
 ];
 
+const KUBEADM_DATA_DIR: &str = "/var/lib/etcd";
 const BUILT_IN_ENDPOINT: &str = "https://127.0.0.1:2379";
 
 const FLAGS: [&str; 4] = ["endpoints", "cacert", "cert", "key"];
@@ -126,7 +128,21 @@ const FLAGS: [&str; 4] = ["endpoints", "cacert", "cert", "key"];
 pub(crate) fn find(root: &Path) -> Defaults {
     let configured = CONFIGURED.iter().find_map(|configured| configured.read_defaults(root));
     let built_in = || BUILT_IN.iter().find_map(|built_in| built_in.find_certificates(root));
-    configured.or_else(|| member_defaults(root)).or_else(built_in).unwrap_or_default()
+    configured.or_else(|| member::defaults(root)).or_else(built_in).unwrap_or_default()
+}
+
+/// Returns the client URLs of all members if these endpoints belong to the cluster of this machine, and
+/// otherwise none. A member keeps them in a file, so they are known while it is down.
+pub(crate) fn cluster_of(root: &Path, endpoints: &[String]) -> Vec<String> {
+    let data_dir = member::data_dir(root).unwrap_or(KUBEADM_DATA_DIR.to_owned());
+    let listed = member::text(root, &format!("{data_dir}/{MEMBER_ENDPOINTS_FILE}"));
+    let urls: Vec<String> = listed.unwrap_or_default().lines().map(str::to_owned).collect();
+    let own = find(root).values.remove("endpoints").unwrap_or_default();
+    let is_known = |endpoint: &String| {
+        let mut known = urls.iter().map(String::as_str).chain(own.split(','));
+        known.any(|url| without_scheme(url) == without_scheme(endpoint))
+    };
+    if endpoints.iter().all(is_known) { urls } else { Vec::new() }
 }
 
 impl ApiServerStore {
@@ -164,132 +180,6 @@ impl BuiltIn {
 
 fn below(root: &Path, file: &str) -> PathBuf {
     root.join(file.trim_start_matches('/'))
-}
-
-/// Variables of the service. `FLAGS` contains its command line.
-const SERVICE_FILE: &str = "/etc/default/kvd";
-
-/// Config file that `kvd.service` reads if no other one is configured.
-const CONFIG_FILE: &str = "/etc/kvd/kvd.yaml";
-
-/// Returns the settings to connect to the member. `None` if there is none, or if it sets no client
-/// URLs to listen at: it then has the default address, which kvctl uses anyway.
-fn member_defaults(root: &Path) -> Option<Defaults> {
-    let member = Member::read(root)?;
-    let endpoint = member.endpoint()?;
-    let mut values = BTreeMap::from([("endpoints".to_owned(), endpoint)]);
-    if values["endpoints"].starts_with("https://") {
-        values.extend(member.certificates());
-    }
-    Some(Defaults { origin: format!("kvd: {}", member.file), values })
-}
-
-/// The member that `kvd.service` runs.
-struct Member {
-    /// File that has its addresses.
-    file: String,
-    /// Settings by the names of the flags.
-    settings: BTreeMap<String, String>,
-}
-
-impl Member {
-    /// Reads the settings. Flags override variables, and variables the config file.
-    fn read(root: &Path) -> Option<Self> {
-        let (mut flags, mut variables) = (BTreeMap::new(), BTreeMap::new());
-        let service = text(root, SERVICE_FILE).unwrap_or_default();
-        for (name, value) in text::service_variables(&service) {
-            match name.as_str() {
-                "FLAGS" => flags.extend(flags_of(&value)),
-                name => {
-                    let option = ["KVD_", "ETCD_"].iter().find_map(|of| name.strip_prefix(of));
-                    let option = option.map(|name| name.to_lowercase().replace('_', "-"));
-                    variables.extend(option.map(|option| (option, value)));
-                }
-            }
-        }
-        variables.extend(flags);
-        let mut settings = variables;
-        let config_file =
-            settings.get("config-file").map_or(CONFIG_FILE, String::as_str).to_owned();
-        let is_in_service = settings.contains_key("listen-client-urls");
-        let config = text(root, &config_file);
-        if service.is_empty() && config.is_none() {
-            return None;
-        }
-        let config = Settings::read(&config.unwrap_or_default(), true);
-        let of = |name: &str| config.get(&format!("client-transport-security.{name}"));
-        for name in FROM_FILE {
-            if let Some(value) = config.get(name).or_else(|| of(name)) {
-                settings.entry((*name).to_owned()).or_insert(value);
-            }
-        }
-        let file = if is_in_service { SERVICE_FILE.to_owned() } else { config_file };
-        Some(Self { file, settings })
-    }
-
-    fn get(&self, name: &str) -> Option<&str> {
-        self.settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
-    }
-
-    /// Returns the endpoint: without TLS an address that reaches the member, with TLS the
-    /// advertised one, because the certificate is for that.
-    fn endpoint(&self) -> Option<String> {
-        let first = |name| self.get(name)?.split(',').map(str::trim).next();
-        let listens = first("listen-client-urls")?;
-        let (scheme, address) = scheme(listens);
-        let port = Address::parse(address.trim_end_matches('/'))?;
-        let is_everywhere = ["0.0.0.0", "::"].contains(&port.host.as_str());
-        match (scheme.as_str(), is_everywhere) {
-            ("https", _) => Some(first("advertise-client-urls").unwrap_or(listens).to_owned()),
-            ("http", true) => Some(format!("http://127.0.0.1:{}", port.port)),
-            _ => Some(listens.to_owned()),
-        }
-    }
-
-    /// Returns the certificate files. Like the member itself, kvctl uses the server's certificate
-    /// as the client's if no other one is configured.
-    fn certificates(&self) -> Vec<(String, String)> {
-        let cacert = self.get("trusted-ca-file").or_else(|| self.get("cert-file"));
-        let mut files = vec![("cacert", cacert)];
-        if self.get("client-cert-auth") == Some("true") {
-            files.push(("cert", self.get("client-cert-file").or_else(|| self.get("cert-file"))));
-            files.push(("key", self.get("client-key-file").or_else(|| self.get("key-file"))));
-        }
-        let given = files.into_iter();
-        given.filter_map(|(flag, file)| Some((flag.to_owned(), file?.to_owned()))).collect()
-    }
-}
-
-/// Settings that are read from the config file.
-const FROM_FILE: &[&str] = &[
-    "listen-client-urls",
-    "advertise-client-urls",
-    "trusted-ca-file",
-    "cert-file",
-    "key-file",
-    "client-cert-file",
-    "client-key-file",
-    "client-cert-auth",
-];
-
-fn text(root: &Path, file: &str) -> Option<String> {
-    let text = text::decode(fs::read(below(root, file)).ok()?).ok()?;
-    Some(String::from_utf8_lossy(&text).into_owned())
-}
-
-/// Parses `--name=value`, `--name value`, and `--name` for a switch.
-fn flags_of(line: &str) -> BTreeMap<String, String> {
-    let mut words = line.split_whitespace().peekable();
-    let mut flags = BTreeMap::new();
-    while let Some(word) = words.next() {
-        let name = word.trim_start_matches('-');
-        let (name, value) = match name.split_once('=') {
-            Some((name, value)) => (name, value),
-            None => (name, words.next_if(|next| !next.starts_with('-')).unwrap_or("true")),
-        };
-        flags.insert(name.to_owned(), value.to_owned());
-    }
-    flags
 }
 
 /// Names and values from the file of another program: YAML, command lines or variables. The rest is

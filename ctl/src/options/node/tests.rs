@@ -129,3 +129,31 @@ client-transport-security: {cert-file: /c, key-file: /k, client-cert-auth: false
 
     check(&[(file, "FLAGS=--data-dir=/var/lib/kvd\n")], "", NOTHING);
 }
+
+#[test]
+fn the_config_file_is_read_as_kvd_reads_it() {
+    let file = "/etc/kvd/kvd.yaml";
+    for switch in ["true", "True", "yes", "'on'", "*on"] {
+        let yaml = format!(
+            "auto-promote: &on true\nlisten-client-urls: https://old:2379\n\
+             client-transport-security: {{cert-file: /c, key-file: /k, client-cert-auth: {switch}}}\n\
+             advertise-client-urls: null\nlisten-client-urls: [https://pi1:2379]\n"
+        );
+        check(&[(file, &yaml)], &format!("kvd: {file}"), ["https://pi1:2379", "/c", "/c", "/k"]);
+    }
+}
+
+#[test]
+fn the_other_members_are_known_only_for_the_own_cluster() {
+    let root = tempfile::tempdir().unwrap();
+    for (file, text) in [
+        ("/etc/kvd/kvd.yaml", "listen-client-urls: http://0.0.0.0:2379\ndata-dir: /d\n"),
+        ("/d/member/endpoints", "http://pi1:2379\nhttp://pi2:2379\n"),
+    ] {
+        let path = below(root.path(), file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    let count = |endpoint: &str| cluster_of(root.path(), &[endpoint.to_owned()]).len();
+    assert_eq!(["http://127.0.0.1:2379", "pi2:2379", "pi2:2479"].map(count), [2, 2, 0]);
+}

@@ -74,15 +74,14 @@ impl Settings {
             None => self
                 .all_given()
                 .map(|(name, _)| name)
-                .filter(|name| mentions(&error.to_string(), name))
+                .filter(|name| mentions(&error.with_flags, name))
                 .collect(),
         }
     }
 }
 
 fn mentions_any(error: &Error, names: &[&str]) -> bool {
-    let text = error.to_string();
-    names.iter().any(|name| mentions(&text, name))
+    names.iter().any(|name| mentions(&error.with_flags, name))
 }
 
 /// True if the text contains `--name`, and not only as the beginning of a longer name.

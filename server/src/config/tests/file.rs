@@ -51,10 +51,10 @@ fn the_sample_config_file_of_etcd_is_accepted() {
 #[test]
 fn errors_in_the_file_have_a_line_number() {
     for (text, want) in [
-        ("name: a\nname: b\n", "1 FILE:2:1: name: was given in line 1 already; keep one of them"),
         (
             "client-transport-security:\n  cert-file: x\n",
-            "1 FILE:2:3: client-transport-security.cert-file: needs --key-file, too; add --key-file",
+            "1 FILE:2:3: client-transport-security.cert-file: needs client-transport-security.key-file, too; \
+             add client-transport-security.key-file",
         ),
         (
             "name:\n  first: x\n",
@@ -104,7 +104,7 @@ fn unknown_keys_are_ignored_with_a_warning() {
     for (text, want) in [
         ("nmae: b\n", "FILE:1:1: nmae: there is no such key; did you mean name?"),
         ("nmae:\n", "FILE:1:1: nmae: there is no such key; did you mean name?"),
-        ("nmae: b\nnmae: c\n", "FILE:1:1: nmae: there is no such key; did you mean name?"),
+        ("nmae: b\nnmae: c\n", "FILE:2:1: nmae: there is no such key; did you mean name?"),
         (
             "cert-file: x\n",
             "FILE:1:1: cert-file: there is no such key; did you mean client-transport-security.cert-file?",
@@ -131,7 +131,7 @@ fn unknown_keys_are_ignored_with_a_warning() {
         let mut settings = Settings::default();
         crate::config::file::apply("FILE", text, &mut settings);
         assert_eq!(settings.warnings, [want], "{text}");
-        assert_eq!(settings.problems.len(), text.matches("nmae").count().saturating_sub(1));
+        assert!(settings.problems.is_empty(), "{text}");
         let named = settings.given("name").map(|given| given.text.as_str());
         assert_eq!(named, text.contains("name: n1").then_some("n1"), "{text}");
     }
@@ -211,4 +211,14 @@ fn damaged_config_files_cause_no_panic() {
             apply(&format!("{}{replacement}{}", &sample[..at], &sample[at + 1..]));
         }
     }
+}
+
+#[test]
+fn the_last_value_of_a_repeated_key_counts() {
+    let mut settings = Settings::default();
+    let text = "quota-backend-bytes: wrong\nname: a\nquota-backend-bytes: 5\nname:\n";
+    crate::config::file::apply("FILE", text, &mut settings);
+    assert_eq!((settings.text("quota-backend-bytes"), settings.text("name")), ("5", "a"));
+    let warning = "FILE:3:1: quota-backend-bytes: was also given in line 1; the last value counts";
+    assert_eq!((settings.warnings, settings.problems), (vec![warning.to_owned()], vec![]));
 }
