@@ -4,33 +4,79 @@
 //!   endpoints ──▶ ask each ──▶ the list of members ──▶ ask those that are left ──▶ Survey ──▶ findings
 //! ```
 //! A member is asked at the given endpoint that leads to it, or else at the client URLs that it
-//! publishes. The requests are calls that etcd has, too, and the metrics page. None of them waits
-//! for a quorum or writes anything. A machine that is switched off takes less than two seconds:
+//! publishes. The requests are calls that etcd has, too, and the metrics page. None of them writes
+//! anything, and only one read, which is made if members are missing, waits for a quorum. A machine that is switched off takes less than two seconds:
 //! once one member has answered, the others are asked while the remaining endpoints are still
 //! tried, and only a member that is found to be alive gets more time.
 
 mod probe;
 
 use std::cmp::Reverse;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use client::health::{
     Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
 };
 use client::transport;
+use futures_util::future::join_all;
 use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::failure::Failure;
-use crate::options::Options;
+use crate::options::{Options, node};
 use crate::session::diagnosis::unix_seconds;
 use crate::session::{CallKind, EndpointError, NoEndpoint, Session, join_ordered};
 use probe::{
     EndpointAnswers, ProbeResult, non_member, position, probe_endpoint, status, unmatched_endpoints,
 };
 
-/// Collects the data of all members.
+/// Time in which members notice that one of them has failed.
+const PEER_VIEW_DELAY: Duration = Duration::from_millis(2500);
+
+/// Collects the data of all members. If the endpoint is that of this machine's own member, and it is down,
+/// the other members are asked.
 pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure> {
+    let survey = survey_endpoints(options).await?;
+    let endpoints = node::cluster_of(Path::new("/"), &options.endpoints);
+    if !survey.members.is_empty() || endpoints.is_empty() {
+        return Ok(survey);
+    }
+    let mut of_others = survey_endpoints(&Options { endpoints, ..options.clone() }).await?;
+    // The user has not given these endpoints, and they may be outdated.
+    of_others.unmatched_endpoints.clear();
+    Ok(if of_others.members.is_empty() { survey } else { of_others })
+}
+
+/// Finds out whether the members that do not answer are down, or only out of this machine's reach.
+async fn check_silent_members(options: &Options, survey: &mut Survey) {
+    if survey.members.iter().all(|member| member.answer.is_ok()) {
+        return;
+    }
+    if !survey.seen_only_by_peers().is_empty() {
+        tokio::time::sleep(PEER_VIEW_DELAY).await;
+        let answers = survey.members.iter_mut().filter_map(|member| member.answer.as_mut().ok());
+        let refresh = async |answer: &mut MemberAnswer| {
+            if let Ok(Ok(fresh)) = probe_endpoint(options.clone(), answer.endpoint.clone()).await {
+                *answer = fresh;
+            }
+        };
+        join_all(answers.map(refresh)).await;
+        survey.out_of_reach = survey.seen_only_by_peers();
+    }
+    let with_leader = survey.answers().filter(|it| it.status.leader != 0 && !it.status.is_learner);
+    let reads = with_leader.map(async |answer| {
+        let Ok(session) = Session::reach(options.for_endpoint(&answer.endpoint)).await else {
+            return false;
+        };
+        let mut cluster = session.connection().cluster();
+        let read = cluster.member_list(pb::MemberListRequest { linearizable: true });
+        matches!(tokio::time::timeout(probe::response_timeout(options), read).await, Ok(Ok(_)))
+    });
+    survey.is_serving = join_all(reads).await.contains(&true);
+}
+
+async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
     if options.endpoints.is_empty() {
         return Err(Failure::no_endpoints());
     }
@@ -97,6 +143,8 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
         .unmatched_endpoints
         .extend(seen.answers.into_iter().map(|answer| non_member(answer, cluster)));
     survey.unmatched_endpoints.sort_by_key(|it| position(&options.endpoints, &it.endpoint));
+    survey.members.sort_by(|one, other| one.name.cmp(&other.name));
+    check_silent_members(options, &mut survey).await;
     survey.mark_lagging(|_, endpoint| applied_index(options.for_endpoint(&endpoint))).await;
     Ok(survey)
 }

@@ -212,7 +212,7 @@ async fn connect(options: &Options) -> Result<Result<Session, Diagnosis>, Failur
 
 /// Time limit for the status. A member that is alive returns it at once, so the default is that of a
 /// connection.
-fn response_timeout(options: &Options) -> Duration {
+pub(super) fn response_timeout(options: &Options) -> Duration {
     options.command_timeout_set.unwrap_or(options.dial_timeout)
 }
 

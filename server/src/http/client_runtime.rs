@@ -350,6 +350,10 @@ fn spawn_monitor_tasks(
 ) {
     monitor.publish_report(report);
     tokio::spawn(monitor::activity::keep_sampling(monitor.clone(), wal.clone()));
+    tokio::spawn(monitor::endpoints::keep_writing(
+        monitor.replica.clone(),
+        config.data_dir.clone(),
+    ));
     tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
     if let Some(notify) = config.monitor.notify.clone() {
         tokio::spawn(monitor::notify::run(monitor.clone(), notify, history.clone()));

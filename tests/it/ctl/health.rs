@@ -54,7 +54,7 @@ async fn a_healthy_member_has_no_findings() {
         let member = &new["members"][0];
         assert_eq!((code, &new["state"], &member["role"]), (0, &"good".into(), &"leader".into()));
         assert_eq!((&new["revision"], &new["leader"]), (&1.into(), &member["id"]));
-        assert_eq!(member["fsync_missing"], "too few writes since the start");
+        assert!(member["fsync_missing"].as_str().unwrap().starts_with("too few writes"), "{new}");
         assert_eq!(member["quota_percent"], 0, "{new}");
         assert!(member["file_bytes"].as_i64() >= member["live_bytes"].as_i64(), "{new}");
         let (code, doctor) = report(&endpoint, "doctor");
@@ -333,4 +333,26 @@ fn a_missing_user_is_explained() {
         assert_eq!(String::from_utf8(refused.stderr).unwrap(), expected, "{line}");
     }
     assert_eq!(run_line(&endpoint, "ctl doctor --user root:pw").0, 0);
+}
+
+/// Through a tunnel, kvctl reaches one member, and none of the client URLs that members advertise.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_only_this_machine_cannot_reach_are_not_called_down() {
+    for target in Target::both() {
+        let mut options = ClusterOptions::new(target, 3);
+        options.args.push(format!("--advertise-client-urls=http://127.0.0.1:{}", free_port()));
+        let cluster = Cluster::start_with(options).unwrap();
+        cluster.wait_converged().await.unwrap();
+        let sees_both = async || {
+            let (_, status) = report(&address(cluster.node(1)), "status");
+            let members = status["members"].as_array().unwrap();
+            let is_unreached = |index: usize| members[index]["role"] == "out of reach";
+            (is_unreached(0) && is_unreached(2)).then_some(status)
+        };
+        let status = cluster.wait("n2 is connected to both others", sees_both).await.unwrap();
+        assert_eq!(status["state"], "warnings");
+        assert!(findings(&status)[0].starts_with("n1 runs, but this machine cannot"), "{status}");
+        let (_, doctor) = run_line(&address(cluster.node(1)), "ctl doctor");
+        assert!(!doctor.contains("quorum is lost") && !doctor.contains("restore"), "{doctor}");
+    }
 }

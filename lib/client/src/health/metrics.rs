@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Number of fsyncs that a meaningful percentile needs.
+/// Number of fsyncs since the start that a meaningful percentile needs.
 const FSYNCS_MIN: f64 = 100.0;
+/// A percentile ignores so many of the slowest fsyncs, because every SD card stalls now and then.
+const OUTLIERS: f64 = 4.0;
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
@@ -12,8 +14,8 @@ pub struct MemberMetrics {
     pub is_kvd: bool,
     /// `None` for an etcd, and for a kvd that does not report its version.
     pub kvd_version: Option<String>,
-    /// 99th percentile of the log's fsync times since the start, in seconds. `None` if there were
-    /// few.
+    /// 99th percentile of the log's fsync times in seconds: of the last minutes, or since the start for etcd
+    /// and for kvd 1.0. `None` if there were few.
     pub fsync_p99: Option<f64>,
     /// 99.9th percentile of the same.
     pub fsync_p999: Option<f64>,
@@ -22,6 +24,10 @@ pub struct MemberMetrics {
     /// Number of new leaders since the member's start, and the seconds since then.
     pub elections: f64,
     pub uptime: f64,
+    /// Number of new leaders in the last 15 minutes. `None` for etcd and for kvd 1.0.
+    pub recent_elections: Option<f64>,
+    /// IDs of the members to which it is connected.
+    pub connected_peers: Vec<u64>,
     /// ID of a member that has stopped because its disk lost acknowledged writes, as it reported to
     /// this member.
     pub lost_data: Option<u64>,
@@ -138,24 +144,13 @@ impl MemberMetrics {
             {
                 fsync_buckets.push((bound.parse().unwrap_or(f64::INFINITY), value));
             }
-            let lost = between(name, "kvd_network_peer_lost_data{Remote=\"", "\"}");
-            if let Some(id) = lost.filter(|_| value > 0.0) {
-                metrics.lost_data = u64::from_str_radix(id, 16).ok();
-            }
-            let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");
-            metrics.unreachable_peers.extend(unreachable.map(unescape));
-            if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
-                metrics.kvd_version = Some(version.to_owned());
-            }
-            if let Some(reason) = between(name, "kvd_notify_failed{reason=\"", "\"}") {
-                metrics.notify_error = Some(unescape(reason));
-            }
-            if let Some(reason) = between(name, "kvd_revocation_list_failed{reason=\"", "\"}") {
-                metrics.revocation_list_error = Some(unescape(reason));
-            }
+            metrics.read_labels(name, value);
             match name {
                 _ if name.starts_with("kvd_backup_") => metrics.backups.read(name, value, now),
                 "etcd_server_leader_changes_seen_total" => metrics.elections = value,
+                "kvd_recent_leader_changes" => metrics.recent_elections = Some(value),
+                "kvd_recent_fsync_p99_seconds" => metrics.fsync_p99 = Some(value),
+                "kvd_recent_fsync_p999_seconds" => metrics.fsync_p999 = Some(value),
                 "process_start_time_seconds" => metrics.uptime = now as f64 - value,
                 "kvd_history_oldest_timestamp_seconds" => {
                     metrics.history_reach = Some((now as f64 - value).max(0.0));
@@ -177,14 +172,35 @@ impl MemberMetrics {
             }
             metrics.is_kvd |= name.starts_with("kvd_");
         }
-        if fsync_buckets.is_empty() {
-            return Err("/metrics has no fsync times of the log".to_owned());
+        let (_, fsyncs) = fsync_buckets.last().ok_or("/metrics has no fsync times of the log")?;
+        if metrics.recent_elections.is_none() && *fsyncs >= FSYNCS_MIN {
+            metrics.fsync_p99 = fsync_quantile(0.99, &fsync_buckets);
+            metrics.fsync_p999 = fsync_quantile(0.999, &fsync_buckets);
         }
-        metrics.fsync_p99 = quantile(0.99, &fsync_buckets);
-        metrics.fsync_p999 = quantile(0.999, &fsync_buckets);
         // An older kvd does not report its disk. If it does, the reserve is above zero.
         metrics.disk = Some(disk).filter(|disk| disk.reserve > 0.0);
         Ok(metrics)
+    }
+
+    /// Reads a series whose labels are the data.
+    fn read_labels(&mut self, name: &str, value: f64) {
+        let remote = |family: &str| {
+            let (_, rest) = name.strip_prefix(family)?.split_once("Remote=\"")?;
+            u64::from_str_radix(rest.split('"').next()?, 16).ok().filter(|_| value > 0.0)
+        };
+        self.lost_data = remote("kvd_network_peer_lost_data{").or(self.lost_data);
+        self.connected_peers.extend(remote("etcd_network_active_peers{"));
+        let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");
+        self.unreachable_peers.extend(unreachable.map(unescape));
+        if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
+            self.kvd_version = Some(version.to_owned());
+        }
+        if let Some(reason) = between(name, "kvd_notify_failed{reason=\"", "\"}") {
+            self.notify_error = Some(unescape(reason));
+        }
+        if let Some(reason) = between(name, "kvd_revocation_list_failed{reason=\"", "\"}") {
+            self.revocation_list_error = Some(unescape(reason));
+        }
     }
 
     fn wear_mut(&mut self) -> &mut Wear {
@@ -203,13 +219,10 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
 
 /// Returns the value below which this share of a histogram lies. Each bucket is an upper bound and
 /// the number of values up to it, in ascending order. Inside a bucket the values count as spread
-/// evenly, as in Prometheus. `None` if there are too few values.
-fn quantile(share: f64, buckets: &[(f64, f64)]) -> Option<f64> {
-    let (_, all) = *buckets.last()?;
-    if all < FSYNCS_MIN {
-        return None;
-    }
-    let rank = share * all;
+/// evenly, as in Prometheus. `None` if there are no values besides the outliers.
+pub fn fsync_quantile(share: f64, buckets: &[(f64, f64)]) -> Option<f64> {
+    let (_, all) = *buckets.last().filter(|(_, all)| *all > OUTLIERS)?;
+    let rank = (share * all).min(all - OUTLIERS);
     let (mut from, mut below) = (0.0, 0.0);
     for &(to, count) in buckets {
         if count >= rank {
@@ -260,7 +273,7 @@ process_start_time_seconds 1.7e+09
         let metrics =
             MemberMetrics::read(&format!("{PAGE}kvd_election_timeout_seconds 1\n"), 0).unwrap();
         assert_eq!(metrics.election_timeout, Some(1.0));
-        assert!((metrics.fsync_p999.unwrap() - 0.0039).abs() < 1e-9, "{metrics:?}");
+        assert!((metrics.fsync_p999.unwrap() - 0.0036).abs() < 1e-9, "{metrics:?}");
         let disk = "kvd_disk_free_bytes 5\nkvd_disk_reserve_bytes 7\n";
         let disk = MemberMetrics::read(&format!("{PAGE}{disk}"), 0).unwrap().disk;
         assert_eq!(disk, Some(Disk { free: 5.0, size: 0.0, reserve: 7.0 }));
@@ -268,10 +281,20 @@ process_start_time_seconds 1.7e+09
     }
 
     #[test]
-    fn quantiles_need_samples_and_do_not_exceed_the_last_bound() {
+    fn recent_figures_replace_those_since_the_start() {
+        let idle = format!("{PAGE}kvd_recent_leader_changes 0\n");
+        assert_eq!(MemberMetrics::read(&idle, 0).unwrap().fsync_p99, None);
+        let slow = format!("{idle}kvd_recent_fsync_p99_seconds 0.2\n");
+        assert_eq!(MemberMetrics::read(&slow, 0).unwrap().fsync_p99, Some(0.2));
+    }
+
+    #[test]
+    fn quantiles_ignore_outliers_and_do_not_exceed_the_last_bound() {
         let infinity = f64::INFINITY;
-        assert_eq!(quantile(0.99, &[(1.0, 99.0), (infinity, 99.0)]), None);
-        assert_eq!(quantile(0.99, &[(1.0, 50.0), (infinity, 100.0)]), Some(1.0));
-        assert_eq!(quantile(0.5, &[(1.0, 100.0), (infinity, 100.0)]), Some(0.5));
+        assert_eq!(fsync_quantile(0.99, &[(1.0, 4.0), (infinity, 4.0)]), None);
+        assert_eq!(fsync_quantile(0.99, &[(1.0, 30.0), (9.0, 34.0)]), Some(1.0));
+        assert_eq!(fsync_quantile(0.99, &[(1.0, 30.0), (9.0, 35.0)]), Some(2.6));
+        assert_eq!(fsync_quantile(0.99, &[(1.0, 50.0), (infinity, 100.0)]), Some(1.0));
+        assert_eq!(fsync_quantile(0.5, &[(1.0, 100.0), (infinity, 100.0)]), Some(0.5));
     }
 }

@@ -12,12 +12,15 @@ mod metrics;
 mod summary;
 mod survey;
 
-pub use findings::{Finding, Severity, State, Topic};
-pub use metrics::{Backups, Disk, MemberMetrics, Wear};
+pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
+pub use metrics::{Backups, Disk, MemberMetrics, Wear, fsync_quantile};
 pub use summary::COLUMNS;
 pub use survey::{
     ClockOffset, Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
 };
+
+/// File in a member's data directory with the client URLs of all members, one in each line.
+pub const MEMBER_ENDPOINTS_FILE: &str = "member/endpoints";
 
 /// True on a control plane node whose store runs in kubeadm's pod, also while that is stopped.
 #[must_use]

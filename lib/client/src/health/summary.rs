@@ -27,7 +27,7 @@ impl Survey {
         else {
             return "no member answers".to_owned();
         };
-        let answering = self.members.iter().filter(|member| self.is_running(member)).count();
+        let answering = self.answers().count() + self.without_report.len();
         let leader = match self.leader() {
             Some(leader) => format!("{} leads", leader.title()),
             None => "there is no leader".to_owned(),
@@ -41,6 +41,7 @@ impl Survey {
     pub fn role(&self, member: &Member) -> &'static str {
         match &member.answer {
             _ if member.name.is_empty() => "new",
+            Err(_) if self.out_of_reach.contains(&member.id) => "out of reach",
             Err(_) if self.is_running(member) => "runs an older kvd",
             // Scripts read this word.
             Err(_) => "silent",
@@ -111,7 +112,9 @@ impl MemberAnswer {
     /// The reason why it is not known.
     pub fn fsync_p99(&self) -> Result<f64, String> {
         let metrics = self.metrics.as_ref().map_err(Clone::clone)?;
-        metrics.fsync_p99.ok_or_else(|| "too few writes since the start".to_owned())
+        let is_recent = metrics.recent_elections.is_some();
+        let period = if is_recent { "in the last five minutes" } else { "since the start" };
+        metrics.fsync_p99.ok_or_else(|| format!("too few writes {period}"))
     }
 
     pub fn kvd_version(&self) -> Option<String> {

@@ -28,6 +28,10 @@ pub struct Survey {
     pub authorities: Vec<Certificate>,
     /// Members that run, and whose version of kvd sends no report to other members.
     pub without_report: Vec<u64>,
+    /// Members that do not answer this client, and that other members are connected to.
+    pub out_of_reach: Vec<u64>,
+    /// True if a linearizable read has succeeded although members do not answer. That proves a quorum.
+    pub is_serving: bool,
     /// The prefix of keys that takes the most room in the newest history, if kvctl has looked for it.
     pub busiest_prefix: Option<String>,
     /// True if a member has made the survey, and not kvctl.
@@ -120,7 +124,17 @@ impl Survey {
 
     /// True if the member is known to run.
     pub fn is_running(&self, member: &Member) -> bool {
-        member.answer.is_ok() || self.without_report.contains(&member.id)
+        member.answer.is_ok()
+            || self.without_report.contains(&member.id)
+            || self.out_of_reach.contains(&member.id)
+    }
+
+    /// Returns the members that do not answer, although one that does is connected to them.
+    pub fn seen_only_by_peers(&self) -> Vec<u64> {
+        let metrics = || self.answers().filter_map(|answer| answer.metrics.as_ref().ok());
+        let silent = self.members.iter().filter(|member| member.answer.is_err());
+        let is_seen = |id: &u64| metrics().any(|it| it.connected_peers.contains(id));
+        silent.map(|member| member.id).filter(is_seen).collect()
     }
 
     pub fn leader(&self) -> Option<&Member> {

@@ -6,10 +6,11 @@
 //!                                                                     └─▶ notify
 //! ```
 //! # Invariants
-//! - Nothing here needs a leader or writes to the log, because it matters most without a quorum.
+//! - Nothing here fails without a leader or writes to the log, because it matters most without a quorum.
 //! - A member asks the others only for a page that is requested, or if it has `--notify`.
 
 pub mod activity;
+pub mod endpoints;
 pub mod notify;
 mod report;
 mod survey;
@@ -48,8 +49,7 @@ pub struct MonitorState {
     /// True if the log is on btrfs, which writes about 75 KB for each sync. No file attribute
     /// changes that.
     pub is_log_on_btrfs: bool,
-    /// Oldest first.
-    activity: Mutex<Vec<activity::Sample>>,
+    pub activity: Mutex<activity::Activity>,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,

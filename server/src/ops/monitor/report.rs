@@ -92,7 +92,7 @@ impl Monitor {
             time,
             notifications: state.sent.as_ref().map(|sent| sent.all()).unwrap_or_default(),
             can_notify: state.sent.as_ref().is_some_and(|sent| sent.can_deliver()),
-            activity: lock(&state.activity).clone(),
+            activity: lock(&state.activity).samples.clone(),
         }
     }
 }

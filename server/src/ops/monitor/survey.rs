@@ -84,6 +84,10 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         let Member { id, name, is_learner, peer_urls, .. } = member.clone();
         survey.members.push(health::Member { id, name, is_learner, peer_urls, answer });
     }
+    if survey.leader().is_some() && survey.members.iter().any(|it| !survey.is_running(it)) {
+        let read = tokio::time::timeout(REPORT_TIMEOUT, monitor.replica.read_barrier()).await;
+        survey.is_serving = matches!(read, Ok(Ok(())));
+    }
     survey.mark_lagging(|id, _| applied_index(monitor, &members, id)).await;
     ClusterSurvey {
         health: survey,

@@ -74,7 +74,8 @@ pub(super) fn missing(survey: &Survey) -> Vec<Finding> {
         let fix = "give a member --backup-to; if the end is intended: \0kvctl backups forget\0";
         Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUPS_ENDED, None)
     } else {
-        let why = "members copy a mistaken deletion to each other, and only a backup brings the keys back";
+        let why = "kvctl undo takes back recent mistakes, but only a backup helps after the loss of most \
+                   members, or with a mistake that is older than the history";
         let fix = "give a member --backup-to with a directory on another disk, or a bucket of S3 \
                    (docs/operate/backups.md)";
         Finding::new(Severity::Advice, "no member makes backups", why, fix)

@@ -16,7 +16,7 @@ const HISTORY_PERCENT: i64 = 25;
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// Limit for the 99th percentile of fsync times, in seconds. It is the heartbeat interval: a leader
 /// of etcd with a slower disk loses its leadership.
-const FSYNC_S_MAX: f64 = 0.1;
+pub const FSYNC_S_MAX: f64 = 0.1;
 /// Used share of a card's endurance, and days that the rest lasts, at which there is a warning.
 const WORN_SHARE: f64 = 0.8;
 const WORN_DAYS_LEFT: f64 = 90.0;
@@ -182,8 +182,7 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
             (true, _) => (
                 Severity::Urgent,
                 format!("the disk of {title} is full{free}"),
-                "it rejects writes that grow the data; if it is the leader, the whole cluster does"
-                    .to_owned(),
+                "it rejects writes that grow the data, and cannot lead".to_owned(),
             ),
             (false, Some(disk)) if is_low => (
                 Severity::Warning,
@@ -296,7 +295,7 @@ pub(super) fn uncompacted(survey: &Survey) -> Vec<Finding> {
     );
     let why = "they grow with every write until a compaction removes them";
     let fix = format!(
-        "\0kvctl compaction {}\0; if nothing compacts regularly, as Kubernetes does, restart the members with \
+        "\0kvctl compaction {}\0; Kubernetes compacts by itself; for other clients, restart the members with \
          --auto-compaction-retention=1h",
         answer.header.revision
     );

@@ -5,15 +5,23 @@ use base::text::{self, humanize_duration};
 use super::{Finding, Severity, Topic, join_names};
 use crate::health::{Member, MemberAnswer, Survey, UnreachableEndpoint};
 
-/// Numbers of new leaders that cause no warning: per hour of uptime, or in all if that is more.
-const ELECTIONS_PER_HOUR_MAX: f64 = 3.0;
+/// Number of new leaders that cause no warning, and the time in which a member of kvd counts them.
 const ELECTIONS_MAX: f64 = 5.0;
+const RECENT_ELECTIONS_SECONDS: f64 = 15.0 * 60.0;
+/// etcd counts them only since its start, so it may have this many for each hour.
+const ELECTIONS_PER_HOUR_MAX: f64 = 3.0;
 
 /// Share of the election timeout that the 99.9th percentile of fsync times may take.
 const FSYNC_SHARE_MAX: f64 = 0.4;
 
 const WITHOUT_A_LEADER: &str =
     "without a leader, writes and linearizable reads fail, and serializable reads may be stale";
+
+const QUORUM_LOST: &str =
+    "the quorum is lost: all writes fail, unless it is this machine that is cut off";
+const MAY_RUN: &str = "the cluster has a quorum and serves requests, so this member may only be unreachable from here";
+const LOOK_ELSEWHERE: &str = "run \0kvctl status\0 on another machine, because this one may be cut off \
+    from a majority that works";
 
 pub(super) fn no_answer(survey: &Survey) -> Vec<Finding> {
     let Some(first) = survey.unmatched_endpoints.first().filter(|_| survey.members.is_empty())
@@ -31,7 +39,7 @@ pub(super) fn no_answer(survey: &Survey) -> Vec<Finding> {
 
 pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     let has_leader = survey.answers().any(|answer| answer.status.leader != 0);
-    if survey.members.is_empty() || has_leader || is_quorum_unknown(survey) {
+    if survey.members.is_empty() || has_leader || survey.is_serving || is_quorum_unknown(survey) {
         return Vec::new();
     }
     let voters = voters(survey);
@@ -47,9 +55,9 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
             false => "",
         };
         format!(
-            "start {}, each on its machine: \0{}\0{moved}; if a majority is lost permanently, \
-             create a new cluster from the data of a remaining member ({}), or from a backup (\0kvd \
-             restore --help\0)",
+            "start {}, each on its machine: \0{}\0{moved}; {LOOK_ELSEWHERE}; only if a \
+             majority is lost permanently, create a new cluster from the data of a remaining member \
+             ({}), or from a backup (\0kvd restore --help\0)",
             join_names(&stopped),
             service_command(survey, "start"),
             new_cluster(survey)
@@ -134,7 +142,8 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
                 "a learner does not count towards the quorum, but this one receives no data"
                     .to_owned(),
             ),
-            None => (Severity::Urgent, "the quorum is lost: all writes fail".to_owned()),
+            None if survey.is_serving => (Severity::Warning, MAY_RUN.to_owned()),
+            None => (Severity::Urgent, QUORUM_LOST.to_owned()),
             Some(0) => (
                 Severity::Urgent,
                 "if one more member fails, the quorum is lost, and all writes fail".to_owned(),
@@ -161,10 +170,13 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             _ => unreachable.cause.advice.clone(),
         };
         let fix = match spare {
+            None if survey.is_serving => {
+                "run \0kvctl status\0 on the machine of a member".to_owned()
+            }
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
                 format!(
-                    "{first}; if a majority is lost permanently: {}, or \0kvd restore --help\0",
+                    "{first}; {LOOK_ELSEWHERE}; if a majority is lost permanently: {}, or \0kvd restore --help\0",
                     new_cluster(survey)
                 )
             }
@@ -175,8 +187,30 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
+/// Finds members that run, and whose client URLs this machine cannot reach, as through a tunnel.
+pub(super) fn out_of_reach(survey: &Survey) -> Vec<Finding> {
+    let to_finding = |member: &Member| {
+        let UnreachableEndpoint { endpoint, cause } = member.answer.as_ref().err()?;
+        let (title, reason) = (member.title(), &cause.reason);
+        let what =
+            format!("{title} runs, but this machine cannot reach it at {endpoint}: {reason}");
+        let why = "other members are connected to it, so it counts towards the quorum; its disk, data \
+                   and certificate were not checked";
+        let fix = match cause.server_time.is_some() || cause.is_tls_failure {
+            true => &cause.advice,
+            false => {
+                "add an address that reaches it to --endpoints, or run this command on the machine \
+                      of a member; if that fails too, check its firewall and its --advertise-client-urls"
+            }
+        };
+        Some(Finding::new(Severity::Warning, what, why, fix))
+    };
+    let members = survey.members.iter().filter(|member| !member.name.is_empty());
+    members.filter(|it| survey.out_of_reach.contains(&it.id)).filter_map(to_finding).collect()
+}
+
 /// True if `kvd init` has made the cluster. Only such members renew their certificates.
-fn is_from_init(survey: &Survey) -> bool {
+pub(super) fn is_from_init(survey: &Survey) -> bool {
     let mut metrics = survey.answers().filter_map(|answer| answer.metrics.as_ref().ok());
     metrics.any(|it| it.certificate_lifetime.is_some())
 }
@@ -232,7 +266,7 @@ pub(super) fn card_change(survey: &Survey, member: &Member) -> String {
 fn replacement_of_stopped(survey: &Survey, member: &Member) -> String {
     let voters = voters(survey);
     let running = voters.iter().filter(|voter| survey.is_running(voter)).count();
-    if running > voters.len() / 2 {
+    if running > voters.len() / 2 || survey.is_serving {
         return replacement(survey, member);
     }
     if member.is_learner || voters.len() != 2 {
@@ -316,15 +350,19 @@ pub(super) fn lagging(survey: &Survey) -> Vec<Finding> {
 pub(super) fn elections(survey: &Survey) -> Vec<Finding> {
     let above_limit = survey.answering().filter_map(|(member, answer)| {
         let metrics = answer.metrics.as_ref().ok()?;
-        let allowed = (metrics.uptime / 3600.0 * ELECTIONS_PER_HOUR_MAX).max(ELECTIONS_MAX);
-        (metrics.elections > allowed).then_some((member, metrics))
+        let (count, seconds, allowed) = match metrics.recent_elections {
+            Some(count) => (count, metrics.uptime.min(RECENT_ELECTIONS_SECONDS), ELECTIONS_MAX),
+            None => {
+                let allowed = metrics.uptime / 3600.0 * ELECTIONS_PER_HOUR_MAX;
+                (metrics.elections, metrics.uptime, allowed.max(ELECTIONS_MAX))
+            }
+        };
+        (count > allowed).then_some((member, count, seconds))
     });
-    let Some((member, metrics)) =
-        above_limit.max_by(|(_, a), (_, b)| a.elections.total_cmp(&b.elections))
-    else {
+    let Some((member, count, seconds)) = above_limit.max_by(|a, b| a.1.total_cmp(&b.1)) else {
         return Vec::new();
     };
-    let (count, since) = (metrics.elections, humanize_duration(metrics.uptime as u64));
+    let since = humanize_duration(seconds as u64);
     let what = format!("{} has seen {count} new leaders in {since}", member.title());
     let why = "during an election writes wait, and clients may get errors";
     let fix = "look for slow disks and lost packets between the members; if these cannot be \

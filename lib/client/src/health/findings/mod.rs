@@ -8,9 +8,11 @@ mod data;
 mod members;
 mod revocations;
 mod security;
+mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use self::data::FSYNC_S_MAX;
 use base::text::printable;
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +109,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::no_leader,
     members::separated_by_tls,
     members::unresponsive,
+    members::out_of_reach,
     members::cut_off,
     members::unmatched_endpoints,
     data::alarms,
@@ -141,6 +144,9 @@ impl Survey {
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(self)).collect();
         findings.sort_by_key(|finding| finding.severity);
+        if members::is_from_init(self) {
+            findings.iter_mut().for_each(settings::name_as_in_config_file);
+        }
         findings
     }
 

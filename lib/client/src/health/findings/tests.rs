@@ -42,6 +42,8 @@ fn answer(member_id: u64) -> MemberAnswer {
         election_timeout: Some(1.0),
         elections: 1.0,
         uptime: 36_000.0,
+        recent_elections: None,
+        connected_peers: Vec::new(),
         lost_data: None,
         history_bytes: Some(20 << 20),
         history_reach: None,
@@ -264,7 +266,7 @@ fn an_uncompacted_history_is_reported() {
         }
     };
     let what = "old versions of keys take 25 % of the quota: 537 MB at n3";
-    let fix = "kvctl compaction 700; if nothing compacts regularly";
+    let fix = "kvctl compaction 700; Kubernetes compacts by itself";
     expect_finding(history(512 << 20), Severity::Warning, what, fix);
     let without_quota = |survey: &mut Survey| {
         history(512 << 20)(survey);
@@ -610,4 +612,64 @@ fn the_quorum_is_not_called_lost_while_members_that_refuse_tls_may_have_it() {
         let leader = crate::health::Topic { name: "leader".into(), member: None };
         assert_eq!(survey.has_data_for(&leader), members != "ntt", "{members}");
     }
+}
+
+#[test]
+fn a_cluster_that_serves_reads_is_never_called_lost() {
+    for (out_of_reach, expected) in
+        [(vec![2, 3], "n2 runs, but this machine cannot reach it"), (vec![], "n2 does not answer")]
+    {
+        let mut survey = Survey { is_serving: true, out_of_reach, ..cluster() };
+        make_unreachable(&mut survey, 1, "connection refused");
+        make_unreachable(&mut survey, 2, "the connection attempt timed out");
+        let findings = survey.findings();
+        assert!(findings[0].what.starts_with(expected), "{findings:#?}");
+        assert!(findings.iter().all(|it| it.severity == Severity::Warning), "{findings:#?}");
+        let text = format!("{findings:?}");
+        for harmful in ["is lost", "restore", "new cluster", "member remove", "kvutl migrate"] {
+            assert!(!text.contains(harmful), "{harmful}: {text}");
+        }
+    }
+}
+
+#[test]
+fn every_remedy_for_a_lost_quorum_first_asks_for_a_look_from_another_machine() {
+    let mut survey = cluster();
+    make_unreachable(&mut survey, 1, "the connection attempt timed out");
+    make_unreachable(&mut survey, 2, "the connection attempt timed out");
+    each(&mut survey, |_, answer| answer.status.leader = 0);
+    for Finding { fix, .. } in survey.findings() {
+        assert!(fix.find("may be cut off").unwrap() < fix.find("kvd restore").unwrap(), "{fix}");
+    }
+}
+
+#[test]
+fn elections_of_kvd_are_judged_by_the_last_minutes() {
+    let set = |survey: &mut Survey, recent| {
+        each(survey, |_, answer| {
+            let metrics = answer.metrics.as_mut().unwrap();
+            (metrics.elections, metrics.recent_elections) = (500.0, Some(recent));
+        });
+    };
+    let mut calm = cluster();
+    set(&mut calm, 5.0);
+    assert_eq!(calm.findings(), []);
+    let what = "n3 has seen 6 new leaders in 15 minutes";
+    expect_finding(|it| set(it, 6.0), Severity::Warning, what, "--election-timeout");
+}
+
+#[test]
+fn remedies_name_settings_as_the_users_of_kvd_init_write_them() {
+    let change = |survey: &mut Survey| {
+        set_up_by_init(survey);
+        each(survey, |_, answer| answer.metrics.as_mut().unwrap().fsync_p999 = Some(0.5));
+    };
+    let what = "the slowest fsyncs of n3 take 500 ms, and its election timeout is 1000 ms";
+    expect_finding(
+        change,
+        Severity::Warning,
+        what,
+        "set \"election-timeout: 1300\" on all members",
+    );
+    expect_finding(change, Severity::Warning, what, "/etc/kvd/kvd.yaml");
 }

@@ -110,13 +110,21 @@ impl MemberMetrics {
         }
     }
 
-    /// Writes the settings of elections. With the fsync latency, the timeout shows if the disk is fast enough.
+    /// Writes the settings of elections, and the recent figures that show whether they suit the disk.
     pub fn elections(&self, text: &mut MetricsPage) {
         let name = "kvd_election_timeout_seconds";
         let help = "Time without a heartbeat after which this member starts an election.";
         text.gauge(name, help, self.election_timeout.as_secs_f64());
         let priority = i64::from(self.leader_priority);
         text.gauge("kvd_leader_priority", "Value of --leader-priority.", priority);
+        let recent = panics::lock(&self.monitor.activity).recent(&self.wal);
+        let help = "New leaders in the last 15 minutes.";
+        text.gauge("kvd_recent_leader_changes", help, recent.elections);
+        let help = "Percentile of the WAL's fsync time in the last five minutes, without the four slowest.";
+        if let Some((p99, p999)) = recent.sync_p99.zip(recent.sync_p999) {
+            text.gauge("kvd_recent_fsync_p99_seconds", help, p99);
+            text.gauge("kvd_recent_fsync_p999_seconds", help, p999);
+        }
     }
 
     /// Writes how far back the history goes.

@@ -1,0 +1,29 @@
+//! Keeps the client URLs of all members in a file, so that kvctl finds the others while this member is down.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use client::health::MEMBER_ENDPOINTS_FILE;
+
+use crate::replica::Replica;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Writes the file when the URLs change. It is only a hint, so it is not synced, and a failure is not retried.
+pub async fn keep_writing(replica: Replica, data_dir: PathBuf) {
+    let mut written = String::new();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let urls = replica.store().members().into_iter().flat_map(|member| member.client_urls);
+        let text: String = urls.map(|url| url + "\n").collect();
+        if text != written {
+            written.clone_from(&text);
+            let path = data_dir.join(MEMBER_ENDPOINTS_FILE);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || fs::write(path, text)).await
+            {
+                tracing::debug!(%error, "cannot write {MEMBER_ENDPOINTS_FILE}");
+            }
+        }
+    }
+}
