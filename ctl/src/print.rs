@@ -33,6 +33,15 @@ fn reader() -> Reader {
     if *STDOUT_IS_TERMINAL { Reader::Terminal } else { Reader::Program }
 }
 
+/// Returns the number of columns of the terminal. Output for programs has no limit.
+pub(crate) fn width() -> usize {
+    match rustix::termios::tcgetwinsize(std::io::stdout()).map(|size| size.ws_col) {
+        Ok(0) => 80,
+        Ok(columns) => columns.into(),
+        Err(_) => usize::MAX,
+    }
+}
+
 /// Prints one of kvctl's own listings. Its colours are removed unless stdout is a terminal that
 /// supports them, and if `NO_COLOR` is set.
 pub(crate) fn listing(style: Style, listing: &Listing) -> Result<(), Failure> {

@@ -16,7 +16,7 @@ SCREENS = {"phone": (360, 1), "desktop": (1280, 3)}
 def check(browser: webdriver.Chrome, width: int, columns: int) -> None:
     assert browser.title == "kvd: needs attention", browser.title
     text = browser.find_element(By.TAG_NAME, "body").text
-    for expected in ["2 of 3 members answer", "n3 does not answer", "Fix: ", "Silent for ", "free of", "of 10 TB"]:
+    for expected in ["2 of 3 members answer", "n3 does not answer", "Fix: ", "Silent for ", "Disk used", "of 10 TB"]:
         assert expected in text, f"no {expected!r} in {text}"
     for element in browser.find_elements(By.CSS_SELECTOR, "body *"):
         assert element.rect["x"] + element.rect["width"] <= width, f"{element.text!r} is cut off"

@@ -121,5 +121,6 @@ async fn the_page_counts_a_large_deletion_and_measures_its_charts() {
         kvctl(&cluster, &format!("del --prefix {prefix}"));
         wait_for_page(&cluster, 0, &[&format!("deleted 1000 keys below {row}")]).await;
     }
-    wait_for_page(&cluster, 0, &[" ms, peak ", "h1V100\""]).await;
+    let page = wait_for_page(&cluster, 0, &[" ms</span><span>0<", "h1V100\""]).await;
+    assert!(!page.contains("not measured yet"), "{page}");
 }

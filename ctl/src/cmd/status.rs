@@ -10,7 +10,7 @@ use client::health::{COLUMNS, Finding, Member, MemberAnswer, Severity, State, Su
 use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
-use crate::format::columns;
+use crate::format::fit;
 use crate::operations::history_checks;
 use crate::options::GlobalArgs;
 use crate::print;
@@ -20,10 +20,10 @@ use crate::survey::{check_auth_enabled, survey_cluster};
 #[command(
     after_help = "Shows all members, not only those in --endpoints. LAG: log entries that a member
 has not applied yet. LIVE, FILE: size of the data, and of its files. FSYNC P99:
-99th percentile of the WAL's fsync time. CERT ENDS: expiry date of the server's
-certificate. DISK FREE: free space on the disk of the data directory. VERSION:
-the version of etcd that clients see. KVD: the version of kvd. Wear: what the
-member has written to its disk.
+99th percentile of the WAL's fsync time in the last five minutes. CERT ENDS:
+expiry date of the server's certificate. DISK FREE: free space on the disk of
+the data directory. VERSION: the version of etcd that clients see. KVD: the
+version of kvd. Wear: what the member has written to its disk.
 
 Exit codes: 0 healthy, 1 warnings, 2 no member answers or there is no leader.
 'kvctl doctor' explains each warning, and gives advice.
@@ -45,7 +45,7 @@ impl Status {
         if is_json {
             print::line(&json(&Report::new(&survey, &findings, state))?)?;
         } else {
-            print::data(screen(&survey, &findings).as_bytes())?;
+            print::data(screen(&survey, &findings, print::width()).as_bytes())?;
         }
         exit_result(state)
     }
@@ -147,48 +147,52 @@ impl Row {
     }
 }
 
-fn screen(survey: &Survey, findings: &[Finding]) -> String {
-    let mut out = format!("{}\n", survey.headline());
+fn screen(survey: &Survey, findings: &[Finding], width: usize) -> String {
+    let wrapped = |line: &String| fit::wrap(&[line], 2, width);
+    let mut lines = vec![wrapped(&survey.headline())];
     if !survey.members.is_empty() {
         let header = COLUMNS.map(str::to_owned).to_vec();
         let rows = survey.members.iter().map(|member| survey.cells(member));
         let rows: Vec<_> = [header].into_iter().chain(rows).collect();
-        let _ = write!(out, "\n{}\n", columns(&rows, |_| false).join("\n"));
+        lines.push(String::new());
+        lines.extend(fit::table(&rows, width));
+        lines.extend(facts(survey).iter().map(wrapped));
     }
+    for finding in findings {
+        let what = wrapped(&format!("{}: {}", finding.severity.name(), finding.what));
+        lines.extend([String::new(), what, remedy(finding, "  fix: ", width)]);
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Returns the lines below the table.
+fn facts(survey: &Survey) -> Vec<String> {
     let mut unknown: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for member in &survey.members {
-        if let Some(why) = member.answer.as_ref().ok().and_then(|it| it.fsync_p99().err()) {
-            unknown.entry(why).or_default().push(member.title());
-        }
-    }
-    for (why, titles) in unknown {
-        let _ =
-            writeln!(out, "FSYNC P99 of {} is not known: {}", titles.join(", "), printable(why));
-    }
-    let alarms = survey.alarms();
-    if !survey.members.is_empty() {
-        let alarms =
-            if alarms.is_empty() { "none".to_owned() } else { printable(alarms.join(", ")) };
-        let _ = writeln!(out, "\nalarms: {alarms}");
-    }
-    if let Some(backup) = survey.last_backup() {
-        let _ = writeln!(out, "last backup: {backup}");
-    }
-    if let Some(reach) = survey.history_reach() {
-        let _ = writeln!(out, "history: {reach}");
-    }
-    if let Some(restorable) = survey.restorable() {
-        let _ = writeln!(out, "restorable: {restorable}");
-    }
     for (member, answer) in survey.answering() {
-        if let Some(wear) = answer.wear() {
-            let _ = writeln!(out, "wear of {}: {wear}", member.title());
+        if let Err(why) = answer.fsync_p99() {
+            unknown.entry(printable(why)).or_default().push(member.title());
         }
     }
-    for Finding { severity, what, fix, .. } in findings {
-        let _ = write!(out, "\n{}: {what}\n  fix: {fix}\n", severity.name());
+    let note = |(why, titles): (_, Vec<_>)| {
+        format!("FSYNC P99 of {} is not known: {why}", titles.join(", "))
+    };
+    let mut lines: Vec<String> = unknown.into_iter().map(note).collect();
+    let alarms = survey.alarms();
+    let alarms = if alarms.is_empty() { "none".to_owned() } else { printable(alarms.join(", ")) };
+    lines.extend([String::new(), format!("alarms: {alarms}")]);
+    lines.extend(survey.last_backup().map(|backup| format!("last backup: {backup}")));
+    lines.extend(survey.history_reach().map(|reach| format!("history: {reach}")));
+    lines.extend(survey.restorable().map(|restorable| format!("restorable: {restorable}")));
+    for (member, answer) in survey.answering() {
+        lines.extend(answer.wear().map(|wear| format!("wear of {}: {wear}", member.title())));
     }
-    out
+    lines
+}
+
+fn remedy(finding: &Finding, label: &str, width: usize) -> String {
+    let mut parts = finding.fix_parts.clone();
+    parts[0].insert_str(0, label);
+    fit::wrap(&parts.iter().map(String::as_str).collect::<Vec<_>>(), label.len(), width)
 }
 
 #[derive(Args, Debug)]
@@ -234,13 +238,11 @@ impl Doctor {
 
 fn findings_text(survey: &Survey, findings: &[Finding]) -> String {
     let mut out = String::new();
-    for (index, Finding { severity, what, why, fix, .. }) in findings.iter().enumerate() {
-        let _ = write!(
-            out,
-            "{}. {}: {what}\n   why: {why}\n   fix: {fix}\n\n",
-            index + 1,
-            severity.name()
-        );
+    let width = print::width();
+    for (number, finding @ Finding { severity, what, why, .. }) in (1..).zip(findings) {
+        let what = fit::wrap(&[&format!("{number}. {}: {what}", severity.name())], 3, width);
+        let why = fit::wrap(&[&format!("   why: {why}")], 8, width);
+        let _ = write!(out, "{what}\n{why}\n{}\n\n", remedy(finding, "   fix: ", width));
     }
     let answering = survey.answers().count();
     let _ = match findings.iter().filter(|it| it.severity != Severity::Advice).count() {

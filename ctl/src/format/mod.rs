@@ -11,6 +11,7 @@
 
 pub(crate) mod changes;
 mod fields;
+pub(crate) mod fit;
 mod json;
 mod listing;
 mod protobuf;

@@ -97,6 +97,8 @@ fn instructions(machine: &Machine, config: &Config) -> String {
     format!(
         "{local}:\n\n  export KVCTL_ENDPOINTS={endpoint} KVCTL_CACERT={ca} KVCTL_CERT={cert} \
          KVCTL_KEY={key}\n\nFor a certificate that can be revoked, run: kvctl cert issue NAME\n\n\
-         {restart_hint}"
+         The status page is at {}/status. For a browser, run: kvctl cert issue NAME --status-only\n\n\
+         {restart_hint}",
+        config.advertise_client_urls[0]
     )
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/health` | health as JSON; `?serializable=true` needs no other member, `?exclude=NOSPACE` |
 //! | `/livez`, `/readyz`, and their checks below them | the same as text; `?verbose`, `?exclude=check` |
-//! | `/status` | the cluster and its problems, for a browser |
+//! | `/status` | the cluster and its problems, for a browser, which is also sent there from `/` |
 //! | `/version`, `/debug/vars`, `/metrics` | version, state of the process, metrics |
 //! | `/debug/pprof/profile` | CPU profile, with `--enable-pprof` |
 //! | `/v3/...` | etcd's calls, except `RangeStream`, as JSON: [`crate::http::gateway`] |
@@ -22,19 +22,22 @@ use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::header::{ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, LOCATION,
+};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use tonic::body::Body;
 
 use crate::api::History;
 use crate::auth::Client;
+use crate::auth::devices::DeviceRecord;
 use crate::http::gateway;
 use crate::http::request_filter::RequestFilter;
 use crate::http::services::Services;
 use crate::net::connection::{ConnectionInfo, ServedProtocols};
 use crate::net::incoming::Incoming;
-use crate::net::page::{Answer, NOT_FOUND, TEXT, error, page, ready};
+use crate::net::page::{Answer, NOT_FOUND, TEXT, canonical_uri, error, page, ready};
 use crate::net::request_body::RequestBody;
 use crate::net::tls::Device;
 use crate::ops::monitor::Monitor;
@@ -71,12 +74,12 @@ impl Pages {
         }
         let (cors_headers, is_head) =
             (self.access.cors(request.headers()), request.method() == Method::HEAD);
+        if let Some(uri) = canonical_uri(request.uri()) {
+            *request.uri_mut() = uri;
+        }
         let response = match request.method() == Method::OPTIONS {
             true => ready(page(StatusCode::OK, TEXT, String::new())),
-            false => {
-                gateway::rename_old_path(&mut request);
-                self.route(services, request, info)
-            }
+            false => self.route(services, request, info),
         };
         Box::pin(async move {
             let mut response = response.await?;
@@ -101,7 +104,13 @@ impl Pages {
         if is_not_served {
             return ready(not_found());
         }
-        if let Err(refused) = services.check_device(&request) {
+        if path == "/" && is_read(request.method()) && accepts_html(request.headers()) {
+            let mut response = page(StatusCode::SEE_OTHER, TEXT, String::new());
+            response.headers_mut().insert(LOCATION, HeaderValue::from_static("status"));
+            return ready(response);
+        }
+        if let Err(refused) = services.check_device(&request, |_| DeviceRecord::permits_page(path))
+        {
             return ready(error(StatusCode::FORBIDDEN, format!("{}\n", refused.message())));
         }
         if self.gateway && path.starts_with("/v3/") {
@@ -149,6 +158,11 @@ impl Pages {
         };
         ready(if is_read(request.method()) { response } else { method_not_allowed() })
     }
+}
+
+/// True for a browser. Other clients get etcd's response at `/`.
+fn accepts_html(headers: &HeaderMap) -> bool {
+    headers.get(ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"))
 }
 
 fn is_read(method: &Method) -> bool {

@@ -25,23 +25,27 @@ pub(super) fn bar(name: &str, share: f64, text: &str) -> Markup {
     }
 }
 
-/// Returns a chart of the last hour, from 0 to its highest value. The newest value is at the right end.
-pub(super) fn chart(name: &str, unit: &str, values: &[f32]) -> Markup {
-    let highest = values.iter().copied().fold(0.0, f32::max);
-    let number = |value: f32| format!("{value:.digits$}{unit}", digits = usize::from(value < 10.0));
-    let caption = match values.last() {
-        Some(0.0) => format!("idle, peak {}", number(highest)),
-        Some(newest) => format!("{}, peak {}", number(*newest), number(highest)),
-        None => "not measured yet".to_owned(),
-    };
+/// Returns a chart of the last hour with its scale. The newest value is at the right end.
+pub(super) fn chart(name: &str, caption: &str, unit: &str, values: &[f32]) -> Markup {
+    let top = round_up(values.iter().copied().fold(0.0, f32::max));
     html! {
         figure {
             figcaption { span { (name) } span { (caption) } }
-            svg viewBox=(format!("0 0 {SAMPLES_MAX} {HEIGHT}")) preserveAspectRatio="none" role="img" aria-label=(name) {
-                path d=(outline(values, highest)) {}
+            div.chart {
+                div.scale { span { (top) (unit) } span { "0" } }
+                svg viewBox=(format!("0 0 {SAMPLES_MAX} {HEIGHT}")) preserveAspectRatio="none" role="img" aria-label=(name) {
+                    path d=(outline(values, top)) {}
+                }
+                div.time { span { "an hour ago" } span { "now" } }
             }
         }
     }
+}
+
+/// Returns the next of 1, 2, 5, 10, 20 and so on.
+fn round_up(value: f32) -> f32 {
+    let mut steps = (0..10).flat_map(|power| [1.0, 2.0, 5.0].map(|it| it * 10_f32.powi(power)));
+    steps.find(|step| *step >= value).unwrap_or(value)
 }
 
 /// Returns the path of an area with one step for each value.
@@ -56,9 +60,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chart_ends_with_the_newest_value_and_is_as_high_as_its_peak() {
+    fn a_chart_ends_with_the_newest_value_and_has_a_scale() {
         assert_eq!(outline(&[0.0, 8.0, 2.0], 8.0), "M117 100V100h1V0h1V75h1V100");
         assert_eq!(outline(&[0.0], 0.0), "M119 100V100h1V100");
-        assert!(chart("Sync", " ms", &[25.4, 1.26]).into_string().contains("1.3 ms, peak 25 ms"));
+        let html = chart("Sync", "", " ms", &[25.0, 5.0]).into_string();
+        assert!(html.contains("<span>50 ms</span>") && html.contains("V50h1V90h1"), "{html}");
     }
 }

@@ -2,7 +2,7 @@
 
 use base::panics::lock;
 use base::text::{day, humanize_bytes, humanize_duration, printable};
-use client::health::{Member, MemberAnswer, Survey};
+use client::health::{Member, MemberAnswer, Survey, Wear};
 use maud::{Markup, html};
 
 use super::figures::{bar, chart};
@@ -22,14 +22,17 @@ pub(super) fn card(cluster: &ClusterSurvey, member: &Member, own: Option<&Member
         other => ("quiet", other),
     };
     let samples = cluster.activity.get(&member.id).into_iter().flatten();
-    let syncs: Vec<f32> = samples.map(|sample| sample.sync_milliseconds).collect();
+    let syncs: Vec<f32> = samples.map(|sample| sample.sync_p99_milliseconds).collect();
+    let sync_p99 = member.answer.as_ref().ok().and_then(|answer| answer.fsync_p99().ok());
+    let sync_p99 =
+        sync_p99.map_or("too few writes".to_owned(), |it| format!("{:.1} ms", it * 1000.0));
     html! {
         article.member.(class) {
             h3 { (member.title()) " " span.badge { (role) } }
             @match &member.answer {
                 Ok(answer) => {
                     (bars(answer))
-                    (chart("Sync time", " ms", &syncs))
+                    (chart("Sync time, p99", &sync_p99, " ms", &syncs))
                     (facts(survey, answer))
                 }
                 Err(unreachable) => {
@@ -55,21 +58,18 @@ fn silence(survey: &Survey, member: &Member, own: Option<&Member>) -> Markup {
 }
 
 fn bars(answer: &MemberAnswer) -> Markup {
-    let size = |bytes: f64| humanize_bytes(bytes as u64);
-    let of = |name, used: f64, all: f64| {
-        bar(name, used / all, &format!("{} of {}", size(used), size(all)))
+    let used_of = |name, used: f64, all: f64| {
+        let [used_text, all_text] = [used, all].map(|bytes| humanize_bytes(bytes as u64));
+        bar(name, used / all, &format!("{used_text} of {all_text}"))
     };
-    let (used, quota) = (answer.counted_bytes() as f64, answer.status.db_size_quota as f64);
+    let quota = answer.status.db_size_quota as f64;
     html! {
-        @if quota > 0.0 { (of("Quota", used, quota)) } @else { (bar("Quota", 0.0, &format!("{}, no limit", size(used)))) }
+        @if quota > 0.0 { (used_of("Quota used", answer.counted_bytes() as f64, quota)) }
         @if let Some(disk) = answer.disk().filter(|disk| disk.size > 0.0) {
-            (bar("Disk", 1.0 - disk.free / disk.size, &format!("{} free of {}", size(disk.free), size(disk.size))))
+            (used_of("Disk used", disk.size - disk.free, disk.size))
         }
-        @if let Some(wear) = answer.wear() {
-            @match wear.endurance {
-                Some(endurance) => (of("Wear", wear.written, endurance)),
-                None => (bar("Wear", 0.0, &format!("{}, no --card-tbw", size(wear.written)))),
-            }
+        @if let Some(Wear { written, endurance: Some(endurance), .. }) = answer.wear() {
+            (used_of("Card endurance used", written, endurance))
         }
     }
 }
@@ -77,9 +77,15 @@ fn bars(answer: &MemberAnswer) -> Markup {
 fn facts(survey: &Survey, answer: &MemberAnswer) -> Markup {
     let behind = survey.applied() - answer.status.raft_applied_index;
     let per_day = answer.wear().and_then(|wear| wear.per_day);
+    let unrated = answer.wear().filter(|wear| wear.endurance.is_none());
     let facts = [
         ("Log entries behind", answer.is_lagging.then(|| behind.to_string())),
-        ("Sync time (p99)", answer.fsync_p99().ok().map(|it| format!("{:.1} ms", it * 1000.0))),
+        (
+            "Data",
+            (answer.status.db_size_quota <= 0)
+                .then(|| humanize_bytes(answer.counted_bytes() as u64)),
+        ),
+        ("Written in all", unrated.map(|wear| humanize_bytes(wear.written as u64))),
         ("Written in a day", per_day.map(|bytes| humanize_bytes(bytes as u64))),
         ("Certificate ends", answer.certificate.as_ref().map(|it| day(it.ends))),
         ("Version of kvd", answer.kvd_version().map(printable)),

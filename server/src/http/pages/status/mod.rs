@@ -88,6 +88,8 @@ fn render(cluster: &ClusterSurvey, own_id: u64, changes: Option<Markup>) -> Mark
     // All members apply the same writes, and the one that has run longest knows most of them.
     let samples = cluster.activity.values().max_by_key(|samples| samples.len());
     let writes: Vec<f32> = samples.into_iter().flatten().map(|it| it.writes_per_second).collect();
+    let newest_writes =
+        writes.last().map_or("not measured yet".to_owned(), |it| format!("{it:.1}"));
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -107,7 +109,7 @@ fn render(cluster: &ClusterSurvey, own_id: u64, changes: Option<Markup>) -> Mark
                         @if let Some(restorable) = survey.restorable() { p { "restorable: " (restorable) } }
                         @if let Some(reach) = survey.history_reach() { p { "history: " (reach) } }
                     }
-                    (figures::chart("Writes a second", "", &writes))
+                    (figures::chart("Writes per second", &newest_writes, "", &writes))
                 }
                 @for problem in problems { (finding(problem)) }
                 h2 { "Members" }
@@ -116,7 +118,7 @@ fn render(cluster: &ClusterSurvey, own_id: u64, changes: Option<Markup>) -> Mark
                 @if !advice.is_empty() { h2 { "Advice" } @for it in advice { (finding(it)) } }
                 footer {
                     "As " (own.map(Member::title).unwrap_or_default()) " saw the cluster at " (utc(survey.now))
-                    ". Charts show the last hour. The page reloads every " (RELOAD_SECONDS) " seconds."
+                    ". The page reloads every " (RELOAD_SECONDS) " seconds."
                 }
             }
         }
