@@ -182,6 +182,9 @@ pub(crate) struct Kubernetes {
     /// Measure only kubectl apply and single requests
     #[arg(long)]
     pub(crate) quick: bool,
+    /// Measure only the requests that fail when one of three members does; needs strace
+    #[arg(long, conflicts_with = "quick")]
+    pub(crate) only_outages: bool,
     /// Parent of the data directories; decides the device that is measured
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     pub(crate) dir: PathBuf,

@@ -131,6 +131,10 @@ impl Servers<'_> {
         &self.cluster
     }
 
+    pub(crate) fn cluster_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
     pub(crate) fn follower(&self) -> Result<Endpoint> {
         self.endpoint((self.leader + 1) % self.cluster.member_indices().len())
     }
@@ -240,22 +244,6 @@ impl Servers<'_> {
             Ok((admin::first_read(&self.url(), RESTART_TIMEOUT)?, 1))
         })?;
         Ok(start.elapsed().as_secs_f64())
-    }
-
-    /// Kills the leader. If it is the only member, this starts it again and returns at once.
-    pub(crate) fn kill_leader(&mut self) -> Result<Instant> {
-        self.leader = admin::block_on(self.cluster.leader())?;
-        let killed = Instant::now();
-        self.cluster.kill(self.leader)?;
-        if self.cluster.running_members().is_empty() {
-            self.cluster.spawn(self.leader)?;
-        }
-        Ok(killed)
-    }
-
-    /// Starts the members that were killed, and waits until they are ready.
-    pub(crate) fn start_all(&mut self) -> Result<()> {
-        self.cluster.start_all()
     }
 
     /// Saves a snapshot. Returns the seconds that this took.

@@ -95,9 +95,8 @@ pub(crate) struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts the programs, and waits until the controller manager and the scheduler hold their
-    /// leases.
-    pub(crate) fn start(programs: &Path, store_flags: Vec<String>) -> Result<Self> {
+    /// Starts only the API server, and waits until it has made its namespaces.
+    pub(crate) fn without_controllers(programs: &Path, store_flags: Vec<String>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvbench-").tempdir_in(PARENT_DIR)?;
         let (programs, port) = (programs.canonicalize()?, free_port());
         let api = ApiClient::with_new_credentials(dir.path(), port)?;
@@ -105,6 +104,13 @@ impl ControlPlane {
         let mut plane = Self { children: Vec::new(), programs, dir, api_server_flags, api };
         plane.start_api_server()?;
         plane.wait_for("/api/v1/namespaces/kube-node-lease")?;
+        Ok(plane)
+    }
+
+    /// Starts the programs, and waits until the controller manager and the scheduler hold their
+    /// leases.
+    pub(crate) fn start(programs: &Path, store_flags: Vec<String>) -> Result<Self> {
+        let mut plane = Self::without_controllers(programs, store_flags)?;
         plane.spawn(CONTROLLER_MANAGER, &[CLIENT_FLAGS, CONTROLLER_MANAGER_FLAGS].concat())?;
         plane.spawn(SCHEDULER, CLIENT_FLAGS)?;
         for name in [CONTROLLER_MANAGER, SCHEDULER] {

@@ -2,6 +2,7 @@
 //!
 //! Each store runs once, with its default options and without TLS, on the cores of the control plane.
 
+mod outages;
 mod steps;
 mod store;
 
@@ -58,17 +59,17 @@ pub(crate) fn run(options: &cli::Kubernetes) -> Result<()> {
          Members: {members}; the costs are those of all together.{kine}\n",
         machine.date
     ))?;
-    for disk in &options.disks {
+    for disk in options.disks.iter().filter(|_| !options.only_outages) {
         let slow_disk = *disk == DiskSpeed::Slow;
         let title = if slow_disk { "syncs of 20 ms" } else { "plain disk" };
         let mut columns = Vec::new();
-        let mut add = |name, store: &mut dyn Store| {
+        let mut add = |name, store: &dyn Store| {
             print::progress(&format!("{title}: {name}"));
             columns.push((name, measure(store, &kubernetes, options).context(name)?));
             Ok(())
         };
         if let Some(kine) = &options.kine {
-            add("kine", &mut Kine::start(kine, &dir, slow_disk)?)?;
+            add("kine", &Kine::start(kine, &dir, slow_disk)?)?;
         }
         for program in [&etcd, &kvd] {
             let servers = ServerOptions { slow_disk, ..ServerOptions::new(members, false) };
@@ -76,10 +77,14 @@ pub(crate) fn run(options: &cli::Kubernetes) -> Result<()> {
         }
         print::result(&format!("\n{}", table(title, &columns).markdown()))?;
     }
+    if members >= outages::MEMBERS && !options.quick {
+        let table = outages::compare([&etcd, &kvd], &options.kubernetes)?;
+        print::result(&format!("\n{}", table.markdown()))?;
+    }
     print::result(&format!("\n{}\n", machine.summary(other_processes.cores()?)))
 }
 
-fn measure(store: &mut dyn Store, version: &str, options: &cli::Kubernetes) -> Result<Vec<Figure>> {
+fn measure(store: &dyn Store, version: &str, options: &cli::Kubernetes) -> Result<Vec<Figure>> {
     let mut plane = ControlPlane::start(&options.kubernetes, store.flags(version))?;
     let probe = store.probe()?;
     let mut figures = with_nodes(plane.api(), || {
@@ -96,7 +101,6 @@ fn measure(store: &mut dyn Store, version: &str, options: &cli::Kubernetes) -> R
         figures.push(steps::start_on_many_objects(&mut plane, store)?);
         let resident = probe.memory()?.resident as f64 / 1e6;
         figures.push(Figure::new("- memory of the store", resident, Unit::Megabytes));
-        figures.push(steps::leader_loss(plane.api(), store)?);
     }
     Ok(figures)
 }

@@ -1,10 +1,9 @@
 //! The steps that are timed, in their order.
 
-use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::store::Store;
@@ -33,14 +32,6 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 
 const STORED_OBJECTS: u32 = 30_000;
 const STORED_BYTES: usize = 1000;
-
-/// Elections take a random time, so the leader is killed several times.
-const KILLS: usize = 3;
-/// Time in which the API server connects to a server that is back.
-const RECONNECT_TIME: Duration = Duration::from_secs(3);
-/// Time between two attempts to write after the leader was killed, and the time for all of them.
-const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
@@ -167,31 +158,4 @@ pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store: &dyn Store)
         name(STORED_OBJECTS - 1)
     ))?;
     Ok(Figure::seconds("start of the API server on 30,000 objects", start.elapsed()))
-}
-
-pub(super) fn leader_loss(api: &ApiClient, store: &mut dyn Store) -> Result<Figure> {
-    let mut outages = Vec::new();
-    for _ in 0..KILLS {
-        store.wait_complete()?;
-        thread::sleep(RECONNECT_TIME);
-        outages.push(outage(api, store)?);
-    }
-    outages.sort();
-    Ok(Figure::seconds("no writes after the leader is killed, median", outages[KILLS / 2]))
-}
-
-/// Kills the leader, and waits for a write. An attempt may wait for the dead member, so each has its own thread.
-fn outage(api: &ApiClient, store: &mut dyn Store) -> Result<Duration> {
-    let object = json!({"metadata": {"generateName": "written-"}});
-    let write = || api.post(&format!("{NAMESPACE}/configmaps?timeout=2s"), &object);
-    write()?;
-    let (killed, outage) = (store.kill_leader()?, OnceLock::new());
-    thread::scope(|scope| {
-        while outage.get().is_none() {
-            ensure!(killed.elapsed() < OUTAGE_MAX, "no write succeeds after the leader was killed");
-            scope.spawn(|| write().map(|_| outage.get_or_init(|| killed.elapsed())));
-            thread::sleep(WRITE_INTERVAL);
-        }
-        Ok(*outage.wait())
-    })
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use harness::free_port;
@@ -27,12 +27,6 @@ pub(super) trait Store {
     fn concurrent_writes(&self) -> usize;
 
     fn probe(&self) -> Result<Probe>;
-
-    /// Kills the leader, and returns when that was. A single server is started again at once.
-    fn kill_leader(&mut self) -> Result<Instant>;
-
-    /// Starts the servers that do not run, and waits until they answer.
-    fn wait_complete(&mut self) -> Result<()>;
 }
 
 impl Store for Servers<'_> {
@@ -51,20 +45,11 @@ impl Store for Servers<'_> {
     fn probe(&self) -> Result<Probe> {
         self.probe()
     }
-
-    fn kill_leader(&mut self) -> Result<Instant> {
-        self.kill_leader()
-    }
-
-    fn wait_complete(&mut self) -> Result<()> {
-        self.start_all()
-    }
 }
 
 /// kine with SQLite, on a new directory. Dropping this kills it.
 pub(super) struct Kine {
     child: ChildGuard,
-    command: Command,
     address: String,
     dir: TempDir,
 }
@@ -82,8 +67,8 @@ impl Kine {
         command.arg(&address).current_dir(&dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = ChildGuard(command.spawn().context("start kine")?);
-        let mut kine = Self { child, command, address, dir };
-        kine.wait_complete()?;
+        let kine = Self { child, address, dir };
+        admin::first_read(&kine.url(), START_TIMEOUT)?;
         Ok(kine)
     }
 }
@@ -109,17 +94,5 @@ impl Store for Kine {
 
     fn probe(&self) -> Result<Probe> {
         Probe::new(vec![Process::new(self.child.0.id())], Some(self.dir.path()))
-    }
-
-    fn kill_leader(&mut self) -> Result<Instant> {
-        let killed = Instant::now();
-        self.child.0.kill()?;
-        self.child.0.wait()?;
-        self.child = ChildGuard(self.command.spawn().context("start kine")?);
-        Ok(killed)
-    }
-
-    fn wait_complete(&mut self) -> Result<()> {
-        admin::first_read(&self.url(), START_TIMEOUT)
     }
 }

@@ -85,6 +85,7 @@ fn measure(row: Row, servers: &mut Servers<'_>, size: &RunSize) -> Result<Figure
         Row::ClusterTlsPut1 => new(Put).value_bytes(1024).clients(1, 1),
         Row::ClusterTlsPut1000 => new(Put).value_bytes(1024).clients(1000, 100),
         Row::ClusterTlsRange1000 => new(Range).keys(1).value_bytes(1024).clients(1000, 100),
+        Row::ClusterLone => return requests::lone(servers, size),
         Row::LargeReads => return requests::large_reads(servers, size),
         Row::SlowDisk => return requests::slow_disk(servers, size),
         Row::Kubernetes | Row::ClusterKubernetes => return kubernetes::mix(servers, size),
@@ -99,11 +100,7 @@ fn measure(row: Row, servers: &mut Servers<'_>, size: &RunSize) -> Result<Figure
         Row::Defragment => return bulk::defragment(servers, size),
         Row::Snapshots => return bulk::snapshots(servers, size),
         Row::Idle => {
-            let wait = || {
-                std::thread::sleep(size.idle);
-                Ok(((), size.idle.as_secs()))
-            };
-            servers.cpu_per("idle second", wait)?;
+            requests::idle_cpu(servers, size)?;
             return Ok(vec![("rss", servers.resident_mb()?)]);
         }
         Row::Wear => bail!("the row wear measures the disk; run it with `kvbench compare`"),

@@ -61,6 +61,8 @@ pub(crate) enum Row {
     /// Put 256 B to several members, 1 client at the leader
     #[value(name = "cluster-put-1")]
     ClusterPut1,
+    /// The load of a control plane on several members: none, then one request of 1 KiB at a time
+    ClusterLone,
     /// Put 256 B to several members, 100 clients at the leader
     #[value(name = "cluster-put-100")]
     ClusterPut100,

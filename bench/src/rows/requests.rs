@@ -119,3 +119,29 @@ pub(super) fn slow_disk(servers: &Servers<'_>, size: &RunSize) -> Result<Figures
         ("read-p99", all_stats[reads].latencies().p99),
     ])
 }
+
+/// Returns the microseconds of CPU time that all members use in a second without requests.
+pub(super) fn idle_cpu(servers: &Servers<'_>, size: &RunSize) -> Result<f64> {
+    let wait = || {
+        std::thread::sleep(size.idle);
+        Ok(((), size.idle.as_secs()))
+    };
+    Ok(servers.cpu_per("idle second", wait)?.1)
+}
+
+pub(super) fn lone(servers: &Servers<'_>, size: &RunSize) -> Result<Figures> {
+    let lone = |kind| Scenario::new(kind).keys(100).value_bytes(1024).clients(1, 1);
+    let (leader, follower) = (servers.leader()?, servers.follower()?);
+    lone(Kind::Range).fill(&leader)?;
+    std::thread::sleep(size.settle_time);
+    let mut figures = vec![("idle", idle_cpu(servers, size)?)];
+    for (id, kind, server) in [
+        ("leader-put", Kind::Put, &leader),
+        ("follower-put", Kind::Put, &follower),
+        ("leader-read", Kind::Range, &leader),
+        ("follower-read", Kind::Range, &follower),
+    ] {
+        figures.push((id, measure(&mut lone(kind).connect(server)?, id, servers, size)?.cpu));
+    }
+    Ok(figures)
+}
