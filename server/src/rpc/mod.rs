@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::table::RPCS;
 
-#[cfg(test)]
-mod old_lists;
-
 #[derive(Debug)]
 pub struct Rpc {
     pub path: &'static str,
