@@ -1,20 +1,31 @@
 //! Data directory of a stopped etcd: its database, and what its log has beyond that.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use prost::Message;
 use proto::internal::Command;
-use store::cluster::{InitialMember, InitialMembers, Url};
+use store::datadir::Identity;
 use store::engine::{Engine, SledEngine, SledOptions};
 use store::mvcc::{ApplyInput, Member, Store, StoreOptions};
 use store::snapshot::{self, Snapshot};
 use store::{Fatal, LogId};
 
-use crate::log::{self, Entry};
+use crate::log::{self, Keep};
+use crate::membership::{apply_changes, apply_changes_to_ids};
 use crate::requests::{command_of, needs_space};
 use crate::{Database, Error, SourceData, check_free_space, raft_snapshot};
+
+/// What Raft knows of a member, including the entries that it has not applied.
+pub struct RaftState {
+    pub identity: Identity,
+    pub term: u64,
+    /// The end of its log.
+    pub last: LogId,
+    /// A member that has just joined, or was removed, is not among them. One that has never started may lack
+    /// its name and URLs.
+    pub members: Vec<Member>,
+}
 
 pub struct DataDir {
     database: Database,
@@ -47,42 +58,45 @@ impl DataDir {
         self.database.snapshot.members()
     }
 
-    /// Returns the cluster of this member, with its IDs, if it has no other members. `fallback`
-    /// supplies the name and the URLs if etcd was killed before it had written them.
-    ///
     /// # Errors
-    /// If the cluster has other members, or the log cannot be read.
-    pub fn cluster_of_one(&self, fallback: InitialMember) -> Result<InitialMembers, Error> {
-        let tail = log::read_after(&self.wal, self.applied())?;
+    /// If the log cannot be read.
+    pub fn raft_state(&self) -> Result<RaftState, Error> {
+        let applied = self.database.snapshot.state().applied;
+        let tail = log::read_after(&self.wal, applied.index, Keep::MembershipChanges)?;
         let Some(identity) = tail.identity else {
             let reason = "has no record of its member; use a snapshot instead";
             return Err(Error::Unusable(format!("the log {} {reason}", self.wal.display())));
         };
-        let members = self.members();
-        let mut ids: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
-        tail.entries.iter().for_each(|entry| apply_conf_change(&mut ids, entry));
-        ids.insert(identity.member);
-        // After a restore by etcd 3.4, the database also has the members of the snapshot's cluster.
-        if ids.len() > 1 && self.raft_members() != Some([identity.member].into()) {
-            return Err(Error::SeveralMembers(ids.len()));
+        let mut members: BTreeMap<_, _> =
+            self.members().into_iter().map(|it| (it.id, it)).collect();
+        apply_changes(&mut members, &tail.entries);
+        // After a restore by etcd 3.4, the database has the members of the snapshot's cluster.
+        if let Some(of_raft) = self.raft_members(&members) {
+            members = of_raft;
         }
-        let listed = members.iter().find(|member| member.id == identity.member);
-        let listed = listed.and_then(|member| {
-            let urls = member.peer_urls.iter().map(|url| Url::parse(url).ok());
-            let peer_urls: Vec<Url> = urls.collect::<Option<_>>()?;
-            let is_complete = !peer_urls.is_empty() && !member.name.is_empty();
-            is_complete.then(|| InitialMember { name: member.name.clone(), peer_urls })
-        });
-        let members = [(identity.member, listed.unwrap_or(fallback))].into();
-        Ok(InitialMembers { cluster_id: identity.cluster, members })
+        // etcd may apply a committed entry before it has written it to its own log.
+        let last = match applied.index > tail.last.index {
+            true => LogId { term: applied.term.max(tail.last.term), index: applied.index },
+            false => tail.last,
+        };
+        let (term, members) = (tail.term.max(last.term), members.into_values().collect());
+        Ok(RaftState { identity, term, last, members })
     }
 
-    /// Returns the members according to the Raft snapshot and the log, if both can be read.
-    fn raft_members(&self) -> Option<BTreeSet<u64>> {
+    /// Returns the members according to the Raft snapshot and the log, if both can be read. The snapshot
+    /// has only their IDs, so the rest is taken from `listed`.
+    fn raft_members(&self, listed: &BTreeMap<u64, Member>) -> Option<BTreeMap<u64, Member>> {
         let (index, mut ids) = raft_snapshot::newest_membership(&self.snap)?;
-        let entries = log::read_after(&self.wal, index).ok()?.entries;
-        entries.iter().for_each(|entry| apply_conf_change(&mut ids, entry));
-        Some(ids)
+        let entries = log::read_after(&self.wal, index, Keep::MembershipChanges).ok()?.entries;
+        // The log also has the additions that etcd has rejected. Those are not listed.
+        apply_changes_to_ids(&mut ids, &entries, |id| listed.contains_key(&id));
+        let member = |id| listed.get(&id).cloned().unwrap_or(Member { id, ..Member::default() });
+        Some(ids.into_iter().map(|id| (id, member(id))).collect())
+    }
+
+    /// Returns the approximate size of the data as a snapshot file.
+    pub fn bytes(&self) -> Result<u64, Error> {
+        Ok(self.database.snapshot.packed_bytes()?)
     }
 
     fn applied(&self) -> u64 {
@@ -92,13 +106,15 @@ impl DataDir {
     /// Reads the data. Temporary files go into the folder `scratch`.
     pub fn read(self, scratch: &Path) -> Result<SourceData, Error> {
         let mut commands = Vec::new();
-        for entry in log::read_after(&self.wal, self.applied())?.entries {
+        let tail = log::read_after(&self.wal, self.applied(), Keep::All)?;
+        let term = tail.term.max(tail.last.term);
+        for entry in tail.entries {
             if let Some(command) = command_of(&entry)? {
                 commands.push((LogId { term: entry.term, index: entry.index }, command));
             }
         }
         if commands.is_empty() {
-            return self.database.into_data();
+            return self.database.into_data().map(|data| SourceData { term, ..data });
         }
         let Database { snapshot, lock } = self.database;
         check_free_space(scratch, snapshot.packed_bytes()?)?;
@@ -107,6 +123,7 @@ impl DataDir {
         Ok(SourceData {
             rows: Box::new(store.snapshot_source()),
             revision: store.revision(),
+            term,
             bytes: sizes.live_bytes + sizes.history_bytes,
             lock: Some(Box::new(lock)),
         })
@@ -122,33 +139,6 @@ fn received_database(snap: &Path, applied: u64) -> Option<PathBuf> {
         (index > applied).then(|| (index, entry.path()))
     });
     files.max().map(|(_, path)| path)
-}
-
-/// A change of the membership in the log.
-#[derive(Clone, PartialEq, Message)]
-struct ConfChange {
-    #[prost(int32, tag = "2")]
-    kind: i32,
-    #[prost(uint64, tag = "3")]
-    member: u64,
-}
-
-/// Kind of the entries with a [`ConfChange`].
-const ENTRY_CONF_CHANGE: i32 = 1;
-const ADD_VOTER: i32 = 0;
-const REMOVE: i32 = 1;
-const ADD_LEARNER: i32 = 3;
-
-fn apply_conf_change(members: &mut BTreeSet<u64>, entry: &Entry) {
-    if entry.kind != ENTRY_CONF_CHANGE {
-        return;
-    }
-    let Ok(change) = ConfChange::decode(entry.data.clone()) else { return };
-    match change.kind {
-        ADD_VOTER | ADD_LEARNER => drop(members.insert(change.member)),
-        REMOVE => drop(members.remove(&change.member)),
-        _ => {}
-    }
 }
 
 fn replay(

@@ -50,7 +50,14 @@ impl Database {
     pub fn into_data(self) -> Result<SourceData, Error> {
         let Self { snapshot, lock } = self;
         let (revision, bytes) = (snapshot.revision()?, snapshot.packed_bytes()?);
-        Ok(SourceData { rows: Box::new(snapshot), revision, bytes, lock: Some(Box::new(lock)) })
+        let term = snapshot.state().applied.term;
+        Ok(SourceData {
+            rows: Box::new(snapshot),
+            revision,
+            term,
+            bytes,
+            lock: Some(Box::new(lock)),
+        })
     }
 }
 

@@ -8,6 +8,7 @@ mod data_dir;
 mod database;
 mod enclosing_dir;
 mod log;
+mod membership;
 mod raft_snapshot;
 mod requests;
 
@@ -26,7 +27,7 @@ use store::engine::SledOptions;
 use store::mvcc::{Store, StoreOptions};
 use store::snapshot::{Source, WithNewMembership};
 
-pub use data_dir::DataDir;
+pub use data_dir::{DataDir, RaftState};
 pub use database::Database;
 pub use enclosing_dir::dir_around;
 
@@ -45,9 +46,6 @@ pub enum Error {
     InUse(String),
     #[error("{0}")]
     NoSpace(String),
-    /// The cluster has this number of members.
-    #[error("its cluster has {0} members")]
-    SeveralMembers(usize),
     #[error("{0}")]
     Unusable(String),
 }
@@ -56,14 +54,16 @@ pub enum Error {
 pub struct SourceData {
     pub rows: Box<dyn Source>,
     pub revision: i64,
+    /// The highest Raft term that the source is known to have reached, or 0.
+    pub term: u64,
     /// Approximate size as a snapshot file.
     pub bytes: u64,
     /// Keeps other processes from changing the data.
     pub lock: Option<Box<dyn Any>>,
 }
 
-/// Fills a data directory with the data of `source`, for a member of the given cluster. Returns
-/// `None` if `progress` ended the work.
+/// Fills a data directory with the data of `source`, for a member of the given cluster, which
+/// continues in `term`. Returns `None` if `progress` ended the work.
 ///
 /// # Errors
 /// If the disk fails, or if no member could start with the data.
@@ -71,6 +71,7 @@ pub fn fill(
     dir: &DataDirBuilder,
     source: &dyn Source,
     members: &InitialMembers,
+    term: u64,
     progress: &mut dyn FnMut(InitProgress) -> ControlFlow<()>,
 ) -> Result<Option<Arc<Store>>, Fatal> {
     let options = boot::Options {
@@ -78,7 +79,12 @@ pub fn fill(
         engine: SledOptions::default(),
         stall: STALL_TIMEOUT,
     };
-    init_from_source(dir, &WithNewMembership::new(source, members), &options, progress)
+    init_from_source(
+        dir,
+        &WithNewMembership::new(source, members).in_term(term),
+        &options,
+        progress,
+    )
 }
 
 /// Returns the space that a data directory needs for data of this size: the snapshot file, the

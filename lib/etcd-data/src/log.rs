@@ -14,15 +14,17 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use prost::Message;
 
-use store::Fatal;
 use store::datadir::Identity;
+use store::{Fatal, LogId};
 
 use crate::Error;
 
 /// Kinds of records that are used here.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
+const HARD_STATE: i64 = 3;
 const CRC: i64 = 4;
+const SNAPSHOT: i64 = 5;
 const LENGTH_FIELD_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
 
@@ -59,21 +61,48 @@ struct Metadata {
     cluster: u64,
 }
 
-/// The entries of a log after a given index, and the member that wrote them.
-#[derive(Debug)]
+#[derive(Clone, PartialEq, Message)]
+struct HardState {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+}
+
+/// The last entry of a snapshot that the member has made or received.
+#[derive(Clone, PartialEq, Message)]
+struct SnapshotMark {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+}
+
+/// The entries of a log after a given index, and the state of the member that wrote them.
+#[derive(Debug, Default)]
 pub(crate) struct LogTail {
     pub(crate) entries: Vec<Entry>,
     pub(crate) identity: Option<Identity>,
+    /// The member's current term.
+    pub(crate) term: u64,
+    /// The end of the whole log.
+    pub(crate) last: LogId,
+}
+
+/// The entries whose data is kept. The others are returned without it, which spares their memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keep {
+    All,
+    MembershipChanges,
 }
 
 /// Returns all entries after `applied`, also those that the log has not recorded as committed:
 /// clients may have been answered before that.
-pub(crate) fn read_after(dir: &Path, applied: u64) -> Result<LogTail, Error> {
+pub(crate) fn read_after(dir: &Path, applied: u64, keep: Keep) -> Result<LogTail, Error> {
     let files = files(dir)?;
     // All later files are read, too: an entry that replaced another one may be in a later file than
     // its index suggests.
-    let first = files.iter().rposition(|(_, first, _)| *first <= applied + 1);
-    let Some(first) = first else {
+    let begins_by = |index: u64| files.iter().rposition(|(_, first, _)| *first <= index);
+    // The entry `applied` itself is read if possible, because the log may end there.
+    let Some(first) = begins_by(applied).or_else(|| begins_by(applied + 1)) else {
         let reason = match files.first() {
             Some((_, first, _)) => format!("begins with entry {first}, its database ends before"),
             None => "has no .wal file".to_owned(),
@@ -84,7 +113,13 @@ pub(crate) fn read_after(dir: &Path, applied: u64) -> Result<LogTail, Error> {
         );
         return Err(Error::Unusable(message));
     };
-    let mut reader = EntryReader { after: applied, entries: Vec::new(), identity: None, crc: None };
+    let mut reader = EntryReader {
+        after: applied,
+        keep,
+        tail: LogTail::default(),
+        snapshot: LogId::default(),
+        crc: None,
+    };
     for (position, (_, _, path)) in files.iter().enumerate().skip(first) {
         let bytes = fs::read(path).map_err(|error| Fatal::io("read", path, error))?;
         let result = reader.read(Bytes::from(bytes), position + 1 == files.len());
@@ -97,7 +132,13 @@ pub(crate) fn read_after(dir: &Path, applied: u64) -> Result<LogTail, Error> {
             Error::Unusable(message)
         })?;
     }
-    Ok(LogTail { entries: reader.entries, identity: reader.identity })
+    let EntryReader { mut tail, snapshot, .. } = reader;
+    // A snapshot from the leader supersedes the entries of earlier terms that follow it.
+    tail.entries.retain(|entry| entry.index <= snapshot.index || entry.term >= snapshot.term);
+    if (snapshot.term, snapshot.index) > (tail.last.term, tail.last.index) {
+        tail.last = snapshot;
+    }
+    Ok(tail)
 }
 
 /// Returns the sequence number, first index and path of each file, in order.
@@ -123,8 +164,9 @@ fn files(dir: &Path) -> Result<Vec<(u64, u64, PathBuf)>, Error> {
 
 struct EntryReader {
     after: u64,
-    entries: Vec<Entry>,
-    identity: Option<Identity>,
+    keep: Keep,
+    tail: LogTail,
+    snapshot: LogId,
     /// Checksum of all data so far; `None` before the first record.
     crc: Option<u32>,
 }
@@ -174,26 +216,44 @@ impl EntryReader {
             return Err("the checksum does not match".into());
         }
         self.crc = Some(crc);
-        if record.kind == METADATA {
-            let Metadata { member, cluster } =
-                Metadata::decode(record.data).map_err(|_| "the metadata is malformed")?;
-            self.identity = Some(Identity { cluster, member });
-            return Ok(());
+        let malformed = |_| "a record is malformed".to_owned();
+        match record.kind {
+            METADATA => {
+                let Metadata { member, cluster } =
+                    Metadata::decode(record.data).map_err(malformed)?;
+                self.tail.identity = Some(Identity { cluster, member });
+            }
+            HARD_STATE => self.tail.term = HardState::decode(record.data).map_err(malformed)?.term,
+            SNAPSHOT => {
+                let SnapshotMark { index, term } =
+                    SnapshotMark::decode(record.data).map_err(malformed)?;
+                if index > self.snapshot.index {
+                    self.snapshot = LogId { term, index };
+                }
+            }
+            ENTRY => self.add_entry(Entry::decode(record.data).map_err(malformed)?)?,
+            _ => {}
         }
-        if record.kind != ENTRY {
-            return Ok(());
-        }
-        let entry = Entry::decode(record.data).map_err(|_| "an entry is malformed".to_owned())?;
-        // An entry replaces the one with the same index, and all after it.
+        Ok(())
+    }
+
+    /// An entry replaces the one with the same index, and all after it.
+    fn add_entry(&mut self, mut entry: Entry) -> Result<(), String> {
+        self.tail.last = LogId { term: entry.term, index: entry.index };
+        let entries = &mut self.tail.entries;
         let Some(position) = entry.index.checked_sub(self.after + 1) else {
-            self.entries.clear();
+            entries.clear();
             return Ok(());
         };
-        self.entries.truncate(usize::try_from(position).unwrap_or(usize::MAX));
-        if self.entries.len() as u64 != position {
+        entries.truncate(usize::try_from(position).unwrap_or(usize::MAX));
+        if entries.len() as u64 != position {
             return Err(format!("entry {} follows a gap", entry.index));
         }
-        self.entries.push(entry);
+        if self.keep == Keep::MembershipChanges {
+            // The data is a slice of the whole file, and would keep that in memory.
+            entry.data = Bytes::copy_from_slice(if entry.kind == 0 { &[] } else { &entry.data });
+        }
+        entries.push(entry);
         Ok(())
     }
 }
@@ -242,9 +302,28 @@ mod tests {
     }
 
     fn read(dir: &Path, applied: u64) -> Result<Vec<(u64, u64)>, String> {
-        let tail = read_after(dir, applied).map_err(|error| error.to_string())?;
+        let tail = read_after(dir, applied, Keep::All).map_err(|error| error.to_string())?;
         assert_eq!(tail.identity, Some(Identity { cluster: 0xc1, member: 0x3e }));
         Ok(tail.entries.iter().map(|entry| (entry.term, entry.index)).collect())
+    }
+
+    #[test]
+    fn the_log_ends_with_its_last_entry_or_with_a_newer_snapshot() {
+        let end = |snapshot: LogId, applied: u64| {
+            let (mut bytes, crc) = file(0, &[(1, 1), (2, 2), (2, 3), (2, 4)]);
+            let data = SnapshotMark { index: snapshot.index, term: snapshot.term }.encode_to_vec();
+            let crc = crc32c::crc32c_append(crc, &data);
+            let record = Record { kind: SNAPSHOT, crc, data: data.into() }.encode_to_vec();
+            bytes.extend((record.len() as u64).to_le_bytes().into_iter().chain(record));
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("0000000000000000-0000000000000000.wal"), bytes).unwrap();
+            let tail = read_after(dir.path(), applied, Keep::All).unwrap();
+            (tail.last.term, tail.last.index, tail.entries.len())
+        };
+        assert_eq!(end(LogId { term: 2, index: 2 }, 2), (2, 4, 2), "its own snapshot");
+        assert_eq!(end(LogId { term: 2, index: 2 }, 4), (2, 4, 0), "everything is applied");
+        assert_eq!(end(LogId { term: 2, index: 9 }, 9), (2, 9, 0), "it had fallen behind");
+        assert_eq!(end(LogId { term: 3, index: 3 }, 3), (3, 3, 0), "it was a deposed leader");
     }
 
     #[test]

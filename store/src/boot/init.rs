@@ -9,12 +9,12 @@ use proto::internal::Vote;
 
 use super::rebuild::{self, EngineContent};
 use super::{Options, StatePaths, open};
-use crate::Fatal;
 use crate::datadir::DataDirBuilder;
 use crate::disk::RealDisk;
 use crate::mvcc::Store;
-use crate::snapshot::{self, Checksum, INITIAL_LOG_ID, Snapshot, Source, WithNewMembership};
+use crate::snapshot::{self, Checksum, Snapshot, Source, WithNewMembership};
 use crate::wal::{Wal, WalOptions};
+use crate::{Fatal, LogId};
 
 /// Progress of [`init_from_source`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,31 +39,40 @@ pub fn init_from_source(
     options: &Options,
     progress: &mut dyn FnMut(InitProgress) -> ControlFlow<()>,
 ) -> Result<Option<Arc<Store>>, Fatal> {
-    let paths = StatePaths::of(dir);
-    let path = paths.snap.join(snapshot::file_name(INITIAL_LOG_ID));
+    let (paths, first) = (StatePaths::of(dir), data.first_entry());
+    let path = paths.snap.join(snapshot::file_name(first));
     let mut save = |bytes| progress(InitProgress::Saved(bytes));
     if snapshot::save(data as &dyn Source, &path, &mut save)?.is_none() {
         return Ok(None);
     }
-    begin_log(dir)?;
+    begin_log(dir, Some(first), first.term)?;
     if progress(InitProgress::Loading).is_break() {
         return Ok(None);
     }
     let written = Snapshot::open(&path, Checksum::Verify)?;
     let content = Some(EngineContent::Snapshot(&written));
     rebuild::replace(&paths, content, options, rebuild::REPLACED_EXTENSION)?;
-    let (store, _) = open(&paths, Some(INITIAL_LOG_ID), options)?;
+    let (store, _) = open(&paths, Some(first), options)?;
     Ok(Some(store))
 }
 
-/// Creates a log that ends at the snapshot file's entry, with all entries purged.
-fn begin_log(dir: &DataDirBuilder) -> Result<(), Fatal> {
+/// Initializes a data directory without data, for a member that will get it from its leader.
+///
+/// # Errors
+/// If the disk fails.
+pub fn init_empty(dir: &DataDirBuilder, term: u64) -> Result<(), Fatal> {
+    begin_log(dir, None, term)
+}
+
+/// Creates a log without entries that continues after `purged`.
+fn begin_log(dir: &DataDirBuilder, purged: Option<LogId>, term: u64) -> Result<(), Fatal> {
     let path = dir.wal();
     let (log, _) = Wal::open(Arc::new(RealDisk), &path, WalOptions::new(|_| {}))?;
-    log.purge(INITIAL_LOG_ID);
-    // A vote for member 0 in the term of the initial entry, so that the first election uses a later
-    // term.
-    let vote = Vote { term: INITIAL_LOG_ID.term, member_id: 0, committed: false };
+    if let Some(purged) = purged {
+        log.purge(purged);
+    }
+    // A vote for member 0, so that the first election uses a later term.
+    let vote = Vote { term, member_id: 0, committed: false };
     let (done, written) = mpsc::channel();
     let completion = Box::new(move |result| {
         let _ = done.send(result);

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 pub use adopt::adopt_snapshot;
 use attempts::OpenAttempts;
-pub use init::{InitProgress, init_from_source};
+pub use init::{InitProgress, init_empty, init_from_source};
 pub use install::Installation;
 use rebuild::EngineContent;
 pub use rebuild::needs_space_of_engine;

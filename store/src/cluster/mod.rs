@@ -7,7 +7,7 @@
 pub mod ids;
 mod url;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::internal;
 
@@ -135,6 +135,8 @@ pub fn targets(urls: &[Url]) -> Vec<base::addresses::Target<'_>> {
 pub struct InitialMembers {
     pub cluster_id: u64,
     pub members: BTreeMap<u64, InitialMember>,
+    /// Those of the members that do not vote.
+    pub learners: BTreeSet<u64>,
 }
 
 impl InitialMembers {
@@ -142,10 +144,10 @@ impl InitialMembers {
         let id = |member: &InitialMember| ids::member_id(&member.peer_urls, token);
         let members: BTreeMap<u64, InitialMember> =
             list.iter().map(|member| (id(member), member.clone())).collect();
-        Self { cluster_id: ids::cluster_id(members.keys().copied()), members }
+        let cluster_id = ids::cluster_id(members.keys().copied());
+        Self { cluster_id, members, learners: BTreeSet::new() }
     }
 
-    /// The initial membership: all members are voters.
     pub fn membership(&self) -> internal::Membership {
         let node = |(id, member): (&u64, &InitialMember)| internal::MemberNode {
             id: *id,
@@ -153,7 +155,7 @@ impl InitialMembers {
             name: member.name.clone(),
             to_vote: false,
         };
-        let ids = self.members.keys().copied().collect();
+        let ids = self.members.keys().copied().filter(|id| !self.learners.contains(id)).collect();
         internal::Membership {
             configs: vec![internal::VoterSet { ids }],
             nodes: self.members.iter().map(node).collect(),

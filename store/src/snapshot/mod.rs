@@ -30,8 +30,7 @@ pub use save::{
     unfinished_name,
 };
 pub use source::{
-    Change, INITIAL_LOG_ID, RESTORE_REVISION_BUMP, Source, State, WithBumpedRevision,
-    WithNewMembership,
+    Change, RESTORE_REVISION_BUMP, Source, State, WithBumpedRevision, WithNewMembership,
 };
 pub use status::Status;
 pub use stream::SnapshotStream;

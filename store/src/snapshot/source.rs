@@ -48,9 +48,6 @@ pub trait Source {
     fn changes(&self, visit: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>) -> Result<(), Fatal>;
 }
 
-/// First log entry of a cluster that is created from other data.
-pub const INITIAL_LOG_ID: LogId = LogId { term: 1, index: 1 };
-
 /// More revisions than are written between a snapshot and its restoration: enough for 1,000
 /// revisions a second for eleven days.
 pub const RESTORE_REVISION_BUMP: u64 = 1_000_000_000;
@@ -63,11 +60,23 @@ const CLUSTER_TABLES: [&str; 4] = [buckets::MEMBERS, "members_removed", "cluster
 pub struct WithNewMembership<'a> {
     source: &'a dyn Source,
     initial_members: &'a InitialMembers,
+    first_entry: LogId,
 }
 
 impl<'a> WithNewMembership<'a> {
     pub fn new(source: &'a dyn Source, initial_members: &'a InitialMembers) -> Self {
-        Self { source, initial_members }
+        Self { source, initial_members, first_entry: LogId { term: 1, index: 1 } }
+    }
+
+    /// Continues the term of the source's cluster, whose ID the new one may have. Clients such as
+    /// Patroni distrust a member that answers with a lower term than they have seen.
+    #[must_use]
+    pub fn in_term(self, term: u64) -> Self {
+        Self { first_entry: LogId { term: term.max(1), index: 1 }, ..self }
+    }
+
+    pub fn first_entry(&self) -> LogId {
+        self.first_entry
     }
 }
 
@@ -81,12 +90,13 @@ impl Source for WithNewMembership<'_> {
             id: *id,
             name: member.name.clone(),
             peer_urls: member.peer_urls.iter().map(Url::to_string).collect(),
+            is_learner: self.initial_members.learners.contains(id),
             ..Member::default()
         };
         let members: Vec<Member> = self.initial_members.members.iter().map(member).collect();
         state.tables.insert(buckets::MEMBERS.into(), buckets::encode_members(&members));
-        let membership = Some((INITIAL_LOG_ID, self.initial_members.membership()));
-        State { applied: INITIAL_LOG_ID, membership, ..state }
+        let membership = Some((self.first_entry, self.initial_members.membership()));
+        State { applied: self.first_entry, membership, ..state }
     }
 
     fn changes(&self, visit: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>) -> Result<(), Fatal> {

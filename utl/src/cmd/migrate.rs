@@ -17,6 +17,8 @@ use crate::failure::{Exit, Failure};
 use crate::print;
 use crate::source::{DataSource, EndpointArgs};
 
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+
 /// Creates data directories of kvd from the data of etcd, k3s or a kvd whose cluster is lost
 ///
 /// Keys with their whole history, leases, users, roles and alarms are kept, and so are the
@@ -54,6 +56,10 @@ pub(crate) struct Migrate {
     /// Folder of that etcd's WAL, if it was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    /// Quota that kvd will run with, for a warning if the data exceeds it [default: 2 GiB]
+    #[arg(long, value_name = "BYTES", default_value = "0", hide_default_value = true)]
+    #[arg(allow_hyphen_values = true, value_parser = text::parse_size::<i64>)]
+    quota_backend_bytes: i64,
     /// Accept the loss of the entries behind damage in the WAL of a kvd, without confirmation
     #[arg(long)]
     yes: bool,
@@ -94,7 +100,24 @@ impl Migrate {
         if let Some(loss) = source.loss() {
             confirm_loss(loss, self.yes)?;
         }
-        build(&cluster, |scratch| source.read(scratch), bump)
+        source.warn_if_one_of_several();
+        let bytes = build(&cluster, |scratch| source.read(scratch), bump)?;
+        warn_if_above_quota(bytes, self.quota_backend_bytes);
+        Ok(())
+    }
+}
+
+fn warn_if_above_quota(bytes: u64, quota: i64) {
+    let quota = match quota {
+        0 => DEFAULT_QUOTA_BYTES,
+        given => u64::try_from(given).unwrap_or(u64::MAX),
+    };
+    if bytes > quota {
+        let [bytes, quota] = [bytes, quota].map(text::humanize_bytes);
+        print::note(&format!(
+            "warning: the data takes {bytes}, and kvd refuses writes above its quota of {quota}; start \
+             it with a larger --quota-backend-bytes"
+        ));
     }
 }
 

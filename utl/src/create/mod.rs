@@ -6,12 +6,14 @@ pub(crate) mod cluster;
 
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Arc;
 
 use base::text;
 use clap::Args;
 use etcd_data::{SourceData, check_free_space, needed_bytes};
 use store::boot::InitProgress;
 use store::datadir::{DataDirBuilder, DataDirError, Identity};
+use store::mvcc::Store;
 use store::snapshot::{Source, WithBumpedRevision};
 
 use crate::create::cluster::{Cluster, NewMember};
@@ -20,12 +22,12 @@ use crate::print::{self, Progress};
 use crate::signals::StopSignal;
 
 /// Builds the data directories from the data that `read` returns; `read` gets a folder for
-/// temporary files. Revisions are raised by `bump`.
+/// temporary files. Revisions are raised by `bump`. Returns the size of the data, as the quota counts it.
 pub(crate) fn build(
     cluster: &Cluster,
     read: impl FnOnce(&Path) -> Result<SourceData, Failure>,
     bump: u64,
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
     let failed = |error: DataDirError| Failure::new(Exit::Error, error.to_string());
     let stop = StopSignal::register_handlers()?;
     let mut dirs = UnfinishedDirs(Vec::new());
@@ -42,10 +44,13 @@ pub(crate) fn build(
     let source = read(&dirs.0.first().expect("there is a member").scratch())?;
     let bumped_to = bumped_revision(source.revision, bump)?;
     let data = BumpedData { source, bumped_to };
-    let mut lines = Vec::new();
+    let (mut lines, mut bytes) = (Vec::new(), 0);
     for (member, dir) in cluster.new_members.iter().zip(&dirs.0) {
         stop.check()?;
-        let (keys, revision) = fill(cluster, member, dir, &data, &stop)?;
+        let store = fill(cluster, member, dir, &data, &stop)?;
+        let (sizes, revision) = (store.sizes(), store.revision());
+        let keys = sizes.keys;
+        bytes = sizes.live_bytes + sizes.history_bytes;
         lines.push(format!(
             "{}: member {:x} ({}) of cluster {:x}, {keys} keys at revision {revision}",
             member.data_dir.display(),
@@ -64,7 +69,7 @@ pub(crate) fn build(
     // This comes last, because a finished directory is not removed after an error.
     dirs.0.drain(..).try_for_each(|dir| dir.finish().map_err(failed))?;
     print::note(&lines.join("\n"));
-    Ok(())
+    Ok(bytes)
 }
 
 /// An unfinished directory removes itself when it is dropped. The first one is dropped last,
@@ -84,21 +89,20 @@ struct BumpedData {
     bumped_to: Option<i64>,
 }
 
-/// Fills a data directory. Returns the number of keys and the revision.
 fn fill(
     cluster: &Cluster,
     member: &NewMember,
     dir: &DataDirBuilder,
     data: &BumpedData,
     stop: &StopSignal,
-) -> Result<(u64, i64), Failure> {
+) -> Result<Arc<Store>, Failure> {
     let BumpedData { source: data, bumped_to } = data;
     check_free_space(dir.path(), needed_bytes(data.bytes))?;
     let bumped = bumped_to.map(|revision| WithBumpedRevision::new(&*data.rows, revision));
     let source = bumped.as_ref().map_or(&*data.rows, |bumped| bumped as &dyn Source);
     let shown = member.data_dir.display();
     let mut progress = Progress::new(format!("writing {shown}"));
-    let store = etcd_data::fill(dir, source, &cluster.initial_members, &mut |step| {
+    let store = etcd_data::fill(dir, source, &cluster.initial_members, data.term, &mut |step| {
         match step {
             InitProgress::Saved(bytes) => progress.show(bytes, data.bytes),
             InitProgress::Loading => progress.next_step(format!("verifying {shown}")),
@@ -110,8 +114,7 @@ fn fill(
         Failure::new(why.exit, format!("cannot make {shown}, which was removed: {}", why.message))
     })?;
     stop.check()?;
-    let store = store.expect("only a signal breaks it off");
-    Ok((store.sizes().keys, store.revision()))
+    Ok(store.expect("only a signal breaks it off"))
 }
 
 /// Flags that raise revisions, the same as in etcdutl.

@@ -93,7 +93,7 @@ impl Kine {
 
     pub(super) fn read(self) -> Result<SourceData, Failure> {
         let (revision, bytes) = (self.revision, self.bytes);
-        Ok(SourceData { revision, rows: Box::new(self), bytes, lock: None })
+        Ok(SourceData { revision, term: 0, rows: Box::new(self), bytes, lock: None })
     }
 
     fn visit_all(

@@ -19,6 +19,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use etcd_data::{Database, SourceData};
+use prost::Message as _;
+use proto::internal::Vote;
 use sha2::{Digest, Sha256};
 use store::Fatal;
 use store::datadir::DataDir;
@@ -99,6 +101,24 @@ impl DataSource {
         }
     }
 
+    /// Warns that one member of several may lack writes that the others have acknowledged.
+    pub(crate) fn warn_if_one_of_several(&self) {
+        let voters = self.members().iter().filter(|member| !member.is_learner).count();
+        let remedy = match self {
+            Self::Etcd(_) => {
+                "start kvd on each member's own directory instead: together they find the newest data"
+            }
+            Self::Kvd(_) => "if several are left, take the one with the highest revision",
+            _ => return,
+        };
+        if voters > 1 {
+            print::note(&format!(
+                "warning: this is the data of one of {voters} members, so it may lack the last writes unless all \
+                 clients were stopped first; {remedy}"
+            ));
+        }
+    }
+
     /// True if each read returns the same data, at any time and on any machine.
     pub(crate) fn is_fixed(&self) -> bool {
         matches!(self, Self::File(_))
@@ -173,6 +193,8 @@ fn begins_with(path: &Path, magic: &[u8]) -> Result<bool, Failure> {
 pub(crate) struct StoppedMember {
     dir: DataDir,
     store: Arc<Store>,
+    /// The term of its newest vote, or 0.
+    term: u64,
     /// Describes the entries of the log that cannot be read, if there are any.
     loss: Option<String>,
 }
@@ -191,7 +213,8 @@ impl StoppedMember {
         // A follower may have ended before it installed a snapshot from the leader.
         let received = member::newest_snapshot(&dir, store.applied().index + 1..=u64::MAX);
         let store = received.map_err(|fatal| Failure::of_files(&fatal))?.unwrap_or(store);
-        Ok(Self { dir, store, loss: None })
+        let vote = log.recovered.vote.as_deref().and_then(|vote| Vote::decode(vote).ok());
+        Ok(Self { dir, store, term: vote.map_or(0, |vote| vote.term), loss: None })
     }
 
     /// Opens a member whose log is damaged or missing.
@@ -213,7 +236,7 @@ impl StoppedMember {
                 store.revision()
             )
         });
-        Ok(Self { dir, store, loss })
+        Ok(Self { dir, store, term: 0, loss })
     }
 
     fn members(&self) -> Vec<Member> {
@@ -225,6 +248,7 @@ impl StoppedMember {
         SourceData {
             rows: Box::new(self.store.snapshot_source()),
             revision: self.store.revision(),
+            term: self.term.max(self.store.applied().term),
             bytes: sizes.live_bytes + sizes.history_bytes,
             lock: Some(Box::new(self.dir)),
         }

@@ -73,6 +73,7 @@ struct Session {
     channel: Channel,
     token: Option<MetadataValue<Ascii>>,
     members: Vec<Member>,
+    term: u64,
 }
 
 /// True if the text looks like `host:port` or a URL, or like several.
@@ -115,7 +116,8 @@ impl RemoteMember {
         let path = scratch.join("snapshot.db");
         let Self { runtime, endpoint, session } = &self;
         runtime.block_on(session.save(endpoint, &path))?;
-        Ok(open_database(&path, Checksum::Verify)?.into_data()?)
+        let data = open_database(&path, Checksum::Verify)?.into_data()?;
+        Ok(SourceData { term: data.term.max(session.term), ..data })
     }
 }
 
@@ -136,7 +138,7 @@ impl Session {
                     .map_err(|_| "its token is not text")?,
             );
         }
-        let mut session = Self { channel, token, members: Vec::new() };
+        let mut session = Self { channel, token, members: Vec::new(), term: 0 };
         let request = session.request(MemberListRequest { linearizable: false });
         let answer = ClusterClient::new(session.channel.clone()).member_list(request).await;
         let answer = answer.map_err(|status| call_error(&status))?.into_inner();
@@ -147,6 +149,7 @@ impl Session {
             is_learner: it.is_learner,
             ..Member::default()
         };
+        session.term = answer.header.map_or(0, |header| header.raft_term);
         session.members = answer.members.into_iter().map(member).collect();
         Ok(session)
     }

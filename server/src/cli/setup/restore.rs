@@ -291,7 +291,8 @@ fn build(
     }
     let revision = revision.saturating_add_unsigned(RESTORE_REVISION_BUMP);
     let source = WithBumpedRevision::new(snapshot, revision);
-    let store = etcd_data::fill(&builder, &source, &cluster, &mut |_| ControlFlow::Continue(()))?;
+    let store =
+        etcd_data::fill(&builder, &source, &cluster, 0, &mut |_| ControlFlow::Continue(()))?;
     let keys = store.expect("the progress does not end the work").sizes().keys;
     let member = *cluster.members.keys().next().expect("the cluster has this member");
     builder.complete(Identity { cluster: cluster.cluster_id, member })?;
