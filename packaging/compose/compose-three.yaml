@@ -1,6 +1,6 @@
 # Three members with TLS, at https://kvd1:2379, https://kvd2:2379 and https://kvd3:2379. Make their CA first:
 #
-#   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 18250 -subj /CN=kvd-ca -keyout ca.key -out ca.crt
+#   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 18250 -subj /CN=kvd-ca -addext keyUsage=critical,keyCertSign,cRLSign -keyout ca.key -out ca.crt
 name: kvd
 x-member: &member
   image: localhost/kvd/etcd:TAG

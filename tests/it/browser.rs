@@ -9,7 +9,6 @@ use harness::{Client, Node, NodeOptions, Target, free_port};
 use proto::etcdserverpb::PutRequest;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::devices::Device;
@@ -50,13 +49,10 @@ pub(crate) fn tls_client(ca: &Path, stem: &Path) -> Arc<ClientConfig> {
     let certificate = CertificateDer::from_pem_file(stem.with_added_extension("crt")).unwrap();
     let key = PrivateKeyDer::from_pem_file(stem.with_added_extension("key")).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let key = provider.key_provider.load_private_key(key).unwrap();
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().unwrap();
-    // `with_client_auth_cert` would refuse the critical extension of a device.
-    let pair = CertifiedKey::new(vec![certificate], key);
-    let resolver = Arc::new(SingleCertAndKey::from(pair));
-    Arc::new(builder.with_root_certificates(roots).with_client_cert_resolver(resolver))
+    let builder = builder.with_root_certificates(roots);
+    Arc::new(builder.with_client_auth_cert(vec![certificate], key).unwrap())
 }
 
 #[test]

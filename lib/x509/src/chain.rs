@@ -33,9 +33,15 @@ impl Authorities {
     #[must_use]
     pub fn add(&mut self, certificate: CertificateDer<'static>) -> bool {
         let Ok((_, parsed)) = parse_x509_certificate(&certificate) else { return false };
-        self.subjects.push(parsed.subject().as_raw().to_vec().into());
-        self.certificates.push(certificate);
+        let subject = parsed.subject().as_raw().to_vec();
+        self.add_under_name(subject, certificate);
         true
+    }
+
+    /// Trusts what the key of a certificate has signed as the issuer `subject`, which is in DER.
+    pub fn add_under_name(&mut self, subject: Vec<u8>, certificate: CertificateDer<'static>) {
+        self.subjects.push(subject.into());
+        self.certificates.push(certificate);
     }
 
     /// Returns the certificates with this subject, which is in DER.

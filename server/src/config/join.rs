@@ -16,6 +16,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 pub struct JoinConfig {
     /// None: this member renews no certificates, and admits no machines.
     pub pki_dir: Option<PathBuf>,
+    pub renewed_ca_file: Option<PathBuf>,
     pub certificate_lifetime: Duration,
     /// Names in the member's certificate besides its own.
     pub certificate_hosts: Vec<String>,
@@ -31,8 +32,10 @@ pub struct JoinConfig {
 
 impl JoinConfig {
     pub(super) fn parse(s: &Settings) -> Result<JoinConfig, Error> {
+        let path = |name| Some(s.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
         Ok(JoinConfig {
-            pki_dir: Some(s.text("pki-dir")).filter(|dir| !dir.is_empty()).map(PathBuf::from),
+            pki_dir: path("pki-dir"),
+            renewed_ca_file: path("renewed-ca-file"),
             certificate_lifetime: s.parse("certificate-lifetime", lifetime)?,
             certificate_hosts: words(s, "certificate-hosts"),
             auto_promote: s.parse("auto-promote", value::boolean)?,

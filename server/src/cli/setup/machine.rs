@@ -133,8 +133,9 @@ impl Machine {
         let own = Authority::read(&self.pki_dir())?;
         ensure!(
             given.as_ref().is_none_or(|given| given.has_key_of(&own)),
-            "--ca-cert: the member of this machine has another CA, in {}; give that one",
-            quoted(&self.pki_dir())
+            "--ca-cert: the member of this machine has another CA, in {}; give that one: {}",
+            quoted(&self.pki_dir()),
+            pki::KEEP_THE_KEY
         );
         Ok(given.unwrap_or(own))
     }

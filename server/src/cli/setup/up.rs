@@ -41,6 +41,9 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
     let address = init::own_address(arguments, &machine)?;
     let mut settings = member_settings::merge(arguments, &machine, &address)?;
     member_settings::compact_by_default(&mut settings);
+    if let Some(file) = &arguments.ca_cert {
+        set(&mut settings, "renewed-ca-file", std::path::absolute(file)?.display().to_string());
+    }
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
     let authority = machine.authority(arguments)?;

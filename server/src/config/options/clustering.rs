@@ -167,6 +167,13 @@ pub static JOIN: &[OptionSpec] = &[
          admits machines that run kvd join.",
     ),
     option(
+        "renewed-ca-file",
+        Text,
+        "",
+        "File in which another program renews the certificate of the CA, with the same key and name. The \
+         member copies it to --pki-dir. kvd up sets this to its --ca-cert.",
+    ),
+    option(
         "certificate-lifetime",
         Duration,
         "8760h",

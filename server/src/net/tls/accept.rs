@@ -113,7 +113,32 @@ impl Acceptor {
         from: Option<SocketAddr>,
         allows_plaintext: bool,
     ) -> Option<(Stream, Option<ClientCertificate>)> {
-        let secured = self.handshake(stream, from, allows_plaintext);
+        self.accept_with(|| self.config.current(), stream, from, allows_plaintext).await
+    }
+
+    /// As [`Self::accept`], but only clients that offer nothing else get HTTP/2, such as those of gRPC.
+    pub async fn accept_preferring_http1(
+        &self,
+        stream: TcpStream,
+        from: Option<SocketAddr>,
+        allows_plaintext: bool,
+    ) -> Option<(Stream, Option<ClientCertificate>)> {
+        let config = || {
+            let mut config = ServerConfig::clone(&self.config.current());
+            config.alpn_protocols.reverse();
+            Arc::new(config)
+        };
+        self.accept_with(config, stream, from, allows_plaintext).await
+    }
+
+    async fn accept_with(
+        &self,
+        config: impl FnOnce() -> Arc<ServerConfig>,
+        stream: TcpStream,
+        from: Option<SocketAddr>,
+        allows_plaintext: bool,
+    ) -> Option<(Stream, Option<ClientCertificate>)> {
+        let secured = self.handshake(config, stream, from, allows_plaintext);
         let handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, secured);
         let refused = match handshake.await {
             Ok(Ok(secured)) => return secured,
@@ -126,6 +151,7 @@ impl Acceptor {
 
     async fn handshake(
         &self,
+        config: impl FnOnce() -> Arc<ServerConfig>,
         mut stream: TcpStream,
         from: Option<SocketAddr>,
         allows_plaintext: bool,
@@ -156,13 +182,13 @@ impl Acceptor {
         }
         let stream = BufReader::with_capacity(self.read_buffer_bytes, stream);
         let (accept, joins) = match &self.joins {
-            None => (TlsAcceptor::from(self.config.current()).accept(stream), None),
+            None => (TlsAcceptor::from(config()).accept(stream), None),
             Some(joins) => {
                 let begun =
                     LazyConfigAcceptor::new(Default::default(), stream).await.map_err(failed)?;
                 match joins.config_for(&begun.client_hello()) {
                     Some(config) => (begun.into_stream(config), Some(joins)),
-                    None => (begun.into_stream(self.config.current()), None),
+                    None => (begun.into_stream(config()), None),
                 }
             }
         };
@@ -257,14 +283,18 @@ fn client_verifier(
 ) -> anyhow::Result<Arc<ClientVerifier>> {
     let trusted =
         settings.trusted_ca.as_ref().context("no CA certificate to verify certificates")?;
+    let authorities = x509::authorities(trusted)?;
     Ok(Arc::new(ClientVerifier {
-        authorities: x509::authorities(trusted)?,
+        authorities: match role {
+            Role::Client => device::with_device_issuers(authorities),
+            Role::Member => authorities,
+        },
         allowed: settings.allowed_names(),
         revocations: Box::new(move || {
             revocations.as_ref().map(|it| it.current()).unwrap_or_default()
         }),
         handled_extensions: match role {
-            Role::Client => vec![device::extension_id()],
+            Role::Client => vec![device::OLD_EXTENSION.to_owned()],
             Role::Member => Vec::new(),
         },
     }))

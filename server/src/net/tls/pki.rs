@@ -44,6 +44,10 @@ pub const MEMBER_NAME: &str = "kvd-member";
 /// Common name of clients, which is their user while authentication is enabled.
 const CLIENT_NAME: &str = "root";
 
+/// Remedy for a CA with another key.
+pub const KEEP_THE_KEY: &str = "a cluster cannot change the key of its CA. Put the previous key back (in cert-manager, \
+    set privateKey.rotationPolicy: Never), or restore a backup as a new cluster with the new CA";
+
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 const CA_YEARS: u32 = 50;
@@ -78,10 +82,7 @@ impl Authority {
     /// Reads a CA of the operator. Further certificates in its file are trusted, too.
     pub fn import(certificate_file: &Path, key_file: &Path) -> anyhow::Result<Self> {
         x509::key_pair(certificate_file, key_file)?;
-        // Encoded again, so that all members have the same text, and clients get no key that the file of
-        // the certificate has, too.
-        let certificates = x509::certificates(certificate_file)?;
-        let certificate = certificates.iter().map(|der| pem("CERTIFICATE", der)).collect();
+        let certificate = read_certificates(certificate_file)?;
         let key = PrivateKeyDer::from_pem_slice(&x509::read_pem(key_file)?)?;
         let label = match key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
@@ -158,15 +159,17 @@ impl Authority {
     /// Signs the certificate of a device.
     pub fn sign_device(
         &self,
-        name: &str,
+        common_name: &str,
         key: &DeviceKey,
         expires: SystemTime,
     ) -> anyhow::Result<Certificate> {
-        let mut params = leaf_params(name, &BTreeSet::new(), expires)?;
-        params.custom_extensions.push(device::mark());
-        // Firefox accepts the mark only beside basic constraints.
+        let mut params = leaf_params(common_name, &BTreeSet::new(), expires)?;
         params.is_ca = IsCa::ExplicitNoCa;
-        Ok(params.signed_by(key, &self.issuer()?)?)
+        let (der, mut issuer) = (self.der()?, CertificateParams::default());
+        let issuer_name =
+            device::issuer_name(&der).context("the certificate of the CA cannot be read")?;
+        issuer.distinguished_name = name(&issuer_name);
+        Ok(params.signed_by(key, &Issuer::new(issuer, CaKey::parse(&self.key, &der)?))?)
     }
 
     /// Returns the certificate of the CA in PEM.
@@ -194,6 +197,11 @@ impl Authority {
         check_issued(&[trial.der().clone()], &authorities)
             .map_err(|why| anyhow!("a certificate that it signs is refused: {why}"))
     }
+}
+
+/// Encodes them again, so that all members have the same text, and clients get no key that the file has, too.
+fn read_certificates(file: &Path) -> anyhow::Result<String> {
+    Ok(x509::certificates(file)?.iter().map(|der| pem("CERTIFICATE", der)).collect())
 }
 
 fn pem(label: &str, der: &[u8]) -> String {
@@ -306,6 +314,34 @@ pub fn host_name() -> String {
     name.split('.').next().unwrap_or_default().to_owned()
 }
 
+/// Copies the certificate in `--renewed-ca-file` to `--pki-dir`, if it has changed.
+///
+/// # Errors
+/// If it is not a renewal. Certificates that the old one has signed would be invalid then.
+pub fn adopt_renewed_authority(config: &Config) -> anyhow::Result<()> {
+    let (Some(dir), Some(file)) = (&config.join.pki_dir, &config.join.renewed_ca_file) else {
+        return Ok(());
+    };
+    let own = Authority::read(dir)?;
+    let renewed = Authority { certificate: read_certificates(file)?, key: own.key.clone() };
+    if renewed == own {
+        return Ok(());
+    }
+    let file = file.display();
+    ensure!(
+        own.has_key_of(&renewed),
+        "{file} has a new key, so the old CA stays in use; {KEEP_THE_KEY}"
+    );
+    let mut authorities = x509::Authorities::default();
+    ensure!(authorities.add(renewed.der()?), "{file} cannot be read as a certificate");
+    check_issued(&x509::certificates(&dir.join(MEMBER_CERTIFICATE))?, &authorities).map_err(|why| {
+        anyhow!("{file} would refuse this member ({why}), so the old CA stays in use; renew it with the same name")
+    })?;
+    replace_file(&dir.join(CA_CERTIFICATE), &renewed.certificate, 0o644)?;
+    tracing::info!(%file, "took the renewed certificate of the CA");
+    Ok(())
+}
+
 /// Signs the certificates in `--pki-dir` that are due. Does nothing without that option.
 pub fn renew_certificates(config: &Config) -> anyhow::Result<()> {
     let Some(dir) = &config.join.pki_dir else { return Ok(()) };
@@ -364,6 +400,64 @@ mod tests {
         config.advertise_client_urls = vec![Url::parse("https://[fd00::7]:2379").unwrap()];
         assert!(is_renewed(&config) && !is_renewed(&config));
         assert_eq!((read(MEMBER_KEY), read(CLIENT_CERTIFICATE)), (key, client));
+    }
+
+    #[test]
+    fn a_renewed_authority_is_taken_only_with_the_same_key_and_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut config, file) = (config(dir.path()), dir.path().join("renewed.crt"));
+        config.join.renewed_ca_file = Some(file.clone());
+        renew_certificates(&config).unwrap();
+        let key = KeyPair::from_pem(&Authority::read(dir.path()).unwrap().key).unwrap();
+        let adopt = |params: CertificateParams, key: &KeyPair| {
+            fs::write(&file, params.self_signed(key).unwrap().pem()).unwrap();
+            let result = adopt_renewed_authority(&config).map_err(|error| error.to_string());
+            let is_taken = Authority::read(dir.path()).unwrap().certificate
+                == read_certificates(&file).unwrap();
+            assert_eq!(is_taken, result.is_ok());
+            result
+        };
+        let other = KeyPair::generate().unwrap();
+        assert!(adopt(ca_params(&key), &other).unwrap_err().contains("rotationPolicy"));
+        assert!(adopt(ca_params(&other), &key).unwrap_err().contains("the same name"));
+        adopt(ca_params(&key), &key).unwrap();
+    }
+
+    /// Earlier releases and the peer port trust the CA under its own name only.
+    #[test]
+    fn a_device_is_accepted_only_where_it_is_recognized() {
+        let authority = Authority::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let (point, expires) =
+            (DeviceKey::parse(key.public_key_raw().to_vec()).unwrap(), SystemTime::now() + YEAR);
+        let new = authority.sign_device("app", &point, expires).unwrap();
+        let mut old = leaf_params("app", &BTreeSet::new(), expires).unwrap();
+        old.custom_extensions.push(rcgen::CustomExtension::from_oid_content(
+            &[2, 16, 840, 1, 113_730, 1, 1],
+            vec![3, 2, 7, 0x80],
+        ));
+        old.custom_extensions[0].set_criticality(true);
+        let old = old.signed_by(&key, &authority.issuer().unwrap()).unwrap();
+        let stranger = Authority::generate().unwrap().sign_device("app", &point, expires).unwrap();
+
+        let mut plain = x509::Authorities::default();
+        assert!(plain.add(authority.der().unwrap()));
+        let for_devices = device::with_device_issuers(plain.clone());
+        let accepts = |authorities, handled_extensions: &[String], certificate: &Certificate| {
+            let (usage, now) = (x509::Usage::Client, rustls::pki_types::UnixTime::now());
+            x509::ChainCheck { authorities, usage, now, handled_extensions }
+                .verify(certificate.der(), &[])
+                .is_ok()
+        };
+        let handled = [device::OLD_EXTENSION.to_owned()];
+        for certificate in [&new, &old] {
+            assert!(
+                accepts(&for_devices, &handled, certificate) && !accepts(&plain, &[], certificate)
+            );
+            assert_eq!(device::Device::of(certificate.der(), false).unwrap().unwrap().name, "app");
+        }
+        assert!(!accepts(&plain, &handled, &new), "kvd 1.0 would give it all rights");
+        assert!(!accepts(&for_devices, &handled, &stranger));
     }
 
     #[test]

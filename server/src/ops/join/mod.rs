@@ -100,7 +100,9 @@ pub async fn keep_renewing(config: Config) {
     while config.join.pki_dir.is_some() {
         tokio::time::sleep(interval).await;
         let config = config.clone();
-        let renewed = tokio::task::spawn_blocking(move || pki::renew_certificates(&config)).await;
+        let renew =
+            move || pki::adopt_renewed_authority(&config).and(pki::renew_certificates(&config));
+        let renewed = tokio::task::spawn_blocking(renew).await;
         let failure = renewed.ok().and_then(Result::err).map(|error| format!("{error:#}"));
         if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
             tracing::warn!("{failure}");
