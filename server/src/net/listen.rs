@@ -27,7 +27,7 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A bound socket. It does not need a runtime yet.
 pub enum BoundSocket {
     Tcp(std::net::TcpListener),
-    Unix { listener: std::os::unix::net::UnixListener, path: SocketPathGuard },
+    Unix { listener: std::os::unix::net::UnixListener, path: Option<SocketPathGuard> },
 }
 
 /// Options for binding TCP sockets.
@@ -155,7 +155,7 @@ fn bind_unix(path: &Path, option: &str) -> anyhow::Result<BoundSocket> {
         anyhow!("cannot listen on {}: {error}; {remedy} with {option}", path.display())
     })?;
     listener.set_nonblocking(true)?;
-    Ok(BoundSocket::Unix { listener, path: SocketPathGuard(path.to_owned()) })
+    Ok(BoundSocket::Unix { listener, path: Some(SocketPathGuard(path.to_owned())) })
 }
 
 /// True if the file is a socket without a listener. Any other kind of file is not kvd's.
@@ -188,15 +188,12 @@ pub enum Listener {
 }
 
 impl BoundSocket {
-    /// Duplicates the socket and registers it with the current runtime.
-    pub fn share(&self) -> io::Result<Listener> {
+    /// Returns another handle of the socket, which does not own the file of a Unix socket.
+    pub fn duplicate(&self) -> io::Result<Self> {
         Ok(match self {
-            BoundSocket::Tcp(listener) => {
-                Listener::Tcp(TcpListener::from_std(listener.try_clone()?)?)
-            }
+            BoundSocket::Tcp(listener) => BoundSocket::Tcp(listener.try_clone()?),
             BoundSocket::Unix { listener, .. } => {
-                let listener = UnixListener::from_std(listener.try_clone()?)?;
-                Listener::Unix { listener, _path: None }
+                BoundSocket::Unix { listener: listener.try_clone()?, path: None }
             }
         })
     }
@@ -206,7 +203,7 @@ impl BoundSocket {
         Ok(match self {
             BoundSocket::Tcp(listener) => Listener::Tcp(TcpListener::from_std(listener)?),
             BoundSocket::Unix { listener, path } => {
-                Listener::Unix { listener: UnixListener::from_std(listener)?, _path: Some(path) }
+                Listener::Unix { listener: UnixListener::from_std(listener)?, _path: path }
             }
         })
     }

@@ -45,6 +45,20 @@ impl BoundListeners {
         })
     }
 
+    /// Returns further handles of the same sockets.
+    pub fn duplicate(&self) -> std::io::Result<Self> {
+        let all = |sockets: &[BoundSocket]| {
+            sockets.iter().map(BoundSocket::duplicate).collect::<std::io::Result<Vec<_>>>()
+        };
+        let Self { clients, http, metrics, peers } = self;
+        Ok(Self {
+            clients: all(clients)?,
+            http: all(http)?,
+            metrics: all(metrics)?,
+            peers: all(peers)?,
+        })
+    }
+
     pub fn configure(self, config: &Config, tls: &tls::TlsContexts) -> Listeners {
         let open =
             |bound: Vec<BoundSocket>, urls: &[Url], protocols, tls: &Option<Arc<tls::Acceptor>>| {

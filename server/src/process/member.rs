@@ -96,12 +96,10 @@ fn unused_etcd_data(config: &Config) -> Option<String> {
     let is_there = config.data_dir == Path::new(&own)
         && matches!(DataDir::read_identity(Path::new(&etcd)), Err(DataDirError::Etcd { .. }));
     is_there.then(|| {
-        let steps = takeover::cluster_migration_steps(Path::new(&etcd));
-        let [etcd, own] = [etcd, own].map(text::shell_word);
+        let etcd = text::shell_word(etcd);
         format!(
-            "{etcd} contains etcd's data, which this new member does not use; to migrate it, \
-             stop kvd and remove {own}. If etcd's cluster has several members, {steps}. If it has one, \
-             run `kvutl migrate --from {etcd} --data-dir {own}`"
+            "{etcd} contains etcd's data, which this new member does not use; to take it over, \
+             stop kvd and start it with --data-dir={etcd}"
         )
     })
 }
@@ -121,6 +119,8 @@ pub struct Member {
     /// Configured peer URLs, if the member table has others, once they may be announced.
     pub announced_urls: raft::MovedTo,
     pub founders: Option<BTreeMap<u64, Node>>,
+    /// See [`takeover::read_record`].
+    pub takeover: Option<String>,
     /// Holds the lock of the directory while the member runs.
     _data_dir: DataDir,
     pub wal: Wal,
@@ -137,7 +137,6 @@ impl Member {
     /// # Errors
     /// Each error names what failed and what to do. Existing data is not changed then.
     pub fn open(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<Self> {
-        takeover::take_over(config)?;
         if DataDir::read_identity(&config.data_dir)?.is_none() {
             bootstrap::check_list(config)?;
         }
@@ -157,8 +156,10 @@ impl Member {
         let paths = StatePaths::of(&data_dir);
         boot::adopt_snapshot(&paths, &wal, &recovered)?;
         let has_entries = wal.last().is_some();
+        let takeover = takeover::read_record(&data_dir)?;
+        let has_begun = has_entries || takeover.is_some();
         let Origin { identity, founders } =
-            bootstrap::origin(config, stored_identity, has_entries, transport)?;
+            bootstrap::origin(config, stored_identity, has_begun, transport)?;
         data_dir.check_identity(identity.cluster_id, identity.member_id)?;
 
         stop::rebuild_engine_after_failure(paths.clone());
@@ -198,6 +199,7 @@ impl Member {
             incarnation,
             announced_urls: Default::default(),
             founders,
+            takeover,
             log: raft::Log::new(wal.clone(), vote, recovered.committed),
             wal,
             history: Arc::new(history(config, &data_dir, &store)),

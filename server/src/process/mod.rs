@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `server.rs` | starts and stops all parts of a member |
 //! | `member.rs` | opens the data directory, or creates it |
-//! | `takeover.rs` | converts the data of etcd in the data directory |
+//! | `takeover` | converts the data of etcd in the data directory, together with the other members |
 //! | `bootstrap.rs` | finds out whether the member creates a cluster or joins one |
 //! | `new_cluster.rs` | removes the other members of a lost cluster |
 //! | `peer_search.rs` | finds the other members after all addresses have changed |

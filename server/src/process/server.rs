@@ -26,6 +26,7 @@ use crate::process::member::Member;
 use crate::process::peer_search::PeerSearch;
 use crate::process::rejoin::replace_if_data_is_lost;
 use crate::process::systemd::ServiceManager;
+use crate::process::takeover;
 use crate::raft::peer::pages::{PeerPages, Process, ReportSource};
 use crate::raft::peer::pool::{PEER_PING_INTERVAL, PEER_PING_TIMEOUT};
 use crate::raft::proposals::admission::{AdmissionControl, RECENT_PERCENT_MAX};
@@ -68,7 +69,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;
     let transport = PeerTransport { listeners: &listeners.peers, connector: &tls.to_members };
-    let member = Member::open(&config, transport).map_err(|error| {
+    let taken_over = takeover::take_over(&config, &listeners, &tls);
+    let member = taken_over.and_then(|()| Member::open(&config, transport)).map_err(|error| {
         let is_denied = format!("{error:#}").contains("ermission denied");
         let foreign = super::ownership::foreign_file(&config).filter(|_| is_denied);
         foreign.map_or(error, |(problem, remedy)| anyhow::anyhow!("{problem}; {remedy}"))
@@ -137,7 +139,7 @@ impl Member {
                 let is_published = wait_published(config, &mut published, &parts.shared).await;
                 clients.accept_all(open.clients)?;
                 if !is_published {
-                    manager.wait_for(published).await;
+                    manager.wait_for("waiting for a leader", published).await;
                 }
                 log_ready(config, started);
                 manager.ready();
@@ -247,7 +249,8 @@ impl Member {
             lessor: lessor.clone(),
             authorizer: Arc::new(self.authorizer(config)?),
             has_caught_up: false.into(),
-            replay_end: self.wal.committed_index(),
+            // After a takeover, the cluster's data is in the first entry, and an empty store is not an old state.
+            replay_end: self.wal.committed_index().max(self.takeover.is_some().into()),
             lease_requests: lease_requests.0.clone(),
         });
         let maintenance = self.maintenance_thread(config, shared.clone());
@@ -417,6 +420,7 @@ impl Member {
             incarnation: self.incarnation,
             store_handle: self.store_handle.clone(),
             report: ReportSource::default(),
+            takeover: self.takeover.clone(),
         }
     }
 }

@@ -38,16 +38,13 @@ impl ServiceManager {
         ServiceManager { socket, watchdog_interval: timeout.map(|timeout| timeout / 3) }
     }
 
-    /// Waits until the member's attributes are published, without a time limit. Extends systemd's
+    /// Waits until `done` is sent or dropped, without a time limit. Extends systemd's
     /// start timeout meanwhile, so that the start does not count as failed.
-    pub async fn wait_for(&self, mut published: oneshot::Receiver<()>) {
+    pub async fn wait_for(&self, status: &str, mut done: oneshot::Receiver<()>) {
         loop {
             let microseconds = START_EXTENSION.as_micros();
-            self.notify(&format!(
-                "EXTEND_TIMEOUT_USEC={microseconds}\nSTATUS=waiting for a leader"
-            ));
-            // An error means that consensus has stopped, and that the process will end.
-            if tokio::time::timeout(START_EXTENSION / 3, &mut published).await.is_ok() {
+            self.notify(&format!("EXTEND_TIMEOUT_USEC={microseconds}\nSTATUS={status}"));
+            if tokio::time::timeout(START_EXTENSION / 3, &mut done).await.is_ok() {
                 return;
             }
         }

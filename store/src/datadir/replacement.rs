@@ -36,6 +36,11 @@ impl Replacement {
         Ok(Self { path: path.to_owned(), builder })
     }
 
+    /// Returns the space that [`Self::begin`] frees, because an interrupted replacement takes it.
+    pub fn leftover_bytes(path: &Path) -> u64 {
+        crate::disk::allocated_bytes(&path.join(BUILDING))
+    }
+
     pub fn builder(&self) -> &DataDirBuilder {
         &self.builder
     }

@@ -61,7 +61,7 @@ pub fn query_members(
     }
     runtime()?.block_on(async {
         for listener in transport.listeners {
-            tokio::spawn(close_connections(listener.share()?));
+            tokio::spawn(close_connections(listener.duplicate()?.listen()?));
         }
         let queries: Vec<_> = urls
             .into_iter()

@@ -1,85 +1,158 @@
-//! Takes over the data of an etcd that was the only member of its cluster.
+//! Takes over the data directory of an etcd, with the same IDs and revisions.
 //!
-//! The first start on etcd's data directory converts it, with the same IDs and revisions. etcd's
-//! files are kept under another name, from which one command brings them back.
+//! ```text
+//!  1. Each member locks etcd's directory, and offers the end of its log on the peer port.    lobby
+//!  2. It waits until it has the offers of all voters. The newest log wins.                  meeting, offer
+//!  3. The winner converts its data. The others then replace theirs by an empty log.
+//!  4. They elect the winner, which is the only member with data, and get a snapshot from it.
+//! ```
+//! Every committed entry is in the newest log, by the rule that Raft has for elections. Nothing is changed
+//! before step 3, so until then etcd can be started again. Afterwards its files are kept under another name.
+//! A member that is killed begins again at step 1, unless it has completed step 3.
 
+mod lobby;
+mod meeting;
+mod offer;
+
+use std::any::Any;
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use base::text;
 use etcd_data::{Error, SourceData, check_free_space, needed_bytes};
 use store::Fatal;
-use store::boot::InitProgress;
-use store::cluster::{InitialMember, InitialMembers};
+use store::boot::{self, InitProgress};
 use store::datadir::{DataDir, DataDirError, Identity, Replacement, unused_name};
 
+use self::meeting::Meeting;
+use self::offer::{Decision, Offer, Stage};
 use crate::config::Config;
+use crate::net::listeners::BoundListeners;
+use crate::net::tls::{TlsContexts, replace_file};
 use crate::stop::PermanentFailure;
 
 /// Interval between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// File in `member` with the offer that has won, for members that come late.
+const RECORD_FILE: &str = "takeover";
 
 /// Data of etcd that can be taken over.
 pub struct EtcdMember {
     data: etcd_data::DataDir,
-    cluster: InitialMembers,
+    offer: Offer,
 }
 
 impl EtcdMember {
     /// Opens the data directory, if it has the data of etcd. Changes nothing.
     ///
     /// # Errors
-    /// If that etcd still runs, its cluster has other members, or its data cannot be read.
-    pub fn find(config: &Config) -> anyhow::Result<Option<Self>> {
+    /// If that etcd still runs, its data cannot be read, or there is no room for a copy.
+    pub fn find(config: &Config) -> Result<Option<Self>, Error> {
         let path = &config.data_dir;
         if !matches!(DataDir::read_identity(path), Err(DataDirError::Etcd { .. })) {
             return Ok(None);
         }
-        let mut peer_urls = config.initial_advertise_peer_urls.clone();
-        peer_urls.sort();
-        let own = InitialMember { name: config.name.clone(), peer_urls };
-        let opened = etcd_data::DataDir::open(path, config.wal_dir.as_deref()).and_then(|data| {
-            let cluster = data.cluster_of_one(own)?;
-            Ok(Self { data, cluster })
-        });
-        opened.map(Some).map_err(|error| takeover_error(path, &error))
+        let data = etcd_data::DataDir::open(path, config.wal_dir.as_deref())?;
+        let offer = Offer::new(data.raft_state()?, config)?;
+        check_space(path, data.bytes()?, offer.voters().count())?;
+        Ok(Some(Self { data, offer }))
+    }
+
+    pub fn voters(&self) -> usize {
+        self.offer.voters().count()
     }
 }
 
-/// Converts the data of etcd in the data directory, if there is any.
+/// Checks that there is room for the conversion of data of this size. One of several voters must also have room
+/// for a copy with the end of the log applied, because the others could not go on if it found that out later.
+pub fn check_space(path: &Path, bytes: u64, voters: usize) -> Result<(), Error> {
+    let needed = needed_bytes(bytes) + if voters > 1 { bytes } else { 0 };
+    check_free_space(path, needed.saturating_sub(Replacement::leftover_bytes(path)))
+}
+
+/// Takes over the data of etcd in the data directory, if there is any.
 ///
 /// # Errors
 /// If the data cannot be taken over. It is not changed then.
-pub fn take_over(config: &Config) -> anyhow::Result<()> {
+pub fn take_over(
+    config: &Config,
+    listeners: &BoundListeners,
+    tls: &TlsContexts,
+) -> anyhow::Result<()> {
     let path = &config.data_dir;
     if let Some(etcd_files) = Replacement::resume(path)? {
         log_rollback_command(path, &etcd_files);
-        return Ok(());
     }
-    let Some(EtcdMember { data, cluster }) = EtcdMember::find(config)? else { return Ok(()) };
-    tracing::info!(data_dir = %path.display(), "converting the data of etcd");
-    let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
-    let builder = replacement.builder();
-    let failed = |error: &Error| takeover_error(path, error);
-    let source = data.read(&builder.scratch()).map_err(|error| failed(&error))?;
-    check_free_space(path, needed_bytes(source.bytes)).map_err(|error| failed(&error))?;
-    let mut progress = Progress { total: source.bytes, next: Instant::now() + PROGRESS_INTERVAL };
-    let filled =
-        etcd_data::fill(builder, &*source.rows, &cluster, &mut |step| progress.report(step));
-    let store = filled.map_err(|fatal| failed(&fatal.into()))?;
-    let store = store.expect("the progress does not end the work");
-    let (keys, revision) = (store.sizes().keys, store.revision());
-    // The rows may be in temporary files. The lock keeps etcd from starting.
-    let SourceData { rows, lock, .. } = source;
-    drop((rows, store));
-    let member = *cluster.members.keys().next().expect("the cluster has this member");
-    let etcd_files = replacement.finish(Identity { cluster: cluster.cluster_id, member })?;
-    drop(lock);
-    tracing::info!(keys, revision, "the data of etcd was taken over");
-    log_rollback_command(path, &etcd_files);
+    let failed = |error: Error| takeover_error(path, &error);
+    while let Some(EtcdMember { data, offer }) = EtcdMember::find(config).map_err(failed)? {
+        let identity = Identity { cluster: offer.cluster, member: offer.member };
+        let mut meeting = Meeting::open(offer.clone(), config, listeners, tls)?;
+        let decision = meeting.wait()?;
+        let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
+        // The lock keeps etcd from starting.
+        let (winner, _lock): (Offer, Box<dyn Any>) = match decision {
+            Decision::Follow(winner) => {
+                let term = winner.term.max(offer.term);
+                boot::init_empty(replacement.builder(), term)
+                    .map_err(|fatal| failed(fatal.into()))?;
+                tracing::info!(
+                    "{} has the newest data, and will send it",
+                    winner.title(winner.member)
+                );
+                (winner, Box::new(data))
+            }
+            Decision::Convert { term } => {
+                let winner = Offer { stage: Stage::Converted, term, ..offer };
+                let lock = convert(data, &winner, &replacement, path).map_err(failed)?;
+                if !meeting.confirm(term)? {
+                    tracing::warn!("etcd has run on other members meanwhile; starting over");
+                    continue;
+                }
+                (winner, Box::new(lock))
+            }
+        };
+        if winner.members.len() > 1 {
+            let record = replacement.builder().member().join(RECORD_FILE);
+            replace_file(&record, &serde_json::to_string(&winner)?, 0o600)?;
+        }
+        log_rollback_command(path, &replacement.finish(identity)?);
+    }
     Ok(())
+}
+
+/// Builds kvd's files from those of etcd, and returns the lock on the latter.
+fn convert(
+    data: etcd_data::DataDir,
+    winner: &Offer,
+    replacement: &Replacement,
+    path: &Path,
+) -> Result<Option<Box<dyn Any>>, Error> {
+    tracing::info!(data_dir = %path.display(), "converting the data of etcd");
+    let (builder, cluster) = (replacement.builder(), winner.initial_members()?);
+    let SourceData { rows, bytes, lock, .. } = data.read(&builder.scratch())?;
+    check_free_space(path, needed_bytes(bytes))?;
+    let mut progress = Progress { total: bytes, next: Instant::now() + PROGRESS_INTERVAL };
+    let store =
+        etcd_data::fill(builder, &*rows, &cluster, winner.term, &mut |step| progress.report(step))?;
+    let store = store.expect("the progress does not end the work");
+    tracing::info!(
+        keys = store.sizes().keys,
+        revision = store.revision(),
+        "the data of etcd was converted"
+    );
+    Ok(lock)
+}
+
+/// Returns the offer that has won, as JSON, if this member has taken over an etcd together with others.
+pub fn read_record(data_dir: &DataDir) -> anyhow::Result<Option<String>> {
+    let path = data_dir.member().join(RECORD_FILE);
+    match std::fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
+    }
 }
 
 /// Recipes for etcd copy a backup to that place. And with `--wal-dir`, etcd finds its own log, and starts
@@ -95,16 +168,21 @@ pub fn warn_of_database_of_etcd(data_dir: &DataDir) {
     }
 }
 
-fn log_rollback_command(path: &Path, etcd_files: &Path) {
-    // The command works in any directory.
+/// Returns the command that brings back etcd's files. It works in any directory.
+fn rollback_command(path: &Path, etcd_files: &Path) -> String {
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let (path, etcd_files) = (&absolute(path), absolute(etcd_files));
-    let member = path.join("member");
-    let own = unused_name(path, "member.kvd-");
-    let [member, own, etcd_files] = [member, own, etcd_files].map(text::shell_word);
+    let path = &absolute(path);
+    let names = [path.join("member"), unused_name(path, "member.kvd-"), absolute(etcd_files)];
+    let [member, own, etcd_files] = names.map(text::shell_word);
+    format!("mv {member} {own} && mv {etcd_files} {member}")
+}
+
+fn log_rollback_command(path: &Path, etcd_files: &Path) {
     tracing::warn!(
-        "etcd's files are in {etcd_files}. To go back to etcd, which does not have what is written from \
-         here on, stop kvd and run `mv {member} {own} && mv {etcd_files} {member}`"
+        "the data of etcd was taken over, and its files are in {}. To go back to etcd, which does not have \
+         what is written from here on, stop kvd on all members and run on each `{}`",
+        etcd_files.display(),
+        rollback_command(path, etcd_files)
     );
 }
 
@@ -130,28 +208,13 @@ impl Progress {
     }
 }
 
-/// Returns the steps that migrate an etcd cluster of several members. `path` has the data of one.
-pub fn cluster_migration_steps(path: &Path) -> String {
-    format!(
-        "stop all members, run `kvutl migrate --from {} --data-dir <new directory>` on one of the \
-         machines, copy the directories that it makes to the others, and start kvd on all \
-         (docs/start/kubeadm.md has the commands)",
-        text::shell_word(path)
-    )
-}
-
 /// Returns the error for data that stays as it is. A restart may help if the disk has failed, or
 /// etcd still runs.
-fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
-    let shown = path.display();
-    let why = match error {
-        Error::SeveralMembers(count) => format!(
-            "{shown} has the data of one of {count} members of an etcd cluster, and etcd and kvd \
-             cannot be in one cluster: {}",
-            cluster_migration_steps(path)
-        ),
-        _ => format!("cannot take over the data of etcd in {shown}, which is unchanged: {error}"),
-    };
+pub fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
+    let why = format!(
+        "cannot take over the data of etcd in {}, which is unchanged: {error}",
+        path.display()
+    );
     match error {
         Error::InUse(_) | Error::NoSpace(_) | Error::Files(Fatal::Io { .. }) => anyhow!(why),
         _ => PermanentFailure(why).into(),

@@ -18,6 +18,9 @@ pub const KVD_HEADER: HeaderName = HeaderName::from_static("x-kvd-version");
 /// Path of the member's report about its health.
 pub const REPORT_PATH: &str = "/kvd/report";
 
+/// Path at which members exchange the ends of etcd's logs, and later learn which one was converted.
+pub const TAKEOVER_PATH: &str = "/kvd/takeover";
+
 /// Returns that report as JSON, and may block. It is set when the member's monitor has started.
 pub type ReportSource = Arc<OnceLock<Arc<dyn Fn() -> String + Send + Sync>>>;
 
@@ -95,6 +98,8 @@ pub struct PeerPages {
     pub incarnation: u64,
     pub store_handle: Arc<StoreHandle>,
     pub report: ReportSource,
+    /// The page at [`TAKEOVER_PATH`], if this member has taken over an etcd.
+    pub takeover: Option<String>,
 }
 
 impl PeerPages {
@@ -112,9 +117,12 @@ impl PeerPages {
                  rejected; find the machine with the cloned SD card, and empty its data directory"
             );
         }
-        let mut page = match request.uri().path() {
-            "/version" => page(StatusCode::OK, "application/json", self.versions.to_json()),
-            "/members" => page(StatusCode::OK, "application/json", self.members_json()),
+        let mut page = match (request.uri().path(), &self.takeover) {
+            (TAKEOVER_PATH, Some(record)) => {
+                page(StatusCode::OK, "application/json", record.clone())
+            }
+            ("/version", _) => page(StatusCode::OK, "application/json", self.versions.to_json()),
+            ("/members", _) => page(StatusCode::OK, "application/json", self.members_json()),
             _ => page(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", NOT_FOUND.into()),
         };
         let cluster_id = format!("{:x}", self.identity.cluster_id);

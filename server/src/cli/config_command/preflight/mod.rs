@@ -1,5 +1,6 @@
 //! Checks of the files and addresses that a start would open. They create and change nothing.
 
+mod takeover;
 mod tls;
 
 use std::io;
@@ -17,7 +18,6 @@ use crate::config::{Config, Error, Location, LogOutput, Url};
 use crate::net::listen::{self, TcpOptions};
 use crate::ops::backup::targets::{Bucket, Directory};
 use crate::process::member::unused_data;
-use crate::process::takeover::EtcdMember;
 use crate::process::{bootstrap, new_cluster, ownership};
 use crate::telemetry::logging;
 
@@ -108,7 +108,10 @@ fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
     }
     let has_data = match DataDir::read_identity(path) {
         Ok(identity) => identity.is_some(),
-        Err(DataDirError::Etcd { .. }) => return check_etcd_data(context),
+        Err(DataDirError::Etcd { .. }) => {
+            takeover::check(context);
+            return true;
+        }
         Err(error) => {
             let text = error.to_string();
             let (why, remedy) = text.split_once(": ").unwrap_or((&text, "choose another one"));
@@ -140,24 +143,6 @@ fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
         }
     }
     has_data
-}
-
-/// Checks that a start can take over the data of etcd. Returns true if it can.
-fn check_etcd_data(context: &mut PreflightContext<'_>) -> bool {
-    match EtcdMember::find(context.config) {
-        Ok(_) => {
-            let path = context.config.data_dir.display();
-            context
-                .note("data-dir", format_args!("{path} has the data of etcd, which kvd converts"));
-            true
-        }
-        Err(error) => {
-            let text = error.to_string();
-            let (why, remedy) = text.split_once(": ").unwrap_or((&text, "choose another one"));
-            context.problem("data-dir", why, remedy);
-            false
-        }
-    }
 }
 
 /// Checks that a directory can be written, or created. Returns it, or its nearest parent that exists.
