@@ -8,6 +8,7 @@ mod kine;
 mod member_files;
 mod restore;
 mod takeover;
+mod takeover_of_several;
 mod tls;
 
 use std::fs::File;

@@ -1,6 +1,6 @@
 //! kvd starts on the data directory of etcd, with the flags of etcd.
 
-use harness::{EXIT_PERMANENT, Members, WAIT_TIMEOUT, system_program};
+use harness::{WAIT_TIMEOUT, system_program};
 
 use super::etcd::add_log_entries;
 use super::*;
@@ -68,6 +68,14 @@ async fn debians_etcd_is_taken_over() {
     assert_eq!((before.2, &read(&kvd).await), (3, &before));
 }
 
+/// Runs the command from the member's log that brings back etcd's files.
+pub(super) fn roll_back(kvd: &Node) {
+    let log = kvd.log();
+    let line = log.lines().rfind(|line| line.contains("To go back to etcd")).unwrap();
+    let command = line.split('`').nth(1).unwrap();
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
+}
+
 async fn take_over_and_roll_back(options: NodeOptions) {
     let mut etcd = Node::start(options).unwrap();
     let mut client = Client::connect(&etcd.endpoint()).await.unwrap();
@@ -93,30 +101,10 @@ async fn take_over_and_roll_back(options: NodeOptions) {
     assert_eq!(data_and_ids(&kvd).await, before);
     kvd.stop().unwrap();
 
-    let log = kvd.log();
-    let line = log.lines().find(|line| line.contains("To go back to etcd")).unwrap();
-    let command = line.split('`').nth(1).unwrap();
-    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
+    roll_back(&kvd);
     etcd.start_again().unwrap();
     assert_eq!(data_and_ids(&etcd).await, before);
     etcd.stop().unwrap();
     kvd.start_again().unwrap();
     assert_eq!(data_and_ids(&kvd).await, before);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_one_of_several_etcds_is_refused() {
-    if etcdutl().is_none() {
-        return;
-    }
-    let mut cluster = Cluster::start(Target::Etcd, 3).unwrap();
-    cluster.leader().await.unwrap();
-    cluster.stop(0).unwrap();
-    let mut kvd = as_target(cluster.node(0), Target::Kvd);
-    kvd.spawn().unwrap();
-    assert_eq!(kvd.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(EXIT_PERMANENT));
-    let log = kvd.log();
-    assert!(log.contains("one of 3 members of an etcd cluster"), "{log}");
-    assert!(log.contains("kvutl migrate --from "), "{log}");
-    cluster.start_again(0).unwrap();
 }
