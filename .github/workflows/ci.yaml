@@ -68,9 +68,25 @@ jobs:
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/download-artifact@v4
         with: {name: release}
+      - name: Push the image and the chart to this repository's registry
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          registry=ghcr.io/${GITHUB_REPOSITORY,,}
+          tag=$(basename dist/kvd-etcd-*.tar .tar) && tag=${tag#kvd-etcd-}
+          for program in skopeo 'helm registry'; do
+            printenv TOKEN | $program login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
+          done
+          skopeo copy --all "oci-archive:dist/kvd-etcd-$tag.tar" "docker://$registry/etcd:$tag"
+          # This copy of the chart pulls that image.
+          tar -xzf "dist/kvd-${GITHUB_REF_NAME#v}.tgz"
+          sed -i "s#repository: localhost/kvd/etcd#repository: $registry/etcd#" kvd/values.yaml
+          helm package kvd
+          helm push kvd-*.tgz "oci://$registry/charts"
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --notes-file notes.md dist/*
         env:
           GH_TOKEN: ${{ github.token }}

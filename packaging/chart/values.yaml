@@ -20,7 +20,7 @@ resources:
 # Time after which a member with an empty volume replaces its old self.
 autoReplace: 30s
 
-# Any options of kvd, such as `quota-backend-bytes: 4GiB`.
+# Any options of kvd, such as `quota-backend-bytes: 4GiB` or `history-exclude: [/secrets/, /tokens/]`.
 options: {}
 # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or KVD_NOTIFY.
 envSecret: ""
@@ -28,6 +28,7 @@ envSecret: ""
 tls:
   # A Secret with the CA in tls.crt and tls.key. Default: the chart makes one, and a certificate for clients.
   # Tools that only render the chart, such as Argo CD, need this: they would make a new CA each time.
+  # Members take a renewed certificate while they run, but the key must stay the same.
   caSecret: ""
   # Names and addresses in the members' certificates, besides those of the pod and the Service.
   hosts: []

@@ -58,6 +58,7 @@ spec:
             - --ca-key=/run/ca/tls.key
             - {{ concat $hosts .Values.tls.hosts | join "," | printf "--certificate-hosts=%s" | quote }}
             - --auto-replace={{ .Values.autoReplace }}
+            # In kvd, as in etcd, this address means IPv4 and IPv6.
             - --listen-metrics-urls=http://0.0.0.0:2381
             {{- with .Values.backup.to }}
             - {{ printf "--backup-to=%s" . | quote }}
@@ -66,7 +67,12 @@ spec:
             - {{ required "backup.restore needs backup.to" .Values.backup.to | printf "--restore=%s" | quote }}
             {{- end }}
             {{- range $option, $value := .Values.options }}
-            - {{ printf "--%s=%v" $option $value | quote }}
+            {{- if kindIs "map" $value }}
+            {{- fail (printf "options.%s must be a value or a list" $option) }}
+            {{- end }}
+            {{- /* Helm reads numbers as floats, and would print a large one with an exponent. */}}
+            {{- $text := kindIs "float64" $value | ternary (toJson $value) (join "," $value) }}
+            - {{ printf "--%s=%s" $option $text | quote }}
             {{- end }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -105,10 +111,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvd}
             - {name: ca, mountPath: /run/ca, readOnly: true}
+            # Packed and encrypted backups are unpacked there.
+            - {name: tmp, mountPath: /var/tmp}
             {{- if .Values.backup.claim }}
             - {name: backups, mountPath: /mnt/backups}
             {{- end }}
       volumes:
+        - {name: tmp, emptyDir: {}}
         - name: ca
           secret:
             secretName: {{ .Values.tls.caSecret | default (printf "%s-ca" $name) | quote }}
