@@ -61,9 +61,11 @@ from_etcd_before() {
   local n all=pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380
   new_machines 3
   for n in 1 2 3; do
-    mock_service pi$n etcd /var/lib/etcd "etcd --name pi$n --data-dir default --initial-cluster $all \
---listen-peer-urls http://10.0.0.$n:2380 --initial-advertise-peer-urls http://10.0.0.$n:2380"
-    on pi$n "rm -rf /var/lib/etcd/default; systemctl start etcd"
+    printf 'ETCD_%s\n' "INITIAL_CLUSTER=$all" {LISTEN,INITIAL_ADVERTISE}_PEER_URLS=http://10.0.0.$n:2380 \
+      LISTEN_CLIENT_URLS=http://0.0.0.0:2379 ADVERTISE_CLIENT_URLS=http://10.0.0.$n:2379 >"$lan/pi$n/root/etc/default/etcd"
+    printf '%s\n' '[Service]' Type=notify User=etcd StateDirectory=etcd 'Environment=ETCD_NAME=%H ETCD_DATA_DIR=/var/lib/etcd/default' \
+      EnvironmentFile=/etc/default/etcd ExecStart=etcd '[Install]' WantedBy=multi-user.target >"$lan/pi$n/root/etc/systemd/system/etcd.service"
+    on pi$n "useradd --system etcd && systemctl daemon-reload && systemctl start --no-block etcd"
   done
   until_true pi2 "etcdctl put greeting hello"
   on pi2 "etcdctl get greeting -w fields | grep Revision >before"
@@ -71,6 +73,28 @@ from_etcd_before() {
 
 from_etcd_after() {
   all_three_work
+  on pi2 "kvctl get greeting -w fields | grep Revision | diff - before"
+}
+
+trial_before() { from_etcd_before; }
+trial_after() { on pi1 'etcdctl get --prefix "" --keys-only | grep . | diff - <(echo greeting)'; }
+
+in_place_before() { from_etcd_before; }
+
+# The check names a member for which kvd would wait.
+in_place_after() {
+  on pi3 'systemctl stop etcd'
+  on pi1 '{ systemd-run -qP --uid etcd -p EnvironmentFile=/etc/default/etcd -E ETCD_NAME=pi1 \
+    -E ETCD_DATA_DIR=/var/lib/etcd/default kvd config check 2>&1 || true; } | grep "would wait for the member .pi3"'
+  on pi3 'systemctl start etcd'
+}
+
+in_place_back() {
+  local n
+  for n in 1 2 3; do
+    until_true pi$n 'systemctl is-active etcd && curl -s 127.0.0.1:2379/metrics | grep -c ^kvd_'
+    on pi$n 'systemctl restart etcd'
+  done
   on pi2 "kvctl get greeting -w fields | grep Revision | diff - before"
 }
 

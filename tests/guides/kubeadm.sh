@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2016,SC2154 # Commands in quotes are for the machine's shell; see machines.sh for the variables.
 # Setup and checks, as in setup.sh, for the guides about kubeadm. containerd, the kubelet, kubeadm and the control plane are
-# real. There is no kube-proxy and no DNS, because a privileged pod could write to /proc/sys.
+# real. kube-proxy and DNS do not run as pods, because a privileged one could write to /proc/sys.
 
 install_containerd() { # MACHINE
   local root=$lan/$1/root
@@ -20,7 +20,8 @@ restrict_oom_score_adj = true
 cni.bin_dir = "/usr/lib/cni"
 END
   cat >"$root/etc/cni/net.d/pods.conflist" <<END
-{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.${1#pi}.0/24"}}]}
+{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.${1#pi}.0/24",
+  "routes": [{"dst": "0.0.0.0/0"}]}}]}
 END
 }
 
@@ -115,7 +116,7 @@ cd /etc/kubernetes/pki
 for ((n = 1; ; n++)); do
   curl -sf -m 5 -o /dev/null --cacert ca.crt --cert apiserver-kubelet-client.crt --key apiserver-kubelet-client.key \
     --json "{\"metadata\": {\"name\": \"$HOSTNAME-$n\"}}" "https://$HOSTNAME:6443/api/v1/namespaces/default/configmaps" &&
-    echo "configmap/$HOSTNAME-$n" >>"/lan/acknowledged-$HOSTNAME"
+    echo "configmap/$HOSTNAME-$n" >>"/lan/acknowledged-$HOSTNAME" && date +%s >>"/lan/times-$HOSTNAME"
   sleep 0.5
 done
 END
@@ -135,6 +136,12 @@ cluster_works() { # HOW-MANY
   done
   retry 120 has_all_writes
   on pi1 'kubectl get pod web && pgrep -fx "sleep 99999" | diff - web.pid'
+}
+
+# For the figures in the guide.
+report_pause() {
+  cat "$lan"/shared/times-* | sort -n |
+    awk 'NR > 1 && $1 - last > pause { pause = $1 - last } { last = $1 } END { print "measured: " pause " s without writes" }'
 }
 
 is_kvd() { on "$1" 'curl -s http://127.0.0.1:2381/metrics | grep -c ^kvd_'; }
@@ -169,11 +176,19 @@ kubeadm_new_after() {
 }
 
 kubeadm_one_node_before() { cluster 1; }
-kubeadm_one_node_after() { on_kvd 1; }
+kubeadm_one_node_after() {
+  on_kvd 1
+  report_pause
+}
+
 kubeadm_one_node_back() { back_on_etcd 1; }
 
 kubeadm_three_nodes_before() { cluster 3; }
-kubeadm_three_nodes_after() { on_kvd 3; }
+kubeadm_three_nodes_after() {
+  on_kvd 3
+  report_pause
+}
+
 kubeadm_three_nodes_back() { back_on_etcd 3; }
 
 kubeadm_upgrade_before() {

@@ -9,7 +9,7 @@
 set -euo pipefail
 given=$1
 
-# On a real disk, which containerd and the kubelet need. All other files that the machines write stay in memory.
+# On a real disk, which container engines and the kubelet need. All other files that the machines write stay in memory.
 disks=$given/disks
 lan=$given/lan
 mkdir "$disks" "$lan"
@@ -53,7 +53,7 @@ connect() { # NAME
 
 make_card() { # NAME
   local card=$lan/$1 root=$lan/$1/root
-  mkdir -p "$card"/{written,work,root} "$disks/$1"/{containerd,kubelet}
+  mkdir -p "$card"/{written,work,root} "$disks/$1"/{containerd,kubelet,docker,containers}
   mount -t overlay overlay -o "lowerdir=$KVD_HOST_ROOT,upperdir=$card/written,workdir=$card/work" "$root"
   echo "$1" >"$root/etc/hostname"
   tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
@@ -64,8 +64,9 @@ make_card() { # NAME
 
 # machine NAME: boots pi1 at 10.0.0.1, and so on, with a new card. /lan is a disk that all machines share.
 machine() {
-  local binds=("--bind=$lan/shared:/lan" "--bind-ro=$given/bin:/opt/bin" "--bind-ro=$KVD_RELEASE:/opt/release")
-  binds+=("--bind=$disks/$1/containerd:/var/lib/containerd" "--bind=$disks/$1/kubelet:/var/lib/kubelet")
+  local name binds=("--bind=$lan/shared:/lan" "--bind-ro=$given/bin:/opt/bin" "--bind-ro=$KVD_RELEASE:/opt/release")
+  for name in containerd kubelet docker containers; do binds+=("--bind=$disks/$1/$name:/var/lib/$name"); done
+  [[ ! -d $KVD_TOOLS ]] || binds+=("--bind-ro=$KVD_TOOLS:/opt/tools")
   [[ ! -d $KVD_KUBERNETES ]] || binds+=("--bind-ro=$KVD_KUBERNETES:/opt/kubernetes")
   make_card "$1"
   connect "$1"
@@ -108,7 +109,7 @@ clean_up() {
   for card in "$lan"/pi?; do
     [[ -e $card/cgroups ]] || continue
     # shellcheck disable=SC2016 # For the machine's shell.
-    [[ $code == 0 ]] || on "${card##*/}" 'journalctl -n 25 -u kvd -u kubelet; tail -n 15 /var/log/pods/*etcd*/*/*' |& cut -c1-300 || true
+    [[ $code == 0 ]] || on "${card##*/}" 'journalctl -n 25 -u kvd -u kubelet; tail -n 15 /var/log/pods/*{etcd,kvd}*/*/*' |& cut -c1-300 || true
     destroy "${card##*/}"
   done
 }

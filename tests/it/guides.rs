@@ -35,7 +35,9 @@ guides!(
     program "access#A program on another machine",
     users "access#Users and roles",
     forgotten_password "access#The password of root is forgotten",
-    from_etcd "from-etcd#Three members",
+    trial "from-etcd#Try kvd on a copy of your data",
+    in_place "from-etcd#Check the settings" then "from-etcd#Switch in place",
+    from_etcd "from-etcd#Migrate to a cluster with TLS",
     own_ca "from-etcd#A cluster that already runs kvd",
     choose_card "sizing#Test the SD card",
     one_by_hand "setup-by-hand#One member",
@@ -74,6 +76,13 @@ guides!(
         then "back-to-etcd#kubeadm, one control plane node",
     kubeadm_three_nodes "kubeadm#An existing cluster with three control plane nodes"
         then "back-to-etcd#kubeadm, three control plane nodes",
+    compose_one "compose#Load the image" then "compose#One member",
+    compose_three "compose#Load the image" then "compose#Three members",
+    helm "helm#Install the chart"
+        then "helm#Upgrade"
+        then "helm#Add members"
+        then "helm#Remove a member",
+    helm_from_bitnami "helm#Migrate from Bitnami's etcd chart",
     k3s "k3s#A new cluster",
     k3s_sqlite "k3s#A server with SQLite" then "back-to-etcd#k3s with SQLite",
     k3s_etcd "k3s#A server with its own etcd" then "back-to-etcd#k3s with its own etcd",
@@ -107,6 +116,12 @@ fn rke2_image() {
 #[ignore = "slow"]
 fn plain_to_ca() {
     run("plain_to_ca", &["from-etcd#A cluster that already runs kvd"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn podman() {
+    run("podman", &[]);
 }
 
 #[test]
@@ -297,7 +312,7 @@ fn run(name: &str, guides: &[&str]) {
     let (dir, tag) = (given.path().display(), image_tag(Path::new(&release)));
     let scripts = root().join("tests/guides").display().to_string();
     let mut script = format!("tag={tag}\n. {}/machines.sh {dir}\n", quoted(&scripts));
-    for file in ["setup", "join", "kubernetes", "kubeadm", "installers"] {
+    for file in ["setup", "join", "kubernetes", "kubeadm", "installers", "containers"] {
         writeln!(script, ". {}/{file}.sh", quoted(&scripts)).unwrap();
     }
     writeln!(script, "{name}_before").unwrap();
@@ -305,7 +320,9 @@ fn run(name: &str, guides: &[&str]) {
     let mut checks = ["after", "back", "again", "last"].into_iter();
     for guide in guides {
         for Step { machines, commands } in &all[*guide] {
-            let commands = quoted(&commands.replace("TAG", &tag));
+            let commands = quoted(
+                &commands.replace("TAG", &tag).replace("VERSION", env!("CARGO_PKG_VERSION")),
+            );
             for machine in machines {
                 writeln!(script, "on {machine} {commands} & jobs=\"${{jobs-}} $!\"").unwrap();
             }
@@ -323,6 +340,11 @@ fn run(name: &str, guides: &[&str]) {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{name}: {}\n{stdout}{stderr}", output.status);
+    for figure in stdout.lines().filter_map(|line| line.strip_prefix("measured: ")) {
+        // Not with a macro, whose output the test runner would hide.
+        std::io::Write::write_all(&mut std::io::stderr(), format!("{name}: {figure}\n").as_bytes())
+            .unwrap();
+    }
 }
 
 const NAMESPACES: [&str; 7] =

@@ -1,4 +1,4 @@
-//! `kvd up`. `tests/containers/run` runs it as the chart and the Compose file do.
+//! `kvd up`. The guides for Helm and Compose run it in containers.
 
 use harness::certs::CertificateAuthority;
 
