@@ -91,9 +91,14 @@ fn add_command(line: &str, shared: &str, page: &mut String) {
     let own = own.split("\n\n").filter(is_own).collect::<Vec<_>>().join("\n\n");
     let level = "#".repeat(line.split(' ').count().max(2));
     *page += &format!("\n{level} {line}\n\n```text\n{own}\n```\n");
-    let list =
-        help.split("\n\n").find_map(|part| part.strip_prefix("Commands:\n")).unwrap_or_default();
-    let names = list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    // Between the usage and the options, under one heading or several.
+    let is_list =
+        |part: &&str| part.lines().next().is_some_and(|it| it.ends_with(':') && it != "Arguments:");
+    let parts = help.split("\n\n").skip_while(|part| !part.starts_with("Usage:")).skip(1);
+    let lists = parts.take_while(|part| !part.starts_with("Options:")).filter(is_list);
+    let names =
+        lists.flat_map(str::lines).filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let names = names.filter(|name| !name.starts_with('-'));
     let shared = if shared.is_empty() { &help } else { shared };
     for name in names.filter(|name| !["", "help"].contains(name)) {
         add_command(&format!("{line} {name}"), shared, page);

@@ -1,6 +1,7 @@
 //! Parses command lines like cobra, on top of clap: `--flag=false`, and errors of one line. Splits
 //! an interactive line (a txn request, a watch) into arguments, like etcdctl.
 
+pub(crate) mod command_groups;
 pub(crate) mod etcdctl;
 pub(crate) mod extensions;
 pub(crate) mod moment;
@@ -20,7 +21,9 @@ pub(crate) fn parse<T: Parser>(args: &[OsString]) -> Result<T, clap::Error> {
     let parsed = with_go_flags(command.clone()).try_get_matches_from(args);
     let matches = match parsed {
         // Help is printed from the plain command, without the optional values of switches.
-        Err(error) if is_help(&error) => command.clone().try_get_matches_from(args)?,
+        Err(error) if is_help(&error) => {
+            command_groups::with_groups(command.clone()).try_get_matches_from(args)?
+        }
         parsed => parsed?,
     };
     extensions::reject_extensions(&command, &matches)?;

@@ -52,6 +52,8 @@ Examples:
 }
 
 impl Backups {
+    pub(super) const NOW: Self = Self { command: Some(BackupsCommand::Now) };
+
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let options = globals.resolve()?;
         let (style, is_json) = (options.style, options.style.is_json()?);

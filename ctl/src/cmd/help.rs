@@ -4,6 +4,7 @@ use clap::{Command, CommandFactory};
 use command_line::{ManCommand, ManError};
 
 use super::Cli;
+use crate::arguments::command_groups::with_groups;
 use crate::arguments::etcdctl::UsageError;
 use crate::arguments::extensions;
 use crate::failure::{Exit, Failure, root_cause};
@@ -24,7 +25,9 @@ pub(crate) fn commands() -> Command {
 
 /// Prints the help of kvctl itself.
 pub(crate) fn overview() -> Result<(), Failure> {
-    print::line(extensions::for_help(Cli::command()).render_help().to_string().trim_end())
+    print::line(
+        with_groups(extensions::for_help(Cli::command())).render_help().to_string().trim_end(),
+    )
 }
 
 /// Prints the help of a command that needs a subcommand and has none.

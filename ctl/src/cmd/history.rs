@@ -119,7 +119,11 @@ impl History {
             };
         let has_gap = note_gaps(&pages.gaps, self.since.is_some());
         if !output.has_printed && !self.follow && !has_gap && !reader.has_left_out() {
-            print::kvctl_note("the history has no such changes");
+            let hint = match self.args.first().filter(|_| !self.prefix) {
+                Some(_) => "; add --prefix for all keys that begin with this one",
+                None => "",
+            };
+            print::kvctl_note(&format!("the history has no such changes{hint}"));
         }
         while let Some(revision) = pages.revision.filter(|_| self.follow) {
             tokio::time::sleep(FOLLOW_INTERVAL).await;

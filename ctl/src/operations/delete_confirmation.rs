@@ -164,19 +164,24 @@ async fn confirm_deletion(session: &mut Session) -> Result<(), Failure> {
     confirm(session, "Delete them", "nothing was deleted; answer y, or pass --yes, to delete").await
 }
 
+/// Returns true if the user answers yes. Without a terminal, nobody is asked.
+pub(crate) async fn ask(question: &str) -> Result<bool, Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    print::prompt(&format!("{question} [y/N] "))?;
+    let line = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next());
+    let answer = line.await.ok().flatten().and_then(Result::ok).unwrap_or_default();
+    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+}
+
 /// Asks the user, and fails with `refusal` unless the answer is yes. Without a terminal there is no answer.
 pub(crate) async fn confirm(
     session: &mut Session,
     question: &str,
     refusal: &str,
 ) -> Result<(), Failure> {
-    let mut answer = String::new();
-    if std::io::stdin().is_terminal() {
-        print::prompt(&format!("{question} at {}? [y/N] ", session.endpoint()))?;
-        let line = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next());
-        answer = line.await.ok().flatten().and_then(Result::ok).unwrap_or_default();
-    }
-    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+    if !ask(&format!("{question} at {}?", session.endpoint())).await? {
         return Err(Failure::new(Exit::Error, refusal));
     }
     // The member may have failed while the user decided. This read is repeated at another endpoint,

@@ -121,6 +121,11 @@ fn unknown(typed: &str, name: &str) -> Error {
     Error::new(typed, "there is no such option", remedy).usage()
 }
 
+const OWN_COMMANDS: [&str; 4] = ["init", "join", "restore", "config"];
+/// Commands of kvctl that people try with kvd.
+const CLIENT_COMMANDS: &str =
+    "status doctor ui get put del watch ls history undo member backups snapshot kube";
+
 fn positional(arg: &str, last: Option<&Flag>) -> Error {
     let remedy = match last {
         Some(flag) if flag.option.kind == Kind::Bool && matches!(arg, "true" | "false") => {
@@ -131,7 +136,15 @@ fn positional(arg: &str, last: Option<&Flag>) -> Error {
                 "kvd has no proxy mode; configure clients with the URLs of all members".into()
             }
             "config" => "write it first: kvd config check, kvd config show".into(),
-            _ => "options start with --, see kvd --help".into(),
+            _ if CLIENT_COMMANDS.split(' ').any(|command| command == arg) => {
+                format!("did you mean kvctl {arg}?")
+            }
+            _ => match suggest::nearest(arg, OWN_COMMANDS)
+                .filter(|near| *near != arg && last.is_none())
+            {
+                Some(near) => format!("did you mean kvd {near}?"),
+                None => "options start with --, see kvd --help".into(),
+            },
         },
     };
     Error::new(format!("\"{arg}\""), "kvd takes options only", remedy).usage()

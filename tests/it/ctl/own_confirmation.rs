@@ -125,3 +125,14 @@ fn a_dry_run_changes_nothing() {
         assert_eq!(dry_run.stderr, session.run(&format!("ctl {line}")).unwrap().stderr, "{line}");
     }
 }
+
+#[test]
+fn commands_that_are_easily_confused_name_each_other() {
+    let session = start();
+    let mut terminal = Terminal::start(command(&session, &["backup", "now"]));
+    terminal.wait_for("Did you mean 'kvctl backups now'? [y/N] ");
+    terminal.type_line("y");
+    assert!(terminal.end().0.contains("--backup-to"));
+    put_five(&session);
+    assert!(text(&session, "ctl history /app/ 2>&1").contains("add --prefix"));
+}

@@ -8,10 +8,12 @@ use base::text;
 use clap::Args;
 use proto::etcdserverpb::{Member, StatusRequest};
 
+use crate::cmd::backups::Backups;
 use crate::cmd::endpoint::health_of;
 use crate::cmd::snapshot;
 use crate::failure::{Exit, Failure};
 use crate::format::Format;
+use crate::operations::delete_confirmation::ask;
 use crate::options::{GlobalArgs, Options};
 use crate::print;
 use crate::session::{CallKind, Session};
@@ -106,6 +108,12 @@ pub(crate) struct Backup {
 
 impl Backup {
     pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+        let question =
+            "This saves a snapshot in a file named 'now'. Did you mean 'kvctl backups now'?";
+        if self.file.as_ref().is_some_and(|file| file.as_os_str() == "now") && ask(question).await?
+        {
+            return Backups::NOW.run(globals).await;
+        }
         let options = globals.resolve()?;
         let mut session = Session::open(options.clone()).await?;
         let file = match self.file {

@@ -15,6 +15,8 @@ fn wrong_command_lines_exit_with_2() {
         ("--name", "2 --name: needs a value; write --name=..."),
         ("--pre-vote false", "2 \"false\": kvd takes options only; write --pre-vote=false"),
         ("--pre-vote=maybe", "2 --pre-vote: must be true or false, not \"maybe\"; see kvd --help"),
+        ("status", "2 \"status\": kvd takes options only; did you mean kvctl status?"),
+        ("inti", "2 \"inti\": kvd takes options only; did you mean kvd init?"),
         ("start", "2 \"start\": kvd takes options only; options start with --, see kvd --help"),
         ("--max-txn-ops x", "2 --max-txn-ops: must be a whole number, not \"x\"; see kvd --help"),
         (
