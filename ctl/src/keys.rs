@@ -60,6 +60,11 @@ impl Keys {
         }
     }
 
+    /// Leaves out the keys of a range that come before `first`.
+    pub(crate) fn starting_at(self, first: &[u8]) -> Self {
+        Self { key: self.key.max(first.to_vec()), ..self }
+    }
+
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match &self.range_end[..] {
             [] => *self.key == *key,

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::failure::{Exit, Failure};
 use crate::format::fit;
 use crate::operations::history_checks;
-use crate::options::GlobalArgs;
+use crate::options::{GlobalArgs, Options};
 use crate::print;
 use crate::survey::{check_auth_enabled, survey_cluster};
 
@@ -220,11 +220,7 @@ impl Doctor {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let options = globals.resolve()?;
         let is_json = options.style.is_json()?;
-        let mut survey = survey_cluster(&options).await?;
-        check_auth_enabled(&options, &mut survey).await;
-        if let Some((_, true)) = survey.longest_history() {
-            survey.busiest_prefix = history_checks::busiest_prefix(&options).await;
-        }
+        let survey = examine(&options).await?;
         let findings = survey.findings();
         let state = survey.state(&findings);
         if is_json {
@@ -234,6 +230,16 @@ impl Doctor {
         }
         exit_result(state)
     }
+}
+
+/// Collects everything that the findings of `doctor` need.
+pub(super) async fn examine(options: &Options) -> Result<Survey, Failure> {
+    let mut survey = survey_cluster(options).await?;
+    check_auth_enabled(options, &mut survey).await;
+    if let Some((_, true)) = survey.longest_history() {
+        survey.busiest_prefix = history_checks::busiest_prefix(options).await;
+    }
+    Ok(survey)
 }
 
 fn findings_text(survey: &Survey, findings: &[Finding]) -> String {

@@ -80,7 +80,7 @@ impl Undo {
                 let wanted = backup_file::read_keys(file, &keys)?;
                 undo::targets_of_backup(wanted, read_all(session, keys).await?)
             }
-            _ => targets_before(session, &keys, &revisions).await?,
+            _ => targets_before(&mut HistoryReader::new(session), &keys, &revisions).await?,
         };
         let mut plan = Plan::new(session, targets, self.force).await?;
         let (writes, mut changed) = print_plan(&plan, style, self.dry_run)?;
@@ -143,7 +143,7 @@ impl Undo {
 }
 
 /// Returns ascending ranges that do not overlap. Revision 1 is no change.
-fn parse_revisions(text: &str) -> Option<Vec<RangeInclusive<i64>>> {
+pub(super) fn parse_revisions(text: &str) -> Option<Vec<RangeInclusive<i64>>> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
@@ -173,13 +173,12 @@ async fn targets_at(session: &mut Session, keys: Keys, to: When) -> Result<Vec<T
     diff.keys.iter().map(Target::of).collect()
 }
 
-async fn targets_before(
-    session: &mut Session,
+pub(super) async fn targets_before(
+    reader: &mut HistoryReader<'_>,
     keys: &Keys,
     revisions: &[RangeInclusive<i64>],
 ) -> Result<Vec<Target>, Failure> {
-    let (mut reader, mut targets) =
-        (HistoryReader::new(session), BTreeMap::<Vec<u8>, Target>::new());
+    let mut targets = BTreeMap::<Vec<u8>, Target>::new();
     for range in revisions {
         let (from, to) = (after_revision(range.start() - 1), after_revision(*range.end()));
         for diff in reader.diff(keys.clone(), from, Some(to)).await?.keys {
@@ -193,7 +192,7 @@ async fn targets_before(
         }
     }
     let mut targets: Vec<Target> = targets.into_values().collect();
-    undo::read_present(session, &mut targets).await.map(|()| targets)
+    undo::read_present(reader.session, &mut targets).await.map(|()| targets)
 }
 
 async fn read_all(session: &mut Session, keys: Keys) -> Result<Vec<proto::KeyValue>, Failure> {
@@ -206,10 +205,7 @@ async fn read_all(session: &mut Session, keys: Keys) -> Result<Vec<proto::KeyVal
 
 /// Returns the number of writes, and that of the keys that were changed since.
 fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<(usize, usize), Failure> {
-    let mut steps: Vec<(Action, &Target)> =
-        plan.targets.iter().map(|it| (plan.action(it), it)).collect();
-    steps.retain(|(action, _)| *action != Action::Nothing);
-    steps.sort_by_key(|(action, _)| *action);
+    let steps = plan.steps();
     let number = |wanted: Action| steps.iter().filter(|(action, _)| *action == wanted).count();
     let (puts, deletions, is_json) =
         (number(Action::Put), number(Action::Delete), style.is_json()?);
@@ -218,46 +214,49 @@ fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<(usize, usize
     for (_, (action, target)) in
         steps.iter().enumerate().filter(|(at, it)| *at < shown || !it.0.writes())
     {
-        let name = match action {
-            Action::Put => "put",
-            Action::Delete => "delete",
-            Action::LeaseEnded => "skip: lease ended",
-            Action::ChangedSince | Action::Nothing => "skip: changed since",
-        };
         let size =
             target.wanted.as_ref().map_or(Cell::Missing, |kv| Cell::Bytes(kv.value.len() as u64));
         listing.push(
             RowStyle::Plain,
-            vec![Cell::text(name), Cell::Text(key_in_json(&target.key)), size],
+            vec![Cell::text(action.name()), Cell::Text(key_in_json(&target.key)), size],
         );
     }
     if !steps.is_empty() || is_json {
         print::listing(style, &listing)?;
     }
     let more = if puts + deletions > shown { " --dry-run lists all." } else { "" };
-    print::note(&match (puts, deletions) {
+    print::note(&format!("{}{more}", summary(&steps)));
+    Ok((puts + deletions, number(Action::ChangedSince)))
+}
+
+/// Says in a sentence what a plan writes.
+pub(super) fn summary(steps: &[(Action, &Target)]) -> String {
+    let number = |wanted: Action| steps.iter().filter(|(action, _)| *action == wanted).count();
+    match (number(Action::Put), number(Action::Delete)) {
         (0, 0) if steps.is_empty() => {
             "There is nothing to undo in the keys that were compared.".to_owned()
         }
         (0, 0) => "None of these keys is written.".to_owned(),
-        (puts, 0) => format!("This puts back {}.{more}", count(puts)),
-        (0, deletions) => format!("This deletes {}.{more}", count(deletions)),
-        _ => format!("This puts back {} and deletes {}.{more}", count(puts), count(deletions)),
-    });
-    Ok((puts + deletions, number(Action::ChangedSince)))
+        (puts, 0) => format!("This puts back {}.", count(puts)),
+        (0, deletions) => format!("This deletes {}.", count(deletions)),
+        (puts, deletions) => {
+            format!("This puts back {} and deletes {}.", count(puts), count(deletions))
+        }
+    }
 }
 
 /// Names each revision, because other clients may have written between them.
+pub(super) fn revision_words(revisions: &[i64]) -> String {
+    let ranges = merged(revisions.iter().map(|revision| *revision..=*revision).collect());
+    let words = ranges.into_iter().map(|range| match range.into_inner() {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first}-{last}"),
+    });
+    words.collect::<Vec<_>>().join(",")
+}
+
 fn print_result(plan: &Plan, key_words: Option<String>) {
-    let ranges = merged(plan.revisions.iter().map(|revision| *revision..=*revision).collect());
-    let ranges = ranges.into_iter().map(RangeInclusive::into_inner);
-    let words =
-        ranges.map(
-            |(first, last)| {
-                if first == last { first.to_string() } else { format!("{first}-{last}") }
-            },
-        );
-    let revisions = words.collect::<Vec<_>>().join(",");
+    let revisions = revision_words(&plan.revisions);
     if !revisions.is_empty() {
         let keys = key_words.map(|words| format!(" {words}")).unwrap_or_default();
         print::note(&format!(

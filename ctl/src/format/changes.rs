@@ -86,7 +86,7 @@ fn size(bytes: usize) -> String {
     humanize_bytes(bytes as u64)
 }
 
-fn as_text(value: &[u8]) -> Option<&str> {
+pub(crate) fn as_text(value: &[u8]) -> Option<&str> {
     let is_text = |text: &&str| !text.contains(|c: char| c.is_control() && !"\n\r\t".contains(c));
     str::from_utf8(value).ok().filter(is_text)
 }

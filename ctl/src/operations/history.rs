@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::etcdserverpb::RangeResponse;
 use proto::kvdpb::{
     Change, ChangesRequest, ChangesResponse, DiffRequest, DiffResponse, Gap, HistoryRangeRequest,
-    KeyDiff, KeyRange, Moment, PurgeRequest,
+    HistoryRangeResponse, KeyDiff, KeyRange, Moment, Position, PurgeRequest,
 };
 use tonic::{Code, Response, Status};
 
@@ -19,11 +19,12 @@ use crate::print;
 use crate::session::{CallKind, Connection, Session};
 
 pub(crate) struct HistoryReader<'a> {
-    pub(super) session: &'a mut Session,
+    pub(crate) session: &'a mut Session,
     /// `None` until one of them is needed.
     others: Option<Vec<Session>>,
     /// The keys that a note has named as left out.
     noted: Vec<KeyRange>,
+    prints_notes: bool,
 }
 
 /// The keys that differ between two revisions.
@@ -48,6 +49,15 @@ impl ChangePages {
     /// The limit of the request applies to the first page only.
     pub(crate) fn new(request: ChangesRequest) -> Self {
         Self { request: Some(request), revision: None, gaps: Vec::new(), left_out: Vec::new() }
+    }
+
+    pub(crate) fn limit_next_page(&mut self, changes: u64) {
+        self.request.iter_mut().for_each(|request| request.limit = changes);
+    }
+
+    /// Returns the place at which the next page begins, once a page was read.
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.request.as_ref()?.from
     }
 
     pub(crate) async fn next(
@@ -77,7 +87,12 @@ impl ChangePages {
 
 impl<'a> HistoryReader<'a> {
     pub(crate) fn new(session: &'a mut Session) -> Self {
-        Self { session, others: None, noted: Vec::new() }
+        Self { session, others: None, noted: Vec::new(), prints_notes: true }
+    }
+
+    /// For a caller that shows itself which keys are left out.
+    pub(crate) fn without_notes(self) -> Self {
+        Self { prints_notes: false, ..self }
     }
 
     /// Has no note name these keys if the history leaves them out.
@@ -127,6 +142,33 @@ impl<'a> HistoryReader<'a> {
         }
         whole.count = whole.kvs.len() as i64;
         Ok(whole)
+    }
+
+    /// Returns the first of these keys as they were at a revision, for a caller that may not need all.
+    pub(crate) async fn range_page(
+        &mut self,
+        keys: &Keys,
+        revision: i64,
+    ) -> Result<HistoryRangeResponse, Failure> {
+        let Keys { key, range_end } = keys.clone();
+        let request = HistoryRangeRequest {
+            key,
+            range_end,
+            at: Some(after_revision(revision)),
+            serializable: false,
+        };
+        let call = |to: Connection| {
+            let request = request.clone();
+            async move { to.history().range(request).await }
+        };
+        match self.ask(CallKind::Read, call, |_| 0).await? {
+            Err(status) if is_gap(&status) => {
+                let joined = self.joined_range(keys.clone(), revision).await?;
+                let kvs = joined.ok_or_else(|| lacking(Some(status)))?.kvs;
+                Ok(HistoryRangeResponse { kvs, left_out: self.noted.clone(), ..Default::default() })
+            }
+            page => page.map_err(|status| failure(&status)),
+        }
     }
 
     /// Takes the present keys back to a revision.
@@ -270,9 +312,14 @@ impl<'a> HistoryReader<'a> {
         !self.noted.is_empty()
     }
 
+    /// Returns the keys that answers have lacked.
+    pub(crate) fn into_left_out(self) -> Vec<KeyRange> {
+        self.noted
+    }
+
     fn note_left_out(&mut self, mut left_out: Vec<KeyRange>) {
         left_out.retain(|keys| !self.noted.contains(keys));
-        if !left_out.is_empty() {
+        if self.prints_notes && !left_out.is_empty() {
             let names: Vec<String> = left_out.iter().map(describe).collect();
             let names = names.join(", ");
             print::kvctl_note(&format!(
@@ -356,7 +403,7 @@ fn note_undated(changes: u64) {
     }
 }
 
-fn describe(KeyRange { key, range_end }: &KeyRange) -> String {
+pub(crate) fn describe(KeyRange { key, range_end }: &KeyRange) -> String {
     match (&key[..], &range_end[..]) {
         ([0], [0]) => "all keys".to_owned(),
         _ if *range_end == after(key) => printable(key),

@@ -83,6 +83,12 @@ impl Tree {
         Self { levels, has_values, pages, entries: vec![top], open_directories: vec![0], taken: 1 }
     }
 
+    /// Reads only the names from `first` on.
+    pub(crate) fn starting_at(self, first: &[u8]) -> Self {
+        let pages = Pages::of_names(Keys::below(&self.entries[0].key).starting_at(first));
+        Self { pages, has_values: false, ..self }
+    }
+
     /// Returns the top directory, and the entries found in it.
     pub(crate) fn entries(&self) -> &[Entry] {
         &self.entries
@@ -110,7 +116,7 @@ impl Tree {
     }
 
     /// Adds a key. Keys must be added in order.
-    fn add(&mut self, key: &[u8], bytes: u64) {
+    pub(crate) fn add(&mut self, key: &[u8], bytes: u64) {
         while self.open_directories.len() > 1
             && !key.starts_with(&self.entries[self.innermost()].key)
         {

@@ -51,6 +51,15 @@ impl Action {
     pub(crate) fn writes(self) -> bool {
         matches!(self, Self::Put | Self::Delete)
     }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Delete => "delete",
+            Self::LeaseEnded => "skip: lease ended",
+            Self::ChangedSince | Self::Nothing => "skip: changed since",
+        }
+    }
 }
 
 impl Target {
@@ -64,8 +73,7 @@ impl Target {
     /// resumes, so it would miss the rest of a shared revision.
     fn is_kubernetes_object(&self) -> bool {
         let mut versions = self.wanted.iter().chain(&self.present);
-        self.key.starts_with(b"/registry/")
-            || versions.any(|kv| kube::is_object(&kv.value) || is_custom_resource(&kv.value))
+        self.key.starts_with(b"/registry/") || versions.any(|kv| looks_like_object(&kv.value))
     }
 
     fn bytes(&self) -> usize {
@@ -73,9 +81,21 @@ impl Target {
     }
 }
 
-/// True for JSON as the API server writes it, below whatever `--etcd-prefix` it has.
-fn is_custom_resource(value: &[u8]) -> bool {
-    [&br#"{"apiVersion":"#[..], br#"{"kind":"#].iter().any(|start| value.starts_with(start))
+/// True for a value as the API server writes it, below whatever `--etcd-prefix` it has.
+pub(crate) fn looks_like_object(value: &[u8]) -> bool {
+    let json_starts = [&br#"{"apiVersion":"#[..], br#"{"kind":"#];
+    kube::is_object(value) || json_starts.iter().any(|start| value.starts_with(start))
+}
+
+/// Returns the condition that a key was last changed in this revision. 0: it does not exist.
+pub(crate) fn unchanged_since(key: &[u8], revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.to_vec(),
+        range_end: Vec::new(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+    }
 }
 
 /// Revisions do not count, so that an undo can follow another one.
@@ -123,6 +143,14 @@ impl Plan {
         }
     }
 
+    /// Returns the keys that are not as wanted, sorted by what happens to them.
+    pub(crate) fn steps(&self) -> Vec<(Action, &Target)> {
+        let mut steps: Vec<_> = self.targets.iter().map(|it| (self.action(it), it)).collect();
+        steps.retain(|(action, _)| *action != Action::Nothing);
+        steps.sort_by_key(|(action, _)| *action);
+        steps
+    }
+
     /// Writes the keys. Afterwards `targets` has only those that were changed meanwhile.
     pub(crate) async fn apply(&mut self, session: &mut Session) -> Result<(), Failure> {
         let all = std::mem::take(&mut self.targets);
@@ -162,14 +190,8 @@ impl Plan {
     }
 
     fn txn(&self, batch: &[Target]) -> TxnRequest {
-        let guard = |target: &Target| Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: target.key.clone(),
-            range_end: Vec::new(),
-            target_union: Some(TargetUnion::ModRevision(
-                target.present.as_ref().map_or(0, |kv| kv.mod_revision),
-            )),
+        let guard = |it: &Target| {
+            unchanged_since(&it.key, it.present.as_ref().map_or(0, |kv| kv.mod_revision))
         };
         let write = |Target { key, wanted, .. }: &Target| match wanted {
             Some(kv) => Request::RequestPut(PutRequest {

@@ -20,7 +20,7 @@ use crate::operations::history::{ChangePages, HistoryReader};
 /// The history excludes these by default, and none of their objects would come back.
 const ROUTINE_FOLDERS: [&str; 3] = ["events/", "leases/", "masterleases/"];
 
-pub(super) struct Deletions<'a> {
+pub(crate) struct Deletions<'a> {
     decoder: &'a Decoder,
     /// True for the keys whose deletion can begin the mistake.
     can_begin: &'a dyn Fn(&[u8]) -> bool,
@@ -28,14 +28,14 @@ pub(super) struct Deletions<'a> {
     pub(super) began: Option<String>,
     /// The versions that changes have replaced since then. `None` for an object that is newer.
     replaced: BTreeMap<Vec<u8>, Option<KeyValue>>,
-    pub(super) found: BTreeMap<Vec<u8>, Deletion>,
+    pub(crate) found: BTreeMap<Vec<u8>, Deletion>,
     /// True if the history leaves out keys other than the [`ROUTINE_FOLDERS`].
     pub(super) has_left_out: bool,
 }
 
-pub(super) struct Deletion {
+pub(crate) struct Deletion {
     /// `None` for a routine object.
-    pub(super) version: Option<KeyValue>,
+    pub(crate) version: Option<KeyValue>,
     /// As kubectl prints it.
     pub(super) name: String,
     pub(super) uid: String,
@@ -44,7 +44,7 @@ pub(super) struct Deletion {
     /// True if it was changed before its deletion, or if a later object of its name was deleted, too.
     pub(super) has_later_version: bool,
     /// The revision at which its deletion began; 0 if that is not known.
-    pub(super) revision: i64,
+    pub(crate) revision: i64,
 }
 
 /// Copies the bytes, because a part of a page would keep all of it in memory.
@@ -54,7 +54,7 @@ fn detached(kv: &KeyValue) -> KeyValue {
 }
 
 impl<'a> Deletions<'a> {
-    pub(super) fn new(decoder: &'a Decoder, can_begin: &'a dyn Fn(&[u8]) -> bool) -> Self {
+    pub(crate) fn new(decoder: &'a Decoder, can_begin: &'a dyn Fn(&[u8]) -> bool) -> Self {
         Self {
             decoder,
             can_begin,
@@ -117,7 +117,7 @@ impl<'a> Deletions<'a> {
         Ok(())
     }
 
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         versions: &Versions,
         revision: i64,

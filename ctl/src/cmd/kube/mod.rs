@@ -14,7 +14,8 @@ mod undelete;
 
 use clap::{Args, Subcommand};
 
-use self::store::StorageArgs;
+pub(super) use self::deletions::Deletions;
+pub(super) use self::store::{Decoder, StorageArgs};
 use crate::failure::{Exit, Failure};
 use crate::options::GlobalArgs;
 

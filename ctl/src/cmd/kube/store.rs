@@ -21,14 +21,16 @@ use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
 
+const DEFAULT_PREFIX: &str = "/registry";
+
 /// The settings of the API server that decide how it stores objects.
 #[derive(Args, Debug)]
-pub(super) struct StorageArgs {
+pub(crate) struct StorageArgs {
     /// The file of the API server's --encryption-provider-config
     #[arg(long, global = true, value_name = "FILE")]
     encryption_config: Option<PathBuf>,
     /// The API server's --etcd-prefix
-    #[arg(long, global = true, value_name = "PREFIX", default_value = "/registry")]
+    #[arg(long, global = true, value_name = "PREFIX", default_value = DEFAULT_PREFIX)]
     etcd_prefix: String,
 }
 
@@ -38,7 +40,7 @@ pub(super) enum Source {
 }
 
 /// Turns keys and values into objects, and collects what it cannot understand.
-pub(super) struct Decoder {
+pub(crate) struct Decoder {
     /// Ends with a slash.
     prefix: String,
     pub(super) keyring: Keyring,
@@ -48,7 +50,17 @@ pub(super) struct Decoder {
 }
 
 impl StorageArgs {
-    pub(super) fn decoder(&self) -> Result<Decoder, Failure> {
+    /// Returns the flags that were given, each after a blank, for a command that a message proposes.
+    pub(crate) fn words(&self) -> String {
+        let config = self
+            .encryption_config
+            .iter()
+            .map(|it| format!(" --encryption-config {}", text::shell_word(it)));
+        let prefix = Some(&self.etcd_prefix).filter(|it| *it != DEFAULT_PREFIX);
+        config.chain(prefix.map(|it| format!(" --etcd-prefix {}", text::shell_word(it)))).collect()
+    }
+
+    pub(crate) fn decoder(&self) -> Result<Decoder, Failure> {
         let read = |path: &PathBuf| {
             let unusable = |why: String| failed(format!("cannot use {}: {why}", path.display()));
             let config = text::read(path).map_err(|error| unusable(text::without_errno(&error)))?;
@@ -132,13 +144,13 @@ impl Decoder {
     }
 
     /// `folder` is empty, or ends with a slash.
-    pub(super) fn below(&self, folder: &str) -> Keys {
+    pub(crate) fn below(&self, folder: &str) -> Keys {
         let key = self.key(folder).key;
         Keys { range_end: crate::keys::prefix_end(&key), key }
     }
 
     /// `None` if the key holds no object.
-    pub(super) fn place<'a>(&self, key: &'a [u8]) -> Option<Place<'a>> {
+    pub(crate) fn place<'a>(&self, key: &'a [u8]) -> Option<Place<'a>> {
         Place::of(str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?).filter(Place::is_resource)
     }
 
@@ -147,7 +159,7 @@ impl Decoder {
         self.place(key).map_or_else(|| printable(key), |place| place.to_string())
     }
 
-    pub(super) fn try_decode(&self, kv: &KeyValue, detail: Detail) -> Result<Object, kube::Error> {
+    pub(crate) fn try_decode(&self, kv: &KeyValue, detail: Detail) -> Result<Object, kube::Error> {
         Object::decode(&kv.key, &kv.value, kv.mod_revision, &self.keyring, detail)
     }
 
