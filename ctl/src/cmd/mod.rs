@@ -33,6 +33,7 @@ pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod txn;
+pub(crate) mod ui;
 pub(crate) mod undo;
 pub(crate) mod user;
 pub(crate) mod v2;
@@ -90,6 +91,8 @@ pub(crate) enum Command {
     Diff(diff::Diff),
     /// Puts keys back as they were before a change, at a moment, or in a backup
     Undo(undo::Undo),
+    /// Serves a web console for browsing keys and changes, and undoing them
+    Ui(ui::Ui),
     /// Objects of Kubernetes: get, history, diff, deleted, undelete, rollback, edit, delete
     Kube(kube::Kube),
     /// Compacts the event history up to a revision
@@ -191,6 +194,7 @@ impl Command {
             Self::History(command) => command.run(globals).await,
             Self::Diff(command) => command.run(globals).await,
             Self::Undo(command) => command.run(globals).await,
+            Self::Ui(command) => command.run(globals).await,
             Self::Kube(command) => command.run(globals).await,
             Self::Compaction(command) => command.run(globals).await,
             Self::Lease(command) => command.run(globals).await,

@@ -1,0 +1,128 @@
+//! The preview of an undo, and the undo itself. Both are those of `kvctl undo`.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use base::text::{humanize_bytes, printable};
+use maud::{Markup, html};
+
+use super::ROWS_MAX;
+use crate::cmd::ui::layout::{self, Page, count, key_words, word};
+use crate::cmd::ui::query::{Link, Query};
+use crate::cmd::ui::value;
+use crate::cmd::ui::visit::Visit;
+use crate::cmd::undo::{parse_revisions, revision_words, summary, targets_before};
+use crate::failure::Failure;
+use crate::keys::Keys;
+use crate::operations::undo::{Action, Plan};
+
+/// `form` is that of the preview, when the user has confirmed it.
+pub(super) async fn page(visit: &mut Visit<'_>, form: Option<Query>) -> Page {
+    let query = &visit.query;
+    let (keys, words) = match (query.bytes("key"), query.bytes("prefix")) {
+        ([], prefix) => (Keys::below(prefix), key_words(prefix, true)),
+        (key, _) => (Keys { key: key.to_vec(), range_end: Vec::new() }, key_words(key, false)),
+    };
+    let (label, name) = if query.has("key") { ("Key", "key") } else { ("Prefix", "prefix") };
+    let top = html! {
+        h1 { "Undo" }
+        form.filters action="/undo" {
+            label { "Revisions" input name="revisions" value=(query.text("revisions")) placeholder="48930-48935,48940"; }
+            label { (label) input name=(name) value=(query.text(name)) placeholder="all keys"; }
+            button { "Preview" }
+        }
+    };
+    let command = format!("undo {}{words}", word(query.bytes("revisions")));
+    Page { title: "Undo".to_owned(), top, content: content(visit, &keys, form).await, command }
+}
+
+async fn content(
+    visit: &mut Visit<'_>,
+    keys: &Keys,
+    form: Option<Query>,
+) -> Result<Markup, Failure> {
+    let revisions = parse_revisions(&visit.query.text("revisions"));
+    let revisions = revisions.ok_or_else(|| {
+        Failure::bad_arguments("enter revisions such as 48930, or 48930-48935,48940")
+    })?;
+    let mut history = visit.history().await?;
+    let targets = targets_before(&mut history, keys, &revisions).await?;
+    visit.left_out = history.into_left_out();
+    let session = visit.session().await?;
+    let mut plan = Plan::new(session, targets, false).await?;
+    let Some(form) = form else { return Ok(preview(visit, &plan)) };
+    if form.text("plan") != fingerprint(&plan) {
+        return Ok(html! {
+            p.problem role="alert" { "Some keys have changed since the preview, so nothing was written. This is the new plan." }
+            (preview(visit, &plan))
+        });
+    }
+    let applied = plan.apply(session).await;
+    let back = visit.own_link().with("revisions", revision_words(&plan.revisions));
+    Ok(html! {
+        @if !plan.revisions.is_empty() {
+            p.done role="status" { "Wrote " (count(plan.written_keys, "key")) ". "
+                a href=(Link::to("/changes").with("prefix", visit.query.bytes("prefix"))) { "See the changes" } " or "
+                a href=(back) { "take this back" } "." }
+        }
+        @if let Err(failure) = applied { (layout::problem(failure)) p.note { "Preview the same revisions again to do the rest." } }
+        @if !plan.targets.is_empty() { p.note { "These keys changed meanwhile, and were left alone." } (table(&plan)) }
+    })
+}
+
+/// Returns a number that changes if the plan writes other keys, or overwrites other versions.
+fn fingerprint(plan: &Plan) -> String {
+    let mut hasher = DefaultHasher::new();
+    for target in plan.targets.iter().filter(|target| plan.action(target).writes()) {
+        (&target.key, target.present.as_ref().map(|kv| kv.mod_revision)).hash(&mut hasher);
+    }
+    hasher.finish().to_string()
+}
+
+fn preview(visit: &Visit<'_>, plan: &Plan) -> Markup {
+    let steps = plan.steps();
+    let writes = steps.iter().any(|(action, _)| action.writes());
+    let has_objects =
+        steps.iter().any(|(_, it)| !value::is_plain(visit, &it.key, it.wanted.as_ref()));
+    html! {
+        div.filters {
+            p.plan { (summary(&steps)) }
+            @if writes && visit.console.allows_writes {
+                form.actions method="post" action=(visit.own_link()) {
+                    input type="hidden" name="plan" value=(fingerprint(plan));
+                    button.primary { "Undo now" }
+                }
+            }
+        }
+        @if writes && !visit.console.allows_writes { (layout::read_only_note()) }
+        @if has_objects {
+            p.note { "This writes Kubernetes objects behind the API server's back. For deleted objects, "
+                a href="/deleted" { "undelete" } " is safer, because it also repairs owners and finalizers." }
+        }
+        @if steps.iter().any(|(action, _)| *action == Action::ChangedSince) {
+            p.note { "Keys that have changed since are left alone. To overwrite them, run the command below with " code { "--force" } "." }
+        }
+        @if !steps.is_empty() { (table(plan)) }
+    }
+}
+
+/// Lists the first writes, and the first keys that are left alone.
+fn table(plan: &Plan) -> Markup {
+    let steps = plan.steps();
+    let first = |writes: bool| {
+        steps.iter().filter(move |(action, _)| action.writes() == writes).take(ROWS_MAX)
+    };
+    let rows: Vec<_> = first(true).chain(first(false)).collect();
+    html! {
+        table.card {
+            thead { tr { th { "Action" } th { "Key" } th.number { "Size" } } }
+            tbody { @for (action, target) in &rows { tr {
+                td { span.badge.created[*action == Action::Put].deleted[*action == Action::Delete] { (action.name()) } }
+                td.name { a href=(Link::to("/key").with("key", &target.key)) { (printable(&target.key)) } }
+                td.number { @if let Some(kv) = &target.wanted { (humanize_bytes(kv.value.len() as u64)) } }
+            } } }
+        }
+        @if steps.len() > rows.len() {
+            p.summary { (count(steps.len() - rows.len(), "more key")) "; the command below lists all with " code { "--dry-run" } "." }
+        }
+    }
+}
