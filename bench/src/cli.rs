@@ -51,7 +51,9 @@ pub(crate) enum Command {
     #[command(after_help = EXAMPLES)]
     History(History),
     /// Measures the CPU time and the memory of kvctl when it reads and undoes 3,000 and 30,000 objects
-    Undo(Undo),
+    Undo(WithKvctl),
+    /// Measures the pages and the memory of kvctl ui with 100,000 and 1,000,000 keys
+    Console(WithKvctl),
     /// Runs one row of compare against kvd and prints its CPU time by step; needs perf
     #[command(after_help = EXAMPLES)]
     Profile(Profile),
@@ -377,7 +379,7 @@ mod tests {
 }
 
 #[derive(Args)]
-pub(crate) struct Undo {
+pub(crate) struct WithKvctl {
     /// kvd's binary
     #[arg(long)]
     pub(crate) kvd: PathBuf,

@@ -15,6 +15,7 @@ mod scenario;
 
 mod admin;
 mod child;
+mod console;
 mod control_plane;
 mod endpoint;
 mod servers;
@@ -62,6 +63,7 @@ fn run(cli: &Cli) -> Result<()> {
         Command::Kubernetes(options) => kubernetes::run(options),
         Command::History(options) => history::run(options),
         Command::Undo(options) => undo::run(options),
+        Command::Console(options) => console::run(options),
         Command::Profile(options) => profile::run(options),
         Command::Growth(options) => growth::run(options),
     }

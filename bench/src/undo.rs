@@ -23,7 +23,7 @@ const COMMANDS: [&str; 3] = [
 /// CPU time in seconds, and the largest RSS in megabytes.
 type Cost = (f64, f64);
 
-pub(crate) fn run(options: &cli::Undo) -> Result<()> {
+pub(crate) fn run(options: &cli::WithKvctl) -> Result<()> {
     let program = ServerProgram::new(Target::Kvd, &options.kvd, &options.dir)?;
     let measure = |pods| {
         print::progress(&format!("{pods} Pods"));

@@ -10,6 +10,7 @@ mod browser;
 mod cluster;
 mod compactor;
 mod config;
+mod console;
 mod ctl;
 mod defragment;
 mod devices;
