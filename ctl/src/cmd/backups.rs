@@ -18,8 +18,8 @@ use crate::session::{CallKind, Session};
     after_help = "Shows what each member had in its directory after its last backup, newest first.
 Each backup was checked when it was made. 'kvd restore' brings one back. Backups
 of other clusters, such as the one before a restore, are not listed. A note
-says between which times any second can be restored; 'kvd restore DIR --list'
-shows all ranges and gaps.
+shows the point-in-time recovery window; 'kvd restore DIR --list' shows all
+ranges and gaps.
 
 Examples:
   kvctl backups
@@ -33,18 +33,19 @@ pub(crate) struct Backups {
 
 #[derive(Subcommand, Debug)]
 enum BackupsCommand {
-    /// Makes a backup at once, and prints it when it is checked
+    /// Takes a backup now, and prints its details once it is verified
     #[command(
-        after_help = "A member with --backup-to makes it: that of the endpoint, or else another one,
-which is asked at its client URLs. The command waits for the result, unless
---command-timeout is set. The exit code is 1 if the backup has failed.
+        after_help = "The endpoint takes the backup if it has --backup-to. Otherwise kvctl asks
+another member that has it, at that member's client URLs. The command waits for
+the result, unless --command-timeout is set. The exit code is 1 if the backup
+has failed.
 
 Examples:
   kvctl backups now && apt-get upgrade"
     )]
     Now,
-    /// Ends the warning that backups have ended; removes no file
-    #[command(after_help = "For a cluster that is meant to go on without --backup-to.
+    /// Dismisses the warning that no member takes backups; deletes no files
+    #[command(after_help = "Use this if you have turned off --backup-to on purpose.
 
 Examples:
   kvctl backups forget")]

@@ -26,8 +26,8 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 #[command(
     override_usage = "kvctl history [OPTIONS] [KEY]
        kvctl history purge [--prefix] [--before <MOMENT>] [--yes] [KEY]",
-    after_help = format!("Without a key, all keys are meant. -w json prints a line for each change of a
-key. The exit code is 1 if changes are missing that no member has.
+    after_help = format!("Without a key, it covers all keys. -w json prints one line per change to a key.
+The exit code is 1 if some changes are missing from every member's history.
 
 'history purge' removes the changes of a key or a prefix, or all before a
 moment, from the history of all members. It does not change the keys.

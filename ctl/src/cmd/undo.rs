@@ -49,10 +49,10 @@ pub(crate) struct Undo {
     /// All keys with this prefix
     #[arg(long)]
     prefix: bool,
-    /// Make the keys as they were at this moment; newer ones are deleted
+    /// Reset the keys to their state at this moment, deleting newer ones
     #[arg(long, value_name = "MOMENT", value_parser = When::parse_past)]
     to: Option<When>,
-    /// Make the keys as they are in this snapshot file; others are deleted
+    /// Reset the keys to their state in this snapshot file, deleting others
     #[arg(long, value_name = "FILE", conflicts_with = "to")]
     from_backup: Option<PathBuf>,
     /// Also overwrite keys that were changed since

@@ -95,7 +95,7 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "User")]
     auth_jwt_token: Option<String>,
 
-    /// Context whose connection settings apply where flags and variables set none
+    /// Context to take connection settings from, unless flags or variables set them
     #[arg(long, global = true, value_name = "NAME", help_heading = extensions::EXTENSION_HEADING)]
     context: Option<String>,
 

@@ -21,7 +21,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// Creates data directories of kvd from the data of etcd, k3s or a kvd whose cluster is lost
 ///
-/// Keys with their whole history, leases, users, roles and alarms are kept, and so are the
+/// Keys with their old versions, leases, users, roles and alarms are kept, and so are the
 /// revisions: watches continue where they were. The source is only read. First stop all clients
 /// that write to the cluster, at all its members. If something was written after the migrated data,
 /// the same revisions would be used again for other changes: in that case pass
@@ -41,7 +41,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
   kvutl migrate --from https://10.0.0.1:2379 --cacert ca.crt --cert me.crt --key me.key
   kvutl migrate --from /var/lib/rancher/k3s/server/db/state.db --data-dir /var/lib/kvd
 
-The last member of a cluster founds a new one:
+To create a new cluster from the last surviving member:
   kvutl migrate --from /var/lib/kvd.old --data-dir /var/lib/kvd --name n1 \\
       --initial-cluster n1=http://10.0.0.1:2380 --bump-revision 1000000000 --mark-compacted")]
 pub(crate) struct Migrate {
@@ -60,7 +60,7 @@ pub(crate) struct Migrate {
     #[arg(long, value_name = "BYTES", default_value = "0", hide_default_value = true)]
     #[arg(allow_hyphen_values = true, value_parser = text::parse_size::<i64>)]
     quota_backend_bytes: i64,
-    /// Accept the loss of the entries behind damage in the WAL of a kvd, without confirmation
+    /// If the source's WAL is damaged, discard the entries after the damage without asking
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -121,11 +121,11 @@ impl Answer for StatusAnswer {
 /// A file in member/snap of a stopped etcd or kvd lacks the newest writes, so the WAL beside it is read,
 /// too. To go back to the state of such a file, restore a copy of it.
 ///
-/// Clients may have seen revisions that are newer than the snapshot, and are lost. So the history
-/// continues 1,000,000,000 revisions later, and everything before that counts as compacted: watches
-/// and caches, above all those of Kubernetes, detect it and read everything again. --bump-revision
-/// with --mark-compacted changes the number; --keep-revision keeps revisions and history as they
-/// are. If kvutl is called through a link named etcdutl, that is the default, and so is the
+/// Clients may have seen revisions that are newer than the snapshot, and are lost. The revision
+/// therefore advances by 1,000,000,000, and all earlier ones count as compacted: watches and
+/// caches, above all those of Kubernetes, detect it and read everything again. --bump-revision with
+/// --mark-compacted changes the number; --keep-revision keeps the revisions and old versions as
+/// they are. If kvutl is called through a link named etcdutl, that is the default, and so is the
 /// directory NAME.etcd.
 #[derive(Args, Debug)]
 #[command(
@@ -143,7 +143,7 @@ struct Restore {
     cluster: ClusterArgs,
     #[command(flatten)]
     revisions: RevisionArgs,
-    /// Keep revisions and history as they are in the snapshot
+    /// Keep the revisions and old versions as they are in the snapshot
     #[arg(long, conflicts_with_all = ["bump_revision", "mark_compacted"])]
     keep_revision: bool,
     /// Ignore the checksum at the end of the file (required for a database copied from etcd's data

@@ -18,7 +18,7 @@ use crate::options::GlobalArgs;
 use crate::print;
 
 const ABOUT_SELECTION: &str =
-    "Without a kind, all objects are meant, and without -n all namespaces.";
+    "Without a kind, it covers all objects, and without -n, all namespaces.";
 
 #[derive(Args, Clone, Copy, Debug)]
 struct ShownArgs {

@@ -48,11 +48,11 @@ enum Command {
     Deleted(changes::Deleted),
     /// Brings back deleted objects: all since a moment, or one with what it contained
     Undelete(undelete::Undelete),
-    /// Makes an object as it was at a moment
+    /// Rolls an object back to an earlier state
     Rollback(rollback::Rollback),
     /// Changes a stored object, without the checks of the API server
     Edit(repair::Edit),
-    /// Removes a stored object at once, without its finalizers
+    /// Removes a stored object at once, without waiting for its finalizers
     Delete(repair::Delete),
 }
 

@@ -43,8 +43,9 @@ pub(super) struct Edit {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Only this object is removed. A running control plane then deletes those that it
-owns, but not those in a namespace or of a CustomResourceDefinition.
+    after_help = "Only this object is removed. A running control plane then deletes the objects
+that it owned, but not the contents of a deleted namespace or the resources of a
+deleted CustomResourceDefinition.
 
 Examples:
   kvctl kube delete validatingwebhookconfiguration policy"

@@ -265,7 +265,7 @@ mod tests {
             ("restore d --time 2h --revision 5", "2 --revision: give either --time or --revision"),
             ("init --check", "2 --check: there is no such option"),
             ("init pi1", "2 \"pi1\": kvd takes options only"),
-            ("join -h", "kvd join: start a further member of a cluster"),
+            ("join -h", "kvd join: add this machine to a cluster"),
         ] {
             let found = parse(line).err().unwrap();
             assert!(found.starts_with(error), "{line}: {found}");

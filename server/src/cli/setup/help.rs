@@ -12,8 +12,8 @@ of this machine's address, kvd init writes the new one into the settings and the
 
 Options:
   --address <host[:port]>
-      Address at which clients reach this member. Members use the next port. Default: the address of
-      this machine in its network, and port 2379.
+      Address at which clients reach this member. The peer port is the client port plus one. Default:
+      this machine's network address, and port 2379.
   --foreground
       Run the member in this process, not as kvd.service. The default without systemd.
   --token-file <file>
@@ -22,9 +22,9 @@ Options:
       Use this CA instead of a new one, so that clients keep their certificates. Each member gets a copy
       of its key.
   --peers <host[:port],...>
-      The addresses of all members: if most of them have changed at once, or, with --ca-cert, for a
-      cluster that was set up by hand. Run the same command on each machine. This needs no quorum, and
-      loses no data.
+      The addresses of all members. Use this if most of them have changed at once, or, with --ca-cert,
+      to adopt a cluster that was set up by hand. Run the same command on each machine. This needs no
+      quorum, and loses no data.
   --arbiter
       As for kvd join.
   --name <text>
@@ -45,7 +45,7 @@ Examples:
 ";
 
 pub(super) const JOIN: &str = "\
-kvd join: start a further member of a cluster
+kvd join: add this machine to a cluster
 
 Usage: kvd join HOST[:PORT] (--token TOKEN | --token-file FILE) [--address HOST[:PORT]]
                 [--arbiter] [--foreground] [options of kvd]
@@ -60,11 +60,11 @@ Options:
   --token-file <file>
       Read the token from this file.
   --address <host[:port]>
-      Address at which clients reach this member. Members use the next port. Default: the address from
-      which this machine reaches HOST, and port 2379.
+      Address at which clients reach this member. The peer port is the client port plus one. Default:
+      the address from which this machine reaches HOST, and port 2379.
   --arbiter
-      The member has all data and a vote, but hands the leadership on when it wins an election. For a
-      third machine that is slow or far away. Short for --leader-priority=-1.
+      The member stores all data and votes, but transfers leadership whenever it wins an election. Use
+      it for a third machine that is slow or far away. Short for --leader-priority=-1.
   --foreground
       Run the member in this process, not as kvd.service. The default without systemd.
   --name <text>
@@ -88,24 +88,25 @@ kvd restore: start a new cluster from a backup
 Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME | --revision N] [--identity FILE]
                    [--list | --check | --output FILE] [options of kvd init]
 
-Checks the newest backup at the place of --backup-to, applies the WAL that follows it, and makes the
-result the data of this machine's member. Given any snapshot file, it restores that file alone. The
-member's old data is moved aside; its settings and its CA stay. The other machines then join again with
-the command that is printed. Revisions continue 1,000,000,000 later, so that clients with a cache, such
-as Kubernetes, notice the change.
+Verifies the newest backup in the directory or bucket, replays the archived WAL, and starts this
+machine's member on the result. Given a snapshot file, it restores only that file. The member's old data
+is moved aside; its settings and its CA stay. The other machines then join again with the command that
+is printed. The revision advances by 1,000,000,000, so that clients with a cache, such as Kubernetes,
+notice the change.
 
 Options:
   --time <time>
-      Restore this moment, such as 2027-03-01T14:30:05+01:00, \"2027-03-01 14:30\" or \"10m ago\". A time
-      without a zone is in UTC, as in the names of the files. A day or a minute stands for its end.
-      If the backups do not reach the time, a warning says how much older the data is.
+      Restore to this point in time, such as 2027-03-01T14:30:05+01:00, \"2027-03-01 14:30\" or
+      \"10m ago\". A time without a zone is in UTC, as in the names of the files. A time without seconds
+      means the end of that minute, and a date alone means the end of that day. If the backups do not
+      reach the time, a warning says how much older the data is.
   --revision <number>
       Restore the state of this revision.
   --cluster <id>
       Use the backups of this cluster, if several unrelated ones share the directory. Default: the
       cluster of this machine's member.
   --identity <file>
-      File with the secret key of age, for a backup that is encrypted.
+      File with the age secret key, for encrypted backups.
   --list
       Only print the ranges of time and revisions that can be restored. This needs no member and no key.
   --check
@@ -113,7 +114,7 @@ Options:
   --max-age <duration>
       Fail if the newest moment that can be restored is older than this. For a scheduled --check.
   --output <file>
-      Only write the moment to a new snapshot file, for kvutl snapshot restore or kvctl undo
+      Only write the restored data to a new snapshot file, for kvutl snapshot restore or kvctl undo
       --from-backup. This needs no member.
   --bump-revision
       With --output: raise the file's revision as a restore does, above every revision in the backups.
@@ -134,14 +135,15 @@ kvd up: run a member in a container, with the same command at every start
 Usage: kvd up --address HOST[:PORT] --peers HOST[:PORT],... --ca-cert FILE --ca-key FILE
               [--restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--identity FILE]] [options of kvd]
 
-With data, the member starts. Without data, it joins the cluster of the other machines, or replaces its
-old member there after --auto-replace. The machine that is first in the alphabet founds a cluster, but
-only when every address of every name in --peers has responded that it has no data. The member runs in
-this process, with the options of this command line.
+If the member has data, it starts as usual. Otherwise it joins the cluster of the other machines, or
+replaces its old member there after --auto-replace. The machine that comes first alphabetically creates
+a new cluster, but only after every address in --peers has confirmed that it has no data. The member
+runs in this process, with the options of this command line.
 
 Options:
   --address <host[:port]>
-      Address at which clients reach this member. Members use the next port. Default port: 2379.
+      Address at which clients reach this member. The peer port is the client port plus one. Default
+      port: 2379.
   --peers <host[:port],...>
       The --address of each machine. A further name may resolve to several of them.
   --ca-cert <file>, --ca-key <file>
@@ -149,9 +151,9 @@ Options:
   --auto-replace <duration>
       Time after which a machine without data replaces its old member. Default: never.
   --restore <place>
-      A cluster that this machine founds begins with this backup; see kvd restore --help.
+      If this machine creates the cluster, restore this backup into it; see kvd restore --help.
   --identity <file>
-      File with the secret key of age, for a backup that is encrypted.
+      File with the age secret key, for encrypted backups.
   --arbiter
       As for kvd join.
   --name <text>

@@ -51,8 +51,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "force-new-cluster",
         Bool,
         "false",
-        "Remove all other members of the cluster, which are lost, and continue alone. Has no effect \
-         if the last start had it, too.",
+        "Remove all other members and continue alone. Use it only if they are lost for good. It is \
+         ignored if the previous start also used it.",
     ),
 ];
 
@@ -85,8 +85,8 @@ pub static DISCOVERY: &[OptionSpec] = &[
         "discovery-token",
         Text,
         "",
-        "Name of the list there. The key /_etcd/registry/TOKEN/_config/size must have the number of \
-         members.",
+        "Token that identifies the new cluster in the discovery service. The key \
+         /_etcd/registry/TOKEN/_config/size must contain the number of members.",
     )
     .key("discovery-config.token")
     .secret(),
@@ -170,8 +170,8 @@ pub static JOIN: &[OptionSpec] = &[
         "renewed-ca-file",
         Text,
         "",
-        "File in which another program renews the certificate of the CA, with the same key and name. The \
-         member copies it to --pki-dir. kvd up sets this to its --ca-cert.",
+        "File that another program updates with a renewed CA certificate, keeping the same key and \
+         subject. The member copies it to --pki-dir. kvd up sets this to its --ca-cert.",
     ),
     option(
         "certificate-lifetime",
@@ -191,7 +191,7 @@ pub static JOIN: &[OptionSpec] = &[
         Duration,
         "0s",
         "Time after which a member that has come back without its data is replaced, if the others \
-         have a quorum; 0 means only by kvctl member replace. Machines that join take it over.",
+         have a quorum; 0 disables automatic replacement. Joining machines inherit this setting.",
     ),
     option("auto-promote", Bool, "false", "As a learner, become a voter after catching up."),
     option("replace-member", Text, "", "ID of a member that this one removes after catching up."),
@@ -199,6 +199,7 @@ pub static JOIN: &[OptionSpec] = &[
         "auto-update-peer-urls",
         Bool,
         "false",
-        "Write --initial-advertise-peer-urls into the member list if that has others.",
+        "Write --initial-advertise-peer-urls into the member list if the list has different URLs \
+         for this member.",
     ),
 ];

@@ -60,8 +60,8 @@ pub static LIMITS: &[OptionSpec] = &[
         "quota-backend-bytes",
         Bytes,
         "0",
-        "Database size, history included, at which puts are rejected; 0 means 2GiB, below 0 no \
-         quota.",
+        "Data size, including old versions, at which puts are rejected; 0 means 2GiB, and a \
+         negative value disables the quota.",
     ),
     option(
         "strict-etcd-quota",
@@ -74,7 +74,8 @@ pub static LIMITS: &[OptionSpec] = &[
         Integer(1, i32::MAX as i64),
         "128",
         "Maximum number of operations in a transaction.",
-    ).takes_nearest(),
+    )
+    .takes_nearest(),
     option("max-request-bytes", Bytes, "1572864", "Maximum size of a request."),
     option(
         "max-concurrent-streams",
@@ -87,46 +88,52 @@ pub static LIMITS: &[OptionSpec] = &[
         Duration,
         "5s",
         "Minimum interval between keepalive pings from a client.",
-    ).takes_nearest(),
+    )
+    .takes_nearest(),
     option(
         "grpc-keepalive-interval",
         Duration,
         "2h",
         "Interval of keepalive pings to clients; 0 disables them.",
-    ).takes_nearest(),
+    )
+    .takes_nearest(),
     option(
         "grpc-keepalive-timeout",
         Duration,
         "20s",
         "Timeout for a client's response to a keepalive ping; 0 disables it.",
-    ).takes_nearest(),
+    )
+    .takes_nearest(),
     option(
         "watch-progress-notify-interval",
         Duration,
         "10m",
         "Interval of progress notifications to idle watchers; at least 100ms, 0 means 10m.",
-    ).takes_nearest()
+    )
+    .takes_nearest()
     .experimental(),
     option(
         "watch-early-progress",
         Bool,
         "true",
-        "Send progress notifications after each write, for a second after a stream has asked for \
-         the progress. Kubernetes then answers reads sooner.",
+        "Send progress notifications after each write, for one second after a stream has requested \
+         one. Kubernetes then answers reads sooner.",
     ),
     option(
         "warning-apply-duration",
         Duration,
         "100ms",
         "Log a warning if applying a request takes longer than this.",
-    ).takes_nearest()
+    )
+    .takes_nearest()
     .experimental(),
     option(
         "warning-unary-request-duration",
         Duration,
         "300ms",
         "Log a warning if serving a request takes longer than this.",
-    ).takes_nearest()
+    )
+    .takes_nearest()
     .experimental(),
     option(
         "socket-reuse-port",
@@ -147,23 +154,26 @@ pub static LIMITS: &[OptionSpec] = &[
         "raft-read-timeout",
         Duration,
         "5s",
-        "Time for the response to a ping between members, at least 5s. With the default, it is the \
-         election timeout for connections of this member, and 20s for those of others. Connections for \
-         log entries and snapshots have 20s at least.",
-    ).takes_nearest(),
+        "Timeout for pings between members, at least 5s. If left at the default, kvd instead uses \
+         the election timeout for outgoing connections, and 20s for incoming ones. Connections \
+         that carry log entries or snapshots always get at least 20s.",
+    )
+    .takes_nearest(),
     option(
         "raft-write-timeout",
         Duration,
         "5s",
-        "Time after which a connection to a member that responds to no request is closed, at least \
-         5s. With the default, it is three election timeouts.",
-    ).takes_nearest(),
+        "How long a member may leave all requests unanswered before its connection is closed, at \
+         least 5s. If left at the default, kvd uses three election timeouts instead.",
+    )
+    .takes_nearest(),
     option(
         "max-learners",
         Integer(0, i32::MAX as i64),
         "1",
         "Maximum number of learners in the cluster.",
-    ).takes_nearest()
+    )
+    .takes_nearest()
     .experimental(),
     option("enable-grpc-gateway", Bool, "true", "Serve the gRPC API as JSON over HTTP as well."),
     option(

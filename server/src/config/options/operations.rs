@@ -44,8 +44,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "auto-compaction-retention",
         Text,
         "0",
-        "History to keep: a duration, a number of hours, or a number of revisions; 0 disables \
-         auto-compaction.",
+        "How long to keep old versions before compacting them: a duration, a number of hours, or a \
+         number of revisions; 0 disables auto-compaction.",
     ),
     option(
         "auto-compaction-mode",
@@ -117,7 +117,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "distributed-tracing-sampling-rate",
         Integer(0, 1_000_000),
         "0",
-        "Traced calls per million of those that belong to no trace of a client.",
+        "Calls to trace per million, among those that are not already part of a client's trace.",
     )
     .takes_nearest()
     .experimental(),
@@ -128,14 +128,15 @@ pub static HISTORY: &[OptionSpec] = &[
         "history-retention",
         Duration,
         "7d",
-        "Time for which changes are kept for kvctl history and kvctl undo, whatever is compacted; 0 \
-         turns the history off, and removes it.",
+        "How long to keep changes for kvctl history and kvctl undo, regardless of compaction; 0 \
+         disables the history and deletes it.",
     ),
     option(
         "history-bytes",
         Bytes,
         "256MiB",
-        "Disk space of the history, outside of the quota; 0 turns the history off, and removes it.",
+        "Maximum size of the history on disk, which does not count toward the quota; 0 disables \
+         the history and deletes it.",
     ),
     option(
         "history-exclude",
@@ -150,23 +151,23 @@ pub static BACKUPS: &[OptionSpec] = &[
         "backup-to",
         Text,
         "",
-        "Place for scheduled backups: s3://BUCKET/PREFIX, or a directory, such as one on a USB stick or \
-         an NFS mount. The bucket or directory must exist.",
+        "Destination for scheduled backups: s3://BUCKET/PREFIX, or a directory, such as one on a \
+         USB stick or an NFS mount. The bucket or directory must exist.",
     ),
     option("backup-every", Duration, "6h", "Time between two backups of the cluster."),
     option(
         "backup-log-every",
         Text,
         "",
-        "Interval at which new changes follow the last backup, so that any second can be restored; 0 \
-         turns that off. Default: 10s, and 1m for S3.",
+        "How often to archive the WAL for point-in-time recovery; 0 disables archiving. Default: \
+         10s, and 1m for S3.",
     ),
     option(
         "backup-window",
         Duration,
         "24h",
-        "How far back any second can be restored. The backups and the WAL that this needs are kept, \
-         whatever the --backup-keep-* options say.",
+        "How far back point-in-time recovery reaches. The backups and WAL that this needs are kept \
+         regardless of the --backup-keep-* options.",
     ),
     option(
         "backup-keep-hourly",
@@ -185,8 +186,10 @@ pub static BACKUPS: &[OptionSpec] = &[
         "backup-encrypt-to",
         List,
         "",
-        "Public keys of age (age1...) for which backups are encrypted. Each one's secret key restores them.",
-    ).needs_value(),
+        "Encrypt backups to these age public keys (age1...). Any one of the matching secret keys \
+         can restore them.",
+    )
+    .needs_value(),
     option(
         "backup-s3-endpoint",
         Text,
@@ -213,7 +216,7 @@ pub static MONITORING: &[OptionSpec] = &[
         "notify",
         Text,
         "",
-        "URL that gets a POST when a problem needs a person, and when it is over.",
+        "Webhook URL to notify when a problem needs attention, and again when it is resolved.",
     )
     .secret(),
     option(
@@ -226,15 +229,15 @@ pub static MONITORING: &[OptionSpec] = &[
         "notify-after",
         Duration,
         "5m",
-        "Time without an answer of a member before a notification. Other problems must last a \
-         fifth of it.",
+        "How long a member must be unresponsive before it is reported. Other problems are reported \
+         after a fifth of this time.",
     ),
     option(
         "notify-deletions",
         Integer(0, 1_000_000_000),
         "100",
-        "Number of keys that one request must delete to cause a notification. Deleting a namespace or \
-         a CRD of Kubernetes causes one, too. 0 turns both off.",
+        "Number of keys that one request must delete to cause a notification. Deleting a namespace \
+         or a CRD in Kubernetes also causes one. 0 turns both off.",
     ),
     option(
         "card-tbw",

@@ -40,8 +40,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "snapshot-log-bytes",
         Bytes,
         "64MiB",
-        "Growth of the WAL after which a snapshot is written, or twice the size of the data with \
-         its history if that is more.",
+        "Growth of the WAL after which a snapshot is written, or twice the size of the data, \
+         including old versions, if that is more.",
     ),
     option(
         "log-retention-bytes",
@@ -119,7 +119,7 @@ pub static OPTIONS: &[OptionSpec] = &[
         "bootstrap-defrag-threshold-megabytes",
         Integer(0, i64::MAX),
         "0",
-        "Unused MiB in the database from which it is defragmented at the start; 0 means never.",
+        "Defragment the database at startup if at least this many MiB are unused; 0 means never.",
     )
     .experimental(),
     option(

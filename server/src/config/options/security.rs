@@ -130,7 +130,8 @@ pub static OPTIONS: &[OptionSpec] = &[
         "cors",
         List,
         "*",
-        "Origins of web pages that may read responses. Only a named one may use a browser's certificate or password.",
+        "Origins of web pages that may read responses. Only origins that are listed explicitly may \
+         use the browser's certificate or password.",
     ),
     option("host-whitelist", List, "*", "Allowed host names in requests without TLS."),
 ];
