@@ -34,7 +34,7 @@ guides!(
     laptop "access#kvctl on a laptop",
     program "access#A program on another machine",
     users "access#Users and roles",
-    forgotten_password "access#The password of root is forgotten",
+    forgotten_password "access#Reset the root password",
     trial "from-etcd#Try kvd on a copy of your data",
     in_place "from-etcd#Check the settings" then "from-etcd#Switch in place",
     from_etcd "from-etcd#Migrate to a cluster with TLS",
