@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Cluster, ClusterOptions, Members, NetworkFault, Target};
-use proto::etcdserverpb::PutRequest;
+use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 /// Codes that `etcdHighNumberOfFailedGRPCRequests` counts.
 const FAILURES: [&str; 7] = [
@@ -160,6 +160,10 @@ async fn a_leader_that_stalls_counts_late_heartbeats() {
     for target in Target::both() {
         let mut cluster = start(target, 3, "--election-timeout=4000");
         let leader = cluster.leader().await.unwrap();
+        // etcd measures the time since the previous heartbeat, and a new leader may not have sent
+        // one yet. A linearizable read makes it send one.
+        let read = RangeRequest { key: b"key".to_vec(), ..RangeRequest::default() };
+        cluster.client(leader).await.unwrap().kv.range(read).await.unwrap();
         let before = Metrics::of(&cluster, leader);
         cluster.pause(leader).unwrap();
         // Five heartbeats.
