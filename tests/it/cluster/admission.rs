@@ -134,11 +134,16 @@ async fn a_leader_with_a_full_disk_hands_the_leadership_on() {
     let all_there_is = format!("--disk-reserve-bytes={}", i64::MAX);
     cluster.node_mut(full).options_mut().args.extend([all_there_is, "--leader-priority=1".into()]);
     cluster.start_again(full).unwrap();
-    cluster.move_leader(full).await.unwrap();
+    let has_resigned =
+        || cluster.node(full).log().contains("disk is full or slow; transferring the leadership");
+    // The member may win the election after its restart, and then resigns without being asked.
+    if cluster.leader().await.unwrap() != full && !has_resigned() {
+        cluster.move_leader(full).await.unwrap();
+    }
     let other = cluster.client((full + 1) % 3).await.unwrap();
     let is_accepted = async || try_put(&mut other.clone(), "b", "1").await.ok();
     cluster.wait("the other members accept puts", is_accepted).await.unwrap();
-    assert!(cluster.node(full).log().contains("disk is full or slow; transferring the leadership"));
+    assert!(has_resigned());
     let mut client = cluster.client(full).await.unwrap();
     let status = put_once(&mut client, "a", "2").await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
