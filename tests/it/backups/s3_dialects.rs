@@ -50,6 +50,16 @@ fn error(status: u16, code: &str) -> (u16, Vec<u8>) {
     (status, format!("<Error><Code>{code}</Code></Error>").into())
 }
 
+/// True if the request has a header that AWS accepts only as part of the signature.
+fn has_unsigned_header(head: &[String], query: &str) -> bool {
+    let signed = query.split('&').find_map(|it| it.strip_prefix("X-Amz-SignedHeaders="));
+    let signed: Vec<&str> = signed.unwrap_or_default().split("%3B").collect();
+    head.iter()
+        .filter_map(|line| Some(line.split_once(": ")?.0))
+        .filter(|name| *name == "content-md5" || name.starts_with("x-amz-"))
+        .any(|name| !signed.contains(&name))
+}
+
 impl Bucket {
     fn document(&self, root: &str, content: &str) -> (u16, Vec<u8>) {
         let (before, attributes) = match self.quirk {
@@ -132,6 +142,7 @@ impl Bucket {
         let is_now = |quirk: &mut Quirk| matches!(*quirk, Quirk::FailsOnce(at, ..) | Quirk::CutOnce(at) if at == step);
         let once = self.quirk.take_if(is_now);
         let (status, mut body) = match once.or(self.quirk) {
+            _ if has_unsigned_header(&head, query) => error(403, "AccessDenied"),
             Some(Quirk::FailsOnce(at, status, code) | Quirk::Fails(at, status, code))
                 if at == step =>
             {

@@ -129,21 +129,24 @@ impl Bucket {
     }
 
     /// Sends a request once. The response has a successful status.
-    fn request<'a, A: S3Action<'a>>(
+    fn request<'a, A: S3Action<'a> + Clone>(
         &self,
         action: &A,
         body: &[u8],
     ) -> anyhow::Result<Response<Body>> {
-        let request = Request::builder()
-            .method(A::METHOD.to_str())
-            .uri(action.sign(SIGNATURE_LIFETIME).as_str());
+        let mut action = action.clone();
+        let mut request = Request::builder().method(A::METHOD.to_str());
+        if matches!(A::METHOD, rusty_s3::Method::Put) {
+            // A bucket with Object Lock accepts no data without a checksum, and AWS accepts no
+            // checksum that the signature does not cover.
+            let checksum = BASE64_STANDARD.encode(Md5::digest(body));
+            request = request.header("content-md5", &checksum);
+            action.headers_mut().insert("content-md5", checksum);
+        }
+        let request = request.uri(action.sign(SIGNATURE_LIFETIME).as_str());
+
         let result = match A::METHOD {
-            rusty_s3::Method::Put => {
-                // A bucket with Object Lock accepts no data without a checksum.
-                let checksum = BASE64_STANDARD.encode(Md5::digest(body));
-                self.agent.run(request.header("content-md5", checksum).body(body)?)
-            }
-            rusty_s3::Method::Post => self.agent.run(request.body(body)?),
+            rusty_s3::Method::Put | rusty_s3::Method::Post => self.agent.run(request.body(body)?),
             _ => self.agent.run(request.body(())?),
         };
         let mut response = result.map_err(|error| self.no_response(&error))?;
@@ -163,7 +166,7 @@ impl Bucket {
     /// Sends a request until it succeeds or cannot, and reads the whole response.
     fn send<'a>(
         &self,
-        action: &impl S3Action<'a>,
+        action: &(impl S3Action<'a> + Clone),
         body: &[u8],
     ) -> anyhow::Result<Response<String>> {
         with_retries(|| {
@@ -179,7 +182,11 @@ impl Bucket {
     /// Like [`send`](Self::send), for a request that ends an object or an upload. It is no error if
     /// that is gone: some servers say so for any missing object, and all when the request is repeated
     /// after a lost response.
-    fn send_final<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> anyhow::Result<()> {
+    fn send_final<'a>(
+        &self,
+        action: &(impl S3Action<'a> + Clone),
+        body: &[u8],
+    ) -> anyhow::Result<()> {
         match self.send(action, body) {
             Err(error) if !is(&error, S3Error::is_missing) => Err(error),
             _ => Ok(()),
