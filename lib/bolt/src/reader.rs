@@ -96,6 +96,11 @@ impl BoltImage {
         self.has_sha
     }
 
+    /// Returns the number of the transaction that was the newest when the file was opened.
+    pub fn transaction(&self) -> u64 {
+        self.meta.transaction
+    }
+
     pub fn image_bytes(&self) -> u64 {
         self.image_bytes
     }

@@ -12,6 +12,7 @@
 //! - Readers trust nothing in a file. Damage anywhere is [`crate::Fatal::Damaged`], never a panic.
 
 mod buckets;
+mod live;
 mod load;
 mod read;
 mod save;
@@ -23,6 +24,7 @@ mod stream;
 mod tests;
 
 pub use bolt::open_given;
+pub use live::LiveDatabase;
 pub use load::{copy, load, mount};
 pub use read::{Changes, Checksum, Snapshot};
 pub use save::{
