@@ -10,7 +10,9 @@ mod enclosing_dir;
 mod log;
 mod membership;
 mod raft_snapshot;
+mod raft_state;
 mod requests;
+mod v2;
 
 use std::any::Any;
 use std::ops::ControlFlow;
@@ -27,9 +29,11 @@ use store::engine::SledOptions;
 use store::mvcc::{Store, StoreOptions};
 use store::snapshot::{Source, WithNewMembership};
 
-pub use data_dir::{DataDir, RaftState};
+pub use data_dir::DataDir;
 pub use database::Database;
 pub use enclosing_dir::dir_around;
+pub use raft_state::RaftState;
+pub use v2::V2Keys;
 
 /// Time without progress after which opening a newly built engine fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);

@@ -52,6 +52,12 @@ pub(crate) struct Entry {
     pub(crate) data: Bytes,
 }
 
+impl Entry {
+    pub(crate) fn is_request(&self) -> bool {
+        self.kind == 0
+    }
+}
+
 /// The member that has written the log.
 #[derive(Clone, PartialEq, Message)]
 struct Metadata {
@@ -88,10 +94,10 @@ pub(crate) struct LogTail {
 }
 
 /// The entries whose data is kept. The others are returned without it, which spares their memory.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(crate) enum Keep {
     All,
-    MembershipChanges,
+    Only(fn(&Entry) -> bool),
 }
 
 /// Returns all entries after `applied`, also those that the log has not recorded as committed:
@@ -104,7 +110,9 @@ pub(crate) fn read_after(dir: &Path, applied: u64, keep: Keep) -> Result<LogTail
     // The entry `applied` itself is read if possible, because the log may end there.
     let Some(first) = begins_by(applied).or_else(|| begins_by(applied + 1)) else {
         let reason = match files.first() {
-            Some((_, first, _)) => format!("begins with entry {first}, its database ends before"),
+            Some((_, first, _)) => {
+                format!("begins with entry {first}, and the files in snap end before that")
+            }
             None => "has no .wal file".to_owned(),
         };
         let message = format!(
@@ -249,9 +257,9 @@ impl EntryReader {
         if entries.len() as u64 != position {
             return Err(format!("entry {} follows a gap", entry.index));
         }
-        if self.keep == Keep::MembershipChanges {
+        if let Keep::Only(is_wanted) = self.keep {
             // The data is a slice of the whole file, and would keep that in memory.
-            entry.data = Bytes::copy_from_slice(if entry.kind == 0 { &[] } else { &entry.data });
+            entry.data = Bytes::copy_from_slice(if is_wanted(&entry) { &entry.data } else { &[] });
         }
         entries.push(entry);
         Ok(())

@@ -1,12 +1,18 @@
-//! Applies the membership changes in etcd's log to a list of members.
+//! The members of an etcd cluster: a stored list, and the changes in the log after it.
+//!
+//! etcd has two stored lists. Up to 3.5 it trusts the one in the v2 store, and the one in the database may
+//! be wrong: many releases of 3.5 record neither promotions nor new addresses there, and a restore by 3.4
+//! leaves the members of the snapshot's cluster. From 3.6 on it trusts the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use serde::Deserialize;
 use store::mvcc::Member;
+use store::snapshot::Snapshot;
 
 use crate::log::Entry;
+use crate::v2;
 
 /// Kind of the entries with a [`ConfChange`].
 const ENTRY_CONF_CHANGE: i32 = 1;
@@ -21,60 +27,120 @@ struct ConfChange {
     kind: i32,
     #[prost(uint64, tag = "3")]
     member: u64,
-    /// A [`Context`] as JSON.
+    /// [`Attributes`] as JSON.
     #[prost(bytes = "vec", tag = "4")]
     context: Vec<u8>,
 }
 
+/// The JSON of a member in the log and in the v2 store. Each place has some of the fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Context {
+struct Attributes {
     name: String,
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
+    #[serde(rename = "isLearner")]
+    is_learner: bool,
     #[serde(rename = "isPromote")]
     is_promotion: bool,
 }
 
-fn changes(entries: &[Entry]) -> impl Iterator<Item = ConfChange> {
-    let changes = entries.iter().filter(|entry| entry.kind == ENTRY_CONF_CHANGE);
-    changes.filter_map(|entry| ConfChange::decode(entry.data.clone()).ok())
-}
-
-pub(crate) fn apply_changes_to_ids(
-    ids: &mut BTreeSet<u64>,
-    entries: &[Entry],
-    may_add: impl Fn(u64) -> bool,
-) {
-    for ConfChange { kind, member, .. } in changes(entries) {
-        match kind {
-            ADD_VOTER | ADD_LEARNER if may_add(member) => drop(ids.insert(member)),
-            REMOVE => drop(ids.remove(&member)),
-            _ => {}
-        }
+impl Attributes {
+    fn parse(json: &[u8]) -> Self {
+        serde_json::from_slice(json).unwrap_or_default()
     }
 }
 
-/// The list may have the effect of some of the entries already.
-pub(crate) fn apply_changes(members: &mut BTreeMap<u64, Member>, entries: &[Entry]) {
-    for change in changes(entries) {
-        let context: Context = serde_json::from_slice(&change.context).unwrap_or_default();
-        let (id, peer_urls) = (change.member, context.peer_urls.unwrap_or_default());
-        // etcd checks this only when it applies the entry, and then ignores the entry.
-        let others = members.values().filter(|member| member.id != id);
+#[derive(Clone, Default)]
+pub(crate) struct Membership {
+    pub(crate) members: BTreeMap<u64, Member>,
+    pub(crate) removed: BTreeSet<u64>,
+}
+
+impl Membership {
+    pub(crate) fn of_database(database: &Snapshot) -> Self {
+        let removed = database.state().tables.get("members_removed").into_iter().flatten();
+        Self {
+            members: database.members().into_iter().map(|it| (it.id, it)).collect(),
+            removed: removed.filter_map(|(id, _)| parse_id(str::from_utf8(id).ok()?)).collect(),
+        }
+    }
+
+    pub(crate) fn of_v2_store(tree: &v2::Tree) -> Self {
+        let member = |(id, node): (&String, &v2::Node)| {
+            let id = parse_id(id)?;
+            let read = |key| node.child(key).map(|it| Attributes::parse(it.value.as_bytes()));
+            let Attributes { peer_urls, is_learner, .. } = read("raftAttributes")?;
+            let peer_urls = peer_urls.unwrap_or_default();
+            let name = read("attributes").unwrap_or_default().name;
+            Some((id, Member { id, name, peer_urls, is_learner, ..Member::default() }))
+        };
+        Self {
+            members: tree.list("/0/members").filter_map(member).collect(),
+            removed: tree.list("/0/removed_members").filter_map(|(id, _)| parse_id(id)).collect(),
+        }
+    }
+
+    /// Applies the entries that follow this list. `database` is the list in the database.
+    pub(crate) fn apply(&mut self, entries: &[Entry], database: &Self) {
+        for entry in entries {
+            if let Some(request) = v2::Request::of(entry) {
+                self.apply_published_name(&request);
+            } else if entry.kind == ENTRY_CONF_CHANGE
+                && let Ok(change) = ConfChange::decode(entry.data.clone())
+            {
+                self.apply_change(&change, database);
+            }
+        }
+        // During an upgrade to 3.6, members publish their names with v3 requests.
+        for member in self.members.values_mut().filter(|it| it.name.is_empty()) {
+            if let Some(stored) = database.members.get(&member.id) {
+                member.name.clone_from(&stored.name);
+            }
+        }
+    }
+
+    fn apply_published_name(&mut self, request: &v2::Request) {
+        let path = request.path();
+        let id = path.strip_prefix("/0/members/").and_then(|it| it.strip_suffix("/attributes"));
+        if let Some(member) = id.and_then(parse_id).and_then(|id| self.members.get_mut(&id)) {
+            member.name = Attributes::parse(&request.value).name;
+        }
+    }
+
+    /// etcd validates a change only when it applies it, so the log also has those that it has refused.
+    fn apply_change(&mut self, change: &ConfChange, database: &Self) {
+        let id = change.member;
+        let Attributes { name, peer_urls, is_promotion, .. } = Attributes::parse(&change.context);
+        let peer_urls = peer_urls.unwrap_or_default();
+
+        let others = self.members.values().filter(|member| member.id != id);
         let is_url_taken = others.flat_map(|it| &it.peer_urls).any(|url| peer_urls.contains(url));
-        match (change.kind, members.get_mut(&id)) {
-            (REMOVE, _) => drop(members.remove(&id)),
-            (ADD_VOTER, Some(member)) if context.is_promotion => member.is_learner = false,
-            _ if is_url_taken || context.is_promotion => {}
+        // The limit is one learner, unless a flag has raised it. The database shows whether it has.
+        let was_accepted = database.members.contains_key(&id) || database.removed.contains(&id);
+        let has_room_for_learner = was_accepted || self.members.values().all(|it| !it.is_learner);
+
+        match (change.kind, self.members.get_mut(&id)) {
+            (REMOVE, Some(_)) => {
+                self.members.remove(&id);
+                self.removed.insert(id);
+            }
+            (ADD_VOTER, Some(member)) if is_promotion => member.is_learner = false,
+            _ if is_url_taken || is_promotion || self.removed.contains(&id) => {}
             (UPDATE, Some(member)) => member.peer_urls = peer_urls,
+            (ADD_LEARNER, None) if !has_room_for_learner => {}
             (ADD_VOTER | ADD_LEARNER, None) => {
-                let (name, is_learner) = (context.name, change.kind == ADD_LEARNER);
-                members.insert(id, Member { id, name, peer_urls, is_learner, ..Member::default() });
+                let is_learner = change.kind == ADD_LEARNER;
+                let member = Member { id, name, peer_urls, is_learner, ..Member::default() };
+                self.members.insert(id, member);
             }
             _ => {}
         }
     }
+}
+
+fn parse_id(digits: &str) -> Option<u64> {
+    u64::from_str_radix(digits, 16).ok()
 }
 
 #[cfg(test)]
@@ -82,31 +148,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_have_the_effect_that_they_have_in_etcd_also_when_they_are_repeated() {
+    fn changes_have_the_effect_that_they_have_in_etcd() {
         let entries = [
             (ADD_VOTER, 1, r#"{"peerURLs":["a"],"name":"one"}"#),
             (ADD_VOTER, 2, r#"{"peerURLs":["b"]}"#),
             (REMOVE, 2, ""),
+            // Refused: the ID was removed.
+            (ADD_VOTER, 2, r#"{"peerURLs":["b"]}"#),
             (ADD_LEARNER, 3, r#"{"peerURLs":["b"],"isLearner":true}"#),
+            // Refused: the URL is taken.
             (ADD_VOTER, 4, r#"{"peerURLs":["a"]}"#),
+            // A second learner, which the database has.
             (ADD_LEARNER, 5, r#"{"peerURLs":["c"],"isLearner":true}"#),
             (ADD_VOTER, 5, r#"{"peerURLs":null,"isPromote":true}"#),
+            // Refused: a second learner, which the database lacks.
+            (ADD_LEARNER, 6, r#"{"peerURLs":["e"],"isLearner":true}"#),
             (UPDATE, 1, r#"{"peerURLs":["a","d"]}"#),
         ];
         let entries = entries.map(|(kind, member, context)| {
             let data = ConfChange { kind, member, context: context.into() }.encode_to_vec().into();
             Entry { kind: ENTRY_CONF_CHANGE, term: 1, index: 1, data }
         });
-        let mut members = BTreeMap::new();
-        for _ in 0..2 {
-            apply_changes(&mut members, &entries);
-            let shown =
-                |it: &Member| format!("{} {} {}", it.id, it.peer_urls.concat(), it.is_learner);
-            let shown: Vec<String> = members.values().map(shown).collect();
-            assert_eq!(shown, ["1 ad false", "3 b true", "5 c false"]);
-        }
-        let mut ids = BTreeSet::from([2, 9]);
-        apply_changes_to_ids(&mut ids, &entries, |id| members.contains_key(&id));
-        assert_eq!(ids, [1, 3, 5, 9].into());
+        let stale = Member { id: 5, is_learner: true, ..Member::default() };
+        let database = Membership { members: [(5, stale)].into(), ..Membership::default() };
+
+        let mut membership = Membership::default();
+        membership.apply(&entries, &database);
+
+        let show = |it: &Member| format!("{} {} {}", it.id, it.peer_urls.concat(), it.is_learner);
+        let shown: Vec<String> = membership.members.values().map(show).collect();
+        assert_eq!(shown, ["1 ad false", "3 b true", "5 c false"]);
     }
 }

@@ -1,9 +1,18 @@
-//! Reads the membership in the newest Raft snapshot of a stopped etcd: `snap/<term>-<index>.snap`.
+//! Reads the newest Raft snapshot of an etcd: `snap/<term>-<index>.snap`. It has the v2 store as JSON.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use prost::Message;
+
+use crate::v2::Tree;
+
+/// The default is the state before the first entry of the log.
+#[derive(Default)]
+pub(crate) struct RaftSnapshot {
+    /// The last log entry whose effect is included.
+    pub(crate) index: u64,
+    pub(crate) tree: Tree,
+}
 
 #[derive(Clone, PartialEq, Message)]
 struct SnapshotFile {
@@ -16,34 +25,36 @@ struct SnapshotFile {
 
 #[derive(Clone, PartialEq, Message)]
 struct Snapshot {
+    #[prost(bytes = "vec", tag = "1")]
+    data: Vec<u8>,
     #[prost(message, optional, tag = "2")]
     metadata: Option<Metadata>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Metadata {
-    #[prost(message, optional, tag = "1")]
-    membership: Option<Membership>,
     #[prost(uint64, tag = "2")]
     index: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct Membership {
-    #[prost(uint64, repeated, tag = "1")]
-    voters: Vec<u64>,
-    #[prost(uint64, repeated, tag = "2")]
-    learners: Vec<u64>,
+/// Like etcd, this passes over files that cannot be read. The log then has to reach further back.
+pub(crate) fn newest(dir: &Path) -> Option<RaftSnapshot> {
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(dir)
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|it| it == "snap"))
+        .collect();
+    paths.sort();
+    paths.iter().rev().find_map(|path| read(path))
 }
 
-/// Returns the log index of the newest snapshot, and the IDs of the members at that index. `None` if
-/// there is no snapshot, or if it cannot be read.
-pub(crate) fn newest_membership(dir: &Path) -> Option<(u64, BTreeSet<u64>)> {
-    let paths = std::fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
-    let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).max()?;
-    let file = SnapshotFile::decode(&std::fs::read(newest).ok()?[..]).ok();
-    let file = file.filter(|file| file.crc == crc32c::crc32c(&file.snapshot))?;
-    let metadata = Snapshot::decode(&file.snapshot[..]).ok()?.metadata?;
-    let Membership { voters, learners } = metadata.membership?;
-    Some((metadata.index, voters.into_iter().chain(learners).collect()))
+fn read(path: &Path) -> Option<RaftSnapshot> {
+    let file = SnapshotFile::decode(&std::fs::read(path).ok()?[..]).ok()?;
+    if file.crc != crc32c::crc32c(&file.snapshot) {
+        return None;
+    }
+    let snapshot = Snapshot::decode(&file.snapshot[..]).ok()?;
+    let tree = serde_json::from_slice(&snapshot.data).ok()?;
+    Some(RaftSnapshot { index: snapshot.metadata?.index, tree })
 }

@@ -3,19 +3,24 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
+use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpointRequest,
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserDeleteRequest,
+    AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, CompactionRequest, DeleteRangeRequest,
+    LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
 };
 use proto::internal::command::Op;
 use proto::internal::{Caller, Command, NewPassword, NewUser};
+use store::mvcc::Auth;
 
-use crate::Error;
+use crate::database::Version;
 use crate::log::Entry;
+use crate::{Error, v2};
+
+/// The cost with which etcd hashes passwords by default.
+const BCRYPT_COST: u32 = 10;
 
 /// Data of an entry. Requests that change no stored data are left out: reads, logins, members,
 /// versions.
@@ -44,11 +49,11 @@ struct InternalRaftRequest {
     #[prost(message, optional, tag = "1011")]
     auth_disable: Option<AuthDisableRequest>,
     #[prost(message, optional, tag = "1100")]
-    user_add: Option<AuthUserAddRequest>,
+    user_add: Option<UserAdd>,
     #[prost(message, optional, tag = "1101")]
     user_delete: Option<AuthUserDeleteRequest>,
     #[prost(message, optional, tag = "1103")]
-    user_change_password: Option<AuthUserChangePasswordRequest>,
+    user_change_password: Option<PasswordChange>,
     #[prost(message, optional, tag = "1104")]
     user_grant_role: Option<AuthUserGrantRoleRequest>,
     #[prost(message, optional, tag = "1105")]
@@ -72,42 +77,64 @@ struct RequestHeader {
     auth_revision: u64,
 }
 
-/// Request in the format of the API before v3. Members of an etcd before 3.5 use it to publish
-/// their attributes and the version of the cluster.
+/// Like the request of the API, but with a password that need not be UTF-8.
 #[derive(Clone, PartialEq, Message)]
-struct V2Request {
-    #[prost(string, tag = "3")]
-    path: String,
+struct UserAdd {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(bytes = "vec", tag = "2")]
+    password: Vec<u8>,
+    #[prost(message, optional, tag = "3")]
+    options: Option<UserAddOptions>,
+    #[prost(bytes = "vec", tag = "4")]
+    hashed_password: Vec<u8>,
 }
 
-fn is_v2_request(data: &[u8]) -> bool {
-    V2Request::decode(data).is_ok_and(|request| request.path.starts_with('/'))
+#[derive(Clone, PartialEq, Message)]
+struct PasswordChange {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(bytes = "vec", tag = "2")]
+    password: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    hashed_password: Vec<u8>,
 }
 
-/// Returns the command of an entry, or `None` if the entry changes no stored data.
-pub(crate) fn command_of(entry: &Entry) -> Result<Option<Command>, Error> {
-    if entry.kind != 0 || entry.data.is_empty() || is_v2_request(&entry.data) {
+/// One field of [`InternalRaftRequest`], which is much quicker to decode.
+#[derive(Clone, PartialEq, Message)]
+struct AlarmOnly {
+    #[prost(message, optional, tag = "10")]
+    alarm: Option<AlarmRequest>,
+}
+
+pub(crate) fn alarm_of(entry: &Entry) -> Option<AlarmRequest> {
+    AlarmOnly::decode(entry.data.clone()).ok()?.alarm
+}
+
+/// Returns the command of an entry, or `None` if the entry changes no stored data. `auth` has the
+/// users before it.
+pub(crate) fn command_of(
+    entry: &Entry,
+    version: Version,
+    auth: &Auth,
+) -> Result<Option<Command>, Error> {
+    if !entry.is_request() || v2::Request::of(entry).is_some() {
         return Ok(None);
     }
-    let unusable = |reason: &str| {
-        Error::Unusable(format!("cannot apply entry {} of etcd's log: {reason}", entry.index))
-    };
-    let request = InternalRaftRequest::decode(entry.data.clone())
-        .map_err(|_| unusable("it is malformed; use a snapshot instead"))?;
+    let request = InternalRaftRequest::decode(entry.data.clone()).map_err(|error| {
+        Error::Unusable(format!(
+            "cannot apply entry {} of etcd's log ({error}); start that etcd once more, write any \
+             key, and stop it with SIGTERM",
+            entry.index
+        ))
+    })?;
     let header = request.header.clone().unwrap_or_default();
     let caller = Some(Caller { user: header.user, auth_revision: header.auth_revision });
-    // In etcd 3.4, each member hashes a password when it applies the entry, so the log has the
-    // password itself.
-    let no_hash = "it contains a password that only that etcd can hash; start that etcd once \
-         more, and stop it with SIGTERM";
-    let op = operation(request).map_err(|PlainTextPassword| unusable(no_hash))?;
+    let op = operation(request, version, auth);
     Ok(op.map(|op| Command { op: Some(op), caller, ..Command::default() }))
 }
 
-/// The entry has a password in plain text, without a hash.
-struct PlainTextPassword;
-
-fn operation(request: InternalRaftRequest) -> Result<Option<Op>, PlainTextPassword> {
+fn operation(request: InternalRaftRequest, version: Version, auth: &Auth) -> Option<Op> {
     let op = None
         .or(request.put.map(Op::Put))
         .or(request.delete_range.map(Op::DeleteRange))
@@ -126,27 +153,31 @@ fn operation(request: InternalRaftRequest) -> Result<Option<Op>, PlainTextPasswo
         .or(request.role_delete.map(Op::RoleDelete))
         .or(request.role_grant_permission.map(Op::RoleGrantPermission))
         .or(request.role_revoke_permission.map(Op::RoleRevokePermission));
-    if let Some(user) = request.user_add {
+    // Hashing is slow, and a script may have tried to add the same user a thousand times.
+    if let Some(user) = request.user_add.filter(|user| auth.user(&user.name).is_none()) {
         let no_password = user.options.is_some_and(|options| options.no_password);
-        let password_hash =
-            if no_password { Vec::new() } else { hash(&user.password, &user.hashed_password)? };
-        let name = user.name;
-        return Ok(Some(Op::UserAdd(NewUser { name, password_hash, no_password })));
+        let password_hash = match no_password {
+            true => Vec::new(),
+            false => hash(&user.password, &user.hashed_password, version)?,
+        };
+        return Some(Op::UserAdd(NewUser { name: user.name, password_hash, no_password }));
     }
     if let Some(user) = request.user_change_password {
-        let password_hash = hash(&user.password, &user.hashed_password)?;
-        return Ok(Some(Op::UserChangePassword(NewPassword { name: user.name, password_hash })));
+        let password_hash = hash(&user.password, &user.hashed_password, version)?;
+        return Some(Op::UserChangePassword(NewPassword { name: user.name, password_hash }));
     }
-    Ok(op)
+    op
 }
 
-/// Returns the hash that etcd would store. It is in base64 in the log.
-fn hash(password: &str, hashed: &str) -> Result<Vec<u8>, PlainTextPassword> {
-    match (password, hashed) {
-        ("", "") => Ok(Vec::new()),
-        (_, "") => Err(PlainTextPassword),
-        (_, hashed) => STANDARD.decode(hashed).map_err(|_| PlainTextPassword),
+/// Returns a hash that etcd would store, or `None` if it refuses the request. From 3.5 on, the log has
+/// the hash in base64. Before, it has the password itself, even an empty one.
+fn hash(password: &[u8], hashed: &[u8], version: Version) -> Option<Vec<u8>> {
+    let is_plain_text = hashed.is_empty() && (!password.is_empty() || version < (3, 5));
+    if !is_plain_text {
+        return STANDARD.decode(hashed).ok();
     }
+    let hash = bcrypt::hash_with_result(password, BCRYPT_COST).expect("the cost is valid");
+    Some(hash.format_for_version(bcrypt::Version::TwoA).into_bytes())
 }
 
 /// True if etcd refuses the command during a NOSPACE alarm: puts and lease grants, also in a branch

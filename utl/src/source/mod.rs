@@ -10,6 +10,7 @@
 //! A source is opened first, which gives the members of its cluster, and read when there is a
 //! folder for temporary files. It is never written to.
 
+mod etcd;
 mod kine;
 mod network;
 
@@ -27,6 +28,7 @@ use store::datadir::DataDir;
 use store::mvcc::{Member, Store};
 use store::snapshot::Checksum;
 
+use self::etcd::StoppedEtcd;
 use crate::failure::{Exit, Failure, io_error_message};
 use crate::member::salvage::{self, BaseState};
 use crate::member::{self, Log};
@@ -38,7 +40,7 @@ pub(crate) use network::EndpointArgs;
 /// An opened source.
 pub(crate) enum DataSource {
     File(Box<Database>),
-    Etcd(Box<etcd_data::DataDir>),
+    Etcd(Box<StoppedEtcd>),
     Kvd(StoppedMember),
     Kine(kine::Kine),
     Network(network::RemoteMember),
@@ -78,7 +80,7 @@ impl DataSource {
     pub(crate) fn open_dir(dir: &Path, wal: Option<&Path>) -> Result<Self, Failure> {
         match is_data_dir(dir) {
             true => Ok(Self::Kvd(StoppedMember::open(dir)?)),
-            false => Ok(Self::Etcd(Box::new(etcd_data::DataDir::open(dir, wal)?))),
+            false => Ok(Self::Etcd(Box::new(StoppedEtcd::open(dir, wal)?))),
         }
     }
 
@@ -86,7 +88,7 @@ impl DataSource {
     pub(crate) fn members(&self) -> Vec<Member> {
         match self {
             Self::File(database) => database.snapshot.members(),
-            Self::Etcd(dir) => dir.members(),
+            Self::Etcd(stopped) => stopped.members(),
             Self::Kvd(stopped) => stopped.members(),
             Self::Kine(_) => Vec::new(),
             Self::Network(remote) => remote.members().to_vec(),
@@ -128,7 +130,7 @@ impl DataSource {
     pub(crate) fn read(self, scratch: &Path) -> Result<SourceData, Failure> {
         match self {
             Self::File(database) => Ok(database.into_data()?),
-            Self::Etcd(dir) => Ok(dir.read(scratch)?),
+            Self::Etcd(stopped) => stopped.read(),
             Self::Kvd(stopped) => Ok(stopped.read()),
             Self::Kine(kine) => kine.read(),
             Self::Network(remote) => remote.read(scratch),

@@ -21,7 +21,7 @@ use tonic::{Request, Status};
 
 use super::{SourceData, open_database};
 use crate::failure::{Exit, Failure, io_error_message};
-use crate::print::Progress;
+use crate::print::{self, Progress};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of the HTTP/2 pings to the server, and time limit for each answer.
@@ -92,7 +92,10 @@ impl RemoteMember {
         for endpoint in endpoints.split(',') {
             let endpoint = &*transport::split_login(endpoint.trim()).0;
             match runtime.block_on(Session::open(endpoint, access)) {
-                Ok(session) => return Ok(Self { runtime, endpoint: endpoint.into(), session }),
+                Ok(session) => {
+                    runtime.block_on(warn_of_v2_keys(endpoint, &access.tls()));
+                    return Ok(Self { runtime, endpoint: endpoint.into(), session });
+                }
                 Err(why) => errors.push(format!("{endpoint}: {why}")),
             }
         }
@@ -186,6 +189,20 @@ impl Session {
             progress.show(bytes, bytes + piece.remaining_bytes);
         }
         Ok(())
+    }
+}
+
+/// A snapshot does not include these keys. If the request fails, the server has no v2 API.
+async fn warn_of_v2_keys(endpoint: &str, tls: &TlsOptions) {
+    let request = transport::page(tls, endpoint, "/v2/keys/");
+    let Ok(Ok(page)) = timeout(CONNECT_TIMEOUT, request).await else { return };
+    let root: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
+    if let Some(example) = root["node"]["nodes"][0]["key"].as_str() {
+        print::note(&format!(
+            "warning: leaving out the keys of the v2 API, such as {}, because kvd does not serve that \
+             API; move its clients to the v3 API first",
+            base::text::printable(example)
+        ));
     }
 }
 

@@ -132,7 +132,7 @@ fn convert(
 ) -> Result<Option<Box<dyn Any>>, Error> {
     tracing::info!(data_dir = %path.display(), "converting the data of etcd");
     let (builder, cluster) = (replacement.builder(), winner.initial_members()?);
-    let SourceData { rows, bytes, lock, .. } = data.read(&builder.scratch())?;
+    let SourceData { rows, bytes, lock, .. } = data.read()?;
     check_free_space(path, needed_bytes(bytes))?;
     let mut progress = Progress { total: bytes, next: Instant::now() + PROGRESS_INTERVAL };
     let store =

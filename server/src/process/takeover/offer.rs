@@ -55,7 +55,7 @@ pub enum Pending {
 
 impl Offer {
     pub fn new(state: RaftState, config: &Config) -> Result<Self, Error> {
-        let RaftState { identity, term, last, members } = state;
+        let RaftState { identity, term, last, members, .. } = state;
         // As in etcd, the option turns this member's data into a cluster of its own.
         let is_alone = config.force_new_cluster;
         let members = members.into_iter().filter(|it| !is_alone || it.id == identity.member);
