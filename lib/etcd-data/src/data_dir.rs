@@ -8,7 +8,7 @@ use store::{Fatal, LogId, snapshot};
 
 use crate::log::{self, Entry, Keep, LogTail};
 use crate::requests::{command_of, needs_space};
-use crate::{Database, Error, RaftState, SourceData};
+use crate::{Database, Digest, Error, RaftState, SourceData};
 
 pub struct DataDir {
     database: Database,
@@ -60,6 +60,11 @@ impl DataDir {
     /// If the log cannot be read.
     pub fn raft_state(&self) -> Result<RaftState, Error> {
         self.read_log(|| RaftState::read(&self.database, &self.snap, &self.wal))
+    }
+
+    /// Reads the whole database.
+    pub fn digest(&self) -> Result<Digest, Error> {
+        Ok(Digest::read(&self.database.snapshot)?)
     }
 
     /// Returns the approximate size of the data as a snapshot file.

@@ -7,6 +7,7 @@
 mod data_dir;
 mod database;
 mod enclosing_dir;
+mod fingerprint;
 mod log;
 mod membership;
 mod raft_snapshot;
@@ -32,6 +33,7 @@ use store::snapshot::{Source, WithNewMembership};
 pub use data_dir::DataDir;
 pub use database::Database;
 pub use enclosing_dir::dir_around;
+pub use fingerprint::{Comparison, Digest, Fingerprint, Span};
 pub use raft_state::RaftState;
 pub use v2::V2Keys;
 
