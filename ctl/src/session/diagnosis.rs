@@ -7,6 +7,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base::text;
+use client::health::{TAKEOVER_WAIT_PATH, TakeoverWait};
 use client::transport::{self, Address, Certificate, PossibleCause, possible_cause, scheme};
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
@@ -132,7 +133,11 @@ async fn repeat_call(
     }
     // Errors of the certificate are known from the call that failed.
     let unchecked = options.with_any_certificate();
-    match timeout_at(deadline, request_status(&unchecked, endpoint)).await {
+    let status = tokio::select! {
+        status = timeout_at(deadline, request_status(&unchecked, endpoint)) => status,
+        Some(wait) = takeover_wait(&unchecked, endpoint) => return Err(wait.into()),
+    };
+    match status {
         Ok(Ok(status)) => Ok(status),
         Err(_) => {
             Err(Diagnosis::new("it accepts connections but does not respond", SUSPENDED_ADVICE))
@@ -154,6 +159,12 @@ async fn repeat_call(
             })
         }
     }
+}
+
+/// A member that waits to take over from etcd leaves gRPC unanswered, and explains that on a page.
+async fn takeover_wait(options: &Options, endpoint: &str) -> Option<TakeoverWait> {
+    let page = transport::page(&options.tls, endpoint, TAKEOVER_WAIT_PATH).await.ok()?;
+    serde_json::from_str(&page).ok()
 }
 
 /// Asks with HTTP/1 what a server is that does not answer gRPC.

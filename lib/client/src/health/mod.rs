@@ -16,11 +16,15 @@ pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
 pub use metrics::{Backups, Disk, MemberMetrics, Wear, fsync_quantile};
 pub use summary::COLUMNS;
 pub use survey::{
-    ClockOffset, Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
+    ClockOffset, Diagnosis, Member, MemberAnswer, Survey, TakeoverWait, UnreachableEndpoint,
+    without_scheme,
 };
 
 /// File in a member's data directory with the client URLs of all members, one in each line.
 pub const MEMBER_ENDPOINTS_FILE: &str = "member/endpoints";
+
+/// Path of the [`TakeoverWait`] on the client port. Only a waiting member has this page.
+pub const TAKEOVER_WAIT_PATH: &str = "/kvd/waiting";
 
 /// True on a control plane node whose store runs in kubeadm's pod, also while that is stopped.
 #[must_use]

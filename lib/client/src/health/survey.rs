@@ -98,6 +98,8 @@ pub struct Diagnosis {
     pub server_time: Option<i64>,
     /// True if a server has responded, and TLS with it has failed.
     pub is_tls_failure: bool,
+    /// True if kvd runs there, and waits to take over from etcd.
+    pub is_takeover: bool,
 }
 
 impl Diagnosis {
@@ -107,7 +109,22 @@ impl Diagnosis {
             advice: advice.into(),
             server_time: None,
             is_tls_failure: false,
+            is_takeover: false,
         }
+    }
+}
+
+/// A member's own account of why it has not taken over from etcd yet.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+pub struct TakeoverWait {
+    pub reason: String,
+    pub advice: String,
+}
+
+impl From<TakeoverWait> for Diagnosis {
+    fn from(wait: TakeoverWait) -> Self {
+        let reason = format!("kvd has not taken over from etcd yet: {}", wait.reason);
+        Self { is_takeover: true, ..Self::new(reason, wait.advice) }
     }
 }
 

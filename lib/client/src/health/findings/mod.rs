@@ -9,6 +9,7 @@ mod members;
 mod revocations;
 mod security;
 mod settings;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -142,6 +143,11 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
 
 impl Survey {
     pub fn findings(&self) -> Vec<Finding> {
+        // In the middle of a takeover, the other rules would advise replacing sound members.
+        let waiting = takeover::waiting(self);
+        if !waiting.is_empty() {
+            return waiting;
+        }
         let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(self)).collect();
         findings.sort_by_key(|finding| finding.severity);
         if members::is_from_init(self) {
