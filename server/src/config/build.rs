@@ -59,6 +59,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         reuse_port: flag("socket-reuse-port")?,
         initial_cluster_state: initial_cluster_state(s),
         force_new_cluster: flag("force-new-cluster")?,
+        discard_v2_keys: flag("discard-v2-keys")?,
         initial_cluster_token: initial_cluster_token(s, &discovery),
         discovery,
         strict_reconfig_check: flag("strict-reconfig-check")?,

@@ -110,6 +110,8 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// True if this member removes all others, because they are lost.
     pub force_new_cluster: bool,
+    /// True if a takeover may leave behind the keys of etcd's v2 API.
+    pub discard_v2_keys: bool,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
     pub leader_priority: i32,

@@ -27,6 +27,15 @@ pub async fn fetch(
     from: &Url,
     request: http::request::Builder,
 ) -> anyhow::Result<Response<Vec<u8>>> {
+    fetch_with_body(connector, from, request, String::new()).await
+}
+
+pub async fn fetch_with_body(
+    connector: &Connector,
+    from: &Url,
+    request: http::request::Builder,
+    body: String,
+) -> anyhow::Result<Response<Vec<u8>>> {
     let stream = connector.connect(from).await?;
     let (mut connection, driver) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -35,7 +44,7 @@ pub async fn fetch(
         Some(_) => "localhost",
         None => from.as_str().split_once("://").context("a URL has a scheme")?.1,
     };
-    let request: Request<String> = request.header(HOST, host).body(String::new())?;
+    let request: Request<String> = request.header(HOST, host).body(body)?;
     let (head, mut body) = connection.send_request(request).await?.into_parts();
     let mut bytes = Vec::new();
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {

@@ -54,6 +54,13 @@ pub static OPTIONS: &[OptionSpec] = &[
         "Remove all other members and continue alone. Use it only if they are lost for good. It is \
          ignored if the previous start also used it.",
     ),
+    option(
+        "discard-v2-keys",
+        Bool,
+        "false",
+        "Take over the data of etcd even if it has keys of the v2 API, which kvd does not serve. They \
+         remain only in etcd's old files.",
+    ),
 ];
 
 const V2_SERVICE: &str = "the discovery service of etcd's v2 API, which etcd has removed,";

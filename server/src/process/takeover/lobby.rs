@@ -12,6 +12,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use base::panics::lock;
+use client::health::{TAKEOVER_WAIT_PATH, TakeoverWait};
+use etcd_data::Digest;
 use http::{Response, StatusCode, Uri};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -21,7 +23,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::body::Body;
 
-use super::offer::{Offer, Stage};
+use super::etcd_member::EtcdMember;
+use super::offer::{Offer, Stage, spans_of_query};
 use crate::config::Config;
 use crate::http::client_runtime::runtime;
 use crate::limits;
@@ -39,36 +42,53 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Serves on a thread of its own until it is dropped.
 pub struct Lobby {
-    offer: Arc<Mutex<Offer>>,
+    pages: Arc<Pages>,
     thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
     exits_on_signal: Arc<AtomicBool>,
 }
 
-/// A listener's settings, and the offer if it is one for peers.
+/// The contents that all listeners serve from.
+struct Pages {
+    offer: Mutex<Offer>,
+    digest: Arc<Digest>,
+    wait: Mutex<TakeoverWait>,
+}
+
+/// A listener's settings. Only peers get the offer.
 #[derive(Clone)]
 struct Door {
     config: Arc<ListenerConfig>,
-    offer: Option<Arc<Mutex<Offer>>>,
+    pages: Arc<Pages>,
+    is_for_peers: bool,
 }
 
 impl Lobby {
     pub fn open(
-        offer: &Offer,
+        member: &EtcdMember,
         config: &Config,
         listeners: &BoundListeners,
         tls: &TlsContexts,
     ) -> io::Result<Self> {
-        let (offer, runtime) = (Arc::new(Mutex::new(offer.clone())), runtime()?);
+        let wait = TakeoverWait {
+            reason: "contacting the other members".to_owned(),
+            advice: "ask again in a few seconds".to_owned(),
+        };
+        let pages = Arc::new(Pages {
+            offer: Mutex::new(member.offer.clone()),
+            digest: member.digest.clone(),
+            wait: Mutex::new(wait),
+        });
+        let runtime = runtime()?;
         let open = listeners.duplicate()?.configure(config, tls);
-        for (sockets, offer, connections_max) in [
-            (open.peers, Some(&offer), limits::METRICS_CONNECTIONS_MAX),
-            (open.metrics, None, limits::METRICS_CONNECTIONS_MAX),
-            (open.clients, None, max_client_connections()),
+        for (sockets, is_for_peers, connections_max) in [
+            (open.peers, true, limits::METRICS_CONNECTIONS_MAX),
+            (open.metrics, false, limits::METRICS_CONNECTIONS_MAX),
+            (open.clients, false, max_client_connections()),
         ] {
             let permits = Arc::new(Semaphore::new(connections_max));
             for (socket, config) in sockets {
                 let _in_runtime = runtime.enter();
-                let door = Door { config, offer: offer.cloned() };
+                let door = Door { config, pages: pages.clone(), is_for_peers };
                 tokio::spawn(door.accept(socket.listen()?, permits.clone()));
             }
         }
@@ -81,11 +101,15 @@ impl Lobby {
         let serve =
             move || runtime.block_on(ServiceManager::from_environment().wait_for(WAITING, stopped));
         let thread = std::thread::Builder::new().name("kvd-lobby".into()).spawn(serve)?;
-        Ok(Self { offer, thread: Some((stop, thread)), exits_on_signal })
+        Ok(Self { pages, thread: Some((stop, thread)), exits_on_signal })
     }
 
     pub fn set_stage(&self, stage: Stage) {
-        lock(&self.offer).stage = stage;
+        lock(&self.pages.offer).stage = stage;
+    }
+
+    pub fn set_wait(&self, wait: TakeoverWait) {
+        *lock(&self.pages.wait) = wait;
     }
 }
 
@@ -134,16 +158,23 @@ impl Door {
         let is_serializable =
             uri.query().is_some_and(|it| it.split('&').any(|it| it == "serializable=true"));
         let json = |status, text: String| page(status, "application/json", text);
-        match (uri.path(), &self.offer) {
-            (TAKEOVER_PATH, Some(offer)) => {
-                let offer = serde_json::to_string(&*lock(offer));
+        match (uri.path(), self.is_for_peers) {
+            (TAKEOVER_PATH, true) => {
+                let spans = spans_of_query(uri.query().unwrap_or_default());
+                let mut offer = lock(&self.pages.offer).clone();
+                offer.data = Some(self.pages.digest.fingerprint(&spans));
+                let offer = serde_json::to_string(&offer);
                 json(StatusCode::OK, offer.expect("an offer is plain text and numbers"))
             }
-            ("/livez", None) => page(StatusCode::OK, TEXT, "ok\n".to_owned()),
-            ("/health", None) if is_serializable => {
+            (TAKEOVER_WAIT_PATH, false) => {
+                let wait = serde_json::to_string(&*lock(&self.pages.wait));
+                json(StatusCode::OK, wait.expect("it is plain text"))
+            }
+            ("/livez", false) => page(StatusCode::OK, TEXT, "ok\n".to_owned()),
+            ("/health", false) if is_serializable => {
                 json(StatusCode::OK, r#"{"health":"true","reason":""}"#.to_owned())
             }
-            ("/health", None) => json(
+            ("/health", false) => json(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(r#"{{"health":"false","reason":"{WAITING}"}}"#),
             ),

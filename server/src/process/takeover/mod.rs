@@ -1,18 +1,27 @@
 //! Takes over the data directory of an etcd, with the same IDs and revisions.
 //!
 //! ```text
-//!  1. Each member locks etcd's directory, and offers the end of its log on the peer port.    lobby
-//!  2. It waits until it has the offers of all voters. The newest log wins.                  meeting, offer
+//!  1. Each member locks and reads etcd's directory.                                   etcd_member
+//!     It offers the end of its log and hashes of its data on the peer port.           lobby
+//!  2. It waits until it has the offers of all voters, and no member runs etcd.        meeting, peers
+//!     The newest log wins, unless its data differs from that of the majority.         offer, comparison
 //!  3. The winner converts its data. The others then replace theirs by an empty log.
 //!  4. They elect the winner, which is the only member with data, and get a snapshot from it.
 //! ```
 //! Every committed entry is in the newest log, by the rule that Raft has for elections. Nothing is changed
 //! before step 3, so until then etcd can be started again. Afterwards its files are kept under another name.
 //! A member that is killed begins again at step 1, unless it has completed step 3.
+//!
+//! Two rules do not depend on the members' roles, so they hold even if those were misread: no member converts
+//! while another one answers as etcd, and none gives up a log that is newer than the converted one.
 
+mod comparison;
+mod etcd_member;
+mod explanation;
 mod lobby;
 mod meeting;
 mod offer;
+mod peers;
 
 use std::any::Any;
 use std::io;
@@ -25,10 +34,12 @@ use base::text;
 use etcd_data::{Error, SourceData, check_free_space, needed_bytes};
 use store::Fatal;
 use store::boot::{self, InitProgress};
-use store::datadir::{DataDir, DataDirError, Identity, Replacement, unused_name};
+use store::datadir::{DataDir, Identity, Replacement, unused_name};
 
+pub use self::etcd_member::EtcdMember;
 use self::meeting::Meeting;
-use self::offer::{Decision, Offer, Stage};
+pub use self::offer::Offer;
+use self::offer::{Conversion, Decision, Stage};
 use crate::config::Config;
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::{TlsContexts, replace_file};
@@ -38,40 +49,6 @@ use crate::stop::PermanentFailure;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// File in `member` with the offer that has won, for members that come late.
 const RECORD_FILE: &str = "takeover";
-
-/// Data of etcd that can be taken over.
-pub struct EtcdMember {
-    data: etcd_data::DataDir,
-    offer: Offer,
-}
-
-impl EtcdMember {
-    /// Opens the data directory, if it has the data of etcd. Changes nothing.
-    ///
-    /// # Errors
-    /// If that etcd still runs, its data cannot be read, or there is no room for a copy.
-    pub fn find(config: &Config) -> Result<Option<Self>, Error> {
-        let path = &config.data_dir;
-        if !matches!(DataDir::read_identity(path), Err(DataDirError::Etcd { .. })) {
-            return Ok(None);
-        }
-        let data = etcd_data::DataDir::open(path, config.wal_dir.as_deref())?;
-        let offer = Offer::new(data.raft_state()?, config)?;
-        check_space(path, data.bytes()?, offer.voters().count())?;
-        Ok(Some(Self { data, offer }))
-    }
-
-    pub fn voters(&self) -> usize {
-        self.offer.voters().count()
-    }
-}
-
-/// Checks that there is room for the conversion of data of this size. One of several voters must also have room
-/// for a copy with the end of the log applied, because the others could not go on if it found that out later.
-pub fn check_space(path: &Path, bytes: u64, voters: usize) -> Result<(), Error> {
-    let needed = needed_bytes(bytes) + if voters > 1 { bytes } else { 0 };
-    check_free_space(path, needed.saturating_sub(Replacement::leftover_bytes(path)))
-}
 
 /// Takes over the data of etcd in the data directory, if there is any.
 ///
@@ -87,10 +64,15 @@ pub fn take_over(
         log_rollback_command(path, &etcd_files);
     }
     let failed = |error: Error| takeover_error(path, &error);
-    while let Some(EtcdMember { data, offer }) = EtcdMember::find(config).map_err(failed)? {
-        let identity = Identity { cluster: offer.cluster, member: offer.member };
-        let mut meeting = Meeting::open(offer.clone(), config, listeners, tls)?;
+    while let Some(member) = EtcdMember::find(config).map_err(failed)? {
+        for warning in &member.warnings {
+            tracing::warn!("{warning}");
+        }
+        let mut meeting = Meeting::open(&member, config, listeners, tls)?;
         let decision = meeting.wait()?;
+
+        let EtcdMember { data, offer, .. } = member;
+        let identity = Identity { cluster: offer.cluster, member: offer.member };
         let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
         // The lock keeps etcd from starting.
         let (winner, _lock): (Offer, Box<dyn Any>) = match decision {
@@ -104,8 +86,14 @@ pub fn take_over(
                 );
                 (winner, Box::new(data))
             }
-            Decision::Convert { term } => {
-                let winner = Offer { stage: Stage::Converted, term, ..offer };
+            Decision::Convert(Conversion { term, damaged, is_verified }) => {
+                if !is_verified && offer.voters().count() > 1 {
+                    tracing::warn!(
+                        "no other member has revisions in common with this one, so its data is converted \
+                         without a comparison"
+                    );
+                }
+                let winner = Offer { stage: Stage::Converted, term, damaged, ..offer };
                 let lock = convert(data, &winner, &replacement, path).map_err(failed)?;
                 if !meeting.confirm(term)? {
                     tracing::warn!("etcd has run on other members meanwhile; starting over");
@@ -114,6 +102,14 @@ pub fn take_over(
                 (winner, Box::new(lock))
             }
         };
+        for id in &winner.damaged {
+            tracing::warn!(
+                "etcd's data on {} differs from that of the majority, and is replaced; check the disk of \
+                 that member",
+                winner.title(*id)
+            );
+        }
+
         if winner.members.len() > 1 {
             let record = replacement.builder().member().join(RECORD_FILE);
             replace_file(&record, &serde_json::to_string(&winner)?, 0o600)?;

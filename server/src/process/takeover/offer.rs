@@ -1,13 +1,15 @@
 //! What members exchange during a takeover, and the rule by which each decides what to do.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::text;
-use etcd_data::{Error, RaftState};
+use etcd_data::{Comparison, Error, Fingerprint, RaftState, Span};
 use serde::{Deserialize, Serialize};
 use store::cluster::{InitialMember, InitialMembers, Url};
+use store::mvcc::Member;
 
+use super::comparison::{compare, damaged_members};
 use crate::config::Config;
 use crate::raft::peer::pages::ListedMember;
 
@@ -22,6 +24,12 @@ pub struct Offer {
     pub last: (u64, u64),
     /// The members as of that entry.
     pub members: Vec<ListedMember>,
+    /// `None` in an offer of 1.1.0.
+    #[serde(default)]
+    pub data: Option<Fingerprint>,
+    /// In the offer that has won: the members whose data differs from that of the majority.
+    #[serde(default)]
+    pub damaged: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,43 +46,64 @@ pub enum Stage {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// This member's log is the newest. No member has seen a term above `term`.
-    Convert { term: u64 },
+    /// This member's log is the newest, and its data is not damaged.
+    Convert(Conversion),
     /// Another member has converted its data.
     Follow(Offer),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Conversion {
+    /// No member has seen a higher term.
+    pub term: u64,
+    pub damaged: Vec<u64>,
+    /// True if another member was found to have the same data.
+    pub is_verified: bool,
 }
 
 /// The reason why there is no decision yet.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Pending {
-    /// These voters have made no offer.
+    /// These members still run etcd, or are voters that have made no offer.
     Missing(Vec<u64>),
+    /// The offers lack hashes, which the next ones will have.
+    Comparing,
+    /// The data of these members differs, and it is unclear which of them are damaged.
+    NoMajority(Vec<u64>),
+    /// Only this member has the newest log, and it cannot be the source.
+    NewestIsDamaged(u64),
+    NewestIsLearner(u64),
     /// This member has the newest log, and has not converted it yet.
     Converting(u64),
 }
 
 impl Offer {
-    pub fn new(state: RaftState, config: &Config) -> Result<Self, Error> {
-        let RaftState { identity, term, last, members, .. } = state;
-        // As in etcd, the option turns this member's data into a cluster of its own.
-        let is_alone = config.force_new_cluster;
-        let members = members.into_iter().filter(|it| !is_alone || it.id == identity.member);
-        let members = members.map(|it| {
-            let (id, is_learner) = (it.id, it.is_learner && !is_alone);
+    pub fn new(state: &RaftState, config: &Config) -> Result<Self, Error> {
+        let identity = state.identity;
+        let mut members: Vec<ListedMember> = state.members.iter().map(listed).collect();
+        if let Some(own) = members.iter_mut().find(|it| it.id == identity.member) {
             // etcd may have been killed before it had recorded its own name.
-            let (name, peer_urls) = match id == identity.member && it.name.is_empty() {
-                true => (config.name.clone(), own_urls(config)),
-                false => (it.name, it.peer_urls),
-            };
-            ListedMember { id, name, peer_urls, is_learner, client_urls: Vec::new() }
-        });
-        let (cluster, member, last) = (identity.cluster, identity.member, (last.term, last.index));
-        let members: Vec<ListedMember> = members.collect();
+            if own.name.is_empty() {
+                own.name.clone_from(&config.name);
+            }
+            own.is_learner &= !config.force_new_cluster;
+        }
+        // As in etcd, the option turns this member's data into a cluster of its own.
+        if config.force_new_cluster {
+            members.retain(|it| it.id == identity.member);
+        }
         if members.is_empty() {
             let why = "this member has not received any data yet; let etcd catch up first, or remove the member";
             return Err(Error::Unusable(why.to_owned()));
         }
-        Ok(Self { stage: Stage::Waiting, cluster, member, term, last, members })
+        Ok(Self {
+            cluster: identity.cluster,
+            member: identity.member,
+            term: state.term,
+            last: (state.last.term, state.last.index),
+            members,
+            ..Self::default()
+        })
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &ListedMember> {
@@ -111,10 +140,23 @@ impl Offer {
     }
 }
 
-fn own_urls(config: &Config) -> Vec<String> {
-    let mut urls: Vec<_> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    urls.sort();
-    urls
+pub fn listed(member: &Member) -> ListedMember {
+    let Member { id, name, peer_urls, is_learner, .. } = member.clone();
+    ListedMember { id, name, peer_urls, is_learner, client_urls: Vec::new() }
+}
+
+/// Returns the query of a request for an offer, such as `span=0-120&span=80-125`.
+pub fn spans_to_query(spans: &[Span]) -> String {
+    let pairs: Vec<_> = spans.iter().map(|it| format!("span={}-{}", it.first, it.last)).collect();
+    pairs.join("&")
+}
+
+pub fn spans_of_query(query: &str) -> Vec<Span> {
+    let parse = |pair: &str| {
+        let (first, last) = pair.strip_prefix("span=")?.split_once('-')?;
+        Some(Span { first: first.parse().ok()?, last: last.parse().ok()? })
+    };
+    query.split('&').filter_map(parse).collect()
 }
 
 /// Returns the newest offer of a voter, and of equal ones that of the lowest ID. Its members are those of
@@ -124,24 +166,47 @@ pub fn newest<'a>(own: &'a Offer, others: &'a BTreeMap<u64, Offer>) -> &'a Offer
     of_voters.max_by_key(|offer| (offer.last, Reverse(offer.member))).unwrap_or(own)
 }
 
-/// `others` has the offers by the members that have sent them.
-pub fn decide(own: &Offer, others: &BTreeMap<u64, Offer>) -> Result<Decision, Pending> {
+/// `others` has the offers by the members that have sent them. `blocking` are the members that may still
+/// run etcd, whatever their role.
+pub fn decide(
+    own: &Offer,
+    others: &BTreeMap<u64, Offer>,
+    blocking: &BTreeSet<u64>,
+) -> Result<Decision, Pending> {
     let at = |stage| others.values().filter(move |it| it.stage == stage).max_by_key(|it| it.last);
     if let Some(winner) = at(Stage::Converted) {
         return Ok(Decision::Follow(winner.clone()));
     }
+
     let newest = newest(own, others);
     let voters = newest.voters().map(|voter| voter.id);
-    let missing: Vec<u64> =
-        voters.filter(|id| *id != own.member && !others.contains_key(id)).collect();
+    let mut missing = blocking.clone();
+    missing.extend(voters.filter(|id| *id != own.member && !others.contains_key(id)));
     if !missing.is_empty() {
-        return Err(Pending::Missing(missing));
+        return Err(Pending::Missing(missing.into_iter().collect()));
     }
-    let winner = at(Stage::Finishing).unwrap_or(newest);
-    if winner.member != own.member || !own.is_from_voter() {
+    if let Some(finishing) = at(Stage::Finishing) {
+        return Err(Pending::Converting(finishing.member));
+    }
+
+    let mut offers: Vec<&Offer> = others.values().chain([own]).collect();
+    offers.sort_by_key(|offer| offer.member);
+    if let Some(ahead) = offers.iter().find(|offer| offer.last > newest.last) {
+        return Err(Pending::NewestIsLearner(ahead.member));
+    }
+
+    let damaged = damaged_members(&offers)?;
+    let may_win = |offer: &&&Offer| {
+        offer.last == newest.last && offer.is_from_voter() && !damaged.contains(&offer.member)
+    };
+    let winner = offers.iter().find(may_win).ok_or(Pending::NewestIsDamaged(newest.member))?;
+    if winner.member != own.member {
         return Err(Pending::Converting(winner.member));
     }
-    Ok(Decision::Convert { term: others.values().fold(own.term, |term, it| term.max(it.term)) })
+
+    let term = others.values().fold(own.term, |term, it| term.max(it.term));
+    let is_verified = others.values().any(|other| compare(own, other) == Comparison::Equal);
+    Ok(Decision::Convert(Conversion { term, damaged, is_verified }))
 }
 
 #[cfg(test)]
@@ -162,11 +227,13 @@ mod tests {
     fn outcomes(offers: &[Offer]) -> String {
         let outcome = |own: &Offer| {
             let others = offers.iter().filter(|it| it.member != own.member);
-            match decide(own, &others.map(|it| (it.member, it.clone())).collect()) {
-                Ok(Decision::Convert { term }) => format!("convert@{term}"),
+            let others = others.map(|it| (it.member, it.clone())).collect();
+            match decide(own, &others, &BTreeSet::new()) {
+                Ok(Decision::Convert(Conversion { term, .. })) => format!("convert@{term}"),
                 Ok(Decision::Follow(winner)) => format!("follow:{}", winner.member),
                 Err(Pending::Converting(member)) => format!("wait:{member}"),
                 Err(Pending::Missing(members)) => format!("{members:?}"),
+                Err(other) => format!("{other:?}"),
             }
         };
         offers.iter().map(outcome).collect::<Vec<_>>().join(" ")
@@ -196,7 +263,51 @@ mod tests {
         assert_eq!(outcomes(&removed), "wait:2 convert@2");
         assert_eq!(outcomes(&[offer(1, (2, 5), "1d")]), "convert@2", "a learner may come later");
         let learner_ahead = [offer(1, (2, 5), "1d"), offer(4, (2, 6), "1d")];
-        assert_eq!(outcomes(&learner_ahead), "convert@2 wait:1");
+        assert_eq!(outcomes(&learner_ahead), "NewestIsLearner(4) NewestIsLearner(4)");
         assert_eq!(outcomes(&learner_ahead[1..]), "[1]");
+    }
+
+    #[test]
+    fn any_member_that_runs_etcd_blocks_the_conversion() {
+        let decision = decide(&offer(1, (2, 5), "1d"), &BTreeMap::new(), &[4].into());
+        assert_eq!(decision, Err(Pending::Missing(vec![4])));
+    }
+
+    /// Returns the outcome at the first member. `copies` has a letter for each member's data, which is a
+    /// capital if its log is longer, and `?` if it cannot be compared.
+    fn outcome_of_copies(copies: &str) -> String {
+        let with_copy = |(copy, id): (u8, u64)| {
+            let hashes = vec![(Span::default(), u64::from(copy.to_ascii_lowercase()))];
+            let data = (copy != b'?').then(|| Fingerprint { hashes, ..Fingerprint::default() });
+            let last = (2, 5 + u64::from(copy.is_ascii_uppercase()));
+            Offer { data, ..offer(id, last, &"12345"[..copies.len()]) }
+        };
+        let offers: Vec<Offer> = copies.bytes().zip(1..).map(with_copy).collect();
+        outcomes(&offers).replace(", ", ",").split(' ').next().unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_damaged_copy_never_wins() {
+        for (copies, expected) in [
+            ("aab", "convert@2"),
+            ("baa", "wait:2"),
+            ("BaA", "wait:3"),
+            ("bcaaa", "wait:3"),
+            ("bbaaa", "wait:3"),
+            ("aa?", "convert@2"),
+            ("Baa", "NewestIsDamaged(1)"),
+            ("ab", "NoMajority([1,2])"),
+            ("ab?", "NoMajority([1,2])"),
+            ("abc", "NoMajority([1,2,3])"),
+            ("aabb", "NoMajority([1,2,3,4])"),
+        ] {
+            assert_eq!(outcome_of_copies(copies), expected, "{copies}");
+        }
+    }
+
+    #[test]
+    fn an_offer_of_the_previous_release_is_understood() {
+        let json = r#"{"stage":"waiting","cluster":0,"member":1,"term":2,"last":[2,5],"members":[{"id":1}]}"#;
+        assert_eq!(serde_json::from_str::<Offer>(json).unwrap(), offer(1, (2, 5), "1"));
     }
 }

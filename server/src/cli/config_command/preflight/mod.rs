@@ -1,4 +1,4 @@
-//! Checks of the files and addresses that a start would open. They create and change nothing.
+//! Checks of the files and addresses that a start would open. They change nothing, and leave no files.
 
 mod takeover;
 mod tls;

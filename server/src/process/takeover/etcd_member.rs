@@ -1,0 +1,108 @@
+//! Reads one member's data of etcd, and refuses what cannot be taken over. A start and
+//! `kvd config check` both begin here.
+
+use std::sync::Arc;
+
+use etcd_data::{Digest, Error, RaftState, check_free_space, needed_bytes};
+use proto::etcdserverpb::{AlarmMember, AlarmType};
+use store::datadir::{DataDir, DataDirError, Replacement};
+
+use super::offer::{Offer, listed};
+use crate::config::Config;
+use crate::raft::peer::pages::ListedMember;
+
+/// Data of etcd that can be taken over.
+pub struct EtcdMember {
+    pub data: etcd_data::DataDir,
+    pub offer: Offer,
+    pub digest: Arc<Digest>,
+    /// Members that only a list has which etcd does not trust.
+    pub unlisted: Vec<ListedMember>,
+    pub alarms: Vec<AlarmMember>,
+    /// Approximate size of the data.
+    pub bytes: u64,
+    /// Things that the user should know, and that do not stop the takeover.
+    pub warnings: Vec<String>,
+}
+
+impl EtcdMember {
+    /// Opens the data directory, if it has the data of etcd. Changes nothing.
+    ///
+    /// # Errors
+    /// If that etcd still runs, its data cannot be taken over, or there is no room for a copy.
+    pub fn find(config: &Config) -> Result<Option<Self>, Error> {
+        let path = &config.data_dir;
+        if !matches!(DataDir::read_identity(path), Err(DataDirError::Etcd { .. })) {
+            return Ok(None);
+        }
+        let data = etcd_data::DataDir::open(path, config.wal_dir.as_deref())?;
+        let member = Self::read(data, config)?;
+
+        let needed = needed_bytes(member.bytes).saturating_sub(Replacement::leftover_bytes(path));
+        check_free_space(path, needed)?;
+        Ok(Some(member))
+    }
+
+    /// Like [`Self::find`], for a rehearsal while etcd runs.
+    pub fn copy_running(config: &Config) -> Result<Self, Error> {
+        let data = etcd_data::DataDir::open_running(&config.data_dir, config.wal_dir.as_deref())?;
+        Self::read(data, config)
+    }
+
+    fn read(data: etcd_data::DataDir, config: &Config) -> Result<Self, Error> {
+        let state = data.raft_state()?;
+        let mut offer = Offer::new(&state, config)?;
+        // Any member may turn out to be the one that converts.
+        offer.initial_members()?;
+
+        let mut warnings = check_alarms(&state.alarms, &offer)?;
+        warnings.extend(check_v2_keys(&state, config)?);
+
+        let digest = Arc::new(data.digest()?);
+        offer.data = Some(digest.fingerprint(&[]));
+        let unlisted = match config.force_new_cluster {
+            true => Vec::new(),
+            false => state.unlisted.iter().map(listed).collect(),
+        };
+        let bytes = data.bytes()?;
+        Ok(Self { data, offer, digest, unlisted, alarms: state.alarms, bytes, warnings })
+    }
+}
+
+/// Returns a warning for each alarm that is carried over. A single member may even carry over CORRUPT,
+/// because there is no other copy for it to replace.
+fn check_alarms(alarms: &[AlarmMember], offer: &Offer) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
+    for alarm in alarms {
+        let subject = match alarm.member_id {
+            0 => "the cluster".to_owned(),
+            id => offer.title(id),
+        };
+        let what = format!("etcd has a {} alarm for {subject}", alarm.alarm().as_str_name());
+        if alarm.alarm() == AlarmType::Corrupt && offer.members.len() > 1 {
+            return Err(Error::Unusable(format!(
+                "{what}; with etcd running, replace the damaged member, run `etcdctl alarm disarm`, \
+                 and then switch"
+            )));
+        }
+        warnings.push(format!(
+            "{what}, which stays active after the switch; fix its cause, and run `etcdctl alarm disarm`"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Returns a warning if keys are left behind with the user's consent.
+fn check_v2_keys(state: &RaftState, config: &Config) -> Result<Option<String>, Error> {
+    let keys = &state.v2_keys;
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    if !config.discard_v2_keys {
+        return Err(Error::Unusable(format!(
+            "it has {keys}, and kvd does not serve that API; move its clients to the v3 API, and \
+             then pass --discard-v2-keys on every member to leave these keys behind"
+        )));
+    }
+    Ok(Some(format!("--discard-v2-keys leaves behind {keys}")))
+}
