@@ -10,6 +10,7 @@ mod restore;
 mod takeover;
 mod takeover_of_several;
 mod tls;
+mod used_etcd;
 
 use std::fs::File;
 use std::io::Write;

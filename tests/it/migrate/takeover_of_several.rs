@@ -12,23 +12,23 @@ use super::takeover::roll_back;
 use super::*;
 
 /// Starts the other program on a stopped member, with the same flags and files.
-fn spawn_as(cluster: &mut Cluster, member: usize, target: Target) {
+pub(super) fn spawn_as(cluster: &mut Cluster, member: usize, target: Target) {
     let options = cluster.node_mut(member).options_mut();
     (options.target, options.program) = (target, None);
     cluster.spawn(member).unwrap();
 }
 
-fn switch(cluster: &mut Cluster, member: usize, target: Target) {
+pub(super) fn switch(cluster: &mut Cluster, member: usize, target: Target) {
     cluster.kill(member).unwrap();
     spawn_as(cluster, member, target);
 }
 
-async fn wait_log(cluster: &Cluster, member: usize, text: &str) {
+pub(super) async fn wait_log(cluster: &Cluster, member: usize, text: &str) {
     cluster.wait(text, async || cluster.log(member).contains(text).then_some(())).await.unwrap();
 }
 
 /// Returns the keys by their revisions.
-async fn keys(cluster: &Cluster, member: usize) -> BTreeMap<i64, String> {
+pub(super) async fn keys(cluster: &Cluster, member: usize) -> BTreeMap<i64, String> {
     let all = pb::RangeRequest { key: vec![0], range_end: vec![0], ..Default::default() };
     let read = async || cluster.client(member).await.ok()?.kv.range(all.clone()).await.ok();
     let kvs = cluster.wait("a read", read).await.unwrap().into_inner().kvs;
@@ -210,8 +210,14 @@ async fn a_learner_may_come_late_and_no_member_may_come_twice() {
     for member in [0, 1, 2] {
         switch(&mut cluster, member, Target::Kvd);
     }
+    let blocks_alone =
+        format!("{}: etcd still runs there]; ", cluster.node(learner).advertised_peer_url());
+    let is_last = |line: &str| line.contains(&blocks_alone) && !line.contains("] and ");
+    let waits = async || cluster.log(2).lines().any(is_last).then_some(());
+    cluster.wait("the voters wait for the learner's etcd", waits).await.unwrap();
+    cluster.kill(learner).unwrap();
     let stored = keys(&cluster, 1).await;
-    switch(&mut cluster, learner, Target::Kvd);
+    spawn_as(&mut cluster, learner, Target::Kvd);
     let has_data =
         async || cluster.status(learner).await.filter(|it| it.header.unwrap().revision == 2);
     assert!(cluster.wait("the learner has the data", has_data).await.unwrap().is_learner);
