@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use http::{Extensions, HeaderMap};
+use http::{Extensions, HeaderMap, HeaderValue};
 use proto::internal::{Caller, Command, command::Op};
 use store::mvcc::{Need, Response};
 use store::{LogId, Refusal};
@@ -13,6 +13,7 @@ use tonic::Request;
 
 use super::devices::{self, DeviceRecord};
 use super::{Passwords, Tokens};
+use crate::limits;
 use crate::net::connection::Origin;
 use crate::net::tls::Device;
 use crate::rpc::{Access, DeviceAccess};
@@ -135,21 +136,34 @@ impl Authorizer {
     pub async fn check_access(&self, access: Access, client: &Client) -> Result<(), Denied> {
         match access {
             Access::Open | Access::Fields => Ok(()),
-            Access::Keys => self.wait_for_token(client).await,
             Access::User => self.check_user(client).await,
             Access::RootRole => self.check_root_role(client).await,
             Access::Root => self.check_root(client).await,
         }
     }
 
-    /// Waits for the entry of a token before the request is read, because a request that has been
-    /// read is in no budget while it waits.
-    async fn wait_for_token(&self, client: &Client) -> Result<(), Denied> {
-        match &client.token {
-            Some(token) if !self.tokens.wait_issued(token, &self.store).await => {
-                Err(Denied(Refusal::InvalidAuthToken))
-            }
-            _ => Ok(()),
+    /// Returns the log index of a request's token, unless this member has applied that entry.
+    pub fn unapplied_token_index(&self, headers: &HeaderMap) -> Option<u64> {
+        let index = self.tokens.log_index(token_header(headers)?.to_str().ok()?)?;
+        (!self.store.has_applied(index)).then_some(index)
+    }
+
+    /// Waits until this member can tell whether a request's token is valid, for at most
+    /// [`limits::TOKEN_WAIT_MAX`].
+    ///
+    /// A token is committed before its client gets it. So if it is still ahead of this member after a
+    /// read barrier, it comes from another log: the one before a takeover or restore.
+    pub async fn wait_for_token<E>(
+        &self,
+        headers: &HeaderMap,
+        read_barrier: impl Future<Output = Result<(), E>>,
+    ) {
+        let Some(index) = self.unapplied_token_index(headers) else { return };
+        tokio::select! {
+            biased;
+            _ = self.store.wait_applied(index) => {}
+            Ok(()) = read_barrier => {}
+            () = tokio::time::sleep(limits::TOKEN_WAIT_MAX) => {}
         }
     }
 
@@ -263,7 +277,7 @@ impl Client {
 
     /// Like [`Self::new`], for a call without extensions that is not from a device.
     pub fn with_name(headers: &HeaderMap, name: Option<&CommonName>) -> Self {
-        let header = headers.get("token").or_else(|| headers.get("authorization"));
+        let header = token_header(headers);
         let token = header.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned());
         let token = token.map(|token| match token.strip_prefix("Bearer ") {
             Some(token) => token.to_owned(),
@@ -273,6 +287,10 @@ impl Client {
         let name = name.filter(|_| !through_gateway && token.is_none());
         Self { token, common_name: name.map(|name| name.0.clone()), ..Self::default() }
     }
+}
+
+fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get("token").or_else(|| headers.get("authorization"))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ use crate::net::page::Answer;
 use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
 use crate::replica::Replica;
-use crate::rpc::{Content, Lifetime, Ready, Role, Rpc};
+use crate::rpc::{Access, Content, Lifetime, Ready, Role, Rpc};
 use crate::telemetry::metrics::{MessageScanner, Method};
 use crate::telemetry::pending_call::PendingCall;
 use crate::telemetry::spans::CallSpan;
@@ -189,13 +189,24 @@ impl Services {
     }
 
     fn call_if_permitted(&self, rpc: &'static Rpc, request: Request<RequestBody>) -> Answer {
-        if !self.replica.authorizer().is_enabled() {
+        let authorizer = self.replica.authorizer();
+        // A member that lags behind a token may also lack the entry that enabled authentication.
+        let is_token_ahead = rpc.access != Access::Open
+            && authorizer.unapplied_token_index(request.headers()).is_some();
+        if !authorizer.is_enabled() && !is_token_ahead {
             return self.call_service(request);
         }
         let client = Client::new(request.headers(), request.extensions());
         let this = self.clone();
         Box::pin(async move {
-            match this.replica.authorizer().check_access(rpc.access, &client).await {
+            let authorizer = this.replica.authorizer();
+            if is_token_ahead {
+                // Boxed, because few calls need its timer.
+                let read_barrier = this.replica.read_barrier();
+                Box::pin(authorizer.wait_for_token(request.headers(), read_barrier)).await;
+            }
+
+            match authorizer.check_access(rpc.access, &client).await {
                 Ok(()) => this.call_service(request).await,
                 Err(denied) => Ok(Status::from(denied).into_http()),
             }

@@ -35,8 +35,6 @@ pub enum Access {
     /// The method checks permissions itself: they depend on its fields (see `store::mvcc::Need`) or
     /// on the user that it is about, or other methods call it as well.
     Fields,
-    /// Like `Fields`, for requests that may be large. The token must be known before they are read.
-    Keys,
 }
 
 /// Each level includes those before it. None includes administration.

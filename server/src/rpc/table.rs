@@ -1,6 +1,6 @@
 //! One row for each RPC, in the order of [`proto::METHODS`].
 
-use super::Access::{self, Fields, Keys, Open, Root, RootRole, User};
+use super::Access::{self, Fields, Open, Root, RootRole, User};
 use super::Content::{self, Data, NoData};
 use super::DeviceAccess::{self, ReadOnly, ReadWrite, StatusOnly};
 use super::Lifetime::{self, Endless, Finite, Queued};
@@ -12,11 +12,11 @@ use super::Rpc;
 pub static RPCS: [Rpc; proto::METHODS.len()] = [
     //  path                                          access    device            ready     role     content lifetime routes
     // A learner answers a range only if it is serializable.
-    rpc("/etcdserverpb.KV/Range",                     Keys,     Some(ReadOnly),   Replayed, AnyRole, Data,   Finite,  &["kv/range"]),
-    rpc("/etcdserverpb.KV/RangeStream",               Keys,     Some(ReadOnly),   Replayed, Voter,   Data,   Finite,  &[]),
-    rpc("/etcdserverpb.KV/Put",                       Keys,     Some(ReadWrite),  Replayed, Voter,   Data,   Finite,  &["kv/put"]),
-    rpc("/etcdserverpb.KV/DeleteRange",               Keys,     Some(ReadWrite),  Replayed, Voter,   Data,   Finite,  &["kv/deleterange"]),
-    rpc("/etcdserverpb.KV/Txn",                       Keys,     Some(ReadOnly),   Replayed, Voter,   Data,   Finite,  &["kv/txn"]),
+    rpc("/etcdserverpb.KV/Range",                     Fields,   Some(ReadOnly),   Replayed, AnyRole, Data,   Finite,  &["kv/range"]),
+    rpc("/etcdserverpb.KV/RangeStream",               Fields,   Some(ReadOnly),   Replayed, Voter,   Data,   Finite,  &[]),
+    rpc("/etcdserverpb.KV/Put",                       Fields,   Some(ReadWrite),  Replayed, Voter,   Data,   Finite,  &["kv/put"]),
+    rpc("/etcdserverpb.KV/DeleteRange",               Fields,   Some(ReadWrite),  Replayed, Voter,   Data,   Finite,  &["kv/deleterange"]),
+    rpc("/etcdserverpb.KV/Txn",                       Fields,   Some(ReadOnly),   Replayed, Voter,   Data,   Finite,  &["kv/txn"]),
     rpc("/etcdserverpb.KV/Compact",                   RootRole, Some(ReadWrite),  CaughtUp, Voter,   Data,   Finite,  &["kv/compaction"]),
     rpc("/etcdserverpb.Watch/Watch",                  Fields,   Some(ReadOnly),   CaughtUp, Voter,   Data,   Endless, &["watch"]),
     rpc("/etcdserverpb.Lease/LeaseGrant",             Fields,   Some(ReadWrite),  CaughtUp, Voter,   Data,   Finite,  &["lease/grant"]),

@@ -11,7 +11,6 @@ use rand::Rng;
 use store::{LogId, Refusal};
 
 use crate::config::TokenKind;
-use crate::limits;
 use crate::storage::store_handle::StoreHandle;
 use jwt::{JwtTokens, KeyFiles};
 
@@ -44,7 +43,7 @@ impl Tokens {
         SimpleTokens::letters()
     }
 
-    /// Returns the user of a token.
+    /// Returns the user of a token. A member that lags has to wait for [`Self::log_index`] first.
     pub async fn caller(&self, token: &str, store: &StoreHandle) -> Result<Caller, Refusal> {
         let caller = match self {
             Self::Simple(tokens) => tokens.caller(token, store).await,
@@ -61,10 +60,12 @@ impl Tokens {
         }
     }
 
-    /// Waits until this member has applied the entry that created a token. Returns false after
-    /// [`limits::TOKEN_WAIT_MAX`].
-    pub async fn wait_issued(&self, token: &str, store: &StoreHandle) -> bool {
-        !matches!(self, Self::Simple(_)) || SimpleTokens::wait_issued(token, store).await
+    /// Returns the index of the log entry that a simple token claims to come from.
+    pub fn log_index(&self, token: &str) -> Option<u64> {
+        match self {
+            Self::Simple(_) => SimpleTokens::log_index(token),
+            Self::Jwt(_) | Self::None => None,
+        }
     }
 
     /// Called when a snapshot replaces entries that have changed users or roles. They may have
@@ -116,17 +117,17 @@ impl SimpleTokens {
         (0..LENGTH).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
     }
 
-    async fn wait_issued(token: &str, store: &StoreHandle) -> bool {
-        let index = token.split_once('.').and_then(|(_, index)| index.parse().ok());
-        let Some(index) = index else { return true };
-        tokio::time::timeout(limits::TOKEN_WAIT_MAX, store.wait_applied(index)).await == Ok(true)
+    fn log_index(token: &str) -> Option<u64> {
+        token.split_once('.')?.1.parse().ok()
     }
 
-    /// Returns the user of a token. If this member lags, waits until it has applied the token's log entry.
     async fn caller(&self, token: &str, store: &StoreHandle) -> Option<Caller> {
-        if !Self::wait_issued(token, store).await {
-            return None;
+        // An entry reaches the store, and ends read barriers, a moment before its token is in the table.
+        let index = Self::log_index(token)?;
+        if !store.has_applied(index) && index <= store.load().applied().index {
+            store.wait_applied(index).await;
         }
+
         let auth_revision = store.load().auth().revision();
         let user = self.use_token(token, Instant::now())?;
         Some(Caller { user, auth_revision })

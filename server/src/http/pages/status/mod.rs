@@ -58,7 +58,10 @@ async fn authenticate(replica: &Replica, headers: &HeaderMap, client: Client) ->
             check_password(replica, &name, &password).await.ok()?;
             Some(Client { token: None, common_name: Some(name.into()), ..client })
         }
-        None => authorizer.check_user(&client).await.ok().map(|()| client),
+        None => {
+            authorizer.wait_for_token(headers, replica.read_barrier()).await;
+            authorizer.check_user(&client).await.ok().map(|()| client)
+        }
     }
 }
 
