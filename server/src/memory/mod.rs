@@ -17,4 +17,4 @@ pub mod responses;
 
 pub use self::budget::{Budget, Reservation, TooManyRequests};
 pub use self::budgets::{REQUESTS, RESPONSES, WATCHERS, counted, divide, scaled, watcher_bytes};
-pub use self::pieces::{in_pieces, keep_evicting_stalled_readers};
+pub use self::pieces::{EVICTION_INTERVAL, in_pieces, keep_evicting_stalled_readers};

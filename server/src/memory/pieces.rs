@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use super::budget::Reservation;
 use crate::limits;
 
-const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+pub const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The responses that are being sent, and some that have ended.
 static SENDING: Mutex<Vec<Weak<Mutex<Rest>>>> = Mutex::new(Vec::new());

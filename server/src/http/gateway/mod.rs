@@ -31,6 +31,7 @@ use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use hyper::body::Body;
+use proto::MethodKind;
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 use tonic::{Code, Status};
@@ -69,6 +70,12 @@ pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
         Ok(deadline) => deadline,
         Err(status) => return refused(status),
     };
+    // Some clients parse each HTTP chunk of a stream on its own.
+    let needs_whole_messages = match request.body() {
+        Incoming::Http1(_) => call.is_server_streaming,
+        Incoming::Http2 { .. } => false,
+    };
+    let kind = if call.is_server_streaming { MethodKind::BidiStream } else { MethodKind::Unary };
     Box::pin(async move {
         let called = call_service(services, path, call.clone(), request);
         let response = match deadline {
@@ -77,10 +84,11 @@ pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
                 timeout_at(deadline, called).await.unwrap_or_else(|_| Err(deadline_exceeded()))
             }
         };
-        match response {
-            Ok(response) => Ok(reply::translate(response, call, deadline).await),
-            Err(status) => Ok(reply::error(&status)),
-        }
+        let response = match response {
+            Ok(response) => reply::translate(response, call, deadline).await,
+            Err(status) => reply::error(&status),
+        };
+        Ok(if needs_whole_messages { response } else { memory::in_pieces(response, kind) })
     })
 }
 

@@ -10,7 +10,6 @@ use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::body::{Body as _, Frame};
-use proto::MethodKind;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -23,6 +22,7 @@ use crate::memory::{self, Reservation};
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Converts the response of a service. The first message of a stream decides about the HTTP status.
+/// Each message is one frame of the body, and the [`Reservation`] remains an extension.
 pub async fn translate(
     mut response: Response<Body>,
     call: Arc<GatewayCall>,
@@ -40,19 +40,18 @@ pub async fn translate(
     let mut lines = ResponseMessages { body, call, frame, conversion, ended, deadline, memory };
     let first = std::future::poll_fn(|cx| lines.poll_json(cx)).await;
     let (is_server_streaming, memory) = (lines.call.is_server_streaming, lines.memory.clone());
-    let in_pieces = |body, kind| {
+    let with_memory = |body| {
         let mut response = json_response(StatusCode::OK, body);
         if let Some(memory) = memory {
             response.extensions_mut().insert(memory);
         }
-        memory::in_pieces(response, kind)
+        response
     };
     match first {
-        Some(Ok(json)) if is_server_streaming => in_pieces(
-            Body::new(JsonStream { first: Some(json), rest: lines }),
-            MethodKind::BidiStream,
-        ),
-        Some(Ok(json)) => in_pieces(Body::new(complete_body(json)), MethodKind::Unary),
+        Some(Ok(json)) if is_server_streaming => {
+            with_memory(Body::new(JsonStream { first: Some(json), rest: lines }))
+        }
+        Some(Ok(json)) => with_memory(Body::new(complete_body(json))),
         Some(Err(status)) if is_server_streaming => stream_error(&status),
         Some(Err(status)) => error(&status),
         None if is_server_streaming => json_response(StatusCode::OK, Body::empty()),

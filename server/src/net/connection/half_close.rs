@@ -15,6 +15,7 @@ use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::time::sleep;
 
 use super::handler::Socket;
+use super::stall::StallTimer;
 use crate::limits;
 use crate::net::page::canonical_uri;
 use crate::rpc::{Lifetime, Rpc};
@@ -28,12 +29,34 @@ struct Watched {
     socket: BufReader<Socket>,
     /// Of the newest request.
     lifetime: Lifetime,
+    stall_timer: Option<StallTimer>,
 }
 
 impl WatchedSocket {
     pub(super) fn new(socket: Socket) -> Self {
         let socket = BufReader::with_capacity(1, socket);
-        Self(Arc::new(Mutex::new(Watched { socket, lifetime: Lifetime::Finite })))
+        Self(Arc::new(Mutex::new(Watched {
+            socket,
+            lifetime: Lifetime::Finite,
+            stall_timer: None,
+        })))
+    }
+
+    pub(super) fn set_stall_timer(&self, timer: Option<StallTimer>) {
+        lock(&self.0).stall_timer = timer;
+    }
+
+    fn poll_unless_stalled<T>(
+        &self,
+        cx: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut BufReader<Socket>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let Watched { socket, stall_timer, .. } = &mut *lock(&self.0);
+        let polled = write(Pin::new(socket), cx);
+        match stall_timer {
+            Some(timer) => timer.check(cx, polled),
+            None => polled,
+        }
     }
 
     pub(super) fn request_begins(&self, uri: &Uri) {
@@ -45,7 +68,7 @@ impl WatchedSocket {
     /// after the connection, each time that the task runs.
     pub(super) async fn abandoned(&self) {
         let closed = poll_fn(|cx| {
-            let Watched { socket, lifetime } = &mut *lock(&self.0);
+            let Watched { socket, lifetime, .. } = &mut *lock(&self.0);
             if *lifetime == Lifetime::Finite || !socket.buffer().is_empty() {
                 return Poll::Pending;
             }
@@ -87,7 +110,7 @@ impl AsyncWrite for WatchedSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut lock(&self.0).socket).poll_write(cx, bytes)
+        self.poll_unless_stalled(cx, |socket, cx| socket.poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -95,7 +118,7 @@ impl AsyncWrite for WatchedSocket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut lock(&self.0).socket).poll_write_vectored(cx, slices)
+        self.poll_unless_stalled(cx, |socket, cx| socket.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -103,7 +126,7 @@ impl AsyncWrite for WatchedSocket {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).socket).poll_flush(cx)
+        self.poll_unless_stalled(cx, |socket, cx| socket.poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use futures_util::TryFutureExt as _;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 
 use super::half_close::WatchedSocket;
 use super::handler::{ConnectionHandler, ConnectionInfo, ConnectionResult, Socket, wait_stopped};
+use super::whole_frames::in_whole_frames;
 use crate::limits;
 use crate::net::incoming::Incoming;
 
@@ -31,11 +33,14 @@ pub(super) async fn serve<S: ConnectionHandler>(
     let service = service_fn(move |request: http::Request<_>| {
         has_request.store(true, Relaxed);
         stream.request_begins(request.uri());
-        services.serve(request.map(Incoming::Http1), &info)
+        let answer = services.serve(request.map(Incoming::Http1), &info);
+        answer.map_ok(move |response| in_whole_frames(response, stream))
     });
     let mut connection = Builder::new()
         .half_close(true)
         .header_read_timeout(None)
+        // Otherwise hyper may copy frames into a buffer that never shrinks.
+        .writev(true)
         .max_buf_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream.clone()), service);
     let no_request = async {

@@ -11,6 +11,8 @@ mod http1;
 mod http2;
 mod http2_call;
 mod rewound;
+mod stall;
+mod whole_frames;
 mod windows;
 mod write_coalescing;
 
