@@ -2,12 +2,13 @@
 
 use prost_reflect::MessageDescriptor;
 
+use super::find_route;
 use super::messages::{JsonValueScanner, first, framed, take_message, to_json};
-use super::{ROUTES, find_route};
+use crate::rpc::RPCS;
 
 /// Returns all paths of the gateway.
 pub fn paths() -> impl Iterator<Item = String> {
-    ROUTES.iter().map(|(path, _)| format!("/v3/{path}"))
+    RPCS.iter().flat_map(|rpc| rpc.routes).map(|path| format!("/v3/{path}"))
 }
 
 /// Decodes the messages of a body that arrives in pieces of this size, and encodes them as JSON
