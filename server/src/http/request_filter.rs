@@ -9,12 +9,15 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tonic::body::Body;
 
 use crate::net::browser;
-use crate::net::connection::{ConnectionInfo, ServedProtocols};
+use crate::net::connection::{ConnectionInfo, ServedProtocols, websocket};
 use crate::net::page::error;
 
 const CROSS_ORIGIN: &str = "a web page of another origin has caused this request, and the browser \
     has added its certificate or password; type the address into the browser, or name the page's \
     origin in --cors\n";
+
+const CROSS_ORIGIN_WEBSOCKET: &str = "a web page of another origin has opened this WebSocket; name \
+    the page's origin in --cors\n";
 
 /// The allowed hosts and origins. `*` stands for all, but not in a request with a browser's credentials.
 pub struct RequestFilter {
@@ -53,6 +56,9 @@ impl RequestFilter {
         request: &Request<B>,
         info: &ConnectionInfo,
     ) -> Option<Response<Body>> {
+        if self.is_foreign_websocket(request.headers(), info) {
+            return Some(error(StatusCode::FORBIDDEN, CROSS_ORIGIN_WEBSOCKET.to_owned()));
+        }
         let is_status_link = || {
             request.method() == Method::GET
                 && ["/", "/status"].contains(&request.uri().path())
@@ -68,6 +74,19 @@ impl RequestFilter {
         (info.certificate.is_some() || has_password(headers))
             && browser::is_cross_origin(headers, info.is_tls)
             && self.named_origin(headers).is_none()
+    }
+
+    /// True for a WebSocket from a page that may not read responses, or may not use the token cookie.
+    /// Browsers do not apply CORS to WebSockets, so the member has to.
+    fn is_foreign_websocket(&self, headers: &HeaderMap, info: &ConnectionInfo) -> bool {
+        if !websocket::is_upgrade(headers) || !browser::is_cross_origin(headers, info.is_tls) {
+            return false;
+        }
+
+        match browser::token_cookie(headers) {
+            Some(_) => self.named_origin(headers).is_none(),
+            None => self.cors(headers).is_empty(),
+        }
     }
 
     /// Returns the origin of a request if `--cors` names it.

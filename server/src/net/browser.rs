@@ -1,7 +1,7 @@
 //! Headers by which a browser says which web page has caused a request. A page cannot set or remove
 //! them, and other clients do not send them.
 
-use http::header::{HOST, ORIGIN};
+use http::header::{COOKIE, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName};
 
 static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -34,6 +34,14 @@ pub fn is_from_page(headers: &HeaderMap) -> bool {
 pub fn opens_window(headers: &HeaderMap) -> bool {
     headers.get(&FETCH_MODE).is_some_and(|mode| mode == "navigate")
         && headers.get(&FETCH_DEST).is_some_and(|destination| destination == "document")
+}
+
+/// Returns the cookie `token`, which authenticates a WebSocket.
+pub fn token_cookie(headers: &HeaderMap) -> Option<&str> {
+    let lists = headers.get_all(COOKIE).into_iter();
+    let mut cookies = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
+    let token = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(b"token="))?;
+    Some(str::from_utf8(token).ok()?.trim_matches('"'))
 }
 
 /// Compares origins without regard to case, a default port or a slash at the end. `null` equals no

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use h2::RecvStream;
 use hyper::body::{Body, Frame};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::H2_STREAM_WINDOW;
 
@@ -24,6 +24,8 @@ pub enum Incoming {
         /// Bytes that have arrived in large frames.
         bulk_bytes: usize,
     },
+    /// A line for each message of the client.
+    WebSocket(mpsc::Receiver<Bytes>),
 }
 
 /// Smaller frames are the messages of a stream that lasts long, and not parts of one large message.
@@ -73,6 +75,7 @@ impl Body for Incoming {
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         match self.get_mut() {
             Self::Http1(body) => Pin::new(body).poll_frame(cx).map_err(Error::from),
+            Self::WebSocket(lines) => lines.poll_recv(cx).map(|line| line.map(Frame::data).map(Ok)),
             Self::Http2 { stream: None, .. } => Poll::Ready(None),
             Self::Http2 { stream: Some(stream), upload, bulk_bytes, .. } => {
                 // No service reads the trailers of a request.
@@ -92,6 +95,7 @@ impl Body for Incoming {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(body) => body.is_end_stream(),
+            Self::WebSocket(_) => false,
             Self::Http2 { stream, .. } => stream.as_ref().is_none_or(RecvStream::is_end_stream),
         }
     }

@@ -140,6 +140,14 @@ where
         (self.unfinished, self.wait) = (begun, None);
     }
 
+    /// Some received bytes belong to no message. An incomplete message keeps its time limit.
+    pub fn discount(&mut self, bytes: usize) {
+        self.unfinished = self.unfinished.saturating_sub(bytes);
+        if self.unfinished == 0 {
+            self.wait = None;
+        }
+    }
+
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
         match self.poll_data(cx) {
             Poll::Pending => self.poll_time_limit(cx).map(|status| Some(Err(status))),

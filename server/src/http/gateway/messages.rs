@@ -70,6 +70,11 @@ pub fn to_json(kind: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, Stat
     Ok(json)
 }
 
+/// The JSON of a message may have twice its size, because of base64 and escapes.
+pub fn json_bytes_max(message_bytes_max: usize) -> usize {
+    message_bytes_max * 2
+}
+
 /// The JSON values of a request's body, one after the other.
 pub struct JsonValues<B = Incoming> {
     body: ReceivedBody<B>,
@@ -84,10 +89,9 @@ impl<B> JsonValues<B>
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin,
 {
-    /// The JSON of a message may have twice its size, because of base64 and escapes.
     pub fn new(body: ReceivedBody<B>, message_bytes_max: usize, is_stream: bool) -> JsonValues<B> {
         let (bytes, scanner) = Default::default();
-        JsonValues { body, bytes, scanner, bytes_max: message_bytes_max * 2, is_stream }
+        JsonValues { body, bytes, scanner, bytes_max: json_bytes_max(message_bytes_max), is_stream }
     }
 
     /// Returns the next value as protobuf, or `None` at the end of the body.

@@ -16,7 +16,7 @@
 //! left out. The descriptors are decoded when the gateway is first used, so that they take no memory
 //! in a member whose gateway is not used.
 //!
-//! WebSockets, which etcd's gateway also accepts for streams, are not supported.
+//! A call over a WebSocket takes the same path, after `upgrade.rs` has made a POST of its handshake.
 
 mod conversion;
 #[cfg(feature = "fuzzing")]
@@ -24,6 +24,7 @@ pub mod fuzzing;
 mod json;
 mod messages;
 mod reply;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -40,9 +41,9 @@ use self::messages::{GatewayCall, JsonValues, call, framed};
 use crate::http::deadline::{deadline_exceeded, deadline_of};
 use crate::http::services::Services;
 use crate::memory::{self, TooManyRequests};
-use crate::net::connection::{AboveStreamLimit, Origin};
+use crate::net::connection::{AboveStreamLimit, Origin, websocket};
 use crate::net::incoming::Incoming;
-use crate::net::page::Answer;
+use crate::net::page::{Answer, ready};
 use crate::net::request_body::{Framing, ReceivedBody, RequestBody, RequestMemory};
 use crate::net::tls::Device;
 use crate::rpc::Rpc;
@@ -54,6 +55,9 @@ pub const GATEWAY_HEADER: HeaderName = HeaderName::from_static("grpcgateway-acce
 
 /// Responds to a request below `/v3/`.
 pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
+    if websocket::is_upgrade(request.headers()) {
+        return ready(upgrade::respond(services, request));
+    }
     let found = find_route(request.uri().path());
     let Some((path, call)) = found else {
         return refused(Status::not_found("Not Found"));
@@ -74,6 +78,7 @@ pub fn respond(services: Services, request: Request<Incoming>) -> Answer {
     let needs_whole_messages = match request.body() {
         Incoming::Http1(_) => call.is_server_streaming,
         Incoming::Http2 { .. } => false,
+        Incoming::WebSocket(_) => true,
     };
     let kind = if call.is_server_streaming { MethodKind::BidiStream } else { MethodKind::Unary };
     Box::pin(async move {

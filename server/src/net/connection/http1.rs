@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::TryFutureExt as _;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 
 use super::half_close::WatchedSocket;
 use super::handler::{ConnectionHandler, ConnectionInfo, ConnectionResult, Socket, wait_stopped};
+use super::websocket::{self, Upgrade};
 use super::whole_frames::in_whole_frames;
 use crate::limits;
 use crate::net::incoming::Incoming;
@@ -30,11 +32,17 @@ pub(super) async fn serve<S: ConnectionHandler>(
 ) -> ConnectionResult {
     let has_request = &AtomicBool::new(false);
     let stream = &WatchedSocket::new(stream);
+    let upgrade = &OnceLock::new();
     let service = service_fn(move |request: http::Request<_>| {
         has_request.store(true, Relaxed);
         stream.request_begins(request.uri());
         let answer = services.serve(request.map(Incoming::Http1), &info);
-        answer.map_ok(move |response| in_whole_frames(response, stream))
+        answer.map_ok(move |mut response| {
+            if let Some(accepted) = response.extensions_mut().remove::<Upgrade>() {
+                upgrade.get_or_init(|| accepted);
+            }
+            in_whole_frames(response, stream)
+        })
     });
     let mut connection = Builder::new()
         .half_close(true)
@@ -59,14 +67,24 @@ pub(super) async fn serve<S: ConnectionHandler>(
             poll_fn(|cx| connection.poll_without_shutdown(cx)).await
         }
     };
-    let mut stream = connection.into_parts().io.into_inner();
+
+    let unread = connection.into_parts().read_buf.to_vec();
+    let call = upgrade.get().and_then(Upgrade::take).filter(|_| result.is_ok());
+    let may_have_unread_bytes = result.is_err() || call.is_some();
+    let result = match call {
+        // Boxed, so that other connections do not carry its state.
+        Some(call) => Box::pin(websocket::serve(stream, unread, call)).await,
+        None => result.map_err(Into::into),
+    };
+
+    let mut stream = stream.clone();
     let closed = async {
         stream.shutdown().await?;
         // Closing the connection while received bytes are unread would reset it, and the client might
         // never see the last response.
-        while result.is_err() && stream.read(&mut [0; 4096]).await? > 0 {}
+        while may_have_unread_bytes && stream.read(&mut [0; 4096]).await? > 0 {}
         io::Result::Ok(())
     };
     let _ = tokio::time::timeout(limits::LINGER_TIMEOUT, closed).await;
-    Ok(result?)
+    result
 }

@@ -12,6 +12,7 @@ mod http2;
 mod http2_call;
 mod rewound;
 mod stall;
+pub mod websocket;
 mod whole_frames;
 mod windows;
 mod write_coalescing;
