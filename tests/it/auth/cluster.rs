@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb as pb;
 
+use super::jwt::token_of;
 use super::{enable, get, grant_role, populate, put};
 
 fn cluster(options: ClusterOptions) -> Cluster {
@@ -74,6 +75,32 @@ async fn a_read_keeps_its_token_at_a_member_that_has_not_enabled_auth_yet() {
     };
     let (read, ()) = tokio::join!(get(&mut reader, "k1"), heal);
     assert_eq!(read.unwrap(), 1);
+}
+
+/// The read is serializable, so only its token makes it wait.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_token_is_valid_at_a_member_that_lags() {
+    let cluster = cluster(options());
+    let leader = cluster.leader().await.unwrap();
+    let late = (leader + 1) % 3;
+    let mut clients = clients(&cluster).await;
+    populate(&mut clients[leader]).await;
+    enable(&mut clients[leader]).await;
+    let mut root = clients[late].log_in("root", "root").await.unwrap();
+    get(&mut root, "k1").await.unwrap();
+
+    cluster.cut_off(late);
+    let token = token_of(&mut clients[leader], "both").await;
+    let mut reader = clients[late].with_token(&token).unwrap();
+    let range = pb::RangeRequest { key: "k1".into(), serializable: true, ..Default::default() };
+    let heal = async {
+        // This call follows the read on the same connection.
+        root.maintenance.status(pb::StatusRequest {}).await.unwrap();
+        cluster.heal();
+    };
+
+    let (read, ()) = tokio::join!(reader.kv.range(range), heal);
+    assert_eq!(read.unwrap().get_ref().count, 1);
 }
 
 /// Opens a watch without a user as soon as the member listens, which has to fail.

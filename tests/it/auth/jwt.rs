@@ -33,7 +33,7 @@ fn openssl(args: &[&str]) {
 
 /// Creates a key pair or a secret in a directory. Returns the part of `--auth-token` that names the
 /// files.
-fn keys(dir: &Path, kind: &[&str]) -> String {
+pub(super) fn keys(dir: &Path, kind: &[&str]) -> String {
     let path = |name: &str| dir.join(name).display().to_string();
     let (private, public) = (path("key.pem"), path("key.pub"));
     if kind.is_empty() {
@@ -53,11 +53,11 @@ fn keys(dir: &Path, kind: &[&str]) -> String {
     format!("priv-key={private},pub-key={public}")
 }
 
-fn with_jwt(options: NodeOptions, method: &str, rest: &str) -> NodeOptions {
+pub(super) fn with_jwt(options: NodeOptions, method: &str, rest: &str) -> NodeOptions {
     options.arg(format!("--auth-token=jwt,sign-method={method},{rest}"))
 }
 
-async fn token_of(client: &mut Client, name: &str) -> String {
+pub(super) async fn token_of(client: &mut Client, name: &str) -> String {
     let (name, password) = (name.to_owned(), name.to_owned());
     let request = pb::AuthenticateRequest { name, password };
     client.auth.authenticate(request).await.unwrap().into_inner().token

@@ -6,6 +6,7 @@
 mod advisories;
 mod cluster;
 mod devices;
+mod earlier_log;
 mod gateway;
 mod jwt;
 mod permission_matrix;
