@@ -24,6 +24,7 @@ mod histories;
 mod history;
 mod http2;
 mod join;
+mod json_streams;
 mod kube;
 mod lease;
 mod long_keys;
