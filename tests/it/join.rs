@@ -1,6 +1,7 @@
 //! `kvd init` and `kvd join` in the foreground, with several members on this machine. `guides` runs them
 //! as services on machines of their own.
 
+mod existing_data;
 mod own_ca;
 mod up;
 

@@ -13,7 +13,7 @@ use store::wal::{ReadableRecord, read_damaged};
 
 use super::arguments::Arguments;
 use super::machine::Machine;
-use super::{TWO_MEMBERS, etcd_nearby, instructions, member_settings, print_line, quoted};
+use super::{TWO_MEMBERS, existing_data, instructions, member_settings, print_line, quoted};
 use crate::config::Url;
 use crate::config::settings::Settings;
 use crate::http::client_runtime::runtime;
@@ -30,7 +30,7 @@ use crate::process::{bootstrap, peer_search};
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     if machine.identity.is_none() {
-        etcd_nearby::offer_takeover(machine)?;
+        existing_data::check(machine)?;
     }
     let (dir, has_authority) = (machine.pki_dir(), machine.has_authority());
     let (has_peers, has_given_ca) = (!arguments.peers.is_empty(), arguments.ca_key.is_some());

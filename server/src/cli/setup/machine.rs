@@ -24,7 +24,7 @@ use crate::net::listeners::BoundListeners;
 use crate::net::tls::files::replace_file;
 use crate::net::tls::pki::{self, Authority};
 
-const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
+pub(super) const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
 /// Name of the config file in the data directory of a member that is not the machine's.
 const CONFIG_FILE: &str = "kvd.yaml";
 /// Extension of the copy of a file that was written by hand.

@@ -7,7 +7,7 @@ mod arguments;
 mod backup_source;
 mod choice;
 mod directories;
-mod etcd_nearby;
+mod existing_data;
 mod help;
 mod init;
 mod join;
