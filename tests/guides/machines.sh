@@ -64,12 +64,18 @@ make_card() { # NAME
 
 # machine NAME: boots pi1 at 10.0.0.1, and so on, with a new card. /lan is a disk that all machines share.
 machine() {
+  make_card "$1"
+  connect "$1"
+  boot "$1"
+  retry 120 on "$1" 'systemctl is-active multi-user.target'
+}
+
+# boot NAME: does not wait for the services, because a member's start ends only when it has a quorum.
+boot() {
   local name binds=("--bind=$lan/shared:/lan" "--bind-ro=$given/bin:/opt/bin" "--bind-ro=$KVD_RELEASE:/opt/release")
   for name in containerd kubelet docker containers; do binds+=("--bind=$disks/$1/$name:/var/lib/$name"); done
   [[ ! -d $KVD_TOOLS ]] || binds+=("--bind-ro=$KVD_TOOLS:/opt/tools")
   [[ ! -d $KVD_KUBERNETES ]] || binds+=("--bind-ro=$KVD_KUBERNETES:/opt/kubernetes")
-  make_card "$1"
-  connect "$1"
   (
     enter_cgroups "$1"
     SYSTEMD_NSPAWN_API_VFS_WRITABLE=network exec systemd-nspawn --quiet --boot --directory "$lan/$1/root" \
@@ -78,7 +84,7 @@ machine() {
   ) &>"$lan/$1/console" </dev/null &
   echo $! >"$lan/$1/nspawn"
   disown
-  retry 120 on "$1" 'systemctl is-active multi-user.target' || { cat "$lan/$1/console" >&2 && return 1; }
+  retry 120 on "$1" 'systemctl is-active basic.target' || { cat "$lan/$1/console" >&2 && return 1; }
   on "$1" 'test ! -w /proc/sys/kernel/panic'
 }
 
@@ -93,11 +99,26 @@ on() {
     ${kvctl_timeout:+"KVCTL_COMMAND_TIMEOUT=$kvctl_timeout"} bash -euo pipefail -c "source /lan/shell.sh; $2"
 }
 
+remove_cgroups() { # NAME
+  local dir
+  while read -r dir; do retry 60 find "$dir" -depth -type d -delete; done <"$lan/$1/cgroups"
+  : >"$lan/$1/cgroups"
+}
+
+# power_off NAME: shuts the machine down, and keeps its card for `boot`.
+power_off() {
+  local pid
+  pid=$(cat "$lan/$1/nspawn")
+  kill "$pid"
+  retry 120 test ! -e "/proc/$pid"
+  remove_cgroups "$1"
+}
+
 # destroy NAME: kills all processes of the machine at once, and throws its card away.
 destroy() {
-  local pid dir
+  local pid
   if pid=$(init_of "$1"); then kill -KILL "$pid"; fi
-  while read -r dir; do retry 60 find "$dir" -depth -type d -delete; done <"$lan/$1/cgroups"
+  remove_cgroups "$1"
   ip link delete "to-$1"
   ip netns delete "$1"
   umount --lazy "$lan/$1/root"
@@ -109,7 +130,7 @@ clean_up() {
   for card in "$lan"/pi?; do
     [[ -e $card/cgroups ]] || continue
     # shellcheck disable=SC2016 # For the machine's shell.
-    [[ $code == 0 ]] || on "${card##*/}" 'journalctl -n 25 -u kvd -u kubelet; tail -n 15 /var/log/pods/*{etcd,kvd}*/*/*' |& cut -c1-300 || true
+    [[ $code == 0 ]] || on "${card##*/}" 'journalctl -n 25 -u kvd -u etcd -u kubelet; tail -n 15 /var/log/pods/*{etcd,kvd}*/*/*' |& cut -c1-300 || true
     destroy "${card##*/}"
   done
 }
