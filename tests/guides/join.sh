@@ -79,25 +79,6 @@ from_etcd_after() {
 trial_before() { from_etcd_before; }
 trial_after() { on pi1 'etcdctl get --prefix "" --keys-only | grep . | diff - <(echo greeting)'; }
 
-in_place_before() { from_etcd_before; }
-
-# The check names a member for which kvd would wait.
-in_place_after() {
-  on pi3 'systemctl stop etcd'
-  on pi1 '{ systemd-run -qP --uid etcd -p EnvironmentFile=/etc/default/etcd -E ETCD_NAME=pi1 \
-    -E ETCD_DATA_DIR=/var/lib/etcd/default kvd config check 2>&1 || true; } | grep "would wait for the member .pi3"'
-  on pi3 'systemctl start etcd'
-}
-
-in_place_back() {
-  local n
-  for n in 1 2 3; do
-    until_true pi$n 'systemctl is-active etcd && curl -s 127.0.0.1:2379/metrics | grep -c ^kvd_'
-    on pi$n 'systemctl restart etcd'
-  done
-  on pi2 "kvctl get greeting -w fields | grep Revision | diff - before"
-}
-
 # A client uses a name that only the old certificates have.
 own_ca_before() {
   local n pki=/etc/kvd jobs= all=pi1=https://10.0.0.1:2380,pi2=https://10.0.0.2:2380,pi3=https://10.0.0.3:2380

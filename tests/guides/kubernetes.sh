@@ -35,6 +35,8 @@ k3s_sqlite_before() {
   on pi1 "systemctl start k3s"
   until_true pi1 "etcdctl --endpoints http://127.0.0.1:2399 get /registry/health"
   on pi1 "for name in a b c; do etcdctl --endpoints http://127.0.0.1:2399 put /registry/\$name 'of k3s'; done"
+  # In a terminal, `kvd init` names the database and asks.
+  on pi1 "! script -qec 'kvd init' printed <<<n && grep 'state.db has the data of k3s' printed && test ! -e /var/lib/kvd"
 }
 
 k3s_sqlite_after() {
@@ -71,6 +73,33 @@ k3s_etcd_back() {
   on pi1 "cat /etc/rancher/k3s/config.yaml" | diff - <(echo 'cluster-init: true')
   on pi1 "etcdutl snapshot status ~/kvd.db"
   with_etcd pi1-1f2e3d4c /var/lib/rancher/k3s/server/db/etcd "etcdctl get /registry/a | grep of-k3s" | grep of-k3s
+}
+
+k3s_three_servers_before() {
+  local n all=pi1-1f=http://10.0.0.1:2380,pi2-1f=http://10.0.0.2:2380,pi3-1f=http://10.0.0.3:2380
+  new_machines 3
+  for n in 1 2 3; do
+    mock_service pi$n k3s /var/lib/rancher/k3s/server/db "etcd --name pi$n-1f --data-dir etcd --initial-cluster $all \
+      --listen-peer-urls http://10.0.0.$n:2380 --initial-advertise-peer-urls http://10.0.0.$n:2380"
+    on pi$n "mkdir -p /etc/rancher/k3s && touch /etc/rancher/k3s/config.yaml && systemctl start k3s"
+  done
+  until_true pi3 "etcdctl put greeting hello"
+  until_true pi1 "etcdctl get greeting"
+  for n in 3 2 1; do
+    on pi$n "systemctl stop k3s"
+    mock_service pi$n k3s / "sleep infinity"
+  done
+}
+
+# The commands for a single server leave k3s as it was. They work with the changes that the guide describes.
+k3s_three_servers_after() {
+  local n commands=${commands_of[k3s#A server with its own etcd]}
+  on pi1 "$commands" |& grep 'several members (pi1-1f, pi2-1f, pi3-1f)'
+  on pi1 "test ! -s /etc/rancher/k3s/config.yaml && mv /var/lib/kvd ~/migrated"
+
+  on pi1 "${commands/migrate/migrate --name pi1 --initial-cluster pi1=https://10.0.0.1:2380}"
+  for n in 2 3; do on pi$n "${commands/kvutl migrate*kvd init/kvd join pi1 --token K1…}"; done
+  all_three_work
 }
 
 k0s_etcd_before() {

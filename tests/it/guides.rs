@@ -36,7 +36,6 @@ guides!(
     users "access#Users and roles",
     forgotten_password "access#Reset the root password",
     trial "from-etcd#Try kvd on a copy of your data",
-    in_place "from-etcd#Check the settings" then "from-etcd#Switch in place",
     from_etcd "from-etcd#Migrate to a cluster with TLS",
     own_ca "from-etcd#A cluster that already runs kvd",
     choose_card "sizing#Test the SD card",
@@ -97,6 +96,38 @@ guides!(
     dead_member "recovery-by-hand#A member is dead",
     lost_quorum "recovery-by-hand#Most members are dead",
 );
+
+/// A guide, and the shell function that checks its result.
+type Stage<'a> = (&'a str, &'a str);
+
+const SWITCH: &[Stage<'_>] = &[
+    ("from-etcd#Rehearse the switch", "after_rehearsal"),
+    ("from-etcd#Switch in place", "after_switch"),
+];
+const PURGE: &[Stage<'_>] = &[
+    ("from-etcd#Move to kvd.service", "after_first_move"),
+    ("from-etcd#Remove etcd's package", "after_purge"),
+    ("back-to-etcd#Reinstall Debian's package", "after_reinstall"),
+];
+const GO_BACK: &[Stage<'_>] = &[("back-to-etcd#After a switch in place", "after_going_back")];
+
+#[test]
+#[ignore = "slow"]
+fn in_place() {
+    run_stages("in_place", "debian_cluster", &[SWITCH, GO_BACK].concat());
+}
+
+#[test]
+#[ignore = "slow"]
+fn in_place_and_purge() {
+    run_stages("in_place_and_purge", "debian_cluster", &[SWITCH, PURGE, GO_BACK].concat());
+}
+
+#[test]
+#[ignore = "slow"]
+fn k3s_three_servers() {
+    run("k3s_three_servers", &[]);
+}
 
 /// The page has no commands for these machines, because Talos has no shell.
 #[test]
@@ -258,6 +289,7 @@ fn read() -> BTreeMap<String, Vec<Step>> {
 fn every_guide_has_a_test() {
     let found: Vec<String> = read().into_keys().collect();
     let mut known: Vec<&str> = GUIDES.to_vec();
+    known.extend([SWITCH, PURGE, GO_BACK].concat().iter().map(|(guide, _)| *guide));
     known.sort_unstable();
     known.dedup();
     assert_eq!(found, known);
@@ -302,7 +334,21 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
+/// Runs guides whose shell functions are named after the test.
 fn run(name: &str, guides: &[&str]) {
+    let checks = ["after", "back", "again", "last"].map(|suffix| format!("{name}_{suffix}"));
+    assert!(guides.len() <= checks.len(), "at most four guides");
+    let stages: Vec<Stage<'_>> =
+        guides.iter().copied().zip(checks.iter().map(String::as_str)).collect();
+
+    let mut setup = format!("{name}_before");
+    if guides.is_empty() {
+        write!(setup, "; {name}_after").unwrap();
+    }
+    run_stages(name, &setup, &stages);
+}
+
+fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
     let Some(release) = std::env::var_os("KVD_RELEASE") else {
         return skip("tests/guides/run prepares the machines for the guides");
     };
@@ -312,13 +358,18 @@ fn run(name: &str, guides: &[&str]) {
     let (dir, tag) = (given.path().display(), image_tag(Path::new(&release)));
     let scripts = root().join("tests/guides").display().to_string();
     let mut script = format!("tag={tag}\n. {}/machines.sh {dir}\n", quoted(&scripts));
-    for file in ["setup", "join", "kubernetes", "kubeadm", "installers", "containers"] {
+    for file in ["setup", "join", "switch", "kubernetes", "kubeadm", "installers", "containers"] {
         writeln!(script, ". {}/{file}.sh", quoted(&scripts)).unwrap();
     }
-    writeln!(script, "{name}_before").unwrap();
     let all = read();
-    let mut checks = ["after", "back", "again", "last"].into_iter();
-    for guide in guides {
+    // With these, a check can follow a guide on another machine, or at the wrong time.
+    script.push_str("declare -A commands_of\n");
+    for (guide, steps) in &all {
+        let commands: String = steps.iter().map(|step| step.commands.as_str()).collect();
+        writeln!(script, "commands_of[{}]={}", quoted(guide), quoted(&commands)).unwrap();
+    }
+    writeln!(script, "{setup}").unwrap();
+    for (guide, check) in stages {
         for Step { machines, commands } in &all[*guide] {
             let commands = quoted(
                 &commands.replace("TAG", &tag).replace("VERSION", env!("CARGO_PKG_VERSION")),
@@ -329,10 +380,7 @@ fn run(name: &str, guides: &[&str]) {
             // Only with its number does `wait` return the exit status of a job.
             script.push_str("for job in ${jobs-}; do wait $job; done; jobs=\n");
         }
-        writeln!(script, "{name}_{}", checks.next().expect("at most four guides")).unwrap();
-    }
-    if guides.is_empty() {
-        writeln!(script, "{name}_after").unwrap();
+        writeln!(script, "{check}").unwrap();
     }
     let mut command = Command::new("unshare");
     command.args(NAMESPACES).args(["bash", "-c", &script]);
