@@ -4,11 +4,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::{Client, Target, free_port};
 
@@ -173,14 +173,20 @@ impl Node {
             None => self.options.target.binary()?,
         };
         let log = OpenOptions::new().create(true).append(true).open(self.log_path())?;
-        let mut command = self.command(&program);
+        let mut command = self.command(&program, &[]);
         command.stdin(Stdio::null()).stdout(File::try_clone(&log)?).stderr(log);
         let child = command.spawn().with_context(|| format!("start {}", program.display()))?;
         self.child = Some(child);
         Ok(())
     }
 
-    fn command(&self, program: &Path) -> Command {
+    /// Runs `kvd config check` with the flags of this server, which may be a running etcd.
+    pub fn check_config(&self, kvd: &Path) -> Result<Output> {
+        let mut command = self.command(kvd, &["config", "check"]);
+        command.output().with_context(|| format!("start {}", kvd.display()))
+    }
+
+    fn command(&self, program: &Path, subcommand: &[&str]) -> Command {
         let options = &self.options;
         let mut command = match options.wrapper.split_first() {
             None => Command::new(program),
@@ -190,6 +196,7 @@ impl Node {
                 command
             }
         };
+        command.args(subcommand);
         // With the default cost, each login takes 50 ms of CPU time.
         command.args(self.own_args()).arg("--bcrypt-cost=4").args(&options.args);
         // Tests must not depend on the caller's settings for etcd or kvd.
@@ -264,6 +271,13 @@ impl Node {
             self.child = None;
         }
         Ok(status)
+    }
+
+    /// True if the process has ended, and no call has collected its exit status yet.
+    pub fn has_exited(&self) -> bool {
+        let Some(child) = &self.child else { return false };
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        matches!(waitid(WaitId::Pid(Pid::from_child(child)), options), Ok(Some(_)))
     }
 
     /// Waits until the process ends by itself.
