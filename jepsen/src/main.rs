@@ -19,6 +19,7 @@ mod fault_run;
 mod image;
 mod nemesis;
 mod scratch;
+mod takeover;
 
 mod cmd;
 mod print;
@@ -45,6 +46,7 @@ use cmd::mutants::Mutants;
 use cmd::one_row::OneRow;
 use cmd::power_cut::PowerCut;
 use cmd::shrink::Shrink;
+use cmd::takeover::Takeover;
 use cmd::upgrade::Upgrade;
 use cmd::workload::{WorkloadRun, examples};
 use crash_test::Violation;
@@ -95,6 +97,8 @@ enum Command {
     OneRow(OneRow),
     /// Reduce the faults of a failed round to those that are needed to reproduce it
     Shrink(Shrink),
+    /// Give clusters of a real etcd a random past, and switch them to kvd under live clients
+    Takeover(Takeover),
     /// Replace members of an older version by the current one, one at a time, under load
     Upgrade(Upgrade),
 }
@@ -119,6 +123,7 @@ fn main() -> ExitCode {
         Command::OneRow(command) => ("one-row", command.run()),
         Command::PowerCut(command) => ("power-cut", command.run()),
         Command::Shrink(command) => ("shrink", command.run()),
+        Command::Takeover(command) => ("takeover", command.run()),
         Command::Upgrade(command) => ("upgrade", command.run()),
     };
     scratch::close();

@@ -12,5 +12,6 @@ pub(crate) mod mutants;
 pub(crate) mod one_row;
 pub(crate) mod power_cut;
 pub(crate) mod shrink;
+pub(crate) mod takeover;
 pub(crate) mod upgrade;
 pub(crate) mod workload;
