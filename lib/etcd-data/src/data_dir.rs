@@ -62,6 +62,11 @@ impl DataDir {
         self.read_log(|| RaftState::read(&self.database, &self.snap, &self.wal))
     }
 
+    /// True if the log can be read from where the database ends. [`Self::raft_state`] may need more of it.
+    pub fn has_all_writes(&self) -> bool {
+        self.tail().is_ok()
+    }
+
     /// Reads the whole database.
     pub fn digest(&self) -> Result<Digest, Error> {
         Ok(Digest::read(&self.database.snapshot)?)

@@ -5,13 +5,13 @@
 //! of all versions that a client could read in it: those written by its end, minus those that were
 //! superseded by its beginning. One pass over the database records both running totals for each revision.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use prost::Message;
 use proto::authpb::{Role, User};
 use serde::{Deserialize, Serialize};
 use store::Fatal;
-use store::mvcc::Tables;
+use store::mvcc::{Lease, Tables};
 use store::snapshot::Source;
 
 /// Revisions that can be read, including both ends.
@@ -37,6 +37,9 @@ pub struct Fingerprint {
     pub span: Span,
     /// Hashes of the spans that it shares with other members.
     pub hashes: Vec<(Span, u64)>,
+    /// Hash of the TTLs of the leases that have keys at the end of the span.
+    pub lease_hash: u64,
+    pub is_auth_enabled: bool,
     pub auth_revision: u64,
     pub auth_hash: u64,
 }
@@ -54,9 +57,10 @@ pub enum Comparison {
 impl Fingerprint {
     #[must_use]
     pub fn compare(&self, other: &Self) -> Comparison {
-        let has_other_auth =
-            self.auth_revision == other.auth_revision && self.auth_hash != other.auth_hash;
-        if has_other_auth || self.lacks_writes_of(other) || other.lacks_writes_of(self) {
+        if self.has_other_tables_than(other)
+            || self.lacks_writes_of(other)
+            || other.lacks_writes_of(self)
+        {
             return Comparison::Different;
         }
         let Some(shared) = self.span.shared_with(other.span) else {
@@ -69,9 +73,22 @@ impl Fingerprint {
         }
     }
 
-    /// True if this database has applied all entries that the other has, and yet ends before it.
+    /// Users and leases have no old versions, so they can be compared only if both are at the same point.
+    fn has_other_tables_than(&self, other: &Self) -> bool {
+        let can_compare_auth =
+            self.auth_revision == other.auth_revision || self.applied == other.applied;
+        let can_compare_leases = self.span.last == other.span.last;
+        (can_compare_auth && self.auth_hash != other.auth_hash)
+            || (can_compare_leases && self.lease_hash != other.lease_hash)
+    }
+
+    /// True if this database has applied all entries that the other has, and yet lacks their effect.
     fn lacks_writes_of(&self, other: &Self) -> bool {
-        self.applied >= other.applied && self.span.last < other.span.last
+        // Disabling authentication would have raised its revision.
+        let lacks_auth = other.is_auth_enabled
+            && !self.is_auth_enabled
+            && self.auth_revision == other.auth_revision;
+        self.applied >= other.applied && (self.span.last < other.span.last || lacks_auth)
     }
 
     fn hash(&self, span: Span) -> Option<u64> {
@@ -94,33 +111,41 @@ struct Totals {
     superseded: u64,
 }
 
-/// The first field of a stored version.
+/// The fields of a stored version that matter here.
 #[derive(Clone, PartialEq, Message)]
 struct StoredKey {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
+    #[prost(int64, tag = "6")]
+    lease: i64,
+}
+
+/// The newest version of a key so far.
+struct LiveVersion {
+    checksum: u32,
+    lease: i64,
 }
 
 impl Digest {
     pub(crate) fn read(database: &dyn Source) -> Result<Self, Fatal> {
-        let mut newest_checksums: HashMap<Vec<u8>, u32> = HashMap::new();
+        let mut live: HashMap<Vec<u8>, LiveVersion> = HashMap::new();
         let mut totals: Vec<Totals> = Vec::new();
         let mut sums = Totals::default();
         database.changes(&mut |change| {
             // The empty row that a restore adds to raise the revision has the checksum 0.
             let checksum = crc32c::crc32c(change.value);
             // A malformed row still counts, so it shows as a difference.
-            let key = StoredKey::decode(change.value).unwrap_or_default().key;
+            let StoredKey { key, lease } = StoredKey::decode(change.value).unwrap_or_default();
             let previous = if change.tombstone {
                 // A compaction at its own revision may remove a tombstone.
                 sums.superseded += u64::from(checksum);
-                newest_checksums.remove(&key)
+                live.remove(&key)
             } else {
-                newest_checksums.insert(key, checksum)
+                live.insert(key, LiveVersion { checksum, lease })
             };
             sums.revision = change.revision.main;
             sums.written += u64::from(checksum);
-            sums.superseded += previous.map_or(0, u64::from);
+            sums.superseded += previous.map_or(0, |version| u64::from(version.checksum));
 
             totals.pop_if(|last| last.revision == sums.revision);
             totals.push(sums);
@@ -133,6 +158,8 @@ impl Digest {
             applied: state.applied.index,
             span: Span { first, last: sums.revision.max(first).max(1) },
             hashes: Vec::new(),
+            lease_hash: lease_hash(&state.leases, &live.values().map(|it| it.lease).collect()),
+            is_auth_enabled: auth_setting(&state.tables, "authEnabled") == [1],
             auth_revision: auth_revision(&state.tables),
             auth_hash: auth_hash(&state.tables),
         };
@@ -158,9 +185,21 @@ impl Digest {
     }
 }
 
+/// Leases without keys are left out, because they come and go without a new revision.
+fn lease_hash(leases: &[Lease], in_use: &HashSet<i64>) -> u64 {
+    let checksum =
+        |lease: &Lease| crc32c::crc32c([lease.id, lease.ttl].map(i64::to_be_bytes).as_flattened());
+    leases.iter().filter(|lease| in_use.contains(&lease.id)).map(checksum).map(u64::from).sum()
+}
+
+/// Empty if the setting is missing.
+fn auth_setting<'a>(tables: &'a Tables, name: &str) -> &'a [u8] {
+    let value = tables.get("auth").and_then(|table| table.get(name.as_bytes()));
+    value.map_or(&[], |value| &value[..])
+}
+
 fn auth_revision(tables: &Tables) -> u64 {
-    let value = tables.get("auth").and_then(|table| table.get(&b"authRevision"[..]));
-    value.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes)
+    auth_setting(tables, "authRevision").try_into().map_or(0, u64::from_be_bytes)
 }
 
 /// Covers users, their roles, and the permissions of those, in any order. It leaves out passwords,
@@ -192,7 +231,7 @@ mod tests {
     use super::*;
 
     /// A word for each revision from 2 on: `a1` puts 1 into `a`, `a-` deletes it, and `..` is compacted.
-    /// The last word with a `|` marks the revision of the compaction.
+    /// A `|` marks the revision of the compaction.
     struct Database(&'static str);
 
     impl Source for Database {

@@ -207,6 +207,41 @@ async fn a_damaged_copy_is_replaced_by_that_of_the_majority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
+async fn damage_to_leases_and_authentication_is_found() {
+    for (sound, damaged) in [
+        // The lease with ID 7, and its TTL.
+        ("\x08\x07\x10\x7f", "\x08\x07\x10\x07"),
+        ("authEnabled\x01", "authEnabled\x00"),
+        ("readers", "leaders"),
+    ] {
+        let Some(mut cluster) = old_etcd(2, &["--election-timeout=3000"]).await else { return };
+        let endpoint = cluster.endpoint(0);
+        for (path, body) in [
+            ("/v3/lease/grant", r#"{"ID":7,"TTL":127}"#),
+            ("/v3/kv/put", r#"{"key":"a2V5","lease":7}"#),
+            ("/v3/auth/role/add", r#"{"name":"readers"}"#),
+            ("/v3/auth/user/add", r#"{"name":"root","password":"secret"}"#),
+            ("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
+            ("/v3/auth/enable", "{}"),
+        ] {
+            assert_eq!(HttpRequest::post(&endpoint, path, body).send().unwrap().status, 200);
+        }
+        let log_in = async || cluster.client(1).await.ok()?.log_in("root", "secret").await.ok();
+        cluster.wait("a login at the other member", log_in).await.unwrap();
+
+        for member in [1, 0] {
+            cluster.stop(member).unwrap();
+        }
+        overwrite(&cluster, 0, sound, damaged);
+        for member in [0, 1] {
+            spawn_as(&mut cluster, member, Target::Kvd);
+        }
+        wait_log(&cluster, 0, "have different data").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn two_copies_that_differ_both_stay() {
     let Some(mut cluster) = etcd_with_damage(2).await else { return };
     for member in [0, 1] {

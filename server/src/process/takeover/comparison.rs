@@ -1,7 +1,8 @@
 //! Finds the damaged copies among the members' databases.
 //!
-//! A copy is damaged if it differs from those of a majority. The takeover goes on only if the remaining
-//! copies all agree.
+//! A copy is damaged if it differs from those of a majority of the voters, and from at least two. Learners
+//! have no say, because a new one has the leader's data, including any damage. The takeover goes on only if
+//! the remaining copies all agree.
 
 use etcd_data::Comparison;
 
@@ -20,15 +21,23 @@ pub fn damaged_members(offers: &[&Offer]) -> Result<Vec<u64>, Pending> {
         }
     }
 
-    let count = |id: &u64| differences.iter().filter(|pair| pair.contains(id)).count();
     let ids = || offers.iter().map(|offer| offer.member);
-    let damaged: Vec<u64> = ids().filter(|id| 2 * count(id) > offers.len()).collect();
+    let voters: Vec<u64> =
+        offers.iter().filter(|offer| offer.is_from_voter()).map(|offer| offer.member).collect();
+    let majority = voters.len() / 2 + 1;
 
+    let differ =
+        |one, other| differences.contains(&[one, other]) || differences.contains(&[other, one]);
+    let opponents = |id: u64| voters.iter().filter(|voter| differ(id, **voter)).count();
+    let damaged: Vec<u64> = ids().filter(|id| opponents(*id) >= majority.max(2)).collect();
+
+    let sound_voters = voters.iter().filter(|id| !damaged.contains(id)).count();
     let is_explained = |pair: &[u64; 2]| pair.iter().any(|id| damaged.contains(id));
-    if differences.iter().all(is_explained) && 2 * damaged.len() < offers.len() {
+    if differences.iter().all(is_explained) && sound_voters >= majority {
         return Ok(damaged);
     }
-    Err(Pending::NoMajority(ids().filter(|id| count(id) > 0).collect()))
+    let involved = ids().filter(|id| differences.as_flattened().contains(id));
+    Err(Pending::NoMajority(involved.collect()))
 }
 
 pub fn compare(one: &Offer, other: &Offer) -> Comparison {

@@ -50,7 +50,12 @@ impl EtcdMember {
     }
 
     fn read(data: etcd_data::DataDir, config: &Config) -> Result<Self, Error> {
-        let state = data.raft_state()?;
+        let state = data.raft_state().map_err(|error| match data.has_all_writes() {
+            true => Error::Unusable(format!(
+                "{error}. The keys are intact, so `kvutl migrate` can still convert this directory"
+            )),
+            false => error,
+        })?;
         let mut offer = Offer::new(&state, config)?;
         // Any member may turn out to be the one that converts.
         offer.initial_members()?;

@@ -35,7 +35,7 @@ pub struct Meeting {
     /// All other members that any list has named, with their addresses in the newest log so far.
     known: BTreeMap<u64, ListedMember>,
     /// The known members that do not vote, and did not answer last time. They get less time, so that a
-    /// machine that is switched off does not prolong the outage.
+    /// machine that is switched off does not slow down every round.
     absent: BTreeSet<u64>,
     /// The spans of the members' databases, from the last offers.
     spans: Vec<Span>,
@@ -98,6 +98,8 @@ impl Meeting {
             |decision: Decision| matches!(decision, Decision::Convert(it) if it.term <= term);
         loop {
             self.announce(Stage::Finishing);
+            // This round is final, so even a slow etcd has to be noticed.
+            self.absent.clear();
             if self.poll()?.is_some_and(is_expected) {
                 return Ok(true);
             }

@@ -275,12 +275,12 @@ mod tests {
 
     /// Returns the outcome at the first member. `copies` has a letter for each member's data, which is a
     /// capital if its log is longer, and `?` if it cannot be compared.
-    fn outcome_of_copies(copies: &str) -> String {
+    fn outcome_of_copies(copies: &str, members: &str) -> String {
         let with_copy = |(copy, id): (u8, u64)| {
             let hashes = vec![(Span::default(), u64::from(copy.to_ascii_lowercase()))];
             let data = (copy != b'?').then(|| Fingerprint { hashes, ..Fingerprint::default() });
             let last = (2, 5 + u64::from(copy.is_ascii_uppercase()));
-            Offer { data, ..offer(id, last, &"12345"[..copies.len()]) }
+            Offer { data, ..offer(id, last, members) }
         };
         let offers: Vec<Offer> = copies.bytes().zip(1..).map(with_copy).collect();
         outcomes(&offers).replace(", ", ",").split(' ').next().unwrap().to_owned()
@@ -301,8 +301,15 @@ mod tests {
             ("abc", "NoMajority([1,2,3])"),
             ("aabb", "NoMajority([1,2,3,4])"),
         ] {
-            assert_eq!(outcome_of_copies(copies), expected, "{copies}");
+            assert_eq!(outcome_of_copies(copies, &"12345"[..copies.len()]), expected, "{copies}");
         }
+    }
+
+    #[test]
+    fn a_learner_is_compared_but_has_no_say() {
+        assert_eq!(outcome_of_copies("xy", "1b"), "NoMajority([1,2])");
+        assert_eq!(outcome_of_copies("xyx", "12c"), "NoMajority([1,2,3])");
+        assert_eq!(outcome_of_copies("xyyx", "123d"), "wait:2");
     }
 
     #[test]

@@ -54,9 +54,17 @@ impl Inquiry<'_> {
         if response.status() != StatusCode::OK {
             let is_kvd = response.headers().contains_key(KVD_HEADER);
             ensure!(!is_kvd, "kvd runs there, but was not started on etcd's data directory");
+            // Any other status comes from a proxy or an unrelated server.
+            ensure!(
+                response.status() == StatusCode::NOT_FOUND,
+                "it returned {}",
+                response.status()
+            );
             // A restored database may list the members of the cluster that its snapshot came from.
-            let cluster = bootstrap::members(url, self.connector.clone(), None).await?.cluster_id;
-            ensure!(cluster == self.cluster, "an etcd of cluster {cluster:x} runs there");
+            if let Ok(answer) = bootstrap::members(url, self.connector.clone(), None).await {
+                let cluster = answer.cluster_id;
+                ensure!(cluster == self.cluster, "an etcd of cluster {cluster:x} runs there");
+            }
             return Err(EtcdRuns.into());
         }
 

@@ -209,7 +209,9 @@ fn compare_data(
         };
         context.warning(
             "data-dir",
-            format_args!("the data of {title} could not be compared ({reason}); check again"),
+            format_args!(
+                "the data of {title} could not be compared ({reason}); the takeover will compare it"
+            ),
         );
     }
 
@@ -218,8 +220,8 @@ fn compare_data(
             |(hash, titles): (&u32, &Vec<String>)| format!("{hash} on {}", titles.join(" and "));
         let groups: Vec<String> = titles_by_hash.iter().map(describe).collect();
         let why = format!("the members have different data (hash {})", groups.join("; "));
-        let remedy = "replace each member that differs from the majority before you switch: remove it \
-                      with `etcdctl member remove`, and add it again with an empty data directory";
+        let remedy = "find the damaged members, by the majority or else by comparing their keys, and remove \
+                      them with `etcdctl member remove` before you switch";
         context.problem("data-dir", why, remedy);
     }
 }
