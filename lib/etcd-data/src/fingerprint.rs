@@ -42,6 +42,8 @@ pub struct Fingerprint {
     pub is_auth_enabled: bool,
     pub auth_revision: u64,
     pub auth_hash: u64,
+    /// Not part of [`Self::compare`], because it may differ between sound members.
+    pub password_hash: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +164,7 @@ impl Digest {
             is_auth_enabled: auth_setting(&state.tables, "authEnabled") == [1],
             auth_revision: auth_revision(&state.tables),
             auth_hash: auth_hash(&state.tables),
+            password_hash: password_hash(&state.tables),
         };
         Ok(Self { base, totals })
     }
@@ -202,19 +205,25 @@ fn auth_revision(tables: &Tables) -> u64 {
     auth_setting(tables, "authRevision").try_into().map_or(0, u64::from_be_bytes)
 }
 
-/// Covers users, their roles, and the permissions of those, in any order. It leaves out passwords,
-/// because each member of etcd 3.4 hashes them with a salt of its own.
+fn rows<M: Message + Default>(tables: &Tables, table: &str) -> impl Iterator<Item = M> {
+    tables.get(table).into_iter().flatten().flat_map(|(_, value)| M::decode(value.clone()))
+}
+
+fn password_hash(tables: &Tables) -> u32 {
+    rows(tables, "authUsers").fold(0, |crc, user: User| crc32c::crc32c_append(crc, &user.password))
+}
+
+/// Covers users, their roles, and the permissions of those, in any order.
 fn auth_hash(tables: &Tables) -> u64 {
-    let rows = |table: &str| tables.get(table).into_iter().flat_map(|rows| rows.values().cloned());
     let mut sum = 0;
     let mut add = |name: &[u8], grant: &[u8]| {
         sum += u64::from(crc32c::crc32c_append(crc32c::crc32c(name), grant));
     };
-    for user in rows("authUsers").flat_map(User::decode) {
+    for user in rows::<User>(tables, "authUsers") {
         add(&user.name, &[]);
         user.roles.iter().for_each(|role| add(&user.name, role.as_bytes()));
     }
-    for role in rows("authRoles").flat_map(Role::decode) {
+    for role in rows::<Role>(tables, "authRoles") {
         add(&role.name, &[]);
         role.key_permission.iter().for_each(|it| add(&role.name, &it.encode_to_vec()));
     }

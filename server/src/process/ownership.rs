@@ -20,11 +20,17 @@ pub fn foreign_file(config: &Config) -> Option<(String, String)> {
     })?;
     let (owner, user, group) =
         (fs::metadata(&file).ok()?.uid(), geteuid().as_raw(), getegid().as_raw());
+    // The files may be those of a running etcd, which would lose access to them.
+    let advice = if owner == 0 {
+        "run"
+    } else {
+        "run kvd as that user, or, if no service of that user needs the files, run"
+    };
     let owner = if owner == 0 { "root".to_owned() } else { format!("user {owner}") };
     let top = std::path::absolute(top).ok()?;
     Some((
         format!("{} belongs to {owner}, and kvd runs as user {user}", file.display()),
-        format!("run: sudo chown -R {user}:{group} {}", shell_word(top)),
+        format!("{advice}: sudo chown -R {user}:{group} {}", shell_word(top)),
     ))
 }
 

@@ -22,11 +22,16 @@ async fn old_etcd(members: usize, args: &[&str]) -> Option<Cluster> {
 
 /// Runs `kvd config check` with the flags of a running member. Returns whether it passes, and its report.
 fn rehearse(cluster: &Cluster, member: usize) -> (bool, String) {
+    rehearse_with(cluster, member, &[])
+}
+
+fn rehearse_with(cluster: &Cluster, member: usize, more_flags: &[String]) -> (bool, String) {
     let pid = cluster.node(member).pid().unwrap();
     let command_line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     let output = Command::new(workspace_binary("kvd").unwrap())
         .args(["config", "check"])
         .args(command_line.split_terminator('\0').skip(1))
+        .args(more_flags)
         .output()
         .unwrap();
     (output.status.success(), String::from_utf8(output.stdout).unwrap())
@@ -59,6 +64,14 @@ async fn put_everywhere(cluster: &Cluster, key: &str, value: &str) {
     for member in cluster.member_indices() {
         keys(cluster, member).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rehearsal_notices_the_wrong_data_directory() {
+    let Some(cluster) = old_etcd(1, &[]).await else { return };
+    let typo = format!("--data-dir={}/typo", cluster.node(0).dir().display());
+    let (_, report) = rehearse_with(&cluster, 0, &[typo]);
+    assert!(report.contains("kvd would start empty"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

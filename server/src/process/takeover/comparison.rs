@@ -40,6 +40,13 @@ pub fn damaged_members(offers: &[&Offer]) -> Result<Vec<u64>, Pending> {
     Err(Pending::NoMajority(involved.collect()))
 }
 
+/// Different passwords prove no damage, because each member of etcd 3.4 salts them itself. So this number
+/// only decides between members with equal logs.
+pub fn voters_with_same_passwords(offer: &Offer, offers: &[&Offer]) -> usize {
+    let passwords = |offer: &Offer| offer.data.as_ref().map(|data| data.password_hash);
+    offers.iter().filter(|it| it.is_from_voter() && passwords(it) == passwords(offer)).count()
+}
+
 pub fn compare(one: &Offer, other: &Offer) -> Comparison {
     match (&one.data, &other.data) {
         (Some(one), Some(other)) => one.compare(other),

@@ -91,7 +91,7 @@ fn check_alarms(alarms: &[AlarmMember], offer: &Offer) -> Result<Vec<String>, Er
             )));
         }
         warnings.push(format!(
-            "{what}, which stays active after the switch; fix its cause, and run `etcdctl alarm disarm`"
+            "{what}, which kvd carries over; fix its cause, and run `etcdctl alarm disarm`"
         ));
     }
     Ok(warnings)

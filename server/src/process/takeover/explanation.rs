@@ -8,9 +8,9 @@ use super::offer::{Offer, Pending};
 
 const JUST_WAIT: &str = "no action is needed";
 
-const SWITCH_THE_OTHERS: &str = "start kvd there in place of etcd. Nothing has been changed yet, so you \
-    can also go back to etcd. If a member is lost for good, start etcd again on the others, remove it with \
-    `etcdctl member remove`, and then switch again";
+const SWITCH_THE_OTHERS: &str = "start kvd there on etcd's data directory. Until a member logs that the \
+    data was taken over, you can also go back to etcd. If a member or its data is lost for good, start etcd \
+    again on the others, remove it with `etcdctl member remove`, and then switch again";
 
 const GO_BACK: &str = "nothing has been changed, so start etcd again on all members";
 

@@ -207,8 +207,17 @@ impl Progress {
 /// Returns the error for data that stays as it is. A restart may help if the disk has failed, or
 /// etcd still runs.
 pub fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
+    let cause = match error {
+        // The usual remedy is meant for a snapshot file.
+        Error::Files(Fatal::Damaged { path, offset, what, .. }) => format!(
+            "{} is damaged at offset {offset}: {what}; remove this member with `etcdctl member remove` \
+             while the others run etcd, or restore a backup if it is the only one",
+            path.display()
+        ),
+        other => other.to_string(),
+    };
     let why = format!(
-        "cannot take over the data of etcd in {}, which is unchanged: {error}",
+        "cannot take over the data of etcd in {}, which is unchanged: {cause}",
         path.display()
     );
     match error {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use store::cluster::{InitialMember, InitialMembers, Url};
 use store::mvcc::Member;
 
-use super::comparison::{compare, damaged_members};
+use super::comparison::{compare, damaged_members, voters_with_same_passwords};
 use crate::config::Config;
 use crate::raft::peer::pages::ListedMember;
 
@@ -199,7 +199,13 @@ pub fn decide(
     let may_win = |offer: &&&Offer| {
         offer.last == newest.last && offer.is_from_voter() && !damaged.contains(&offer.member)
     };
-    let winner = offers.iter().find(may_win).ok_or(Pending::NewestIsDamaged(newest.member))?;
+    let rank =
+        |offer: &&&Offer| (voters_with_same_passwords(offer, &offers), Reverse(offer.member));
+    let winner = offers
+        .iter()
+        .filter(may_win)
+        .max_by_key(rank)
+        .ok_or(Pending::NewestIsDamaged(newest.member))?;
     if winner.member != own.member {
         return Err(Pending::Converting(winner.member));
     }
@@ -303,6 +309,22 @@ mod tests {
         ] {
             assert_eq!(outcome_of_copies(copies, &"12345"[..copies.len()]), expected, "{copies}");
         }
+    }
+
+    #[test]
+    fn the_passwords_of_the_majority_are_preferred() {
+        let outcome = |hashes: [u32; 3]| {
+            outcomes(&[1, 2, 3].map(|id| {
+                let data = Fingerprint {
+                    hashes: vec![(Span::default(), 0)],
+                    password_hash: hashes[id as usize - 1],
+                    ..Fingerprint::default()
+                };
+                Offer { data: Some(data), ..offer(id, (2, 5), "123") }
+            }))
+        };
+        assert_eq!(outcome([9, 7, 7]), "wait:2 convert@2 wait:2");
+        assert_eq!(outcome([7, 8, 9]), "convert@2 wait:1 wait:1", "each has its own salts");
     }
 
     #[test]

@@ -126,6 +126,9 @@ fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
     if let (false, Some(what)) = (has_data, unused_data(config)) {
         context.warning("data-dir", what);
     }
+    if !has_data {
+        takeover::warn_of_running_etcd(context);
+    }
     if let Some(wal_dir) = &config.wal_dir {
         check_directory(context, "wal-dir", wal_dir);
     }

@@ -6,6 +6,7 @@
 mod running_etcd;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 
 use base::text;
 use etcd_data::{Error, Span, needed_bytes};
@@ -14,6 +15,7 @@ use proto::etcdserverpb::AlarmMember;
 use self::running_etcd::RunningEtcd;
 use super::{PreflightContext, check_directory};
 use crate::config::Url;
+use crate::net::listen::{TcpOptions, try_bind_tcp};
 use crate::process::takeover::{EtcdMember, Offer, takeover_error};
 use crate::raft::peer::pages::ListedMember;
 
@@ -31,6 +33,29 @@ pub(super) fn check(context: &mut PreflightContext<'_>) {
         let text = takeover_error(path, &error).to_string();
         let (why, remedy) = text.split_once(": ").unwrap_or((&text, "choose another one"));
         context.problem("data-dir", why, remedy);
+    }
+}
+
+/// For a member without data. If etcd runs on its peer port, the data directory is probably the wrong one.
+pub(super) fn warn_of_running_etcd(context: &mut PreflightContext<'_>) {
+    let config = context.config;
+    let options = TcpOptions::new(false, std::iter::empty());
+    let is_in_use = |url: &Url| {
+        url.socket_path().is_none()
+            && try_bind_tcp(url, &options).is_err_and(|it| it.kind() == ErrorKind::AddrInUse)
+    };
+    if !config.listen_peer_urls.iter().any(is_in_use) {
+        return;
+    }
+
+    let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+    if RunningEtcd::new(config).is_ok_and(|etcd| etcd.answers_at(&urls)) {
+        let what = format!(
+            "etcd runs on this member's peer port, but {} has no data, so kvd would start empty; to \
+             take over from that etcd, pass its --data-dir",
+            config.data_dir.display()
+        );
+        context.warning("data-dir", what);
     }
 }
 
@@ -64,10 +89,8 @@ fn rehearse(context: &mut PreflightContext<'_>) -> Result<(), Error> {
         context.warning("data-dir", OLD_CLIENTS);
     }
 
-    let when = match member.offer.members.len() {
-        1 => String::new(),
-        count => format!(" once it has replaced etcd on all {count} members"),
-    };
+    let is_alone = member.offer.members.len() == 1;
+    let when = if is_alone { "" } else { " once it has replaced etcd on all members" };
     let summary = format!(
         "{} has the data of etcd, which kvd converts{when}: {} (keys: {}, revision: {}). That needs {} of \
          free disk space",
@@ -114,21 +137,34 @@ fn check_reachable<'a>(
     if offer.members.len() == 1 {
         return Vec::new();
     }
+    // This member is known to run, so a failure here is no reason to remove any member.
+    let own = offer.members.iter().find(|member| member.id == offer.member);
+    if let Some(Err(error)) = own.map(|own| etcd.knock(&own.peer_urls)) {
+        let why = format!("kvd cannot reach this member's own peer port ({error:#})");
+        let remedy = "give kvd the same peer certificates as etcd, and check that the peer URL in \
+                      `etcdctl member list` is current";
+        context.problem("data-dir", why, remedy);
+        return Vec::new();
+    }
+
     let mut reachable = Vec::new();
     for member in &offer.members {
-        let name = text::printable(&member.name);
+        let name = match member.name.is_empty() {
+            true => format!("{:x}", member.id),
+            false => format!("{:?}", text::printable(&member.name)),
+        };
         let remove = format!("remove it with `etcdctl member remove {:x}`", member.id);
         match etcd.knock(&member.peer_urls) {
             Ok(()) => reachable.push(member),
             Err(error) if member.is_learner => context.warning(
                 "data-dir",
                 format_args!(
-                    "the learner {name:?} does not answer ({error:#}); switch it before it starts \
+                    "the learner {name} does not answer ({error:#}); switch it before it starts \
                      again, or {remove}"
                 ),
             ),
             Err(error) => {
-                let why = format!("kvd would wait for the member {name:?} ({error:#})");
+                let why = format!("kvd would wait for the member {name} ({error:#})");
                 context.problem("data-dir", why, format!("start it, or {remove}"));
             }
         }

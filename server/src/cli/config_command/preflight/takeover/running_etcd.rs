@@ -16,7 +16,7 @@ use crate::config::{Config, Url};
 use crate::http::client_runtime::runtime;
 use crate::net::peer_request::{self, JOIN_TIMEOUT};
 use crate::net::tls::Connector;
-use crate::raft::peer::pages::ListedMember;
+use crate::raft::peer::pages::{KVD_HEADER, ListedMember};
 
 /// Time limit for a hash, for which etcd reads its whole database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -66,6 +66,12 @@ impl<'a> RunningEtcd<'a> {
     /// Any response will do, because the member may run kvd already.
     pub(super) fn knock(&self, peer_urls: &[String]) -> anyhow::Result<()> {
         self.send(&self.to_peers, peer_urls, &Get::page("/version")).map(drop)
+    }
+
+    /// False if kvd answers there, or nothing does.
+    pub(super) fn answers_at(&self, peer_urls: &[String]) -> bool {
+        self.send(&self.to_peers, peer_urls, &Get::page("/version"))
+            .is_ok_and(|it| it.status() == StatusCode::OK && !it.headers().contains_key(KVD_HEADER))
     }
 
     pub(super) fn members(&self, peer_urls: &[String]) -> anyhow::Result<Vec<ListedMember>> {
