@@ -1,4 +1,4 @@
-//! Reads the data of a stopped etcd, for `kvd`, which takes it over, and for `kvutl`.
+//! Reads the data directory of an etcd, for `kvd`, which takes it over, and for `kvutl`.
 //!
 //! Its database is behind its log: etcd commits the database ten times a second, and what was
 //! acknowledged since is only in the log. So the entries that follow are converted to the commands
