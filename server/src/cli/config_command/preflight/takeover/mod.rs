@@ -12,7 +12,7 @@ use base::text;
 use etcd_data::{Error, Span, needed_bytes};
 use proto::etcdserverpb::AlarmMember;
 
-use self::running_etcd::RunningEtcd;
+use self::running_etcd::{Program, RunningEtcd};
 use super::{PreflightContext, check_directory};
 use crate::config::Url;
 use crate::net::listen::{TcpOptions, try_bind_tcp};
@@ -49,7 +49,7 @@ pub(super) fn warn_of_running_etcd(context: &mut PreflightContext<'_>) {
     }
 
     let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    if RunningEtcd::new(config).is_ok_and(|etcd| etcd.answers_at(&urls)) {
+    if let Ok(Program::Etcd) = RunningEtcd::new(config).and_then(|etcd| etcd.knock(&urls)) {
         let what = format!(
             "etcd runs on this member's peer port, but {} has no data, so kvd would start empty; to \
              take over from that etcd, pass its --data-dir",
@@ -127,7 +127,7 @@ fn compare_with_etcd(
     etcd.version(&own_urls)
 }
 
-/// Returns the members that answer on their peer port.
+/// Returns the members that answer as etcd.
 fn check_reachable<'a>(
     context: &mut PreflightContext<'_>,
     etcd: &RunningEtcd<'_>,
@@ -155,7 +155,14 @@ fn check_reachable<'a>(
         };
         let remove = format!("remove it with `etcdctl member remove {:x}`", member.id);
         match etcd.knock(&member.peer_urls) {
-            Ok(()) => reachable.push(member),
+            Ok(Program::Etcd) => reachable.push(member),
+            Ok(Program::ServingKvd) if offer.is_from_voter() => {
+                let why = format!("the member {name} already runs kvd on data of its own");
+                let remedy = "if etcd serves your clients, stop that kvd, run the rollback command from its \
+                              log, and start etcd there before you switch";
+                context.problem("data-dir", why, remedy);
+            }
+            Ok(Program::ServingKvd | Program::WaitingKvd) => {}
             Err(error) if member.is_learner => context.warning(
                 "data-dir",
                 format_args!(

@@ -27,6 +27,12 @@ pub(super) struct RunningEtcd<'a> {
     runtime: Runtime,
 }
 
+pub(super) enum Program {
+    Etcd,
+    WaitingKvd,
+    ServingKvd,
+}
+
 struct Get<'a> {
     path: &'a str,
     body: String,
@@ -63,15 +69,15 @@ impl<'a> RunningEtcd<'a> {
         Ok(Self { config, to_peers, runtime: runtime()? })
     }
 
-    /// Any response will do, because the member may run kvd already.
-    pub(super) fn knock(&self, peer_urls: &[String]) -> anyhow::Result<()> {
-        self.send(&self.to_peers, peer_urls, &Get::page("/version")).map(drop)
-    }
-
-    /// False if kvd answers there, or nothing does.
-    pub(super) fn answers_at(&self, peer_urls: &[String]) -> bool {
-        self.send(&self.to_peers, peer_urls, &Get::page("/version"))
-            .is_ok_and(|it| it.status() == StatusCode::OK && !it.headers().contains_key(KVD_HEADER))
+    /// Finds out which program answers on a member's peer port.
+    pub(super) fn knock(&self, peer_urls: &[String]) -> anyhow::Result<Program> {
+        let response = self.send(&self.to_peers, peer_urls, &Get::page("/version"))?;
+        match response.status() {
+            _ if response.headers().contains_key(KVD_HEADER) => Ok(Program::ServingKvd),
+            StatusCode::SERVICE_UNAVAILABLE => Ok(Program::WaitingKvd),
+            StatusCode::OK => Ok(Program::Etcd),
+            status => bail!("it returned {status}"),
+        }
     }
 
     pub(super) fn members(&self, peer_urls: &[String]) -> anyhow::Result<Vec<ListedMember>> {
