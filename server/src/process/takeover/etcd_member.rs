@@ -1,8 +1,10 @@
 //! Reads one member's data of etcd, and refuses what cannot be taken over. A start and
 //! `kvd config check` both begin here.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::text;
 use etcd_data::{Digest, Error, RaftState, check_free_space, needed_bytes};
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 use store::datadir::{DataDir, DataDirError, Replacement};
@@ -59,6 +61,7 @@ impl EtcdMember {
         let mut offer = Offer::new(&state, config)?;
         // Any member may turn out to be the one that converts.
         offer.initial_members()?;
+        check_urls_are_distinct(&offer)?;
 
         let mut warnings = check_alarms(&state.alarms, &offer)?;
         warnings.extend(check_v2_keys(&state, config)?);
@@ -72,6 +75,25 @@ impl EtcdMember {
         let bytes = data.bytes()?;
         Ok(Self { data, offer, digest, unlisted, alarms: state.alarms, bytes, warnings })
     }
+}
+
+/// etcd refuses to give two members one URL, but 3.7.4 applies the refused change after a restart. The
+/// takeover would then wait forever for the member that it cannot find.
+fn check_urls_are_distinct(offer: &Offer) -> Result<(), Error> {
+    let mut owners = BTreeMap::new();
+    for member in &offer.members {
+        for url in &member.peer_urls {
+            if let Some(other) = owners.insert(url, member.id).filter(|id| *id != member.id) {
+                return Err(Error::Unusable(format!(
+                    "{} and {} have the same peer URL, {}; correct it with `etcdctl member update`",
+                    offer.title(other),
+                    offer.title(member.id),
+                    text::printable(url)
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns a warning for each alarm that is carried over. A single member may even carry over CORRUPT,
@@ -110,4 +132,23 @@ fn check_v2_keys(state: &RaftState, config: &Config) -> Result<Option<String>, E
         )));
     }
     Ok(Some(format!("--discard-v2-keys leaves behind {keys}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_members_cannot_share_a_peer_url() {
+        let check = |urls: [&str; 2]| {
+            let member = |(urls, id): (&str, u64)| {
+                let peer_urls = urls.split(',').map(str::to_owned).collect();
+                ListedMember { id, peer_urls, ..ListedMember::default() }
+            };
+            let members = urls.into_iter().zip(1..).map(member).collect();
+            check_urls_are_distinct(&Offer { members, ..Offer::default() })
+        };
+        assert!(check(["a,a", "b"]).is_ok());
+        assert!(check(["a", "b,a"]).is_err());
+    }
 }
