@@ -111,6 +111,10 @@ impl Plan {
             names_used: founders.len(),
         };
         draft.add_period();
+        if release == Release::V3_6 && upgraded_from.is_some() {
+            // 3.6 reads the URLs from the database, where 3.5.16 never updates them.
+            draft.past.retain(|step| !matches!(step, Step::Move(_)));
+        }
         draft.past.extend(upgraded_from.map(|_| Step::Upgrade));
         draft.add_period();
         draft.add_tail();

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use store::mvcc::Member;
 use store::snapshot::Snapshot;
 
+use crate::database::Version;
 use crate::log::Entry;
 use crate::v2;
 
@@ -82,14 +83,14 @@ impl Membership {
     }
 
     /// Applies the entries that follow this list. `database` is the list in the database.
-    pub(crate) fn apply(&mut self, entries: &[Entry], database: &Self) {
+    pub(crate) fn apply(&mut self, entries: &[Entry], database: &Self, version: Version) {
         for entry in entries {
             if let Some(request) = v2::Request::of(entry) {
                 self.apply_published_name(&request);
             } else if entry.kind == ENTRY_CONF_CHANGE
                 && let Ok(change) = ConfChange::decode(entry.data.clone())
             {
-                self.apply_change(&change, database);
+                self.apply_change(&change, database, version);
             }
         }
         // During an upgrade to 3.6, members publish their names with v3 requests.
@@ -109,7 +110,7 @@ impl Membership {
     }
 
     /// etcd validates a change only when it applies it, so the log also has those that it has refused.
-    fn apply_change(&mut self, change: &ConfChange, database: &Self) {
+    fn apply_change(&mut self, change: &ConfChange, database: &Self, version: Version) {
         let id = change.member;
         let Attributes { name, peer_urls, is_promotion, .. } = Attributes::parse(&change.context);
         let peer_urls = peer_urls.unwrap_or_default();
@@ -127,7 +128,14 @@ impl Membership {
             }
             (ADD_VOTER, Some(member)) if is_promotion => member.is_learner = false,
             _ if is_url_taken || is_promotion || self.removed.contains(&id) => {}
-            (UPDATE, Some(member)) => member.peer_urls = peer_urls,
+            (UPDATE, Some(member)) => {
+                // Up to 3.5, etcd lists a learner as a voter once its URLs were updated. A release
+                // without that bug has stored the new URLs with the old role.
+                let stored = database.members.get(&id);
+                let kept_role = stored.is_some_and(|it| it.is_learner && it.peer_urls == peer_urls);
+                member.is_learner &= version >= (3, 6) || kept_role;
+                member.peer_urls = peer_urls;
+            }
             (ADD_LEARNER, None) if !has_room_for_learner => {}
             (ADD_VOTER | ADD_LEARNER, None) => {
                 let is_learner = change.kind == ADD_LEARNER;
@@ -164,6 +172,7 @@ mod tests {
             // Refused: a second learner, which the database lacks.
             (ADD_LEARNER, 6, r#"{"peerURLs":["e"],"isLearner":true}"#),
             (UPDATE, 1, r#"{"peerURLs":["a","d"]}"#),
+            (UPDATE, 3, r#"{"peerURLs":["f"]}"#),
         ];
         let entries = entries.map(|(kind, member, context)| {
             let data = ConfChange { kind, member, context: context.into() }.encode_to_vec().into();
@@ -172,11 +181,14 @@ mod tests {
         let stale = Member { id: 5, is_learner: true, ..Member::default() };
         let database = Membership { members: [(5, stale)].into(), ..Membership::default() };
 
-        let mut membership = Membership::default();
-        membership.apply(&entries, &database);
+        for (version, moved_learner) in [((3, 5), "3 f false"), ((3, 6), "3 f true")] {
+            let mut membership = Membership::default();
+            membership.apply(&entries, &database, version);
 
-        let show = |it: &Member| format!("{} {} {}", it.id, it.peer_urls.concat(), it.is_learner);
-        let shown: Vec<String> = membership.members.values().map(show).collect();
-        assert_eq!(shown, ["1 ad false", "3 b true", "5 c false"]);
+            let show =
+                |it: &Member| format!("{} {} {}", it.id, it.peer_urls.concat(), it.is_learner);
+            let shown: Vec<String> = membership.members.values().map(show).collect();
+            assert_eq!(shown, ["1 ad false", moved_learner, "5 c false"]);
+        }
     }
 }

@@ -52,7 +52,7 @@ impl RaftState {
             Some(snapshot) => (Membership::of_v2_store(&snapshot.tree), snapshot.index),
             None => (stored.clone(), applied.index),
         };
-        membership.apply(after(index), &stored);
+        membership.apply(after(index), &stored, database.cluster_version());
         let Membership { members, removed } = membership;
         let is_unlisted = |it: &Member| !members.contains_key(&it.id) && !removed.contains(&it.id);
         let unlisted = stored.members.into_values().filter(is_unlisted).collect();

@@ -8,6 +8,7 @@ use serde::Deserialize;
 
 use crate::takeover::cluster::Cluster;
 use crate::takeover::plan::{Name, Stop};
+use crate::takeover::release::Release;
 use crate::takeover::session::{Session, connect, put};
 
 /// An ID that no member has.
@@ -103,6 +104,11 @@ pub(super) async fn relocate(cluster: &mut Cluster, name: Name) -> Result<()> {
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![url.clone()] };
     let update = async |mut it: Client| Ok(it.cluster.member_update(request.clone()).await?);
     change(cluster, &url, update, |listed| listed.is_some()).await?;
+
+    // Older releases list a learner as a voter from here on.
+    if !matches!(cluster.release, Release::V3_6 | Release::V3_7) {
+        cluster.member_mut(name).is_learner = false;
+    }
 
     cluster.stop(name, Stop::Sigterm)?;
     let options = cluster.member_mut(name).node.options_mut();
