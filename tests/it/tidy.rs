@@ -184,15 +184,20 @@ fn paths_in_groups_are_found() {
     assert_eq!(used_modules(text).into_iter().collect::<Vec<_>>(), ["a", "d", "f"]);
 }
 
-/// Returns the packages that a package is linked with, and their distance.
-fn dependencies(package: &str) -> Vec<(usize, String)> {
+fn cargo_tree(args: &[&str]) -> String {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--offline", "--edges=normal", "--prefix=depth", "--package", package])
+        .args(["tree", "--offline", "--color=never"])
+        .args(args)
         .current_dir(root())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8(output.stdout).unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the packages that a package is linked with, and their distance.
+fn dependencies(package: &str) -> Vec<(usize, String)> {
+    let text = cargo_tree(&["--edges=normal", "--prefix=depth", "--package", package]);
     let parse = |line: &str| {
         let digits = line.find(|c: char| !c.is_ascii_digit())?;
         let name = line[digits..].split(' ').next()?;
@@ -213,6 +218,22 @@ fn check_dependencies(package: &str, forbidden: &[&str], forbidden_directly: &[&
         .map(|(depth, name)| format!("{name} at depth {depth}"))
         .collect();
     expect_none(&format!("{package} must not know"), &found);
+}
+
+/// Returns a line for each package of a build, with its version and features.
+fn packages_with_features(selection: &[&str]) -> BTreeSet<String> {
+    let tree = cargo_tree(&[&["--prefix=none", "--format={p} {f}"], selection].concat());
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn the_tests_reuse_the_build_of_the_programs() {
+    let of_programs = packages_with_features(&["--edges=no-dev"]);
+    let of_tests = packages_with_features(&["--workspace"]);
+    assert!(of_programs.len() > 100, "the packages are found");
+
+    let rebuilt: Vec<String> = of_programs.difference(&of_tests).cloned().collect();
+    expect_none("tests add features to these, so their dependents are compiled twice", &rebuilt);
 }
 
 #[test]

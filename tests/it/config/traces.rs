@@ -5,6 +5,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use harness::{Client, Node, NodeOptions, Target, free_port, has_etcd};
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -14,7 +17,9 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use proto::etcdserverpb::RangeRequest;
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tonic::codegen::Service as _;
 use tonic::{Request, Response, Status};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -31,6 +36,16 @@ impl TraceService for Collector {
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let _ = self.0.send(request.into_inner());
         Ok(Response::new(ExportTraceServiceResponse::default()))
+    }
+}
+
+/// tonic's own server needs features that kvd lacks, so the tests could not reuse kvd's build.
+async fn serve(listener: TcpListener, collector: TraceServiceServer<Collector>) {
+    while let Ok((connection, _)) = listener.accept().await {
+        let collector = collector.clone();
+        let service = service_fn(move |request| collector.clone().call(request));
+        let http = http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(http.serve_connection(TokioIo::new(connection), service));
     }
 }
 
@@ -61,8 +76,7 @@ async fn spans(target: Target, client_port: u16) -> Vec<String> {
     let (sender, mut received) = mpsc::unbounded_channel();
     let address = (Ipv4Addr::LOCALHOST, free_port());
     let collector = TraceServiceServer::new(Collector(sender));
-    let server = tonic::transport::Server::builder().serve(address.into(), collector);
-    let server = tokio::spawn(server);
+    let server = tokio::spawn(serve(TcpListener::bind(address).await.unwrap(), collector));
     let mut options = NodeOptions::new(target)
         .arg("--enable-distributed-tracing")
         .arg(format!("--distributed-tracing-address={}:{}", address.0, address.1))

@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
 };
 use proto::internal::{Command, MemberAttributes, MemberUpdate, command::Op};
 use store::LogId;
-use store::disk::{Disk, SimulatedDisk};
+use store::disk::{Disk, RealDisk};
 use store::snapshot::save;
 use store::wal::{Wal, WalOptions};
 
@@ -30,12 +30,12 @@ type BoxError = Box<dyn Error>;
 /// Returns logs of one and several segments, with votes, truncations and purges, each with and
 /// without the correction of checksums.
 pub(super) fn wal() -> Result<Vec<Vec<u8>>, BoxError> {
-    let dir = Path::new("/wal");
     let mut seeds = Vec::new();
     for entries in [0_u64, 1, 9, 40] {
-        let disk = SimulatedDisk::new();
+        let folder = tempfile::tempdir()?;
+        let dir = folder.path();
         let options = WalOptions { segment_bytes: 4096, ..WalOptions::new(|_| {}) };
-        let (wal, _) = Wal::open(Arc::new(disk.clone()), dir, options)?;
+        let (wal, _) = Wal::open(Arc::new(RealDisk), dir, options)?;
         for index in 1..=entries {
             let payload = Bytes::from(vec![index as u8; index as usize * 7]);
             wal.append(
@@ -57,18 +57,18 @@ pub(super) fn wal() -> Result<Vec<Vec<u8>>, BoxError> {
         }
         wal.close();
         drop(wal);
-        seeds.extend([segments(&disk, dir, 0)?, segments(&disk, dir, 1)?]);
+        seeds.extend([segments(dir, 0)?, segments(dir, 1)?]);
     }
     Ok(seeds)
 }
 
-fn segments(disk: &SimulatedDisk, dir: &Path, mode: u8) -> Result<Vec<u8>, BoxError> {
+fn segments(dir: &Path, mode: u8) -> Result<Vec<u8>, BoxError> {
     let mut input = vec![mode];
-    let mut names = disk.list(dir)?;
+    let mut names = RealDisk.list(dir)?;
     names.retain(|name| name.ends_with(".wal"));
     names.sort();
     for name in names {
-        let file = disk.file(&dir.join(name)).ok_or("the file was listed")?;
+        let file = std::fs::read(dir.join(name))?;
         let used = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         pieces::add(&mut input, (file.len() / SEGMENT_BYTES - 1) as u8, &file[..used]);
     }

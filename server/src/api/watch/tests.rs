@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
@@ -54,7 +54,7 @@ impl Member {
         tokio::spawn(async move {
             // The client has one connection.
             let (connection, _) = listener.accept().await.unwrap();
-            let http = auto::Builder::new(TokioExecutor::new()).http2_only();
+            let http = http2::Builder::new(TokioExecutor::new());
             http.serve_connection(TokioIo::new(connection), server).await
         });
         let client = WatchClient::connect(format!("http://{address}")).await.unwrap();
