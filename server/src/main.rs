@@ -54,6 +54,12 @@ fn disable_sync_program() {
 fn run(config: Config) -> anyhow::Result<()> {
     disable_sync_program();
     logging::init(&config.log).map_err(anyhow::Error::msg)?;
+    if cfg!(debug_assertions) {
+        tracing::info!(
+            "this is a debug build, which is slow; for real use and benchmarks, build with --release or \
+             install the package"
+        );
+    }
     for note in &config.notes {
         tracing::info!("{note}");
     }

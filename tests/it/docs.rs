@@ -164,7 +164,7 @@ fn commands<'a>(lines: &[&'a str]) -> Vec<(&'a str, String)> {
 /// Commands that compile, which has been done.
 const INSTALLING: [&str; 2] = ["cargo install ", "cargo test "];
 /// Commands that run until they are stopped: the next one takes the place of the one before.
-const SERVERS: [&str; 2] = ["cargo run --release", "cargo cluster"];
+const SERVERS: [&str; 2] = ["cargo run", "cargo cluster"];
 
 /// Functions of the shell that runs the commands.
 const SHELL: &str = r#"
