@@ -39,42 +39,56 @@ impl Retention {
     pub(super) fn apply(self, listing: &Listing, new: BackupFile) -> Verdict {
         let mut catalog = Catalog::new(listing, new.time);
         catalog.ranges.retain(|range| range.cluster_id() == new.cluster_id);
-        let is_new = |backup: &Backup| backup.file.name() == new.name();
-        let own = catalog.ranges.iter().find(|range| range.backups.iter().any(is_new));
-        let timeline = own.and_then(Range::timeline);
-        let is_behind = timeline.is_some_and(|it| is_behind(listing.log(it), new.time));
-        let start = if is_behind { i64::MIN } else { self.window_start(&catalog, timeline, new) };
-        // There are several after a forced start.
-        let timelines = || listing.timelines().filter(|it| catalog.of(*it).next().is_some());
-        let needed: Vec<_> =
-            timelines().flat_map(|it| needed_backups(&catalog, it, start)).collect();
-        let is_older = |file: &BackupFile| {
-            file.cluster_id == new.cluster_id
-                && file.time <= new.time
-                && file.revision <= new.revision
-                && file.name() != new.name()
-        };
-        // The list of a server may not have the new object yet.
-        let older = listing.backups.iter().copied().filter(is_older);
-        let files: Vec<_> = std::iter::once(new).chain(older).collect();
-        let mut misdated: Vec<_> = timelines().flat_map(|it| superseded(&catalog, it)).collect();
-        misdated.retain(|file| file.name() != new.name());
-        let dated: Vec<_> = files.iter().copied().filter(|it| !misdated.contains(it)).collect();
-        let chosen: Vec<_> =
-            files::to_keep(&dated, self.keep).iter().map(|at| dated[*at]).collect();
+
+        // A cluster has several timelines after a forced start.
+        let timelines: Vec<Timeline> =
+            listing.timelines().filter(|timeline| catalog.of(*timeline).next().is_some()).collect();
+        let window_start = self.window_start(listing, &catalog, new);
+
+        // A backup stays if the options choose it, if the window needs it, or if it is among the newest.
+        let candidates = candidates(listing, new);
+        let chosen = self.chosen_by_options(&candidates, &catalog, &timelines);
+        let needed: Vec<BackupFile> = timelines
+            .iter()
+            .flat_map(|timeline| needed_backups(&catalog, *timeline, window_start))
+            .collect();
+
         let mut verdict = Verdict::default();
-        for (position, file) in files.into_iter().enumerate() {
-            if chosen.contains(&file) || position < self.spared || needed.contains(&file) {
+        for (position, file) in candidates.into_iter().enumerate() {
+            if chosen.contains(&file) || needed.contains(&file) || position < self.spared {
                 verdict.kept.push(file);
             } else {
                 verdict.expired.push(file.name());
             }
         }
-        let mut left = listing.backups.clone();
-        left.retain(|file| !verdict.expired.contains(&file.name()));
-        let logs = timelines().flat_map(|it| expired_log(listing, &left, &catalog, it, start));
-        verdict.expired.extend(logs);
+
+        // The log comes last, because the mark of a backup stays for as long as that backup does.
+        let mut remaining = listing.backups.clone();
+        remaining.retain(|file| !verdict.expired.contains(&file.name()));
+        for timeline in timelines {
+            let paths = expired_log(listing, &remaining, &catalog, timeline, window_start);
+            verdict.expired.extend(paths);
+        }
+
         verdict
+    }
+
+    /// Returns the candidates that `--backup-keep-*` choose. These options go by dates, so they pass over
+    /// misdated backups, except for the first candidate, which is the new one.
+    fn chosen_by_options(
+        self,
+        candidates: &[BackupFile],
+        catalog: &Catalog,
+        timelines: &[Timeline],
+    ) -> Vec<BackupFile> {
+        let misdated: Vec<BackupFile> =
+            timelines.iter().flat_map(|timeline| superseded(catalog, *timeline)).collect();
+
+        let mut eligible = candidates.to_vec();
+        eligible.retain(|file| *file == candidates[0] || !misdated.contains(file));
+
+        let positions = files::to_keep(&eligible, self.keep);
+        positions.iter().map(|position| eligible[*position]).collect()
     }
 
     /// Returns the paths of the log that is older than the window, for a disk that has no room for a backup.
@@ -85,13 +99,36 @@ impl Retention {
 
     /// The window is measured back from the backup before the new one. So neither a single backup with a
     /// clock that is ahead nor the first one after an outage can shorten it.
-    fn window_start(self, catalog: &Catalog, timeline: Option<Timeline>, new: BackupFile) -> i64 {
+    fn window_start(self, listing: &Listing, catalog: &Catalog, new: BackupFile) -> i64 {
+        let is_new = |backup: &Backup| backup.file.name() == new.name();
+        let own_range = catalog.ranges.iter().find(|range| range.backups.iter().any(is_new));
+        let timeline = own_range.and_then(Range::timeline);
+
+        // With a clock that is behind, nothing counts as older than the window.
+        if timeline.is_some_and(|timeline| is_behind(listing.log(timeline), new.time)) {
+            return i64::MIN;
+        }
+
         let ranges = catalog.ranges.iter().filter(|range| range.timeline() == timeline);
         let files = ranges.flat_map(|range| &range.backups).map(|backup| backup.file);
         let earlier = files.take_while(|file| file.name() != new.name());
         let previous = earlier.filter(|file| is_dated(file.time * 1000)).last().unwrap_or(new);
         previous.time.min(new.time) - self.window.as_secs() as i64
     }
+}
+
+/// Returns the backups to judge, newest first: `new`, and the older ones of its cluster.
+fn candidates(listing: &Listing, new: BackupFile) -> Vec<BackupFile> {
+    let is_older = |file: &BackupFile| {
+        file.cluster_id == new.cluster_id
+            && file.time <= new.time
+            && file.revision <= new.revision
+            && file.name() != new.name()
+    };
+    let older = listing.backups.iter().copied().filter(is_older);
+
+    // The list of a server may not have the new object yet.
+    std::iter::once(new).chain(older).collect()
 }
 
 /// True if most of the log is in the future of a clock, which then cannot judge what is old.
