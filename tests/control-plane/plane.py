@@ -1,4 +1,4 @@
-"""Three members, an API server, a controller manager and a scheduler, all on 127.0.0.1. There are no nodes."""
+"""Members, an API server and, optionally, a controller manager and a scheduler, all on 127.0.0.1. There are no nodes."""
 
 import contextlib
 import json
@@ -9,12 +9,13 @@ import tempfile
 import time
 from pathlib import Path
 
+from ports import free_ports
+
 ROOT = Path(__file__).resolve().parents[2]
-KVD = ROOT / "target/debug"
+KVD = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug"
 KUBERNETES = Path(os.environ.get("KUBE_BIN", ROOT / "target/go/kubernetes-1.38"))
-STORE_PORT, API_PORT = 12379, 16443
-ENDPOINTS = ",".join(f"http://127.0.0.1:{STORE_PORT + 100 * member}" for member in range(3))
-API_SERVER_FLAGS = f"""--etcd-servers={ENDPOINTS} --bind-address=127.0.0.1 --secure-port={API_PORT}
+KUBECTL = f"{KUBERNETES}/kubectl --kubeconfig=kubeconfig --cache-dir=cache"
+API_SERVER_FLAGS = """--bind-address=127.0.0.1 --etcd-healthcheck-timeout=60s --etcd-readycheck-timeout=60s
     --advertise-address=192.0.2.1 --service-cluster-ip-range=10.96.0.0/16 --authorization-mode=Node,RBAC
     --tls-cert-file=api.pem --tls-private-key-file=api-key.pem --token-auth-file=tokens.csv
     --service-account-issuer=https://localhost --service-account-key-file=api.pem
@@ -31,20 +32,28 @@ def wait(what, condition):
 
 
 class ControlPlane(contextlib.ExitStack):
-    def __init__(self, storage_settings=None):
+    def __init__(self, storage_settings=None, members: int = 3, has_controllers: bool = True):
         """`storage_settings` is a folder with encryption.yaml and compression.yaml."""
         super().__init__()
         self.settings = storage_settings
+        self.has_controllers = has_controllers
+
+        ports = free_ports()
+        self.api_port = next(ports)
+        self.client_urls = [f"http://127.0.0.1:{next(ports)}" for _ in range(members)]
+        self.peer_urls = [f"http://127.0.0.1:{next(ports)}" for _ in range(members)]
+        self.endpoints = ",".join(self.client_urls)
 
     def __enter__(self):
         self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kvd-control-plane-")))
         try:
             self.write_credentials()
-            self.start(KVD / "examples/cluster", "--dir", "store", "--port", str(STORE_PORT))
+            self.start_members()
             self.start_api_server()
-            self.start(KUBERNETES / "kube-controller-manager", *CLIENT_FLAGS, *CONTROLLER_FLAGS)
-            self.start(KUBERNETES / "kube-scheduler", *CLIENT_FLAGS)
-            wait("the controllers run", lambda: self.kubectl("get serviceaccount default", may_fail=True))
+            if self.has_controllers:
+                self.start(KUBERNETES / "kube-controller-manager", *CLIENT_FLAGS, *CONTROLLER_FLAGS)
+                self.start(KUBERNETES / "kube-scheduler", *CLIENT_FLAGS)
+                wait("the controllers run", lambda: self.kubectl("get serviceaccount default", may_fail=True))
         except BaseException:
             self.close()
             raise
@@ -55,7 +64,7 @@ class ControlPlane(contextlib.ExitStack):
         self.run(["openssl", *request.split(), "-keyout", "api-key.pem", "-out", "api.pem"])
         token = secrets.token_hex()
         (self.dir / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
-        cluster = {"server": f"https://127.0.0.1:{API_PORT}", "certificate-authority": "api.pem"}
+        cluster = {"server": f"https://127.0.0.1:{self.api_port}", "certificate-authority": "api.pem"}
         config = {
             "clusters": [{"name": "local", "cluster": cluster}],
             "users": [{"name": "admin", "user": {"token": token}}],
@@ -73,13 +82,37 @@ class ControlPlane(contextlib.ExitStack):
         self.callback(process.terminate if KVD in program.parents else process.kill)
         return process
 
+    def start_members(self) -> None:
+        cluster = ",".join(f"m{index}={url}" for index, url in enumerate(self.peer_urls))
+        members = [
+            self.start(
+                KVD / "kvd",
+                f"--name=m{index}",
+                f"--initial-cluster={cluster}",
+                f"--listen-client-urls={client_url}",
+                f"--advertise-client-urls={client_url}",
+                f"--listen-peer-urls={peer_url}",
+                f"--initial-advertise-peer-urls={peer_url}",
+            )
+            for index, (client_url, peer_url) in enumerate(zip(self.client_urls, self.peer_urls, strict=True))
+        ]
+
+        def are_ready() -> bool:
+            log = (self.dir / "kvd.log").read_text()
+            assert all(member.poll() is None for member in members), log[-2000:]
+            return log.count("ready to serve client requests") >= len(members)
+
+        # The API server gives up if its store does not answer soon.
+        wait("the members are ready", are_ready)
+
     def start_api_server(self):
         flags = [
             f"--encryption-provider-config={self.settings}/encryption.yaml",
             f"--storage-compression-config={self.settings}/compression.yaml",
             "--min-compatibility-version=1.38",
         ]
-        self.api_server = self.start(KUBERNETES / "kube-apiserver", *API_SERVER_FLAGS, *(flags if self.settings else []))
+        addresses = [f"--etcd-servers={self.endpoints}", f"--secure-port={self.api_port}"]
+        self.api_server = self.start(KUBERNETES / "kube-apiserver", *addresses, *API_SERVER_FLAGS, *(flags if self.settings else []))
 
         def is_ready():
             assert self.api_server.poll() is None, (self.dir / "kube-apiserver.log").read_text()[-2000:]
@@ -103,9 +136,9 @@ class ControlPlane(contextlib.ExitStack):
     def get(self, words):
         return json.loads(self.kubectl(f"get {words} -o json"))
 
-    def kvctl(self, words):
+    def kvctl(self, words, *arguments: str):
         config = [f"--encryption-config={self.settings}/encryption.yaml"] if self.settings and words.startswith("kube") else []
-        done = self.run([KVD / "kvctl", "--endpoints", ENDPOINTS, "--command-timeout=60s", *words.split(), *config])
+        done = self.run([KVD / "kvctl", "--endpoints", self.endpoints, "--command-timeout=60s", *words.split(), *arguments, *config])
         print(done.stderr, end="", flush=True)
         return done.stdout
 
