@@ -25,8 +25,11 @@ jobs:
           go-version-file: tests/go/go.mod
           cache-dependency-path: |
             tests/go/go.sum
+            tests/go/etcd/3.5.16/go.sum
             tests/go/kine/go.sum
             tests/go/porcupine/go.sum
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none, micromamba-binary-path: /usr/local/bin/micromamba}
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       # Keeps the compiled dependencies, for as long as Cargo.lock and the compiler stay the same.
       - uses: Swatinem/rust-cache@v2
