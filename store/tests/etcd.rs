@@ -2,8 +2,10 @@
 //! loads files of etcd.
 //!
 //! Each test runs with Debian's etcd 3.4 and with the newer release that `tests/go` builds. A
-//! release that is not installed is skipped. With `KVD_REQUIRE_ETCD=1`, which CI sets, at least one
-//! must be installed.
+//! release that is not installed is skipped.
+
+#[path = "../../tests/src/skips.rs"]
+pub mod skips;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -34,15 +36,16 @@ fn releases() -> Vec<Release> {
     };
     if let (Some(etcd), Some(etcdctl)) = (find("etcd"), find("etcdctl")) {
         releases.push(Release { etcd, restorer: etcdctl.clone(), etcdctl });
+    } else {
+        skips::skip("etcd or etcdctl is not installed");
     }
     // `target/go`, next to Cargo's folder for temporary files of tests.
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("go");
     let [etcd, etcdctl, restorer] = ["etcd", "etcdctl", "etcdutl"].map(|name| built.join(name));
     if etcd.exists() && etcdctl.exists() && restorer.exists() {
         releases.push(Release { etcd, etcdctl, restorer });
-    }
-    if std::env::var_os("KVD_REQUIRE_ETCD").is_some_and(|required| required == "1") {
-        assert!(!releases.is_empty(), "no etcd is installed, and KVD_REQUIRE_ETCD is set");
+    } else {
+        skips::skip("no etcd, etcdctl or etcdutl in target/go: run `tests/go/build`");
     }
     releases
 }

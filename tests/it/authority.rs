@@ -5,9 +5,8 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
 
-use harness::{Node, NodeOptions, Target, has_programs};
+use harness::{Node, NodeOptions, Target, WAIT_TIMEOUT, has_programs};
 use prost::Message as _;
 use proto::etcdserverpb::StatusResponse;
 
@@ -48,8 +47,7 @@ fn a_url_as_authority_is_served() {
     assert_eq!(answer(&mut connection, 5).version, status.version);
 }
 
-/// Returns true if etcdctl is installed. Without it the test is skipped, or fails if etcd is
-/// required.
+/// Returns true if etcdctl is installed. Without it the test is skipped.
 fn has_etcdctl() -> bool {
     has_programs(&["etcdctl"])
 }
@@ -88,7 +86,7 @@ fn watched(node: &Node, words: &[&str], count: usize) -> Vec<String> {
             let _ = sender.send(line);
         }
     });
-    let next = |_| receiver.recv_timeout(Duration::from_secs(10)).unwrap_or_default();
+    let next = |_| receiver.recv_timeout(WAIT_TIMEOUT).unwrap_or_default();
     let seen = (0..count).map(next).collect();
     child.kill().unwrap();
     child.wait().unwrap();

@@ -5,13 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use harness::{Client, EXIT_PERMANENT, Node, NodeOptions, Target, free_port};
+use harness::{Client, EXIT_PERMANENT, Node, NodeOptions, Target, WAIT_TIMEOUT, free_port};
 use proto::etcdserverpb::{PutRequest, RangeRequest, ResponseHeader, StatusRequest};
 use tonic::Code;
-
-/// Time limit for a member without a leader to serve clients. It does so after five seconds, as
-/// etcd does.
-const SERVES_WITHIN: Duration = Duration::from_secs(20);
 
 fn kvd() -> NodeOptions {
     NodeOptions::new(Target::Kvd)
@@ -40,7 +36,7 @@ fn refused(options: NodeOptions) -> String {
 
 fn expect_start_failure(node: &mut Node, code: i32) -> String {
     node.spawn().unwrap();
-    let status = node.wait_exit(Duration::from_secs(10)).unwrap();
+    let status = node.wait_exit(WAIT_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(code), "{}", node.log());
     // The error may have commands on separate lines.
     let log = node.log();
@@ -49,7 +45,7 @@ fn expect_start_failure(node: &mut Node, code: i32) -> String {
 
 /// Connects to a member that may have no leader.
 async fn client(node: &Node) -> Client {
-    let deadline = Instant::now() + SERVES_WITHIN;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match Client::connect(&node.endpoint()).await {
             Ok(client) => return client,

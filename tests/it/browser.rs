@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use harness::http::HttpRequest;
-use harness::{Client, Node, NodeOptions, Target, free_port};
+use harness::{Client, Node, NodeOptions, Target, free_port, has_programs};
 use proto::etcdserverpb::PutRequest;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -23,13 +23,8 @@ const NAVIGATE: (&str, &str) = ("Sec-Fetch-Mode", "navigate");
 const LINK: Headers<'_> = &[CROSS_SITE, NAVIGATE, ("Sec-Fetch-Dest", "document")];
 
 pub(crate) fn has_browser() -> bool {
-    let missing = |_| {
-        anyhow::anyhow!("apt install chromium-driver python3-selenium libnss3-tools firefox-esr")
-    };
-    let programs = ["/usr/bin/chromedriver", "/usr/bin/certutil", "/usr/bin/firefox-esr"];
-    programs
-        .iter()
-        .all(|it| harness::nightly_program(std::fs::canonicalize(it).map_err(missing)).is_some())
+    // Debian's packages: chromium-driver, python3-selenium, libnss3-tools and firefox-esr.
+    has_programs(&["chromedriver", "certutil", "firefox-esr"])
 }
 
 /// Runs a script of `tests/browser`, and returns its output.

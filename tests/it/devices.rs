@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use harness::http::{HttpRequest, HttpResponse};
-use harness::{Node, NodeOptions, Target, free_port, has_etcd, workspace_binary};
+use harness::{Node, NodeOptions, Target, free_port, has_etcd, has_programs, workspace_binary};
 use rustls::ClientConfig;
 use serde_json::Value;
 
@@ -99,6 +99,10 @@ fn a_device_for_the_status_sees_pages_and_nothing_else() {
     for field in ["key", "pkcs12"] {
         assert_eq!(fs::metadata(phone.field(field)).unwrap().permissions().mode() & 0o777, 0o600);
     }
+
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let password = format!("pass:{}", phone.field("pkcs12_password"));
     let arguments = ["pkcs12", "-nodes", "-in", phone.field("pkcs12"), "-passin", &password];
     let content = Command::new("openssl").args(arguments).output().unwrap().stdout;
@@ -112,6 +116,9 @@ fn a_device_for_the_status_sees_pages_and_nothing_else() {
 #[test]
 #[ignore = "slow"]
 fn a_request_that_cannot_be_met_leaves_no_certificate_and_no_file() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let work_dir = WorkDir::new();
     let member = work_dir.start("a", "init");
     let (taken, root) = (Device::issue(&member, "taken --days 2"), Device::root(&member));

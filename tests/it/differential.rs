@@ -5,7 +5,7 @@ use harness::differential::{Plan, run};
 use harness::{Target, has_etcd};
 
 /// Returns a plan with a fixed seed, because only long runs use other ones. `None` without a real
-/// etcd, unless it is required.
+/// etcd.
 fn plan(right: Target) -> Option<Plan> {
     has_etcd().then(|| Plan {
         left: Target::Etcd,

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::{skip, workspace_binary};
+use harness::{can_unshare, has_programs, workspace_binary};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
@@ -224,8 +224,7 @@ fn commands_of_the_readme_work() {
         unshare.args(namespaces).args(command).current_dir(dir.path());
         unshare.env("PATH", path).env("HOME", dir.path()).env_remove("CARGO").output().unwrap()
     };
-    if !unshare(&["true"]).status.success() {
-        skip("needs network namespaces");
+    if !has_programs(&["ip"]) || !can_unshare(&namespaces) {
         return;
     }
     let output = unshare(&["bash", "-c", &script]);

@@ -16,7 +16,7 @@ use harness::history::cluster_test::ClusterTest;
 use harness::history::data::{Fault, Moment, Round};
 use harness::history::record;
 use harness::history::write_generator::ClientOptions;
-use harness::{Cluster, Members, Target, go_program, workspace_binary};
+use harness::{Cluster, ClusterOptions, Members, Target, go_program, workspace_binary};
 
 /// Small enough to be read, and large enough for all kinds of calls.
 const WORKLOAD: ClientOptions = ClientOptions {
@@ -57,7 +57,8 @@ impl RecordedFault {
     /// Records the second round of a new cluster, because the first one gives the checker a state
     /// from earlier rounds.
     async fn record(self, target: Target) {
-        let mut test = ClusterTest::new(Cluster::start(target, 3).unwrap(), 1);
+        let mut test =
+            ClusterTest::new(Cluster::start_with(ClusterOptions::new(target, 3)).unwrap(), 1);
         test.start_clients(WORKLOAD);
         test.client_pool().wait_writes(WRITES_PER_PHASE, Instant::now()).await.unwrap();
         test.check().await.unwrap();

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, Target, WAIT_TIMEOUT, free_port, workspace_binary};
+use harness::{Cluster, Target, WAIT_TIMEOUT, free_port, has_programs, workspace_binary};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -262,14 +263,7 @@ fn a_member_is_replaced_whether_it_runs_or_not() {
     a.kvctl("put key value");
 
     // A new machine with the name of one that hangs.
-    assert!(
-        Command::new("kill")
-            .arg("-STOP")
-            .arg(c.process.id().to_string())
-            .status()
-            .unwrap()
-            .success()
-    );
+    kill_process(Pid::from_child(&c.process), Signal::STOP).unwrap();
     let c = work_dir.set_up("c", "new-c", &free_address(), &a.join_command("member replace c"));
     a.wait_for_voters(&[&a, &b, &c]);
     // A new disk in the same machine.
@@ -407,6 +401,9 @@ fn certificates_are_renewed_while_a_member_runs_and_at_its_start() {
 
 #[test]
 fn the_peer_port_refuses_the_certificate_of_clients() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let work_dir = WorkDir::new();
     let a = work_dir.init("a", "");
     let members = a.kvctl("member list");

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use harness::machine_faults::WallClock;
-use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT, skip};
+use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT, skip, targets_kvd};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
@@ -162,7 +162,7 @@ async fn leases_ignore_the_wall_clock() {
         return;
     };
     // Go gets the time from the kernel, and not from libc.
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut options = NodeOptions::new(Target::Kvd).env("FAKETIME_NO_CACHE", "1");

@@ -7,17 +7,20 @@ use std::time::{Duration, Instant};
 
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk, StalledSync};
-use harness::{Cluster, ClusterOptions, EXIT_PERMANENT, Members, Target, free_port};
+use harness::{Cluster, ClusterOptions, EXIT_PERMANENT, Members, Target, WAIT_TIMEOUT, free_port};
 use proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberRemoveResponse, MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
 };
 use tonic::{Code, Request, Status};
 
-const STOPS_WITHIN: Duration = Duration::from_secs(20);
-
 fn cluster(members: usize) -> Cluster {
-    start(ClusterOptions::new(Target::Kvd, members))
+    start(ClusterOptions::stable(Target::Kvd, members))
+}
+
+/// Starts three members for a test that waits for an election or for a timeout.
+fn cluster_with_default_timers() -> Cluster {
+    start(ClusterOptions::new(Target::Kvd, 3))
 }
 
 fn start(options: ClusterOptions) -> Cluster {
@@ -53,15 +56,6 @@ async fn wait_for(cluster: &Cluster, member: usize, value: &str) {
     cluster.wait("the value is read", same).await.unwrap();
 }
 
-/// Transfers the leadership to a member, as soon as it has a vote.
-async fn transfer_leadership(cluster: &Cluster, member: usize) {
-    let lead = async || match cluster.leader().await.ok()? == member {
-        true => Some(()),
-        false => cluster.move_leader(member).await.ok(),
-    };
-    cluster.wait("the member takes the leadership", lead).await.unwrap();
-}
-
 /// Asks a member to remove itself, and returns the first answer that is not "unhealthy cluster".
 async fn remove_itself(
     cluster: &Cluster,
@@ -79,7 +73,7 @@ async fn remove_itself(
 
 /// Waits until a member ends by itself with this exit code, and returns the end of its log.
 fn wait_for_exit(cluster: &mut Cluster, member: usize, code: i32) -> String {
-    let status = cluster.node_mut(member).wait_exit(STOPS_WITHIN).unwrap();
+    let status = cluster.node_mut(member).wait_exit(WAIT_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(code), "{}", cluster.node(member).log_tail());
     cluster.node(member).log_tail()
 }
@@ -105,8 +99,8 @@ async fn a_cluster_grows_from_one_member_to_three() {
     wait_for(&cluster, third, "2").await;
     let members = cluster.members().await.unwrap();
     assert!(members.iter().all(|member| !member.is_learner && member.client_ur_ls.len() == 1));
-    transfer_leadership(&cluster, second).await;
-    transfer_leadership(&cluster, third).await;
+    cluster.move_leader(second).await.unwrap();
+    cluster.move_leader(third).await.unwrap();
     cluster.kill(0).unwrap();
     put(&cluster, second, "3").await;
     cluster.start_again(0).unwrap();
@@ -139,7 +133,7 @@ async fn a_learner_serves_serializable_reads_until_promoted() {
     assert_eq!(members.len(), 4);
     assert!(members.iter().all(|member| !member.is_learner));
     wait_for(&cluster, member_index, "1").await;
-    transfer_leadership(&cluster, member_index).await;
+    cluster.move_leader(member_index).await.unwrap();
     let mut follower = cluster.client(2).await.unwrap();
     let refused = follower.cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: can only promote a learner member");
@@ -202,7 +196,7 @@ async fn a_leader_that_is_replaced_while_it_removes_itself_answers_before_it_sto
     if !FaultyDisk::is_possible() {
         return;
     }
-    let mut cluster = cluster(3);
+    let mut cluster = cluster_with_default_timers();
     let leader = cluster.leader().await.unwrap();
     put(&cluster, leader, "1").await;
     cluster.wait_converged().await.unwrap();
@@ -236,7 +230,7 @@ async fn a_leader_that_is_replaced_while_it_removes_itself_answers_before_it_sto
 /// The remaining member refuses at once, instead of waiting for a leader, also while it still leads.
 #[tokio::test]
 async fn no_member_is_added_without_a_quorum() {
-    let mut cluster = cluster(3);
+    let mut cluster = cluster_with_default_timers();
     let leader = cluster.leader().await.unwrap();
     put(&cluster, leader, "1").await;
     let mut client = cluster.client(leader).await.unwrap();
@@ -259,7 +253,7 @@ async fn no_member_is_added_without_a_quorum() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_membership_change_that_timed_out_is_not_applied_later() {
-    let mut cluster = cluster(3);
+    let mut cluster = cluster_with_default_timers();
     put(&cluster, 0, "1").await;
     let id = cluster.id(2).await.unwrap();
     cluster.kill(1).unwrap();
@@ -281,15 +275,9 @@ async fn a_membership_change_that_timed_out_is_not_applied_later() {
     assert_eq!(cluster.members().await.unwrap().len(), 3);
 }
 
-/// Starts three members whose leader stays when a busy machine delays its heartbeats by a second.
-fn stable_cluster() -> Cluster {
-    let options = ClusterOptions::new(Target::from_env().unwrap(), 3);
-    Cluster::start_with(options.arg("--election-timeout=3000")).unwrap()
-}
-
 #[tokio::test]
 async fn a_failed_leader_transfer_is_an_error() {
-    let mut cluster = stable_cluster();
+    let mut cluster = Cluster::start(Target::from_env().unwrap(), 3).unwrap();
     put(&cluster, 0, "1").await;
     let leader = cluster.leader().await.unwrap();
     let to = (leader + 1) % 3;
@@ -335,7 +323,7 @@ async fn a_wiped_member_must_be_removed_and_added() {
 /// First the URLs of a member are changed, and then the member.
 #[tokio::test]
 async fn the_address_of_a_member_can_be_changed() {
-    let mut options = ClusterOptions::new(Target::Kvd, 3);
+    let mut options = ClusterOptions::stable(Target::Kvd, 3);
     options.links = false;
     let mut cluster = start(options);
     let member_index = (cluster.leader().await.unwrap() + 1) % 3;
@@ -357,13 +345,13 @@ async fn the_address_of_a_member_can_be_changed() {
     let listed = listed.unwrap().into_inner().members;
     let moved = listed.iter().find(|member| member.id == id).unwrap();
     assert_eq!(moved.peer_ur_ls, [url]);
-    transfer_leadership(&cluster, member_index).await;
+    cluster.move_leader(member_index).await.unwrap();
 }
 
 /// When the member started, no other one was running that could have refused it.
 #[tokio::test]
 async fn a_wiped_member_stops_when_another_member_starts() {
-    let mut cluster = cluster(3);
+    let mut cluster = cluster_with_default_timers();
     put(&cluster, 0, "1").await;
     cluster.wait_converged().await.unwrap();
     for member in cluster.member_indices() {
@@ -393,7 +381,7 @@ async fn leadership_is_not_transferred_to_a_lagging_member() {
     if !FaultyDisk::is_possible() {
         return;
     }
-    let cluster = stable_cluster();
+    let cluster = Cluster::start(Target::from_env().unwrap(), 3).unwrap();
     put(&cluster, 0, "1").await;
     let leader = cluster.leader().await.unwrap();
     let late = (leader + 1) % 3;
@@ -443,7 +431,7 @@ async fn a_voter_is_not_removed_while_the_disk_of_another_hangs() {
     if !FaultyDisk::is_possible() {
         return;
     }
-    let cluster = stable_cluster();
+    let cluster = Cluster::start(Target::from_env().unwrap(), 3).unwrap();
     put(&cluster, 0, "1").await;
     let leader = cluster.leader().await.unwrap();
     let id = cluster.id((leader + 2) % 3).await.unwrap();
@@ -469,7 +457,8 @@ async fn a_voter_is_not_removed_while_the_disk_of_another_hangs() {
 /// Before its first checkpoint, the member finds its old address only in the log.
 #[tokio::test]
 async fn a_killed_member_finds_its_cluster_from_a_new_address() {
-    let mut cluster = start(ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, 3) });
+    let mut cluster =
+        start(ClusterOptions { links: false, ..ClusterOptions::stable(Target::Kvd, 3) });
     put(&cluster, 0, "1").await;
     let moved = (cluster.leader().await.unwrap() + 1) % 3;
     put(&cluster, moved, "2").await;

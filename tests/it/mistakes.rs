@@ -9,7 +9,8 @@ use harness::certs::{CertificateAuthority, CertificateOptions};
 use harness::http::HttpRequest;
 use harness::machine_faults::WallClock;
 use harness::{
-    Cluster, Members, Node, NodeOptions, Target, free_port, has_programs, skip, workspace_binary,
+    Cluster, Members, Node, NodeOptions, Target, free_port, has_programs, has_root, skip,
+    workspace_binary,
 };
 
 use crate::history::{Ran, command, kvctl, run};
@@ -153,6 +154,9 @@ fn kvctl_goes_through_the_proxy_with_its_login() {
 
 #[test]
 fn each_mistake_in_a_key_or_certificate_is_named_at_the_start_and_by_the_check() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let temp = tempfile::tempdir().unwrap();
     let (dir, ca) = (temp.path(), CertificateAuthority::new(temp.path(), "ca").unwrap());
     ca.issue("own", &CertificateOptions::default()).unwrap();
@@ -224,7 +228,7 @@ async fn a_cluster_that_does_not_form_names_each_member_and_the_reason() {
 
 #[test]
 fn files_of_root_are_named_with_their_remedy() {
-    if !rustix::process::geteuid().is_root() {
+    if !has_root() {
         return;
     }
     let mut node = Node::start_one(Target::Kvd).unwrap();

@@ -388,15 +388,23 @@ async fn a_mass_deletion_is_announced_once_with_its_author_and_its_undo() {
     let webhook = Webhook::start();
     let notify = format!("--notify={}", webhook.url);
     let mut cluster = start(1, &[&notify, "--notify-after=5s", "--notify-deletions=3"]);
-    let put = |prefix: &str, options: &str| {
+    let put = |prefix: &str| {
         for number in 0..3 {
-            kvctl(&cluster, &format!("put {prefix}{number} value{options}"));
+            kvctl(&cluster, &format!("put {prefix}{number} value"));
         }
     };
-    let lease = kvctl(&cluster, "lease grant 3").split(' ').nth(1).unwrap().to_owned();
-    put("/leased/", &format!(" --lease {lease}"));
-    put("/routine/", "");
-    put("/app/", "");
+    // On a busy machine, a lease can expire before it has all its keys.
+    let attach_keys = async || {
+        let lease = kvctl(&cluster, "lease grant 3").split(' ').nth(1).unwrap().to_owned();
+        let is_attached = |number| {
+            let line = format!("put /leased/{number} value --lease {lease}");
+            crate::history::kvctl(&cluster.endpoint(0), &line).code == 0
+        };
+        (0..3).all(is_attached).then_some(())
+    };
+    cluster.wait("a lease has three keys", attach_keys).await.unwrap();
+    put("/routine/");
+    put("/app/");
     let has_expired = async || kvctl(&cluster, "get --prefix /leased/").is_empty().then_some(());
     cluster.wait("the lease expires", has_expired).await.unwrap();
     (0..3).for_each(|number| drop(kvctl(&cluster, &format!("del /routine/{number}"))));

@@ -1,6 +1,6 @@
 //! Clients that ping too often are disconnected, by the rules and with the error of grpc-go.
 
-use harness::{Node, NodeOptions, Target};
+use harness::{Node, NodeOptions, Target, targets_kvd};
 use prost::Message as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -145,7 +145,7 @@ fn clients_need_not_answer_pings() {
 /// Members ping each other whatever the interval for clients is.
 #[test]
 fn idle_peer_connections_are_pinged() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let node = node(&["--grpc-keepalive-interval=0s"]);

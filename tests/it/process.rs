@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use harness::machine_faults::{DiskFault, FaultyDisk};
-use harness::{Client, EXIT_PERMANENT, Node, NodeOptions, Target};
+use harness::{Client, EXIT_PERMANENT, Node, NodeOptions, Target, WAIT_TIMEOUT, skip};
 use proto::etcdserverpb::{DefragmentRequest, PutRequest, RangeRequest};
 use rustix::process::{Resource, Signal, getrlimit};
 
@@ -45,7 +45,7 @@ async fn checkpoint(node: &Node) {
 fn refused(options: NodeOptions, code: i32) -> String {
     let mut node = Node::prepare(options).unwrap();
     node.spawn().unwrap();
-    let status = node.wait_exit(Duration::from_secs(10)).unwrap();
+    let status = node.wait_exit(WAIT_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(code), "{}", node.log());
     node.log()
 }
@@ -278,7 +278,7 @@ fn the_name_etcd_selects_the_log_and_exit_codes_of_etcd() {
             .spawn()
             .unwrap();
         let version = dir.path().join(existing.unwrap_or("default.etcd")).join("member/VERSION");
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !version.exists() {
             assert!(Instant::now() < deadline, "no {}", version.display());
             sleep(Duration::from_millis(10));
@@ -347,7 +347,7 @@ async fn memory_is_locked_with_memory_mlock() {
     let log = refused(forbidden, 1);
     assert!(log.contains("cannot lock the memory; leave --memory-mlock out, or allow it"), "{log}");
     if !may_lock_memory() {
-        return;
+        return skip("needs permission to lock memory");
     }
 
     let node = start(kvd());

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use harness::{Client, Node, Target};
+use harness::{Client, Node, Target, targets_kvd};
 use proto::etcdserverpb::RangeRequest;
 
 use crate::http2::{
@@ -77,7 +77,7 @@ async fn all_members_of_a_gzip_message_are_read() {
 /// curl drops a response that a reset follows while it is sending.
 #[test]
 fn a_short_request_that_is_not_needed_is_not_reset() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let node = node();
@@ -106,7 +106,7 @@ fn a_short_request_that_is_not_needed_is_not_reset() {
 
 #[test]
 fn an_idle_connection_of_http1_outlives_one_without_a_request() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let node = node();

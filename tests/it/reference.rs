@@ -121,7 +121,7 @@ fn the_pages_of_commands_are_current() {
 #[tokio::test]
 async fn the_page_of_metrics_is_current() {
     let cluster =
-        Cluster::start_with(ClusterOptions::new(Target::Kvd, 2).arg("--metrics=extensive"))
+        Cluster::start_with(ClusterOptions::stable(Target::Kvd, 2).arg("--metrics=extensive"))
             .unwrap();
     let endpoint = cluster.node(cluster.leader().await.unwrap()).endpoint();
     crate::metrics::send_all_kinds(&endpoint);

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use harness::http::HttpRequest;
 use harness::machine_faults::{FaultyDisk, StalledReads, StalledSync};
-use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
+use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT, targets_kvd};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -49,7 +49,7 @@ fn syncs(record: &Path) -> usize {
 /// put is answered.
 #[tokio::test]
 async fn a_start_needs_few_syncs() {
-    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+    if !targets_kvd() || !FaultyDisk::is_possible() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -95,7 +95,7 @@ async fn send_all_kinds(node: &Node, client: &mut Client) {
 #[tokio::test]
 #[ignore = "slow"]
 async fn requests_do_not_wait_for_the_syncs_of_a_checkpoint() {
-    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+    if !targets_kvd() || !FaultyDisk::is_possible() {
         return;
     }
     let node = start(member_without_caches());
@@ -172,7 +172,7 @@ async fn check_waiting_thread(reads: &StalledReads) {
 /// Each client waits only for the rows that it reads, or that its write returns.
 #[tokio::test]
 async fn only_requests_that_read_a_row_wait_for_the_disk() {
-    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+    if !targets_kvd() || !FaultyDisk::is_possible() {
         return;
     }
     let (node, values) = member_with_values_on_disk().await;
@@ -207,7 +207,7 @@ async fn only_requests_that_read_a_row_wait_for_the_disk() {
 /// The value of an old revision, and the value before a new change.
 #[tokio::test]
 async fn only_watchers_wait_for_the_values_that_they_read_from_the_disk() {
-    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+    if !targets_kvd() || !FaultyDisk::is_possible() {
         return;
     }
     let (node, values) = member_with_values_on_disk().await;

@@ -1,11 +1,13 @@
 //! Addresses for clients and members: IPv4 and IPv6, link-local addresses, and Unix sockets.
 
 use std::fs;
-use std::net::{Ipv6Addr, TcpListener};
+use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 use harness::http::HttpRequest;
-use harness::{Client, Node, NodeOptions, Target, free_port, skip};
+use harness::{
+    Client, Node, NodeOptions, Target, WAIT_TIMEOUT, free_port, has_ipv6, skip, targets_kvd,
+};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 /// Starts a node that also listens on a Unix socket, and returns the path of the socket.
@@ -44,7 +46,7 @@ async fn clients_can_connect_over_a_unix_socket() {
 async fn a_socket_in_use_is_not_replaced() {
     let (node, path) = node();
     // etcd takes the socket over from the process that uses it.
-    if node.options().target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut second = Node::prepare(NodeOptions::new(Target::Kvd)).unwrap();
@@ -52,7 +54,7 @@ async fn a_socket_in_use_is_not_replaced() {
         let url = format!("--listen-client-urls=unix://{}", taken.display());
         second.options_mut().args = vec![url];
         second.spawn().unwrap();
-        let status = second.wait_exit(std::time::Duration::from_secs(10)).unwrap();
+        let status = second.wait_exit(WAIT_TIMEOUT).unwrap();
         assert_eq!(status.code(), Some(1), "{}", second.log());
         let name = taken.file_name().unwrap().to_str().unwrap();
         assert!(second.log_tail().contains(name), "{}", second.log());
@@ -77,8 +79,8 @@ fn is_served(address: &str, path: &str) -> bool {
 /// host.
 #[test]
 fn an_unspecified_address_accepts_ipv4_and_ipv6() {
-    if TcpListener::bind("[::1]:0").is_err() {
-        return skip("there is no IPv6 here");
+    if !has_ipv6() {
+        return;
     }
     let target = Target::from_env().unwrap();
     // etcd requires an address.
@@ -96,7 +98,7 @@ fn an_unspecified_address_accepts_ipv4_and_ipv6() {
             assert!(is_served(&format!("{address}:{peer}"), "/version"), "{host}: {address}");
         }
     }
-    if target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     // If another listener uses the same port for IPv6, this one is for IPv4 only.
@@ -177,6 +179,6 @@ async fn addresses_can_have_an_ipv6_zone() {
     node.stop().unwrap();
     node.options_mut().args = vec![url("none0")];
     node.spawn().unwrap();
-    assert_eq!(node.wait_exit(std::time::Duration::from_secs(10)).unwrap().code(), Some(1));
+    assert_eq!(node.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(1));
     assert!(node.log_tail().contains("there is no interface \"none0\""), "{}", node.log_tail());
 }

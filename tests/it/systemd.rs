@@ -1,10 +1,9 @@
 //! Members that systemd starts with `Type=notify` and a watchdog.
 
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 
 use harness::http::HttpRequest;
-use harness::{Node, NodeOptions, Target};
+use harness::{Node, NodeOptions, Target, WAIT_TIMEOUT, targets_kvd};
 
 /// The socket on which a service manager receives notifications.
 struct ServiceManager {
@@ -16,7 +15,7 @@ impl ServiceManager {
     fn listen() -> ServiceManager {
         let dir = tempfile::tempdir().unwrap();
         let socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         ServiceManager { dir, socket }
     }
 
@@ -50,9 +49,7 @@ fn readiness_watchdog_and_stop_are_notified() {
     let mut node = manager.start(target, &[("WATCHDOG_USEC", "300000")]);
     assert!(manager.receive().starts_with("READY=1"));
     // Clients may connect as soon as the manager has this message.
-    let before = std::time::Instant::now();
-    node.wait_ready().unwrap();
-    assert!(before.elapsed() < Duration::from_secs(5), "ready, and did not answer");
+    assert_eq!(HttpRequest::get(&node.endpoint(), "/health").send().unwrap().status, 200);
     // etcd sends no watchdog messages.
     if target == Target::Kvd {
         assert_eq!([manager.receive(), manager.receive()], ["WATCHDOG=1", "WATCHDOG=1"]);
@@ -103,7 +100,7 @@ fn readiness_waits_for_a_leader() {
 #[test]
 fn watchdog_messages_are_sent_only_with_a_watchdog() {
     let target = Target::from_env().unwrap();
-    if target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let others = [("WATCHDOG_USEC", "3000"), ("WATCHDOG_PID", "1")];

@@ -163,7 +163,7 @@ async fn prefix_sums_match_all_keys_after_every_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn members_have_equal_prefix_sums_after_a_snapshot() {
-    let options = ClusterOptions::new(Target::Kvd, 3)
+    let options = ClusterOptions::stable(Target::Kvd, 3)
         .arg("--recent-bytes-max=1MiB")
         .arg("--snapshot-log-bytes=1MiB")
         .arg("--log-retention-bytes=0");

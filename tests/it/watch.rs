@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::{Client, Cluster, Members as _, Node, NodeOptions, Target};
+use harness::{Client, Cluster, Members as _, Node, NodeOptions, Target, WAIT_TIMEOUT};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     CompactionRequest, PutRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -36,8 +36,6 @@ const LITTLE_MEMORY: &str = "--client-memory-bytes=32MiB";
 const BULK_BYTES: usize = 512 << 10;
 /// Key of the last change of a test. A watcher that has received it has received everything.
 const END_KEY: &str = "w/end";
-/// Time limit of every wait, much longer than any test needs.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The compared parts of a put: its revision, and a hash of the key and of the beginning of the
 /// value. Tests write no two values with the same beginning.

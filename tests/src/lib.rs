@@ -27,8 +27,7 @@
 //! | `TARGET` | `kvd` (default) or `etcd`: what [`Target::from_env`] runs |
 //! | `KVD_BIN` | the kvd to run, instead of the one next to the running test |
 //! | `KVD_ETCD` | the etcd to run, instead of `target/go/etcd` |
-//! | `KVD_REQUIRE_ETCD` | `1`: tests that need etcd, or a program that `.ci/run` installs, fail without it |
-//! | `KVD_REQUIRE_ALL` | `1`: the same for tests that need versitygw or Chromium |
+//! | `KVD_SKIPS` | absolute path of a file to which [`skip`] appends `TEST: reason` |
 //! | `UPDATE_GOLDENFILES` | `1`: scripts are rewritten with what the target answers |
 
 pub mod certs;
@@ -44,14 +43,24 @@ mod needs;
 mod node;
 mod ports;
 pub mod script;
+mod seed;
+mod skips;
 mod target;
 pub mod text;
 pub mod workload;
 
 pub use client::Client;
-pub use cluster::{Cluster, ClusterOptions, Members, NetworkFault, WAIT_TIMEOUT, enter_namespace};
+pub use cluster::{
+    Cluster, ClusterOptions, Members, NetworkFault, STABLE_ELECTION_TIMEOUT, WAIT_TIMEOUT,
+    enter_namespace,
+};
 pub use files::{ExpectedFiles, check_files, findings};
-pub use needs::{go_program, has_etcd, has_programs, nightly_program, skip, system_program};
+pub use needs::{
+    can_unshare, go_program, has_etcd, has_ipv6, has_programs, has_root, system_program,
+    targets_kvd,
+};
 pub use node::{EXIT_PERMANENT, Node, NodeOptions};
 pub use ports::free_port;
+pub use seed::random_seed;
+pub use skips::skip;
 pub use target::{Target, build_programs, go_binary, workspace_binary};

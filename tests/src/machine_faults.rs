@@ -42,15 +42,17 @@ pub struct FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// Returns true if `strace` is installed and may attach to processes.
+    /// Returns true if `strace` is installed and may attach to processes. Otherwise reports a skip.
     pub fn is_possible() -> bool {
         static IS_POSSIBLE: LazyLock<bool> = LazyLock::new(|| {
             let Ok(mut idle) = Command::new("sleep").arg("60").spawn() else { return false };
             let attached = FaultyDisk::attach_to_all(idle.id(), &[]);
             let _ = idle.kill().and_then(|()| idle.wait());
-            let why = "strace is missing or cannot attach, so no test has a faulty disk";
-            attached.inspect_err(|_| crate::skip(why)).is_ok()
+            attached.is_ok()
         });
+        if !*IS_POSSIBLE {
+            crate::skip("strace is not installed or cannot attach");
+        }
         *IS_POSSIBLE
     }
 

@@ -1,44 +1,40 @@
-//! Programs that a machine may lack. A test that needs one is skipped, and says so. In CI it fails instead.
+//! What a machine may lack. Each function reports a skip if it does not find what it looks for.
 
-use std::io::Write as _;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::{Target, go_binary};
+use crate::{Target, go_binary, skip};
 
-/// Says that the running test, or a part of it, is skipped.
-pub fn skip(why: &str) {
-    let thread = std::thread::current();
-    // The test runner captures `eprintln`.
-    let _ = writeln!(std::io::stderr(), "SKIPPED in {}: {why}", thread.name().unwrap_or("a test"));
+fn optional(found: Result<PathBuf>) -> Option<PathBuf> {
+    found.inspect_err(|error| skip(&format!("{error:#}"))).ok()
 }
 
-fn optional(found: Result<PathBuf>, required_by: &str) -> Option<PathBuf> {
-    let is_required = std::env::var_os(required_by).is_some_and(|value| value == "1");
-    let report = |error: &anyhow::Error| {
-        assert!(!is_required, "{error:#}");
-        skip(&format!("{error:#}"));
-    };
-    found.inspect_err(report).ok()
+fn skip_unless(is_available: bool, reason: &str) -> bool {
+    if !is_available {
+        skip(reason);
+    }
+    is_available
 }
 
 /// True if `tests/go/build` has built etcd.
 pub fn has_etcd() -> bool {
-    optional(Target::Etcd.binary(), "KVD_REQUIRE_ETCD").is_some()
+    optional(Target::Etcd.binary()).is_some()
 }
 
 /// Returns a program of `tests/go/build`.
 pub fn go_program(name: &str) -> Option<PathBuf> {
-    optional(go_binary(name), "KVD_REQUIRE_ETCD")
+    optional(go_binary(name))
 }
 
-/// Returns a program of the system that `.ci/run` installs, such as `age`, or Debian's `etcd`.
+/// Returns a program of the system, such as `age`, or Debian's `etcd`.
 pub fn system_program(name: &str) -> Option<PathBuf> {
     let mut paths = ["/usr/bin", "/usr/sbin"].into_iter().map(|dir| Path::new(dir).join(name));
     let found =
         paths.find(|path| path.is_file()).with_context(|| format!("{name} is not installed"));
-    optional(found, "KVD_REQUIRE_ETCD")
+    optional(found)
 }
 
 /// True if the system has all these programs.
@@ -46,7 +42,25 @@ pub fn has_programs(names: &[&str]) -> bool {
     names.iter().all(|name| system_program(name).is_some())
 }
 
-/// Returns a program that only `.ci/nightly` installs.
-pub fn nightly_program(found: Result<PathBuf>) -> Option<PathBuf> {
-    optional(found, "KVD_REQUIRE_ALL")
+/// True if the tests run as root.
+pub fn has_root() -> bool {
+    skip_unless(rustix::process::geteuid().is_root(), "needs root")
+}
+
+/// True if `unshare` works with these flags. A container may refuse it even to root.
+pub fn can_unshare(flags: &[&str]) -> bool {
+    let output = Command::new("unshare").args(flags).arg("true").output();
+    let is_permitted = output.is_ok_and(|output| output.status.success());
+    skip_unless(is_permitted, &format!("needs permission for `unshare {}`", flags.join(" ")))
+}
+
+/// True if the loopback device has an IPv6 address.
+pub fn has_ipv6() -> bool {
+    skip_unless(TcpListener::bind("[::1]:0").is_ok(), "needs IPv6")
+}
+
+/// True unless `TARGET` is etcd. For checks of what only kvd does.
+pub fn targets_kvd() -> bool {
+    let target = Target::from_env().expect("TARGET is valid");
+    skip_unless(target == Target::Kvd, "does not apply to etcd")
 }

@@ -190,7 +190,8 @@ mod tests {
     fn the_age_of_a_value_is_computed_from_its_timestamp() {
         let mut value = [0xff; 16];
         assert_eq!(age(&value), None);
+        let before = Instant::now();
         stamp(&mut value);
-        assert!(age(&value).unwrap() < Duration::from_secs(10));
+        assert!(age(&value).unwrap() <= before.elapsed());
     }
 }

@@ -130,13 +130,8 @@ async fn upgrade_member(
 
 /// Transfers leadership to a member, unless it is the leader.
 async fn transfer_leadership(cluster: &Cluster, member: usize) -> Result<()> {
-    let transferred = cluster.wait("it leads", async || {
-        if cluster.leader().await.ok()? != member {
-            cluster.move_leader(member).await.ok()?;
-        }
-        (cluster.leader().await.ok()? == member).then_some(())
-    });
-    transferred.await.map_err(Violation::of).with_context(|| format!("member {}", member + 1))
+    let transferred = cluster.move_leader(member).await;
+    transferred.map_err(Violation::of).with_context(|| format!("member {}", member + 1))
 }
 
 /// Waits for writes that are sent after this call.

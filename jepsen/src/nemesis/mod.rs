@@ -181,7 +181,7 @@ impl Nemesis {
             Fault::Rejoin(member) => return self.begin_rejoin(cluster, member).await,
             // While members are down or cut off, these may be refused or fail.
             Fault::MoveLeader(member) => {
-                return Ok(succeeds_in_time(cluster.move_leader(member)).await);
+                return Ok(succeeds_in_time(cluster.request_leader_transfer(member)).await);
             }
             Fault::Alarm(member) => return Ok(succeeds_in_time(alarm(cluster, member)).await),
             Fault::Maintain(member) => {

@@ -1,5 +1,8 @@
 //! Compares the decoder with the fixtures of the published Go modules, which have each type with all its fields
 //! as protobuf and as JSON. `go run -C lib/kube/schema .` puts these modules into Go's cache.
+#[path = "../../../tests/src/skips.rs"]
+pub mod skips;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -87,13 +90,7 @@ fn check(path: &Path) -> Result<bool, String> {
 #[test]
 fn each_published_fixture_is_decoded_to_its_json_and_survives_an_edit() {
     let Some(folders) = folders() else {
-        assert!(
-            std::env::var_os("KVD_REQUIRE_ALL").is_none(),
-            "the Go modules of Kubernetes are missing"
-        );
-        // The test runner captures `eprintln`.
-        let note = b"SKIPPED: the Go modules of Kubernetes are not in Go's cache\n";
-        return std::io::Write::write_all(&mut std::io::stderr(), note).unwrap();
+        return skips::skip("the Go modules of Kubernetes are not in Go's cache");
     };
     let (mut checked, mut problems) = (0, Vec::new());
     for entry in folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()) {

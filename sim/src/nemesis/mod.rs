@@ -133,7 +133,9 @@ impl<'a> Nemesis<'a> {
                 node.machine.set_wall_clock(Duration::from_secs(wall));
             }
             // Other faults may prevent the transfer.
-            Fault::MoveLeader => drop(timeout(duration, self.cluster.move_leader(member)).await),
+            Fault::MoveLeader => {
+                drop(timeout(duration, self.cluster.request_leader_transfer(member)).await)
+            }
             Fault::Replace { as_learner } => self.replace(member, as_learner, duration).await,
             Fault::LoseData(loss) => self.lose_data(member, loss, duration).await,
             Fault::CopyDisk { reaches_original } => {

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT};
+use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT, targets_kvd};
 use proto::etcdserverpb as pb;
 
 use super::jwt::token_of;
@@ -14,7 +14,7 @@ fn cluster(options: ClusterOptions) -> Cluster {
 }
 
 fn options() -> ClusterOptions {
-    ClusterOptions::new(Target::from_env().unwrap(), 3)
+    ClusterOptions::stable(Target::from_env().unwrap(), 3)
 }
 
 async fn clients(cluster: &Cluster) -> Vec<Client> {
@@ -57,8 +57,7 @@ async fn a_token_is_valid_at_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_keeps_its_token_at_a_member_that_has_not_enabled_auth_yet() {
-    // The time limit of the read grows with the election timeout.
-    let cluster = cluster(options().arg("--election-timeout=4000"));
+    let cluster = cluster(options());
     let leader = cluster.leader().await.unwrap();
     let mut clients = clients(&cluster).await;
     let late = (leader + 1) % 3;
@@ -143,7 +142,7 @@ async fn a_new_member_opens_no_watch_before_it_has_caught_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_restarted_member_opens_no_watch_before_it_has_caught_up() {
-    let mut cluster = cluster(ClusterOptions::new(Target::Kvd, 3));
+    let mut cluster = cluster(ClusterOptions::stable(Target::Kvd, 3));
     let mut client = cluster.client(1).await.unwrap();
     populate(&mut client).await;
     cluster.stop(0).unwrap();
@@ -252,7 +251,7 @@ async fn users_and_roles_are_in_snapshots() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_snapshot_invalidates_earlier_tokens() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         // etcd does not log when it installs a snapshot.
         return;
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use harness::{Client, Node, NodeOptions, Target, has_etcd};
+use harness::{Client, Node, NodeOptions, Target, has_etcd, has_programs};
 use proto::etcdserverpb as pb;
 
 use super::{enable, get, options, populate, put, start};
@@ -76,6 +76,9 @@ async fn populated(options: NodeOptions) -> (Node, Client) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn tokens_of_every_method_are_exchanged_with_etcd() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     if !has_etcd() {
         return;
     }
@@ -103,6 +106,9 @@ async fn check_token(from: &mut Client, to: &Client, method: &str) {
 /// and is invalid after the next change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_signed_token_is_invalid_after_auth_changes() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let keys = keys(dir.path(), RSA);
     let (mut node, mut client) = populated(with_jwt(options(), "RS256", &keys)).await;
@@ -136,6 +142,9 @@ async fn a_signed_token_is_invalid_after_auth_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_expires_and_a_public_key_only_checks() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let keys = keys(dir.path(), RSA);
     let (mut node, mut client) =

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use harness::{Target, has_etcd, script};
+use harness::{Target, has_etcd, random_seed, script};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -139,7 +139,7 @@ fn random_users_get_the_answers_of_etcd() {
     if !has_etcd() {
         return;
     }
-    let seed = rand::random();
+    let seed = random_seed();
     let script = ScriptGenerator(StdRng::seed_from_u64(seed)).script();
     let run =
         |target| script::run_script(&script, target).unwrap_or_else(|error| panic!("{error:#}"));

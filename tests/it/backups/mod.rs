@@ -16,7 +16,7 @@ use harness::{Cluster, ClusterOptions, Members, Target, workspace_binary};
 use serde_json::Value;
 
 fn start(members: usize, directory: &Path, more: &[&str]) -> Cluster {
-    let options = ClusterOptions::new(Target::Kvd, members)
+    let options = ClusterOptions::stable(Target::Kvd, members)
         .arg(format!("--backup-to={}", directory.display()))
         .arg("--backup-every=1s");
     Cluster::start_with(more.iter().fold(options, |all, arg| all.arg(*arg))).unwrap()

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
-use harness::{Members, free_port, go_binary, has_programs, nightly_program};
+use harness::{Members, free_port, go_program, has_programs};
 use tempfile::TempDir;
 
 use super::*;
@@ -147,7 +147,7 @@ impl Drop for S3Server {
 
 impl S3Server {
     fn start() -> Option<S3Server> {
-        let program = nightly_program(go_binary("versitygw"))?;
+        let program = go_program("versitygw")?;
         let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
         fs::create_dir_all(dir.path().join("root/backups")).unwrap();
         let mut command = Command::new(program);

@@ -1,14 +1,13 @@
 //! Requests that are refused before they are appended to the log, at any member.
 
-use harness::Members;
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk};
+use harness::{Members, targets_kvd};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use super::disks::can_slow_disks;
 use super::*;
 
 /// Returns a put inside of nested transactions.
@@ -23,7 +22,7 @@ fn nested(levels: usize) -> TxnRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_too_deeply_nested_transaction_is_refused() {
     let target = Target::from_env().unwrap();
-    if target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut cluster = Cluster::start(target, 1).unwrap_or_else(|error| panic!("{error:#}"));
@@ -53,11 +52,10 @@ async fn abandoned_writes_release_their_memory() {
         let (key, value) = (format!("large/{number}").into(), vec![1; 1 << 20]);
         PutRequest { key, value, ..PutRequest::default() }
     };
-    let target = Target::from_env().unwrap();
-    if target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let mut cluster = start();
+    let mut cluster = start_with(default_timers());
     let member = cluster.leader().await.unwrap();
     let others = [(member + 1) % 3, (member + 2) % 3];
     others.iter().for_each(|other| cluster.kill(*other).unwrap());
@@ -90,10 +88,10 @@ fn log_bytes(cluster: &Cluster, member: usize) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
-    if Target::from_env().unwrap() == Target::Etcd || !can_slow_disks() {
+    if !targets_kvd() || !FaultyDisk::is_possible() {
         return;
     }
-    let cluster = start_stable(three_members());
+    let cluster = start();
     let leader = cluster.leader().await.unwrap();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let first = log_bytes(&cluster, leader);
@@ -123,11 +121,10 @@ async fn the_leader_limits_the_forwarded_writes_that_it_cannot_commit() {
 /// The leader's log has to store every write first, so it refuses those of all members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_full_disk_hands_the_leadership_on() {
-    let target = Target::from_env().unwrap();
-    if target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let mut cluster = start_stable(three_members());
+    let mut cluster = start();
     let full = cluster.leader().await.unwrap();
     put(&cluster, full, "a", "1").await;
     cluster.kill(full).unwrap();
@@ -138,7 +135,7 @@ async fn a_leader_with_a_full_disk_hands_the_leadership_on() {
         || cluster.node(full).log().contains("disk is full or slow; transferring the leadership");
     // The member may win the election after its restart, and then resigns without being asked.
     if cluster.leader().await.unwrap() != full && !has_resigned() {
-        cluster.move_leader(full).await.unwrap();
+        cluster.request_leader_transfer(full).await.unwrap();
     }
     let other = cluster.client((full + 1) % 3).await.unwrap();
     let is_accepted = async || try_put(&mut other.clone(), "b", "1").await.ok();
@@ -157,10 +154,10 @@ async fn a_leader_with_a_full_disk_hands_the_leadership_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn the_leader_ends_the_quota_alarm_of_a_member_that_is_down() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let options = ClusterOptions::new(Target::Kvd, 3).arg("--quota-backend-bytes=1000000");
+    let options = ClusterOptions::stable(Target::Kvd, 3).arg("--quota-backend-bytes=1000000");
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;

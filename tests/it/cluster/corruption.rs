@@ -21,7 +21,7 @@ const AFTER: &str = "this is what one member has..";
 const CHECKSUM_BYTES: usize = 32;
 
 fn options() -> ClusterOptions {
-    ClusterOptions::new(Target::Kvd, 3).arg("--compact-hash-check-time=1s")
+    ClusterOptions::stable(Target::Kvd, 3).arg("--compact-hash-check-time=1s")
 }
 
 /// Starts a cluster in which one stopped member has another value than the others; returns its

@@ -1,21 +1,11 @@
 //! Slow disks, and files that are damaged or deleted while their member is stopped.
 
-use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::process::Command;
 
-use harness::Members;
 use harness::machine_faults::{DiskFault, FaultyDisk};
+use harness::{Members, targets_kvd};
 
 use super::*;
-
-pub(super) fn can_slow_disks() -> bool {
-    let found = Command::new("strace").arg("-V").output().is_ok();
-    if !found {
-        let _ = writeln!(std::io::stderr(), "skipped: there is no strace");
-    }
-    found
-}
 
 fn flip(path: &Path, at: u64) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
@@ -27,7 +17,7 @@ fn flip(path: &Path, at: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_slow_follower_does_not_delay_writes() {
-    if !can_slow_disks() || !FaultyDisk::is_possible() {
+    if !FaultyDisk::is_possible() {
         return;
     }
     let mut test = start_test();
@@ -45,12 +35,11 @@ async fn a_slow_follower_does_not_delay_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
-    let target = Target::from_env().unwrap();
     // etcd's leader does not hand over.
-    if !can_slow_disks() || target == Target::Etcd {
+    if !FaultyDisk::is_possible() || !targets_kvd() {
         return;
     }
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     let slow = test.cluster.leader().await.unwrap();
     // Longer than the other members need for a commit, even on a busy machine.
     let fault = DiskFault::Slow(Duration::from_secs(2));
@@ -78,7 +67,7 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
 #[ignore = "slow"]
 async fn a_member_rebuilds_its_engine_and_snapshots() {
     // etcd has no such files.
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut test = start_test_with(small_log());
@@ -111,7 +100,7 @@ async fn a_member_rebuilds_its_engine_and_snapshots() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_damaged_log_error_explains_the_replacement() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut test = start_test();

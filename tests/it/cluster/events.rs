@@ -5,12 +5,11 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-use super::disks::can_slow_disks;
 use super::*;
 
 /// Starts a cluster without proxies, which would accept connections for stopped members.
 fn start(members: usize) -> Cluster {
-    let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, members) };
+    let options = ClusterOptions { links: false, ..ClusterOptions::stable(Target::Kvd, members) };
     Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"))
 }
 
@@ -105,7 +104,7 @@ async fn membership_and_alarm_changes_are_logged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_disk_is_logged_once_a_minute() {
-    if !can_slow_disks() || !FaultyDisk::is_possible() {
+    if !FaultyDisk::is_possible() {
         return;
     }
     const SLOW: [&str; 2] = ["WARN slow disk", " longest_over_ms="];

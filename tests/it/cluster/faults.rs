@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_acknowledged_writes() {
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 #[ignore = "slow"]
 async fn reads_stay_linearizable_while_a_leader_is_paused() {
     const BOUND_READERS: u64 = 12;
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     let leader = test.cluster.leader().await.unwrap();
     // Calls that arrive during the pause are answered right after it, before the old leader can
     // receive a message from the new one.
@@ -36,11 +36,7 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
     });
     wait_for_writes(&test).await;
     test.client_pool().wait_reads(leader, BOUND_READERS).await.unwrap();
-    let leads = async || match test.cluster.leader().await.ok()? == leader {
-        true => Some(()),
-        false => test.cluster.move_leader(leader).await.err().and(None),
-    };
-    test.cluster.wait("the member is the leader", leads).await.unwrap();
+    test.cluster.move_leader(leader).await.unwrap();
     test.cluster.pause(leader).unwrap();
     let paused = Instant::now();
     let first = wait_for_writes(&test).await;
@@ -57,7 +53,7 @@ async fn reads_stay_linearizable_while_a_leader_is_paused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_network_partition_loses_no_acknowledged_writes() {
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let members = test.cluster.member_indices();
@@ -87,7 +83,7 @@ async fn a_network_partition_loses_no_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn killing_all_members_loses_no_acknowledged_writes() {
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     for last_is_first in [false, true] {
         test.start_clients(paced_clients());
         wait_for_writes(&test).await;
@@ -111,7 +107,7 @@ async fn killing_all_members_loses_no_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_rolling_restart_under_load_delays_writes_only_briefly() {
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();
@@ -154,7 +150,7 @@ async fn a_member_that_lost_its_data_is_replaced() {
 /// lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_writes_are_applied_once_after_a_leader_change() {
-    let mut cluster = start();
+    let mut cluster = start_with(default_timers());
     let leader = cluster.leader().await.unwrap();
     let other = (leader + 1) % 3;
     put(&cluster, other, "before", "").await;

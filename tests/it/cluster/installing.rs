@@ -1,8 +1,8 @@
 //! A member takes part in consensus while it installs a snapshot file, however long that takes.
 
-use harness::Members;
 use harness::http::HttpRequest;
 use harness::machine_faults::{DiskFault, FaultyDisk};
+use harness::{Members, targets_kvd};
 
 use super::*;
 
@@ -18,10 +18,10 @@ fn is_installing(cluster: &Cluster, member: usize) -> bool {
 #[ignore = "slow"]
 async fn a_member_installing_a_snapshot_answers_heartbeats_and_votes() {
     // etcd does not log when it installs a snapshot.
-    if Target::from_env().unwrap() == Target::Etcd || !FaultyDisk::is_possible() {
+    if !targets_kvd() || !FaultyDisk::is_possible() {
         return;
     }
-    let mut test = start_test_with(small_log());
+    let mut test = start_test_with(small_log().arg("--election-timeout=1000"));
     test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let leader = test.cluster.leader().await.unwrap();

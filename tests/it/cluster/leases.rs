@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use harness::Members;
+use harness::{Members, STABLE_ELECTION_TIMEOUT};
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
@@ -61,7 +61,8 @@ async fn time_to_live(cluster: &Cluster, member: usize, id: i64) -> LeaseTimeToL
     cluster.wait("a lease is reported", call).await.unwrap()
 }
 
-/// A client that keeps a lease alive, at any member that responds.
+/// A client that keeps a lease alive, at any member that responds. A busy machine can delay its
+/// requests until the lease expires, so only an expiry within the TTL of a renewal is a failure.
 struct LeaseKeeper {
     stop: Arc<AtomicBool>,
     /// Returns the time at which the last successful keep-alive request was sent.
@@ -69,17 +70,22 @@ struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    fn start(cluster: &Cluster, id: i64) -> Self {
+    /// Grants the lease, and begins to renew it.
+    async fn start(cluster: &Cluster, id: i64) -> Self {
+        let mut renewed = Instant::now();
+        grant(cluster, id, TTL).await;
+
         let endpoints = cluster.endpoints();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let (mut next, mut renewed) = (0, Instant::now());
+            let mut next = 0;
             while !stopped.load(Ordering::Relaxed) {
                 let sent = Instant::now();
                 match keep_alive(&endpoints[next], id).await {
                     Some(0) => {
-                        panic!("lease {id} expired {:?} after a keepalive", renewed.elapsed())
+                        assert_ttl_has_passed(id, renewed);
+                        break;
                     }
                     Some(_) => renewed = sent,
                     None => {}
@@ -93,10 +99,31 @@ impl LeaseKeeper {
         Self { stop, task }
     }
 
+    /// Checks that a member answers renewals and has the key of the lease. Starts over if the lease
+    /// has expired after a whole TTL without a renewal.
+    async fn check(self, cluster: &Cluster, member: usize, id: i64) -> Self {
+        let renew = async || keep_alive(&cluster.endpoint(member), id).await;
+        cluster.wait("a keepalive is answered", renew).await.unwrap();
+
+        let value = get(cluster, member, &format!("lease/{id}")).await;
+        let attached = time_to_live(cluster, member, id).await.keys;
+        if value.as_deref() == Some("v") && attached == [key(id)] {
+            return self;
+        }
+
+        assert_ttl_has_passed(id, self.stop().await);
+        Self::start(cluster, id).await
+    }
+
     async fn stop(self) -> Instant {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap()
     }
+}
+
+fn assert_ttl_has_passed(id: i64, renewed: Instant) {
+    let lived = renewed.elapsed();
+    assert!(lived >= TTL, "lease {id} expired {lived:?} after a keepalive");
 }
 
 /// Waits until the key of a lease is deleted. Returns the time at which this was observed.
@@ -126,7 +153,9 @@ async fn every_member_renews_and_reports_leases() {
         let response = time_to_live(&cluster, member, 6).await;
         assert_eq!((response.granted_ttl, response.keys), (LONG_TTL, vec![key(6)]));
         let least = LONG_TTL - 1 - granted.elapsed().as_secs() as i64;
-        assert!((least..=LONG_TTL + 1).contains(&response.ttl), "{}", response.ttl);
+        // A new leader extends each lease by its election timeout.
+        let most = LONG_TTL + STABLE_ELECTION_TIMEOUT.as_secs() as i64;
+        assert!((least..=most).contains(&response.ttl), "{}", response.ttl);
         let unknown = time_to_live(&cluster, member, 8).await;
         assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0));
     }
@@ -139,16 +168,15 @@ async fn every_member_renews_and_reports_leases() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_renewed_lease_survives_leader_changes() {
-    let mut cluster = start();
-    grant(&cluster, 7, TTL).await;
-    let keeper = LeaseKeeper::start(&cluster, 7);
+    let mut cluster = start_with(default_timers());
+    let mut keeper = LeaseKeeper::start(&cluster, 7).await;
 
     let leader = cluster.leader().await.unwrap();
     cluster.kill(leader).unwrap();
     cluster.leader().await.unwrap();
     tokio::time::sleep(TTL + TTL).await;
     cluster.start_again(leader).unwrap();
-    assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
+    keeper = keeper.check(&cluster, leader, 7).await;
 
     // Pause a leader for longer than the TTL.
     let leader = cluster.leader().await.unwrap();
@@ -157,7 +185,7 @@ async fn a_renewed_lease_survives_leader_changes() {
     cluster.resume(leader).unwrap();
     cluster.leader().await.unwrap();
     tokio::time::sleep(TTL).await;
-    assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
+    keeper = keeper.check(&cluster, leader, 7).await;
 
     // Partition a leader for longer than the TTL. It must neither renew nor revoke the lease.
     let leader = cluster.leader().await.unwrap();
@@ -170,15 +198,14 @@ async fn a_renewed_lease_survives_leader_changes() {
         assert_eq!(keep_alive(&partitioned, 7).await, None);
     }
     cluster.heal();
-    assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
+    keeper = keeper.check(&cluster, leader, 7).await;
 
     for member in cluster.member_indices() {
         cluster.kill(member).unwrap();
     }
     cluster.start_all().unwrap();
     tokio::time::sleep(TTL).await;
-    let response = time_to_live(&cluster, leader, 7).await;
-    assert_eq!(response.keys, [key(7)]);
+    keeper = keeper.check(&cluster, leader, 7).await;
 
     let renewed = keeper.stop().await;
     let expired = wait_key_deleted(&cluster, 7).await;
@@ -212,13 +239,17 @@ async fn observe_expiries(endpoints: Vec<String>, leases: i64) -> BTreeMap<i64, 
 #[ignore = "slow"]
 async fn no_lease_expires_early_during_leader_changes() {
     const LEASES: i64 = 12;
-    let mut cluster = start();
+    let mut cluster = start_with(default_timers());
     let mut leases = Vec::new();
     for id in 1..=LEASES {
         let granted = Instant::now();
-        grant(&cluster, id, TTL).await;
         // Some leases are never renewed.
-        let keeper = (id % 3 != 0).then(|| LeaseKeeper::start(&cluster, id));
+        let keeper = if id % 3 == 0 {
+            grant(&cluster, id, TTL).await;
+            None
+        } else {
+            Some(LeaseKeeper::start(&cluster, id).await)
+        };
         leases.push((id, granted, keeper));
     }
     let endpoints =

@@ -1,6 +1,6 @@
 //! Locks and elections of clients at different members, while the leader of the cluster fails.
 
-use harness::Members;
+use harness::{Members, targets_kvd};
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest, request_op,
 };
@@ -34,7 +34,7 @@ async fn leader_and_followers(cluster: &Cluster) -> (usize, [usize; 2]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_passes_between_clients_of_different_members() {
-    let mut cluster = start();
+    let mut cluster = start_with(default_timers());
     let (leader, [one, other]) = leader_and_followers(&cluster).await;
     for id in [1, 2, 3] {
         grant(&cluster, one, id).await;
@@ -176,7 +176,7 @@ async fn a_client_leaves_the_queue_of_a_lock_at_its_deadline() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_candidate_without_its_key_is_not_elected() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let cluster = start();

@@ -27,7 +27,7 @@ async fn change_alarm(cluster: &Cluster, member: usize, action: AlarmAction, ala
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alarm_applies_to_all_members_and_survives_a_leader_change() {
-    let mut cluster = start();
+    let mut cluster = start_with(default_timers());
     let leader = cluster.leader().await.unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let member_id = cluster.id(others[0]).await.unwrap();
@@ -62,7 +62,7 @@ async fn an_alarm_applies_to_all_members_and_survives_a_leader_change() {
 /// Tests a rule that only kvd has, so it does not run against etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
-    let options = ClusterOptions::new(Target::Kvd, 3).arg("--quota-backend-bytes=1MiB");
+    let options = ClusterOptions::stable(Target::Kvd, 3).arg("--quota-backend-bytes=1MiB");
     let cluster = Cluster::start_with(options).unwrap();
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
@@ -104,7 +104,7 @@ async fn a_quota_alarm_applies_to_all_members_until_there_is_space() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn only_the_leader_compacts_automatically() {
-    let options = ClusterOptions::new(Target::from_env().unwrap(), 3)
+    let options = ClusterOptions::stable(Target::from_env().unwrap(), 3)
         .arg("--auto-compaction-mode=periodic")
         .arg("--auto-compaction-retention=1s");
     let cluster = Cluster::start_with(options).unwrap();
@@ -171,7 +171,7 @@ async fn cluster_version(cluster: &Cluster) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_has_the_version_of_its_oldest_member() {
-    let options = ClusterOptions::new(Target::Kvd, 3).arg("--server-version=3.6.16");
+    let options = ClusterOptions::stable(Target::Kvd, 3).arg("--server-version=3.6.16");
     let mut cluster = Cluster::start_with(options).unwrap();
     for member in cluster.member_indices() {
         let old = async || cluster_version(&cluster).await.filter(|version| version == "3.6.0");

@@ -26,15 +26,12 @@ use std::time::{Duration, Instant};
 use harness::history::check::Summary;
 use harness::history::cluster_test::ClusterTest;
 use harness::history::write_generator::ClientOptions;
-use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT};
+use harness::{Client, Cluster, ClusterOptions, Members, Target, WAIT_TIMEOUT, random_seed};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use tonic::{Request, Status};
 
 /// Default of `--election-timeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// `--election-timeout` of tests that must have no election.
-const STABLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Number of writes that must succeed between two steps of a test.
 const WRITES_PER_STEP: usize = 100;
@@ -45,6 +42,11 @@ fn paced_clients() -> ClientOptions {
 }
 
 fn three_members() -> ClusterOptions {
+    ClusterOptions::stable(Target::from_env().unwrap(), 3)
+}
+
+/// Three members for a test that waits for an election or for a timeout.
+fn default_timers() -> ClusterOptions {
     ClusterOptions::new(Target::from_env().unwrap(), 3)
 }
 
@@ -54,7 +56,7 @@ fn start_test() -> ClusterTest {
 
 fn start_test_with(options: ClusterOptions) -> ClusterTest {
     let cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
-    ClusterTest::new(cluster, rand::random())
+    ClusterTest::new(cluster, random_seed())
 }
 
 /// Waits until [`WRITES_PER_STEP`] writes that are sent after the call are acknowledged. Returns
@@ -81,7 +83,7 @@ async fn check(test: &mut ClusterTest) -> Summary {
 /// Options for snapshots as often as possible, and a log that keeps as little as possible.
 fn small_log() -> ClusterOptions {
     let target = Target::from_env().unwrap();
-    let options = ClusterOptions::new(target, 3);
+    let options = ClusterOptions::stable(target, 3);
     match target {
         Target::Etcd => {
             options.arg("--snapshot-count=100").arg("--experimental-snapshot-catchup-entries=10")
@@ -110,14 +112,11 @@ fn snapshot_index(path: &Path) -> u64 {
 }
 
 fn start() -> Cluster {
-    let target = Target::from_env().unwrap();
-    Cluster::start(target, 3).unwrap_or_else(|error| panic!("{error:#}"))
+    start_with(three_members())
 }
 
-/// Starts a cluster whose leader stays when a busy machine delays its heartbeats by a second or two.
-fn start_stable(options: ClusterOptions) -> Cluster {
-    let timeout = format!("--election-timeout={}", STABLE_ELECTION_TIMEOUT.as_millis());
-    Cluster::start_with(options.arg(timeout)).unwrap_or_else(|error| panic!("{error:#}"))
+fn start_with(options: ClusterOptions) -> Cluster {
+    Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"))
 }
 
 /// Limits a call that may get no answer.

@@ -1,6 +1,6 @@
 //! Network partitions, and damaged messages between members.
 
-use harness::{Members, NetworkFault};
+use harness::{Members, NetworkFault, STABLE_ELECTION_TIMEOUT, targets_kvd};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio_stream::StreamExt;
@@ -24,7 +24,7 @@ async fn every_member_serves_reads_and_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_partitioned_follower_returns_without_an_election() {
-    let cluster = start_stable(three_members());
+    let cluster = start();
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     put(&cluster, leader, "a", "1").await;
@@ -54,7 +54,7 @@ async fn a_partitioned_follower_returns_without_an_election() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_leader_steps_down() {
-    let cluster = start();
+    let cluster = start_with(default_timers());
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
     let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
@@ -75,7 +75,7 @@ async fn a_partitioned_leader_steps_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_leader_that_receives_no_messages_is_replaced() {
-    let cluster = start();
+    let cluster = start_with(default_timers());
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
     let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
@@ -96,7 +96,7 @@ async fn a_leader_that_receives_no_messages_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_cannot_send_messages_is_replaced() {
-    let cluster = start();
+    let cluster = start_with(default_timers());
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
     let others: Vec<usize> = cluster.member_indices().filter(|member| *member != old).collect();
@@ -117,7 +117,7 @@ async fn a_leader_that_cannot_send_messages_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_returns_no_stale_reads() {
     const READERS: usize = 32;
-    let mut cluster = start();
+    let mut cluster = start_with(default_timers());
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "a", "1").await;
     let mut readers = Vec::new();
@@ -160,7 +160,7 @@ fn require_leader<T>(message: T) -> Request<T> {
 #[ignore = "slow"]
 async fn requests_that_require_a_leader_fail_without_one() {
     const NO_LEADER: &str = "etcdserver: no leader";
-    let cluster = start();
+    let cluster = start_with(default_timers());
     let leader = cluster.leader().await.unwrap();
     let member = (leader + 1) % 3;
     put(&cluster, member, "a", "1").await;
@@ -207,7 +207,7 @@ async fn requests_that_require_a_leader_fail_without_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_follower_cut_off_from_the_leader_starts_no_election() {
-    let cluster = start_stable(three_members());
+    let cluster = start();
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     put(&cluster, leader, "a", "1").await;
@@ -233,10 +233,10 @@ async fn a_follower_cut_off_from_the_leader_starts_no_election() {
 async fn damaged_messages_are_rejected() {
     const TIMES: usize = 5;
     // etcd's members rely on TCP's checksum.
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let mut test = start_test();
+    let mut test = start_test_with(default_timers());
     test.start_clients(paced_clients());
     wait_for_writes(&test).await;
     let follower = (test.cluster.leader().await.unwrap() + 1) % 3;
@@ -258,10 +258,10 @@ async fn damaged_messages_are_rejected() {
 #[ignore = "slow"]
 async fn a_connection_with_an_exhausted_window_is_replaced() {
     const WRITES: usize = 30;
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let cluster = start();
+    let cluster = start_with(default_timers());
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     cluster.add_fault_between(follower, leader, NetworkFault::WindowExhaustion);
@@ -282,7 +282,7 @@ async fn a_connection_with_an_exhausted_window_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_follower_on_a_slow_link_gets_a_large_entry() {
-    let cluster = start();
+    let cluster = start_with(default_timers());
     let leader = cluster.leader().await.unwrap();
     let delay = NetworkFault::Delay(Duration::from_millis(200));
     cluster.add_fault_between(leader, (leader + 1) % 3, delay);

@@ -1,8 +1,8 @@
 //! Messages that reach the wrong member, because their address belonged to another cluster or
 //! member before. Also clients of the peer port that are not members.
 
-use harness::Members;
 use harness::http::HttpRequest;
+use harness::{Members, targets_kvd};
 use proto::internal::{LogId, Vote};
 use proto::peer::change_members_request::Change;
 use proto::peer::peer_client::PeerClient;
@@ -62,10 +62,10 @@ async fn errors(channel: &Channel, identity: Identity) -> Vec<Status> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_for_another_member_are_refused() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let cluster = start_stable(three_members());
+    let cluster = start();
     let leader = cluster.leader().await.unwrap();
     put(&cluster, leader, "a", "1").await;
     let term = cluster.term(leader).await.unwrap();
@@ -102,7 +102,7 @@ async fn messages_for_another_member_are_refused() {
 /// The metrics contain members only. A client of the peer port may claim any member ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_count_traffic_of_members_only() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let cluster = start();

@@ -55,9 +55,7 @@ async fn a_member_with_a_higher_priority_leads_again_after_its_return() {
 /// The member still answers while it waits for the client of the watch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_preferred_leader_that_stops_does_not_get_the_leadership_back() {
-    let mut cluster =
-        Cluster::prepare(ClusterOptions::new(Target::Kvd, 3).arg("--election-timeout=4000"))
-            .unwrap();
+    let mut cluster = Cluster::prepare(ClusterOptions::stable(Target::Kvd, 3)).unwrap();
     cluster.node_mut(0).options_mut().args.push("--leader-priority=1".to_owned());
     cluster.start_all().unwrap();
     let leads = async || (cluster.leader().await.ok()? == 0).then_some(());

@@ -8,7 +8,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_with_the_leader_serves_no_read_right_after_a_partition() {
-    let cluster = start_stable(ClusterOptions::new(Target::from_env().unwrap(), 4));
+    let cluster = start_with(ClusterOptions::stable(Target::from_env().unwrap(), 4));
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 4;
     put(&cluster, leader, "a", "1").await;
@@ -32,7 +32,7 @@ async fn a_minority_with_the_leader_serves_no_read_right_after_a_partition() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_voter_with_the_term_of_the_leader_confirms_it() {
     // The test sends the requests of the third voter, which never starts.
-    let options = ClusterOptions::new(Target::Kvd, 3).arg("--election-timeout=4000");
+    let options = ClusterOptions::stable(Target::Kvd, 3);
     let mut cluster = Cluster::prepare(options).unwrap();
     (0..2).try_for_each(|member| cluster.spawn(member)).unwrap();
     let leader = cluster.leader_of(&[0, 1]).await.unwrap();

@@ -2,9 +2,9 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use harness::Members;
 use harness::lag::{self, Absence, LagTest};
 use harness::machine_faults::{DiskFault, FaultyDisk};
+use harness::{Members, targets_kvd};
 use proto::etcdserverpb::{CompactionRequest, SnapshotRequest};
 use proto::internal::{LogId, Vote};
 use proto::peer::peer_client::PeerClient;
@@ -12,7 +12,6 @@ use proto::peer::{Identity, SnapshotHead, SnapshotPiece, snapshot_piece::Piece};
 use tokio_stream::StreamExt as _;
 use tonic::Code;
 
-use super::disks::can_slow_disks;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +47,7 @@ async fn a_follower_that_lacks_purged_entries_gets_a_snapshot() {
 #[ignore = "slow"]
 async fn snapshots_under_load_stop_no_member() {
     // etcd does not log when it installs a snapshot.
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let cluster = Cluster::start_with(lag::options()).unwrap_or_else(|error| panic!("{error:#}"));
@@ -130,7 +129,7 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
     const BOUND: u64 = (KEPT_SEGMENTS + SPARE_SEGMENTS) * SEGMENT_BYTES;
     const { assert!(ROUNDS * ROUND_BYTES > BOUND + 2 * SEGMENT_BYTES) };
     // etcd limits its log by the number of entries, and the number of files.
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     // Proxies would accept connections for a stopped member.
@@ -138,7 +137,7 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
     let options = options.arg("--snapshot-log-bytes=8MiB").arg("--log-retention-bytes=1MiB");
     let mut cluster = Cluster::start_with(options).unwrap_or_else(|error| panic!("{error:#}"));
     for reason in [AbsenceReason::Killed, AbsenceReason::Paused, AbsenceReason::DiskHangs] {
-        if reason == AbsenceReason::DiskHangs && !can_slow_disks() {
+        if reason == AbsenceReason::DiskHangs && !FaultyDisk::is_possible() {
             continue;
         }
         let leader = cluster.leader().await.unwrap();
@@ -193,7 +192,7 @@ async fn logs_are_purged_while_a_member_is_unavailable() {
 /// would never purge its log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_purged_despite_frequent_restarts() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     // More than one run of the member writes, and less than two.
@@ -234,10 +233,10 @@ fn open_files(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
 async fn an_interrupted_snapshot_transfer_is_completed() {
     const KEYS: usize = 32;
     const VALUE_BYTES: usize = 256 << 10;
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let mut cluster = start_stable(small_log());
+    let mut cluster = start_with(small_log());
     for is_killed in [false, true] {
         let leader = cluster.leader().await.unwrap();
         let (absent, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -289,7 +288,7 @@ async fn first_pieces(cluster: &Cluster, member: usize, bytes: u64) -> Vec<Snaps
 /// refuses it at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_larger_than_the_free_space_is_refused() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let cluster = Cluster::start(Target::Kvd, 3).unwrap_or_else(|error| panic!("{error:#}"));
@@ -310,10 +309,10 @@ async fn a_snapshot_larger_than_the_free_space_is_refused() {
 /// The leader sends a file again if the answer was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_of_applied_entries_is_confirmed_without_being_stored() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
-    let cluster = start_stable(three_members());
+    let cluster = start();
     let leader = cluster.leader().await.unwrap();
     let follower = (leader + 1) % 3;
     put(&cluster, follower, "a", "1").await;
@@ -343,7 +342,7 @@ async fn a_snapshot_of_applied_entries_is_confirmed_without_being_stored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_stalled_snapshot_transfer_times_out() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let cluster = Cluster::start(Target::Kvd, 1).unwrap_or_else(|error| panic!("{error:#}"));
@@ -383,7 +382,7 @@ fn damage(cluster: &Cluster, member: usize) {
 #[ignore = "slow"]
 async fn a_damaged_snapshot_is_replaced_by_its_sender() {
     const REPLACED: &str = "a snapshot file was damaged; it was replaced by a new one";
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut cluster = Cluster::start_with(small_log()).unwrap_or_else(|error| panic!("{error:#}"));
@@ -432,7 +431,7 @@ async fn a_damaged_snapshot_is_replaced_by_its_sender() {
 #[ignore = "slow"]
 async fn a_lost_snapshot_from_the_leader_is_replaced_at_the_start() {
     const LOST: &str = "the snapshot file that the log continues is damaged or missing";
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let mut cluster = Cluster::start_with(small_log()).unwrap_or_else(|error| panic!("{error:#}"));

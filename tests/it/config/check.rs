@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::certs::{CertificateAuthority, CertificateOptions, CertificatePaths};
-use harness::{Node, Target};
+use harness::{Node, Target, has_programs};
 
 use super::{kvd, remove_variables, text};
 
@@ -260,6 +260,9 @@ fn backups_that_would_fail_or_be_unencrypted_are_named() {
 
 #[test]
 fn a_trusted_ca_that_accepts_no_client_is_named() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let for_servers = "req -x509 -newkey ed25519 -nodes -subj /CN=web -keyout web.key -out web.pem \
                        -addext extendedKeyUsage=serverAuth";

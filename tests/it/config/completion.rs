@@ -2,16 +2,15 @@
 
 use std::process::Command;
 
+use harness::system_program;
+
 use super::{kvd, text};
 
 /// Runs commands in a shell after its completion script. Returns `None` if the shell is missing.
 fn run(shell: &str, before: &str, commands: &str) -> Option<String> {
     let script = text(&kvd(&["completion", shell], &[]).stdout);
     let script = format!("{before}\n{script}\n{commands}");
-    let Ok(output) = Command::new(shell).args(["-c", &script]).output() else {
-        assert!(std::env::var_os("CI").is_none(), "there is no {shell}");
-        return None;
-    };
+    let output = Command::new(system_program(shell)?).args(["-c", &script]).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{commands}: {output:?}");
     Some(text(&output.stdout))
 }

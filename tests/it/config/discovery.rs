@@ -4,7 +4,9 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
-use harness::{Client, Node, NodeOptions, Target, free_port};
+use harness::{
+    Client, Node, NodeOptions, Target, WAIT_TIMEOUT, can_unshare, free_port, has_root, skip,
+};
 use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
 use simple_dns::rdata::{A, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, QTYPE, RCODE, ResourceRecord, TYPE};
@@ -21,11 +23,16 @@ impl DnsServer {
     /// Starts a server with SRV records: a name and the ports of its targets. Returns None without
     /// the rights for its port and for mounts.
     fn start(records: Vec<(&'static str, Vec<u16>)>) -> Option<Self> {
-        let is_root = rustix::process::geteuid().is_root();
+        if !has_root() || !can_unshare(&["--mount"]) {
+            return None;
+        }
+
         let low = free_port().to_be_bytes();
         // Resolvers ask port 53 only, so that each server needs its own address.
         let address = Ipv4Addr::new(127, 53, low[0], low[1]);
-        let socket = UdpSocket::bind((address, 53)).ok().filter(|_| is_root)?;
+        let socket = UdpSocket::bind((address, 53))
+            .inspect_err(|error| skip(&format!("cannot listen on port 53: {error}")))
+            .ok()?;
         std::thread::spawn(move || {
             let mut query = [0; 512];
             while let Ok((length, client)) = socket.recv_from(&mut query) {
@@ -92,7 +99,7 @@ fn start_together(all: Vec<NodeOptions>) -> Vec<Node> {
 /// their names.
 async fn members(node: &Node) -> (u64, Vec<(u64, String, Vec<String>)>) {
     let mut client = Client::connect(&node.endpoint()).await.unwrap();
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let request = MemberListRequest { linearizable: true };
         let list = client.cluster.member_list(request).await.unwrap().into_inner();
@@ -167,7 +174,7 @@ fn missing_records_are_named() {
     let options = member(Target::Kvd, "n1", free_port()).arg("--discovery-srv=example.com");
     let mut node = Node::prepare(NodeOptions { wrapper: dns.wrapper(), ..options }).unwrap();
     node.spawn().unwrap();
-    assert_eq!(node.wait_exit(Duration::from_secs(10)).unwrap().code(), Some(1));
+    assert_eq!(node.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(1));
     let log = node.log();
     for part in [
         "--discovery-srv: error querying DNS SRV records for _etcd-server-ssl lookup",
@@ -224,7 +231,7 @@ async fn members_find_each_other_with_the_discovery_service() {
         if target == Target::Kvd {
             let mut late = Node::prepare(options("n3", free_port())).unwrap();
             late.spawn().unwrap();
-            assert_eq!(late.wait_exit(Duration::from_secs(10)).unwrap().code(), Some(1));
+            assert_eq!(late.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(1));
             let expected = "failed to join discovery cluster (discovery: cluster is full; ";
             assert!(late.log().contains(expected), "{}", late.log());
         }
@@ -255,7 +262,7 @@ async fn kvd_and_etcd_can_share_a_discovery_list() {
         .map(|node| format!("{}={}", node.options().name, node.advertised_peer_url()))
         .collect();
     let either = [pairs.join(","), [pairs[1].as_str(), pairs[0].as_str()].join(",")];
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !nodes.iter().all(|node| either.iter().any(|list| node.log().contains(list))) {
         let logs: Vec<String> = nodes.iter().map(Node::log_tail).collect();
         assert!(Instant::now() < deadline, "{}", logs.join("\n---\n"));
@@ -271,7 +278,7 @@ async fn a_list_without_a_size_is_refused() {
         .arg("--discovery-token=token");
     let mut node = Node::prepare(options).unwrap();
     node.spawn().unwrap();
-    assert_eq!(node.wait_exit(Duration::from_secs(10)).unwrap().code(), Some(1));
+    assert_eq!(node.wait_exit(WAIT_TIMEOUT).unwrap().code(), Some(1));
     let expected = "--discovery-endpoints: failed to join discovery cluster (discovery: size key not \
                found; write the number of members: etcdctl put \
                /_etcd/registry/token/_config/size 3)";

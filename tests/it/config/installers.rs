@@ -4,16 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
 use harness::http::HttpRequest;
-use harness::{Target, free_port, go_program};
+use harness::{Target, WAIT_TIMEOUT, free_port, go_program};
 
 use super::{kvctl, kvd, remove_variables, text};
 
-const READY_WITHIN: Duration = Duration::from_secs(30);
-const STOP_WITHIN: Duration = Duration::from_secs(20);
 /// Address of the node, in addition to 127.0.0.1.
 const NODE: &str = "127.0.0.2";
 
@@ -128,7 +126,7 @@ impl Member {
 
     /// Waits until the readiness probe of the installer succeeds.
     fn wait_ready(&self) {
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !self.get("/readyz").is_ok_and(|(status, _)| status == 200) {
             assert!(Instant::now() < deadline, "{}", fs::read_to_string(&self.log).unwrap());
             std::thread::yield_now();
@@ -138,9 +136,9 @@ impl Member {
     fn stop(mut self) {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        let deadline = Instant::now() + STOP_WITHIN;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "no end within {STOP_WITHIN:?}");
+            assert!(Instant::now() < deadline, "no end within {WAIT_TIMEOUT:?}");
             std::thread::yield_now();
         }
     }

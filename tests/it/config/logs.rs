@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use harness::{Node, NodeOptions, Target};
+use harness::{Node, NodeOptions, Target, WAIT_TIMEOUT, can_unshare, has_root, skip};
 
 use super::{kvd, text};
 
@@ -19,7 +19,7 @@ fn rotated(target: Target, dir: &Path) -> Vec<String> {
         .arg("--enable-log-rotation")
         .arg(r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 1, "compress": true}"#);
     let node = Node::start(options).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let names = || {
         let names = fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name());
         let mut names: Vec<String> = names
@@ -56,7 +56,7 @@ fn journal_entry(target: Target) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("socket");
     let journal = UnixDatagram::bind(&path).unwrap();
-    journal.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    journal.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let script = format!(
         "mount -t tmpfs tmpfs /run && mkdir -p /run/systemd/journal && \
          ln -s {} /run/systemd/journal/socket && exec \"$0\" \"$@\"",
@@ -84,7 +84,7 @@ fn journal_entry(target: Target) -> Vec<String> {
 
 #[test]
 fn the_journal_gets_the_fields_of_etcd() {
-    if !rustix::process::geteuid().is_root() {
+    if !has_root() || !can_unshare(&["--mount"]) {
         return;
     }
     for target in Target::both() {
@@ -95,7 +95,7 @@ fn the_journal_gets_the_fields_of_etcd() {
 #[test]
 fn a_missing_journal_is_an_error() {
     if Path::new("/run/systemd/journal/socket").exists() {
-        return;
+        return skip("needs a machine without a journal");
     }
     let output = kvd(&["--log-outputs=systemd/journal"], &[]);
     assert_eq!(output.status.code(), Some(1));

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
-use harness::{Client, Node, NodeOptions, Target, free_port, has_etcd};
+use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT, free_port, has_etcd};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -97,7 +96,7 @@ async fn spans(target: Target, client_port: u16) -> Vec<String> {
     }
     let mut found = Vec::new();
     while found.len() < 2 {
-        let next = tokio::time::timeout(Duration::from_secs(20), received.recv()).await;
+        let next = tokio::time::timeout(WAIT_TIMEOUT, received.recv()).await;
         for group in next.expect("spans arrive").unwrap().resource_spans {
             let resource = group.resource.unwrap_or_default().attributes;
             let spans = group.scope_spans.iter().flat_map(|scope| &scope.spans);

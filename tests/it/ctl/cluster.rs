@@ -2,11 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::Duration;
 
 use harness::{
-    Cluster, ClusterOptions, Members as _, Node, NodeOptions, Target, free_port, go_program,
-    workspace_binary,
+    Cluster, ClusterOptions, Members as _, Node, NodeOptions, Target, WAIT_TIMEOUT, free_port,
+    go_program, workspace_binary,
 };
 use rustix::process::Signal;
 
@@ -25,8 +24,13 @@ impl Members {
         Self::start_with(|_| {})
     }
 
+    /// For a test that waits for an election or for a timeout.
+    fn with_default_timers() -> Self {
+        Self::start_with(|options| *options = ClusterOptions::new(options.target, options.members))
+    }
+
     fn start_with(change: impl FnOnce(&mut ClusterOptions)) -> Self {
-        let mut options = ClusterOptions::new(Target::from_env().unwrap(), 3);
+        let mut options = ClusterOptions::stable(Target::from_env().unwrap(), 3);
         change(&mut options);
         let cluster = Cluster::start_with(options);
         let cluster = cluster.unwrap_or_else(|error| panic!("{error:#}"));
@@ -204,7 +208,7 @@ async fn a_learner_joins_and_becomes_a_voter() {
     if options.target == Target::Kvd {
         let mut node = Node::prepare(options.clone()).unwrap();
         node.spawn().unwrap();
-        node.wait_exit(Duration::from_secs(10)).unwrap();
+        node.wait_exit(WAIT_TIMEOUT).unwrap();
         let expected = "kvd: --initial-cluster-state=existing is missing: ";
         assert!(node.log().lines().last().unwrap().starts_with(expected), "{}", node.log());
     }
@@ -238,7 +242,7 @@ async fn wait_for(members: &Members, endpoints: &str, line: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn the_best_endpoint_is_used() {
-    let mut members = Members::start();
+    let mut members = Members::with_default_timers();
     let leader = members.cluster.leader().await.unwrap();
     let first = (leader + 1) % 3;
     let all = members.endpoints_of(&[first, leader, (leader + 2) % 3]);
@@ -266,7 +270,7 @@ async fn the_best_endpoint_is_used() {
 /// A watch changes to another member when its member has lost the leader, and misses no event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_continues_at_another_member() {
-    let members = Members::start();
+    let members = Members::with_default_timers();
     let leader = members.cluster.leader().await.unwrap();
     let (first, other) = ((leader + 1) % 3, (leader + 2) % 3);
     members.succeed(&members.endpoints_of(&[first]), "ctl put a 1");
@@ -306,7 +310,7 @@ async fn an_unsent_write_is_sent_to_another_member() {
 /// If no endpoint works, the error describes each of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_failed_endpoints_are_named() {
-    let mut members = Members::start();
+    let mut members = Members::with_default_timers();
     let all = members.endpoints_of(&[0, 1, 2]);
     let [a, b, c] = [0, 1, 2].map(|member| members.endpoints_of(&[member]));
     members.cluster.kill(1).unwrap();

@@ -6,9 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use harness::{Node, NodeOptions, Target, workspace_binary};
+use harness::{Node, NodeOptions, Target, WAIT_TIMEOUT, workspace_binary};
 
 use super::{Session, run};
 
@@ -132,8 +132,6 @@ impl Drop for Mirror {
         let _ = self.0.wait();
     }
 }
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until a server has exactly these keys and values.
 fn wait_for_keys(kvctl: &Path, endpoint: &str, expected: &str) {

@@ -339,7 +339,7 @@ fn a_missing_user_is_explained() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_only_this_machine_cannot_reach_are_not_called_down() {
     for target in Target::both() {
-        let mut options = ClusterOptions::new(target, 3);
+        let mut options = ClusterOptions::stable(target, 3);
         options.args.push(format!("--advertise-client-urls=http://127.0.0.1:{}", free_port()));
         let cluster = Cluster::start_with(options).unwrap();
         cluster.wait_converged().await.unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
-use harness::{Node, NodeOptions, Target, free_port, workspace_binary};
+use harness::{Node, NodeOptions, Target, can_unshare, free_port, workspace_binary};
 
 use super::own_key_commands::{start, text};
 
@@ -152,7 +152,7 @@ fn on_node(etc: &Path, args: &[&str]) -> Option<Output> {
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.output()
     };
-    if !unshare(&["true"]).is_ok_and(|output| output.status.success()) {
+    if !can_unshare(&["--map-root-user", "--mount"]) {
         return None;
     }
     let (etc, kvctl) = (etc.to_str().unwrap(), workspace_binary("kvctl").unwrap());
@@ -216,7 +216,6 @@ fn the_etcd_of_a_kubernetes_node_is_found() {
             put(&format!("pki/{name}"), fs::read(from).unwrap());
         }
         let Some(output) = on_node(etc.path(), &["put", "where", file]) else {
-            eprintln!("skipped: this user may not have a mount namespace");
             return;
         };
         assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{file}: {output:?}");

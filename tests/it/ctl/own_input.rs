@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use harness::{Node, NodeOptions, Target, free_port, workspace_binary};
+use harness::{Node, NodeOptions, Target, free_port, has_ipv6, workspace_binary};
 
 use super::Session;
 use crate::utl::{kvutl, run};
@@ -118,6 +118,9 @@ fn a_snapshot_can_be_written_to_a_pipe() {
 /// Link-local addresses need a zone. The test uses a zone that also works for the loopback device.
 #[test]
 fn an_endpoint_may_have_a_zone_and_a_scheme_in_capitals() {
+    if !has_ipv6() {
+        return;
+    }
     let mut options = NodeOptions::new(Target::from_env().unwrap());
     let (port, other) = (free_port(), options.client_port);
     options =

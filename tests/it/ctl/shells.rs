@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use harness::{Target, skip, workspace_binary};
+use harness::{Target, has_programs, workspace_binary};
 
 use super::Session;
 
@@ -24,14 +24,6 @@ fn start_with_keys() -> (Session, String) {
 
 fn dir_of(program: &Path) -> PathBuf {
     program.parent().unwrap().to_owned()
-}
-
-/// Returns true if the program is installed. In CI all of them must be.
-fn is_installed(program: &str) -> bool {
-    let found = Command::new("sh").arg("-c").arg(format!("command -v {program}")).output().unwrap();
-    let is_required = std::env::var_os("CI").is_some();
-    assert!(found.status.success() || !is_required, "there is no {program}");
-    found.status.success()
 }
 
 fn shell(program: &str, session: &Session, path: &str, script: &str) -> String {
@@ -117,8 +109,7 @@ fn completion_supports_the_name_etcdctl() {
 
 #[test]
 fn fish_has_the_same_completions() {
-    if !is_installed("fish") {
-        skip("there is no fish");
+    if !has_programs(&["fish"]) {
         return;
     }
     let (session, path) = start_with_keys();
@@ -139,8 +130,7 @@ fn fish_has_the_same_completions() {
 #[test]
 #[ignore = "slow"]
 fn zsh_has_the_same_completions() {
-    if !is_installed("zsh") {
-        skip("there is no zsh");
+    if !has_programs(&["zsh"]) {
         return;
     }
     let (session, path) = start_with_keys();
@@ -195,8 +185,7 @@ fn manual_pages_are_well_formed() {
     {
         assert!(names.contains(&name), "no {name} in {names:?}");
     }
-    if !is_installed("groff") {
-        skip("there is no groff");
+    if !has_programs(&["groff"]) {
         return;
     }
     for file in &files {

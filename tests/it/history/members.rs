@@ -117,7 +117,7 @@ async fn the_time_of_a_wrong_clock_is_marked_on_all_members_and_passed_over() {
         return skip("libfaketime is not installed");
     };
     clock.set("-50y").unwrap();
-    let mut cluster = Cluster::prepare(ClusterOptions::new(Target::Kvd, 3)).unwrap();
+    let mut cluster = Cluster::prepare(ClusterOptions::stable(Target::Kvd, 3)).unwrap();
     cluster.node_mut(2).options_mut().env.extend(clock.env());
     cluster.start_all().unwrap();
     cluster.leader().await.unwrap();

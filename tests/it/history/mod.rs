@@ -71,7 +71,7 @@ pub(crate) fn changes(endpoint: &str, options: &str) -> Vec<Value> {
 }
 
 fn start(members: usize, flags: &[&str]) -> Cluster {
-    let options = ClusterOptions::new(Target::Kvd, members);
+    let options = ClusterOptions::stable(Target::Kvd, members);
     Cluster::start_with(flags.iter().fold(options, |all, flag| all.arg(*flag))).unwrap()
 }
 

@@ -93,7 +93,7 @@ fn a_new_cluster_begins_with_a_backup_and_a_removed_member_stays_away() {
 
 #[test]
 fn a_member_takes_its_renewed_ca_and_founds_no_cluster_after_it_has_run() {
-    if !harness::has_programs(&["openssl"]) {
+    if !has_programs(&["openssl"]) {
         return;
     }
     let Machines { work_dir, addresses: [address, ..] } = Machines::new();

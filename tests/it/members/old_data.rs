@@ -8,7 +8,9 @@ use std::time::Duration;
 use harness::{Cluster, EXIT_PERMANENT, Members};
 use tempfile::TempDir;
 
-use super::{STOPS_WITHIN, cluster, get, put, wait_for, wait_for_exit};
+use super::{
+    WAIT_TIMEOUT, cluster, cluster_with_default_timers, get, put, wait_for, wait_for_exit,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -68,7 +70,7 @@ async fn a_follower_that_lost_acknowledged_entries_is_replaced() {
 
 #[tokio::test]
 async fn a_member_with_entries_lost_by_the_others_serves_no_reads() {
-    let mut cluster = cluster(3);
+    let mut cluster = cluster_with_default_timers();
     put(&cluster, 0, "old").await;
     cluster.wait_converged().await.unwrap();
     let [intact, one, two] = leader_first(&cluster).await;
@@ -141,7 +143,7 @@ async fn either_a_member_or_its_copy_stops() {
     cluster.start_again(copy).unwrap();
     cluster.spawn(original).unwrap();
     let mut stopped = None;
-    for _ in 0..STOPS_WITHIN.as_millis() / POLL_INTERVAL.as_millis() {
+    for _ in 0..WAIT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         let ended = |member: &usize| cluster.node_mut(*member).try_wait().unwrap().is_some();
         stopped = [original, copy].into_iter().find(ended);
         if stopped.is_some() {

@@ -32,7 +32,7 @@ async fn saved(path: &Path) -> (Node, Client, i64) {
 async fn three_members_restored_one_by_one_are_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (_node, _, last) = saved(&dir.path().join("saved.db")).await;
-    let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, 3) };
+    let options = ClusterOptions { links: false, ..ClusterOptions::stable(Target::Kvd, 3) };
     let mut cluster = Cluster::prepare(options).unwrap();
     for place in 0..3 {
         let node = cluster.node(place);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use harness::http::HttpRequest;
-use harness::{ClusterOptions, EXIT_PERMANENT, Members, system_program};
+use harness::{ClusterOptions, EXIT_PERMANENT, Members, random_seed, system_program};
 use rand::prelude::*;
 
 use super::takeover::roll_back;
@@ -56,7 +56,7 @@ async fn keep_writing(endpoint: String, acknowledged: Acknowledged) {
 
 /// Ends the members of etcd in random order, and then kills those of kvd at random moments.
 async fn switch_with_kills(cluster: &mut Cluster) {
-    let mut rng = StdRng::seed_from_u64(rand::random());
+    let mut rng = StdRng::seed_from_u64(random_seed());
     let mut order: Vec<usize> = cluster.member_indices().collect();
     order.shuffle(&mut rng);
     for member in order.clone() {
@@ -173,7 +173,7 @@ async fn until_all_members_have_come_etcd_can_go_on() {
     if !has_etcd() {
         return;
     }
-    let mut cluster = Cluster::start(Target::Etcd, 3).unwrap();
+    let mut cluster = Cluster::start_with(ClusterOptions::new(Target::Etcd, 3)).unwrap();
     cluster.leader().await.unwrap();
     cluster.client(0).await.unwrap().kv.put(put("key", "value", 0)).await.unwrap();
     cluster.kill(2).unwrap();
@@ -203,7 +203,7 @@ async fn a_learner_may_come_late_and_no_member_may_come_twice() {
     if !has_etcd() {
         return;
     }
-    let mut cluster = Cluster::start(Target::Etcd, 3).unwrap();
+    let mut cluster = Cluster::start_with(ClusterOptions::new(Target::Etcd, 3)).unwrap();
     cluster.leader().await.unwrap();
     let learner = cluster.add_and_start(0, true).await.unwrap();
     cluster.client(0).await.unwrap().kv.put(put("key", "value", 0)).await.unwrap();
@@ -244,7 +244,7 @@ async fn a_migration_keeps_the_term_and_warns_of_what_may_go_wrong() {
     if !has_etcd() {
         return;
     }
-    let cluster = Cluster::start(Target::Etcd, 3).unwrap();
+    let cluster = Cluster::start_with(ClusterOptions::new(Target::Etcd, 3)).unwrap();
     for member in [0, 1, 2] {
         cluster.move_leader(member).await.unwrap();
     }

@@ -136,7 +136,7 @@ fn ghsa_3wh4_j44w_pg92_revocation_lists_apply_to_all_listeners() {
 /// etcd has this option in its configuration file only.
 #[test]
 fn client_certificates_can_be_restricted_to_common_names() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let server = TlsServer::start(|ca, _| {
@@ -219,6 +219,9 @@ fn issued_by_trusted(server: &TlsServer, curve: &str, hash: &str, is_ca: bool) -
 
 #[test]
 fn an_authority_may_sign_with_any_hash_and_other_certificates_with_none() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let server = TlsServer::start(|ca, dir| {
         let trusted = dir.join("trusted.pem");
         std::fs::copy(&ca.cert, &trusted).unwrap();
@@ -249,6 +252,9 @@ fn trust(server: &TlsServer, more: &Path) {
 #[test]
 #[ignore = "slow"]
 fn clients_can_present_ca_and_version_1_certificates() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let mut server = TlsServer::start(|ca, dir| {
         let trusted = dir.join("trusted.pem");
         std::fs::copy(&ca.cert, &trusted).unwrap();
@@ -347,7 +353,7 @@ fn a_failed_handshake_affects_no_other_connection() {
 #[test]
 fn sessions_with_client_certificates_are_not_resumed() {
     let server = TlsServer::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
-    if !server.is_kvd() {
+    if !targets_kvd() {
         return;
     }
     let good = server.ca.issue("good", &client_for("good")).unwrap();

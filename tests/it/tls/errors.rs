@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use harness::WAIT_TIMEOUT;
 use harness::certs::{CertificateAuthority, CertificateOptions};
 use harness::http::HttpRequest;
 
@@ -60,7 +61,7 @@ fn an_unexpected_server_is_reported() {
     server.wait_for_log("it uses plain text, but TLS is required");
     fails(&server, &plain.replace("http", "https"), &[&cacert], &["http://"]);
     // etcd distinguishes HTTP/1 and HTTP/2 before it detects TLS.
-    if !server.is_kvd() {
+    if !targets_kvd() {
         return;
     }
     let mut response = HttpRequest::get(&address, "/health").send().unwrap();
@@ -112,7 +113,7 @@ fn a_server_certificate_for_another_host_is_reported() {
 fn a_refused_client_gets_the_reason() {
     let server = TlsServer::start(|ca, _| vec![format!("--trusted-ca-file={}", ca.cert.display())]);
     // etcd closes the connection before its error arrives.
-    if !server.is_kvd() {
+    if !targets_kvd() {
         return;
     }
     let secure = format!("https://{}", server.address());
@@ -146,7 +147,7 @@ fn refusal(cert: &Path, key: &Path) -> String {
         vec![format!("--cert-file={}", cert.display()), format!("--key-file={}", key.display())];
     let mut node = Node::prepare(options).unwrap();
     node.spawn().unwrap();
-    let status = node.wait_exit(Duration::from_secs(10)).unwrap();
+    let status = node.wait_exit(WAIT_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(1), "{}", node.log());
     assert!(!node.data_dir().exists(), "the data directory was left alone");
     node.log()
@@ -173,6 +174,9 @@ fn unusable_certificate_files_are_reported() {
 #[test]
 #[ignore = "slow"]
 fn a_server_certificate_of_version_1_is_reported() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let server = TlsServer::start(|_, _| Vec::new());
     let old = clients::of_version_1(&server, "old");
     let mut options = NodeOptions::new(Target::from_env().unwrap());
@@ -201,6 +205,9 @@ fn a_server_certificate_of_version_1_is_reported() {
 /// kvd and kvctl report this before they connect.
 #[test]
 fn unsupported_keys_are_reported() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let server = TlsServer::start(|_, _| Vec::new());
     let dir = server.dir.path();
     let made = |name: &str, kind: &[&str]| {

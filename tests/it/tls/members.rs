@@ -113,7 +113,7 @@ async fn a_member_with_an_invalid_common_name_is_refused() {
     });
     wait_ready(&mut nodes[..2]);
     check_replication(&nodes[..2], "a").await;
-    if nodes[0].options().target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let words = "its certificate's common name \"intruder\" is not among the allowed ones";
@@ -158,7 +158,7 @@ async fn a_member_must_connect_from_an_address_in_its_certificate() {
     drop(nodes);
     let mut nodes = spawn_members(flags(false));
     wait_ready(&mut nodes[..2]);
-    if nodes[0].options().target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     wait_for_line(&nodes[..2], &["its certificate is for 192.0.2.7, and it calls from 127.0.0.1"]);
@@ -189,7 +189,7 @@ async fn a_member_logs_that_its_certificate_is_refused() {
 
 /// Waits until a member has logged a line with all these words.
 fn wait_for_line(nodes: &[Node], words: &[&str]) {
-    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let is_logged =
         |node: &Node| node.log().lines().any(|line| words.iter().all(|words| line.contains(words)));
     while !nodes.iter().any(is_logged) {

@@ -11,18 +11,18 @@ mod users;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::certs::{CertificateAuthority, CertificateOptions, CertificatePaths};
 use harness::http::HttpRequest;
-use harness::{Node, NodeOptions, Target, free_port, go_program, workspace_binary};
+use harness::{
+    Node, NodeOptions, Target, WAIT_TIMEOUT, free_port, go_program, has_programs, targets_kvd,
+    workspace_binary,
+};
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SupportedProtocolVersion};
-
-/// Time limit for a changed file to take effect.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server with a TLS listener in addition to the plain one, and its certificate authority.
 struct TlsServer {
@@ -87,7 +87,7 @@ impl TlsServer {
 
     /// Puts a key over TLS with these arguments, and retries until it succeeds.
     fn wait_for_put(&self, args: &[&str]) {
-        let deadline = Instant::now() + RELOAD_TIMEOUT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let (ok, output) = self.kvctl(&[&["put", "k", "v"], args].concat());
             if ok {
@@ -103,7 +103,7 @@ impl TlsServer {
 
     /// Waits until kvd's log has a line with these words.
     fn wait_for_log(&self, words: &str) {
-        let deadline = Instant::now() + RELOAD_TIMEOUT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.is_kvd() && !self.node.log().contains(words) {
             assert!(Instant::now() < deadline, "no {words:?} in\n{}", self.node.log_tail());
             std::thread::yield_now();
@@ -312,7 +312,7 @@ fn changed_certificate_files_are_reloaded() {
     server.wait_for_put(&[&cacert, &cert, &key]);
 
     // etcd reads the authorities at its start only.
-    if !server.is_kvd() {
+    if !targets_kvd() {
         return;
     }
     let new = next.issue("new", &client_for("new")).unwrap();
@@ -331,6 +331,9 @@ fn changed_certificate_files_are_reloaded() {
 /// The certificates that etcd creates use this curve. Servers and clients may present them.
 #[test]
 fn keys_can_use_the_curve_p_521() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let files = |dir: &Path| ["curve.pem", "curve-key.pem"].map(|name| dir.join(name));
     let server = TlsServer::start(|_, dir| {
         let [cert, key] = files(dir);
@@ -356,7 +359,7 @@ fn keys_can_use_the_curve_p_521() {
 /// PowerShell writes UTF-16, and other programs on Windows write a byte order mark.
 #[test]
 fn certificate_files_can_be_encoded_in_utf_16() {
-    if Target::from_env().unwrap() == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     let saved = |path: &Path, is_utf_16: bool| {
@@ -435,7 +438,7 @@ fn auto_tls_generates_a_certificate() {
         status_and_text(&output)
     };
     // etcd's certificate uses the curve P-521, which has a separate test.
-    if node.options().target == Target::Etcd {
+    if !targets_kvd() {
         return;
     }
     assert_eq!(put(), (true, "OK\n".to_owned()));

@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use harness::machine_faults::FaultyDisk;
-use harness::{Client, EXIT_PERMANENT, Node, Target, workspace_binary};
+use harness::{Client, EXIT_PERMANENT, Node, Target, WAIT_TIMEOUT, has_root, workspace_binary};
 use proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest};
 
 use super::{Member, contents, flip, stdout_of, succeeds};
@@ -123,7 +122,7 @@ async fn an_unreadable_snapshot_file_is_set_aside() {
 
 #[tokio::test]
 async fn files_that_root_creates_belong_to_the_owner_of_the_directory() {
-    if !rustix::process::geteuid().is_root() {
+    if !has_root() {
         return;
     }
     let mut member = Member::start().await;
@@ -183,7 +182,7 @@ async fn a_damaged_log_is_truncated_only_with_yes() {
     flip_log(&member.node, &[b'c'; 60]);
     let before = contents(Path::new(&dir));
     member.node.spawn().unwrap();
-    let status = member.node.wait_exit(Duration::from_secs(10)).unwrap();
+    let status = member.node.wait_exit(WAIT_TIMEOUT).unwrap();
     let said = member.node.log();
     assert_eq!(status.code(), Some(EXIT_PERMANENT), "{said}");
     // The command has a line of its own, so that it can be copied.

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, Member, MemberAddRequest, MemberListRequest,
     MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
@@ -264,8 +264,24 @@ pub trait Members: Sized {
         .await
     }
 
-    /// Asks the leader once to transfer leadership to `member`.
+    /// Makes `member` the leader, and returns when all running members agree on that. Retries,
+    /// because a transfer fails while the member lags, and another member may win the election.
     async fn move_leader(&self, member: usize) -> Result<()> {
+        let mut last_answer = None;
+        let leads = async || {
+            if self.leader().await.ok()? == member {
+                return Some(());
+            }
+            last_answer = Some(self.request_leader_transfer(member).await);
+            None
+        };
+
+        let moved = self.wait(&format!("n{} leads", member + 1), leads).await;
+        moved.with_context(|| format!("the last answer to MoveLeader was {last_answer:?}"))
+    }
+
+    /// Asks the leader once to transfer leadership to `member`.
+    async fn request_leader_transfer(&self, member: usize) -> Result<()> {
         let target_id = self.id(member).await?;
         let leader = self.leader().await?;
         let mut request = tonic::Request::new(MoveLeaderRequest { target_id });

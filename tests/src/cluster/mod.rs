@@ -17,6 +17,7 @@ mod tun_network;
 
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -29,8 +30,10 @@ pub use links::NetworkFault;
 pub use members::{Members, WAIT_TIMEOUT};
 pub use tun_network::enter_namespace;
 
-/// Options of a cluster. `ClusterOptions::new(target, 3)` has etcd's defaults, and links that can
-/// be cut.
+/// Election timeout of [`ClusterOptions::stable`].
+pub const STABLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Options of a cluster. By default, its links can be cut.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     pub target: Target,
@@ -54,6 +57,18 @@ pub struct ClusterOptions {
 }
 
 impl ClusterOptions {
+    /// The usual options of tests: the leader stays when a busy machine delays its heartbeats.
+    pub fn stable(target: Target, members: usize) -> Self {
+        let options = Self::new(target, members);
+        // A single member has no rival, and a longer timeout would raise the minimum TTL of leases.
+        if members == 1 {
+            return options;
+        }
+        options.arg(format!("--election-timeout={}", STABLE_ELECTION_TIMEOUT.as_millis()))
+    }
+
+    /// Options with the server's default timers: for fault runs, benchmarks, and tests that wait
+    /// for an election or for a timeout.
     pub fn new(target: Target, members: usize) -> Self {
         let (args, wrapper) = (Vec::new(), Vec::new());
         let (program, dir) = (None, None);
@@ -90,12 +105,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a new cluster and waits until every member answers and has a leader.
+    /// Starts a new cluster with [`ClusterOptions::stable`], and waits until every member answers
+    /// and has a leader.
     ///
     /// # Errors
     /// If a member does not start. The error has the end of its log.
     pub fn start(target: Target, members: usize) -> Result<Self> {
-        Self::start_with(ClusterOptions::new(target, members))
+        Self::start_with(ClusterOptions::stable(target, members))
     }
 
     pub fn start_with(options: ClusterOptions) -> Result<Self> {

@@ -223,7 +223,11 @@ impl LagTest {
             TransferFault::LeaderMoved => {
                 let to = (self.cluster.leader().await? + 1) % self.cluster.member_indices().len();
                 // The transfer may fail if the target is behind or does not respond.
-                let _ = tokio::time::timeout(TRANSFER_TIMEOUT, self.cluster.move_leader(to)).await;
+                let _ = tokio::time::timeout(
+                    TRANSFER_TIMEOUT,
+                    self.cluster.request_leader_transfer(to),
+                )
+                .await;
             }
         }
         Ok(())

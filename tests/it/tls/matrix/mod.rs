@@ -10,7 +10,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 
 use self::issuer::{Case, Issued, Issuer, USUAL_KEY};
-use harness::go_program;
+use harness::{can_unshare, go_program, has_programs};
 
 use super::*;
 
@@ -161,10 +161,15 @@ fn compare(
     (issuer, all)
 }
 
+/// True if the machine has the programs that the comparisons run.
+fn has_tools() -> bool {
+    has_etcd() && has_programs(&["openssl", "curl", "faketime"])
+}
+
 #[test]
 #[ignore = "slow"]
 fn chains_of_clients_peers_and_servers_are_judged_as_by_etcd() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
     let any_address =
@@ -176,7 +181,7 @@ fn chains_of_clients_peers_and_servers_are_judged_as_by_etcd() {
 #[test]
 #[ignore = "slow"]
 fn allowed_host_names_are_matched_as_by_etcd() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
     let names = [
@@ -218,11 +223,11 @@ fn allowed_host_names_are_matched_as_by_etcd() {
 /// Both servers get a hosts file of their own, so that no DNS server is asked.
 #[test]
 fn the_address_of_a_peer_is_checked_as_by_etcd() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
-    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|it| it.success()) {
-        return eprintln!("skipped: this user cannot make a mount namespace");
+    if !can_unshare(&["--map-root-user", "--mount"]) {
+        return;
     }
     let hosts = tempfile::NamedTempFile::new().unwrap();
     let lines = "127.0.0.1 localhost\n127.0.0.1 alias north.rack.test\n127.0.0.9 far.other.test\n";

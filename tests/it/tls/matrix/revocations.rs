@@ -68,7 +68,7 @@ fn start(issuer: &mut Issuer, all: &[Issued]) -> Servers {
 #[test]
 #[ignore = "slow"]
 fn revocation_lists_are_applied_as_by_etcd() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
     let mut issuer = Issuer::new();
@@ -108,7 +108,7 @@ fn revocation_lists_are_applied_as_by_etcd() {
 
 #[test]
 fn each_of_several_lists_in_a_file_counts_for_its_own_authority() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
     let mut issuer = Issuer::new();

@@ -3,6 +3,7 @@
 
 use std::net::TcpListener;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustls::{ServerConfig, ServerConnection};
 
@@ -57,7 +58,7 @@ pub(super) fn compare_servers(all: &[Issued]) {
 
 #[test]
 fn the_host_of_a_server_is_matched_as_by_etcdctl() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
     let names =
@@ -73,7 +74,7 @@ fn the_host_of_a_server_is_matched_as_by_etcdctl() {
 #[test]
 #[ignore = "slow"]
 fn files_of_keys_are_loaded_as_by_etcdctl() {
-    if !has_etcd() {
+    if !has_tools() {
         return;
     }
     let of_all = [
