@@ -234,6 +234,13 @@ fn the_tests_reuse_the_build_of_the_programs() {
 
     let rebuilt: Vec<String> = of_programs.difference(&of_tests).cloned().collect();
     expect_none("tests add features to these, so their dependents are compiled twice", &rebuilt);
+
+    // A package that only build scripts and macros use gets other flags once a test links it.
+    let in_programs = packages_with_features(&["--edges=normal,no-proc-macro"]);
+    let in_tests = packages_with_features(&["--workspace", "--edges=normal,dev,no-proc-macro"]);
+    let build_only = of_programs.difference(&in_programs);
+    let rebuilt: Vec<String> = build_only.filter(|it| in_tests.contains(*it)).cloned().collect();
+    expect_none("only tests link these, so their dependents are compiled twice", &rebuilt);
 }
 
 #[test]
