@@ -253,7 +253,10 @@ mod tests {
     fn streams_and_devices_are_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("stdout");
-        std::os::unix::fs::symlink("/proc/self/fd/1", &link).unwrap();
+        // Like a redirected stdout. After su, the real one belongs to another user, and cannot be opened.
+        let output = tempfile::NamedTempFile::new().unwrap();
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(&output);
+        std::os::unix::fs::symlink(format!("/proc/self/fd/{descriptor}"), &link).unwrap();
         for stream in [Path::new("/dev/null"), &link] {
             assert!(is_stream(stream), "{stream:?}");
             let (part, writer) = PartFile::create(stream).unwrap();
