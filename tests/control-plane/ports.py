@@ -23,7 +23,7 @@ def is_free(port: int) -> bool:
 
 def free_ports() -> Iterator[int]:
     """Yields ports on 127.0.0.1, which stay reserved until this process ends."""
-    locks = Path(tempfile.gettempdir()) / "kvd-ports"
+    locks = Path(tempfile.gettempdir()) / f"kvd-ports-{os.geteuid()}"
     locks.mkdir(exist_ok=True)
 
     for block in range(BLOCKS):

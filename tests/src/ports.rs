@@ -52,7 +52,9 @@ fn is_free(port: u16) -> bool {
 
 impl Ports {
     fn take_block(&mut self) {
-        let dir = std::env::temp_dir().join("kvd-ports");
+        // One for each user, because another user could not create files in it.
+        let user = rustix::process::geteuid().as_raw();
+        let dir = std::env::temp_dir().join(format!("kvd-ports-{user}"));
         fs::create_dir_all(&dir).expect("there is a directory for temporary files");
         // Concurrent processes begin their search at different blocks.
         let start = (std::process::id() % u32::from(BLOCKS)) as u16;

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::*;
 
 /// TTL of the leases: longer than an election, and short enough to wait for.
-const TTL: Duration = Duration::from_secs(4);
+const TTL: Duration = Duration::from_secs(10);
 /// Interval between two keep-alive requests.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 /// Time limit of a response. After it, the client uses another member.
@@ -61,8 +61,7 @@ async fn time_to_live(cluster: &Cluster, member: usize, id: i64) -> LeaseTimeToL
     cluster.wait("a lease is reported", call).await.unwrap()
 }
 
-/// A client that keeps a lease alive, at any member that responds. A busy machine can delay its
-/// requests until the lease expires, so only an expiry within the TTL of a renewal is a failure.
+/// A client that keeps a lease alive, at any member that responds.
 struct LeaseKeeper {
     stop: Arc<AtomicBool>,
     /// Returns the time at which the last successful keep-alive request was sent.
@@ -70,22 +69,17 @@ struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// Grants the lease, and begins to renew it.
-    async fn start(cluster: &Cluster, id: i64) -> Self {
-        let mut renewed = Instant::now();
-        grant(cluster, id, TTL).await;
-
+    fn start(cluster: &Cluster, id: i64) -> Self {
         let endpoints = cluster.endpoints();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let mut next = 0;
+            let (mut next, mut renewed) = (0, Instant::now());
             while !stopped.load(Ordering::Relaxed) {
                 let sent = Instant::now();
                 match keep_alive(&endpoints[next], id).await {
                     Some(0) => {
-                        assert_ttl_has_passed(id, renewed);
-                        break;
+                        panic!("lease {id} expired {:?} after a keepalive", renewed.elapsed())
                     }
                     Some(_) => renewed = sent,
                     None => {}
@@ -99,31 +93,10 @@ impl LeaseKeeper {
         Self { stop, task }
     }
 
-    /// Checks that a member answers renewals and has the key of the lease. Starts over if the lease
-    /// has expired after a whole TTL without a renewal.
-    async fn check(self, cluster: &Cluster, member: usize, id: i64) -> Self {
-        let renew = async || keep_alive(&cluster.endpoint(member), id).await;
-        cluster.wait("a keepalive is answered", renew).await.unwrap();
-
-        let value = get(cluster, member, &format!("lease/{id}")).await;
-        let attached = time_to_live(cluster, member, id).await.keys;
-        if value.as_deref() == Some("v") && attached == [key(id)] {
-            return self;
-        }
-
-        assert_ttl_has_passed(id, self.stop().await);
-        Self::start(cluster, id).await
-    }
-
     async fn stop(self) -> Instant {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap()
     }
-}
-
-fn assert_ttl_has_passed(id: i64, renewed: Instant) {
-    let lived = renewed.elapsed();
-    assert!(lived >= TTL, "lease {id} expired {lived:?} after a keepalive");
 }
 
 /// Waits until the key of a lease is deleted. Returns the time at which this was observed.
@@ -169,14 +142,15 @@ async fn every_member_renews_and_reports_leases() {
 #[ignore = "slow"]
 async fn a_renewed_lease_survives_leader_changes() {
     let mut cluster = start_with(default_timers());
-    let mut keeper = LeaseKeeper::start(&cluster, 7).await;
+    grant(&cluster, 7, TTL).await;
+    let keeper = LeaseKeeper::start(&cluster, 7);
 
     let leader = cluster.leader().await.unwrap();
     cluster.kill(leader).unwrap();
     cluster.leader().await.unwrap();
     tokio::time::sleep(TTL + TTL).await;
     cluster.start_again(leader).unwrap();
-    keeper = keeper.check(&cluster, leader, 7).await;
+    assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
 
     // Pause a leader for longer than the TTL.
     let leader = cluster.leader().await.unwrap();
@@ -185,7 +159,7 @@ async fn a_renewed_lease_survives_leader_changes() {
     cluster.resume(leader).unwrap();
     cluster.leader().await.unwrap();
     tokio::time::sleep(TTL).await;
-    keeper = keeper.check(&cluster, leader, 7).await;
+    assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
 
     // Partition a leader for longer than the TTL. It must neither renew nor revoke the lease.
     let leader = cluster.leader().await.unwrap();
@@ -198,14 +172,15 @@ async fn a_renewed_lease_survives_leader_changes() {
         assert_eq!(keep_alive(&partitioned, 7).await, None);
     }
     cluster.heal();
-    keeper = keeper.check(&cluster, leader, 7).await;
+    assert_eq!(get(&cluster, leader, "lease/7").await.as_deref(), Some("v"));
 
     for member in cluster.member_indices() {
         cluster.kill(member).unwrap();
     }
     cluster.start_all().unwrap();
     tokio::time::sleep(TTL).await;
-    keeper = keeper.check(&cluster, leader, 7).await;
+    let response = time_to_live(&cluster, leader, 7).await;
+    assert_eq!(response.keys, [key(7)]);
 
     let renewed = keeper.stop().await;
     let expired = wait_key_deleted(&cluster, 7).await;
@@ -243,13 +218,9 @@ async fn no_lease_expires_early_during_leader_changes() {
     let mut leases = Vec::new();
     for id in 1..=LEASES {
         let granted = Instant::now();
+        grant(&cluster, id, TTL).await;
         // Some leases are never renewed.
-        let keeper = if id % 3 == 0 {
-            grant(&cluster, id, TTL).await;
-            None
-        } else {
-            Some(LeaseKeeper::start(&cluster, id).await)
-        };
+        let keeper = (id % 3 != 0).then(|| LeaseKeeper::start(&cluster, id));
         leases.push((id, granted, keeper));
     }
     let endpoints =

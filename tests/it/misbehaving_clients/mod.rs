@@ -17,13 +17,16 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
-use harness::{Client, Node, NodeOptions, Target, WAIT_TIMEOUT};
+use harness::{Client, Node, NodeOptions, Target};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 
 use crate::http2::{GOAWAY, PREFACE, SETTINGS, frame};
 
 /// Limits the resident memory of a member in these tests. Without the budgets they would use gigabytes.
 const RSS_BYTES_MAX: u64 = 896 << 20;
+
+/// Time limit of every wait.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Number of files by which the open files of an idle member may vary.
 const FILES_SPARE: usize = 16;

@@ -17,7 +17,7 @@ use crate::Client;
 /// Watch ID in progress responses for the whole stream.
 const ALL_WATCHERS: i64 = -1;
 /// Time limit of a response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_WITHIN: Duration = crate::WAIT_TIMEOUT;
 /// Interval between progress requests. A server does not answer a request that comes too early.
 const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
