@@ -11,7 +11,7 @@ fn main() {
     let has_64_bits = env::var("CARGO_CFG_TARGET_POINTER_WIDTH").is_ok_and(|width| width == "64");
     if !is_linux || !has_64_bits {
         println!(
-            "cargo::error=kvd needs a 64-bit target with Linux; install the 64-bit OS on a Raspberry Pi, \
+            "cargo::error=kvd needs 64-bit Linux; install the 64-bit OS on a Raspberry Pi, \
              and use a Linux virtual machine or container on other systems"
         );
     }

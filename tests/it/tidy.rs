@@ -220,27 +220,29 @@ fn check_dependencies(package: &str, forbidden: &[&str], forbidden_directly: &[&
     expect_none(&format!("{package} must not know"), &found);
 }
 
-/// Returns a line for each package of a build, with its version and features.
-fn packages_with_features(selection: &[&str]) -> BTreeSet<String> {
-    let tree = cargo_tree(&[&["--prefix=none", "--format={p} {f}"], selection].concat());
+/// Returns a line for each package of a build, in a format of `cargo tree`.
+fn package_lines(format: &str, selection: &[&str]) -> BTreeSet<String> {
+    let tree = cargo_tree(&[&["--prefix=none", "--format", format], selection].concat());
     tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
 #[test]
 fn the_tests_reuse_the_build_of_the_programs() {
-    let of_programs = packages_with_features(&["--edges=no-dev"]);
-    let of_tests = packages_with_features(&["--workspace"]);
+    let of_programs = package_lines("{p} {f}", &["--edges=no-dev"]);
+    let of_tests = package_lines("{p} {f}", &["--workspace"]);
     assert!(of_programs.len() > 100, "the packages are found");
 
     let rebuilt: Vec<String> = of_programs.difference(&of_tests).cloned().collect();
     expect_none("tests add features to these, so their dependents are compiled twice", &rebuilt);
 
-    // A package that only build scripts and macros use gets other flags once a test links it.
-    let in_programs = packages_with_features(&["--edges=normal,no-proc-macro"]);
-    let in_tests = packages_with_features(&["--workspace", "--edges=normal,dev,no-proc-macro"]);
-    let build_only = of_programs.difference(&in_programs);
-    let rebuilt: Vec<String> = build_only.filter(|it| in_tests.contains(*it)).cloned().collect();
-    expect_none("only tests link these, so their dependents are compiled twice", &rebuilt);
+    // A package that only kvd's build scripts and macros use gets other flags once anything links it.
+    let packages = |selection: &[&str]| package_lines("{p}", selection);
+    let for_kvd = packages(&["--package=kvd", "--edges=no-dev"]);
+    let in_kvd = packages(&["--package=kvd", "--edges=normal,no-proc-macro"]);
+    let linked = packages(&["--workspace", "--edges=normal,dev,no-proc-macro"]);
+    let build_only = for_kvd.difference(&in_kvd);
+    let rebuilt: Vec<String> = build_only.filter(|it| linked.contains(*it)).cloned().collect();
+    expect_none("the server is compiled twice unless kvd depends on these, too", &rebuilt);
 }
 
 #[test]
