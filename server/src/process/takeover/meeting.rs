@@ -9,10 +9,11 @@ use etcd_data::{Digest, Span};
 use futures_util::future::join_all;
 use tokio::runtime::Runtime;
 
+use super::decision;
 use super::etcd_member::EtcdMember;
 use super::explanation::explain;
 use super::lobby::Lobby;
-use super::offer::{self, Decision, Offer, Pending, Stage};
+use super::offer::{Decision, Offer, Pending, Stage};
 use super::peers::{EtcdRuns, Inquiry, Reply};
 use crate::config::Config;
 use crate::http::client_runtime::runtime;
@@ -120,8 +121,8 @@ impl Meeting {
         let mut round = self.ask_all()?;
         self.learn_from(&mut round);
 
-        let newest = offer::newest(&self.own, &round.offers);
-        let decision = offer::decide(&self.own, &round.offers, &round.blocking);
+        let newest = decision::newest(&self.own, &round.offers);
+        let decision = decision::decide(&self.own, &round.offers, &round.blocking);
         let converting = Pending::Converting(self.own.member);
         let pending = match &decision {
             Ok(Decision::Follow(_)) => return Ok(decision.ok()),
@@ -173,7 +174,7 @@ impl Meeting {
         self.spans = spans.chain([self.digest.span()]).collect();
         self.own.data = Some(self.digest.fingerprint(&self.spans));
 
-        let newest = offer::newest(&self.own, &round.offers);
+        let newest = decision::newest(&self.own, &round.offers);
         for member in newest.members.iter().filter(|it| it.id != self.own.member) {
             if self.known.insert(member.id, member.clone()).is_none() {
                 round.blocking.insert(member.id);

@@ -4,7 +4,7 @@
 //!  1. Each member locks and reads etcd's directory.                                   etcd_member
 //!     It offers the end of its log and hashes of its data on the peer port.           lobby
 //!  2. It waits until it has the offers of all voters, and no member runs etcd.        meeting, peers
-//!     The newest log wins, unless its data differs from that of the majority.         offer, comparison
+//!     The newest log wins, unless its data differs from that of the majority.         decision, comparison
 //!  3. The winner converts its data. The others then replace theirs by an empty log.
 //!  4. They elect the winner, which is the only member with data, and get a snapshot from it.
 //! ```
@@ -16,6 +16,7 @@
 //! while another one answers as etcd, and none gives up a log that is newer than the converted one.
 
 mod comparison;
+mod decision;
 mod etcd_member;
 mod explanation;
 mod lobby;
