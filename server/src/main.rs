@@ -54,17 +54,17 @@ fn disable_sync_program() {
 fn run(config: Config) -> anyhow::Result<()> {
     disable_sync_program();
     logging::init(&config.log).map_err(anyhow::Error::msg)?;
-    if cfg!(debug_assertions) {
-        tracing::info!(
-            "this is a debug build, which is slow; for real use and benchmarks, build with --release or \
-             install the package"
-        );
-    }
     for note in &config.notes {
         tracing::info!("{note}");
     }
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    if cfg!(debug_assertions) {
+        tracing::info!(
+            "this is a debug build, which is slow; for real use and benchmarks, build with --release or \
+             install the package"
+        );
     }
     server::run(config)
 }
