@@ -4,9 +4,11 @@ use std::time::Duration;
 
 pub mod defragment;
 pub mod frame;
+pub mod lineage;
 pub mod maintenance_waker;
 pub mod snapshots;
 pub mod space;
+pub mod standbys;
 pub mod store_handle;
 
 /// Time without progress while the engine opens, after which it counts as damaged.

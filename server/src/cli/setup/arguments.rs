@@ -78,6 +78,8 @@ pub(super) struct Arguments {
     pub(super) ca_key: Option<PathBuf>,
     pub(super) address: Option<Address>,
     pub(super) foreground: bool,
+    /// `--yes`.
+    pub(super) assumes_yes: bool,
     pub(super) token: Option<String>,
     pub(super) token_file: Option<PathBuf>,
     /// Options of kvd.
@@ -136,6 +138,7 @@ impl Arguments {
         match (option.map(|name| name.trim_start_matches('-')), self.command) {
             (Some("address"), _) => self.address = Some(Address::parse(&value()?)?),
             (Some("foreground"), _) if is_bare => self.foreground = true,
+            (Some("yes" | "y"), Join) if is_bare => self.assumes_yes = true,
             (Some("arbiter"), _) if is_bare => options.push("--leader-priority=-1".to_owned()),
             (Some("check"), Restore) if is_bare => self.only_checks = true,
             (Some("list"), Restore) if is_bare => self.only_lists = true,
