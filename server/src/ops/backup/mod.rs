@@ -27,6 +27,7 @@ mod retention;
 pub mod targets;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use base::text;
@@ -34,6 +35,7 @@ use store::wal::Wal;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use self::files::BackupFile;
 use self::log::pieces::Timeline;
 use self::records::{Claim, Report};
 use self::retention::Retention;
@@ -66,6 +68,8 @@ pub struct BackupState {
     lock: Arc<Mutex<()>>,
     /// Held while the member copies its log, because each copy uses the same temporary file.
     shipping: std::sync::Mutex<()>,
+    /// Unix time in seconds of the last backup that another member was seen to have put into this target.
+    shared_backup_time: AtomicI64,
     pub stretch: std::sync::Mutex<Option<log::Stretch>>,
 }
 
@@ -165,10 +169,37 @@ impl BackupTask {
             records::is_due(reports, self.identity.member_id, self.config.interval, now())
         };
         if !is_due() {
-            return Ok(false);
+            // A target with archived WAL stays current, and `log` gives it the backups that it needs.
+            return Ok(self.config.log_interval.is_none() && self.is_target_behind().await);
         }
         self.replica.read_barrier().await?;
         Ok(is_due())
+    }
+
+    /// True if this member's target is an interval or more behind that of another member. Only its content
+    /// shows whether a target is shared, because the same path may be another disk on each machine.
+    async fn is_target_behind(&self) -> bool {
+        let Some(newest) = records::newest_backup(&self.replica.store()) else { return false };
+        let interval = self.config.interval.as_secs() as i64;
+        let is_current = |time: i64| newest.min(now()) - time < interval && time - now() < interval;
+
+        let has_own = self.own_report().files.iter().any(|file| is_current(file.time));
+        if has_own || is_current(self.state.shared_backup_time.load(Ordering::Relaxed)) {
+            return false;
+        }
+
+        // A target that cannot be listed counts as empty, so that the attempt at a backup reports why.
+        let files = self.list_target().await.unwrap_or_default();
+        let mut of_cluster = files.iter().filter(|it| it.cluster_id == self.identity.cluster_id);
+        let Some(shared) = of_cluster.find(|file| is_current(file.time)) else { return true };
+        self.state.shared_backup_time.store(shared.time, Ordering::Relaxed);
+        false
+    }
+
+    async fn list_target(&self) -> anyhow::Result<Vec<BackupFile>> {
+        let task = self.clone();
+        let list = move || targets::open(&task.config, None, task.snapshots.space(), 0, 0)?.list();
+        timeout(BACKUP_TIMEOUT, tokio::task::spawn_blocking(list)).await??
     }
 
     /// Claims the backup that is due. Returns false if another member makes it, or has made it.

@@ -278,22 +278,10 @@ impl Follower {
         self.task.clone().back_up_now().await;
     }
 
-    /// False while a scheduled backup is to come, or the log follows in the target of another member.
+    /// False while a scheduled backup is to come: the cluster's first, or the retry of one that has failed.
     fn needs_first_backup(&self) -> bool {
-        let (replica, (timeline, newest)) = (&self.task.replica, self.backups);
-        let reports = records::reports(&replica.store());
-        let has_failed =
-            |id| reports.iter().any(|(member, it)| member.id == id && it.failure().is_some());
-        let has_newest = |report: &Report| report.files.first().map(|file| file.time) == newest;
-        let own = self.task.identity.member_id;
-        let is_followed = reports.iter().any(|(member, report)| {
-            member.id != own
-                && has_newest(report)
-                && replica.is_reachable(member.id)
-                && !has_failed(member.id)
-        });
-        let is_repeated = reports.iter().any(|(member, it)| member.id == own && it.error.is_some());
-        newest.is_some() && !is_repeated && (timeline.is_none() || !is_followed)
+        let (_, newest) = self.backups;
+        newest.is_some() && self.task.own_report().error.is_none()
     }
 
     /// Stores the error only when one begins or ends, because each report is a log entry itself.
