@@ -52,7 +52,10 @@ impl Webhook {
         if status == 200 {
             self.posts.lock().unwrap().push(Post { head, body });
         }
-        write!(stream, "HTTP/1.1 {status} -\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+        let refusal = r#"{"error":"limit reached at /s3cret for dXNlcjpzM2NyZXQ="}"#;
+        let reply = if status == 200 { "" } else { refusal };
+        let headers = format!("content-length: {}\r\nconnection: close", reply.len());
+        write!(stream, "HTTP/1.1 {status} -\r\n{headers}\r\n\r\n{reply}")
     }
 
     /// Returns the notifications with this topic and member, each as `STATE SENDER`.
@@ -267,7 +270,8 @@ async fn a_target_that_refuses_is_reported_and_gets_the_notification_later() {
     let notify = format!("--notify={}", webhook.url);
     let args = [&notify, "--notify-after=1s", "--notify-format=ntfy", "--backup-to=/none/<b>"];
     let mut cluster = start(1, &args);
-    let reason = "cannot send a notification: the server returned 503";
+    let reason = "cannot send a notification: the server returned 503 Service Unavailable \
+                  (limit reached at *** for ***)";
     let doctor = async || Some(kvctl(&cluster, "doctor")).filter(|it| it.contains(reason));
     let shown = cluster.wait("doctor reports the failure", doctor).await.unwrap();
     assert!(

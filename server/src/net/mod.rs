@@ -11,6 +11,7 @@ pub mod messages;
 pub mod metered;
 pub mod page;
 pub mod peer_request;
+pub mod refusal;
 pub mod request_body;
 pub mod tls;
 

@@ -14,11 +14,13 @@ use tokio::sync::oneshot;
 
 use super::tracker::Change;
 use crate::config::{NotifyConfig, NotifyFormat};
-use crate::net::http_client;
+use crate::net::{http_client, refusal};
 
 /// Interval of the surveys for notifications, and the time for delivering one.
 pub const NOTIFY_SURVEY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(15);
+/// A longer response is not searched for the reason of a refusal.
+const REFUSAL_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -139,21 +141,42 @@ impl<'a> Message<'a> {
 /// for which the member does not wait when it stops.
 pub(super) async fn send(config: &NotifyConfig, message: &Message<'_>) -> Result<(), String> {
     let request = message.request(config).map_err(|error| error.to_string())?;
+    let secrets = secrets(config);
     let (result_sender, result) = oneshot::channel();
     let builder = std::thread::Builder::new().name("kvd-notify".into());
     builder
-        .spawn(move || drop(result_sender.send(post(request))))
+        .spawn(move || drop(result_sender.send(post(request, &secrets))))
         .map_err(|error| error.to_string())?;
     result.await.map_err(|error| error.to_string())?
 }
 
-fn post(request: Request<String>) -> Result<(), String> {
+/// Returns the parts of the URL that may grant access: its path, the values in its query, and its login.
+fn secrets(config: &NotifyConfig) -> Vec<String> {
+    let mut secrets = vec![config.url.path().to_owned()];
+    for pair in config.url.query().unwrap_or_default().split('&') {
+        secrets.push(pair.split_once('=').map_or(pair, |(_, value)| value).to_owned());
+    }
+    if let (_, Some((user, password))) = split_login(&config.url.to_string()) {
+        let login = format!("{user}:{password}");
+        secrets.extend([BASE64_STANDARD.encode(&login), login]);
+    }
+    secrets
+}
+
+fn post(request: Request<String>, secrets: &[String]) -> Result<(), String> {
     let agent = http_client::agent();
     let request = agent.configure_request(request).timeout_global(Some(NOTIFY_TIMEOUT)).build();
-    let response = agent.run(request).map_err(|error| http_client::reason(&error))?;
-    match response.status() {
-        status if status.is_success() => Ok(()),
-        status => Err(format!("the server returned {status}")),
+    let mut response = agent.run(request).map_err(|error| http_client::reason(&error))?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+
+    let body = response.body_mut().with_config().limit(REFUSAL_BYTES_MAX).read_to_string();
+    let secrets: Vec<&str> = secrets.iter().map(String::as_str).collect();
+    match refusal::reason(&body.unwrap_or_default(), &secrets) {
+        Some(reason) => Err(format!("the server returned {status} ({reason})")),
+        None => Err(format!("the server returned {status}")),
     }
 }
 

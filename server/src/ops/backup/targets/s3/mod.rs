@@ -155,7 +155,12 @@ impl Bucket {
             true => String::new(),
             false => response.body_mut().read_to_string().unwrap_or_default(),
         };
-        S3Error::of(status, &text).map_or(Ok(response), |error| Err(error.into()))
+        S3Error::of(status, &text, &self.secrets()).map_or(Ok(response), |error| Err(error.into()))
+    }
+
+    fn secrets(&self) -> [&str; 3] {
+        let token = self.credentials.token().unwrap_or_default();
+        [self.credentials.key(), self.credentials.secret(), token]
     }
 
     fn no_response(&self, error: &ureq::Error) -> anyhow::Error {
@@ -172,7 +177,7 @@ impl Bucket {
         with_retries(|| {
             let (head, mut body) = self.request(action, body)?.into_parts();
             let text = body.read_to_string().map_err(|error| self.no_response(&error))?;
-            match S3Error::of(head.status, &text) {
+            match S3Error::of(head.status, &text, &self.secrets()) {
                 Some(error) => Err(error.into()),
                 None => Ok(Response::from_parts(head, text)),
             }

@@ -9,9 +9,9 @@ use anyhow::{Context, bail};
 use http::StatusCode;
 use roxmltree::{Document, Node};
 
+use crate::net::refusal;
+
 pub(super) const NOT_S3: &str = "the response is not one of S3; check --backup-s3-endpoint";
-/// Characters of a server's error message that are kept.
-const MESSAGE_CHARS_MAX: usize = 200;
 
 /// A server may send white space before the document, to keep the connection open.
 fn parse(xml: &str) -> Option<Document<'_>> {
@@ -79,15 +79,17 @@ pub(super) struct S3Error {
 
 impl S3Error {
     /// Returns the error of a response, if it has one. S3 also reports errors with the status 200.
-    pub(super) fn of(status: StatusCode, xml: &str) -> Option<S3Error> {
-        let document = parse(xml);
+    pub(super) fn of(status: StatusCode, body: &str, secrets: &[&str]) -> Option<S3Error> {
+        let document = parse(body);
         let root = document.as_ref().map(Document::root_element);
-        let line = |name| {
-            let chars = text(root?, name)?.chars().filter(|c| !c.is_control());
-            Some(chars.take(MESSAGE_CHARS_MAX).collect())
-        };
+        let element = |name| text(root?, name);
         let is_error = !status.is_success() || root.is_some_and(|root| is_named(root, "Error"));
-        is_error.then(|| S3Error { status, code: line("Code"), message: line("Message") })
+        is_error.then(|| S3Error {
+            status,
+            code: element("Code").and_then(|code| refusal::reason(code, &[])),
+            // A proxy in front of the server may answer in plain text.
+            message: refusal::reason(element("Message").unwrap_or(body), secrets),
+        })
     }
 
     /// True if the same request may succeed a moment later.
@@ -116,9 +118,8 @@ impl fmt::Display for S3Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let code = self.code.clone().unwrap_or_else(|| self.status.to_string());
         write!(out, "S3 returned {code}")?;
-        // The error appears in the metrics, and AWS names the account when it denies access.
-        if let Some(message) = self.message.as_ref().filter(|_| code != "AccessDenied") {
-            write!(out, " ({})", message.trim_end_matches('.'))?;
+        if let Some(message) = &self.message {
+            write!(out, " ({message})")?;
         }
         write!(out, "; {}", remedy(&code))
     }
@@ -153,10 +154,11 @@ mod tests {
     fn an_error_of_s3_is_one_line_with_a_remedy() {
         let xml = "<Error><Code>ExpiredToken</Code><Message>It is\n too old.</Message></Error>";
         assert_eq!(
-            S3Error::of(StatusCode::BAD_REQUEST, xml).unwrap().to_string(),
+            S3Error::of(StatusCode::BAD_REQUEST, xml, &[]).unwrap().to_string(),
             "S3 returned ExpiredToken (It is too old); the access key is wrong or has expired: renew it"
         );
-        let full = S3Error::of(StatusCode::INSUFFICIENT_STORAGE, "<html>").unwrap().to_string();
+        let full =
+            S3Error::of(StatusCode::INSUFFICIENT_STORAGE, "<html>", &[]).unwrap().to_string();
         assert!(
             full.starts_with("S3 returned 507 Insufficient Storage; free some space"),
             "{full}"
