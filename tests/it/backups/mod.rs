@@ -6,6 +6,7 @@ mod continuous;
 mod on_request;
 mod restore;
 mod s3_dialects;
+mod s3_signature;
 mod separate_targets;
 
 use std::fs;

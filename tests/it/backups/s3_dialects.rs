@@ -5,7 +5,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use super::s3_signature::{self, KEY_ID, SECRET};
 use super::*;
+
+/// It has the characters that a signature must encode.
+const SESSION_TOKEN: &str = "Fw0G+ZXIv/YXdz==";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
@@ -35,6 +39,8 @@ enum Quirk {
     /// The next request of this step is refused with a status and a code.
     FailsOnce(Step, u16, &'static str),
     Fails(Step, u16, &'static str),
+    /// Each request is refused with this body, in which `URL` stands for the request's own.
+    Denies(&'static str),
     /// The next request of this step is made, and the connection ends inside of its response.
     CutOnce(Step),
 }
@@ -48,16 +54,6 @@ struct Bucket {
 
 fn error(status: u16, code: &str) -> (u16, Vec<u8>) {
     (status, format!("<Error><Code>{code}</Code></Error>").into())
-}
-
-/// True if the request has a header that AWS accepts only as part of the signature.
-fn has_unsigned_header(head: &[String], query: &str) -> bool {
-    let signed = query.split('&').find_map(|it| it.strip_prefix("X-Amz-SignedHeaders="));
-    let signed: Vec<&str> = signed.unwrap_or_default().split("%3B").collect();
-    head.iter()
-        .filter_map(|line| Some(line.split_once(": ")?.0))
-        .filter(|name| *name == "content-md5" || name.starts_with("x-amz-"))
-        .any(|name| !signed.contains(&name))
 }
 
 impl Bucket {
@@ -141,8 +137,12 @@ impl Bucket {
         let key = path.trim_start_matches("/backups/");
         let is_now = |quirk: &mut Quirk| matches!(*quirk, Quirk::FailsOnce(at, ..) | Quirk::CutOnce(at) if at == step);
         let once = self.quirk.take_if(is_now);
-        let (status, mut body) = match once.or(self.quirk) {
-            _ if has_unsigned_header(&head, query) => error(403, "AccessDenied"),
+        let verified = s3_signature::verify(&head, base::text::now_ms() / 1000);
+        let refusal = verified.err().map(|(status, code)| Quirk::Fails(step, status, code));
+        let (status, mut body) = match refusal.or(once).or(self.quirk) {
+            Some(Quirk::Denies(text)) => {
+                (403, text.replace("URL", &format!("{path}?{query}")).into())
+            }
             Some(Quirk::FailsOnce(at, status, code) | Quirk::Fails(at, status, code))
                 if at == step =>
             {
@@ -177,8 +177,13 @@ async fn start_with_bucket() -> (Cluster, Arc<Mutex<Bucket>>) {
         listener.incoming().flatten().for_each(|stream| served.lock().unwrap().answer(&stream));
     });
     let mut cluster = Cluster::prepare(options).unwrap();
-    let variables = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "key"));
-    let variables = variables.into_iter().chain([("NO_PROXY", "127.0.0.1")]);
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", SECRET),
+        ("AWS_SESSION_TOKEN", SESSION_TOKEN),
+        ("AWS_REGION", "us-east-1"),
+        ("NO_PROXY", "127.0.0.1"),
+    ];
     cluster
         .node_mut(0)
         .options_mut()
@@ -269,6 +274,44 @@ async fn a_lasting_error_fails_the_backup_and_leaves_the_older_one() {
         let (code, output) = kvctl_with_code(&cluster.endpoint(0), "backups now");
         assert!(code == 1 && output.contains(reason), "{quirk:?}: {output}");
         assert!(bucket.lock().unwrap().objects == before, "{quirk:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_secret_is_refused() {
+    let (mut cluster, _) = start_with_bucket().await;
+    cluster.stop(0).unwrap();
+    cluster
+        .node_mut(0)
+        .options_mut()
+        .env
+        .extend([("AWS_SECRET_ACCESS_KEY".into(), "wrong".into())]);
+    cluster.start_again(0).unwrap();
+
+    let (code, output) = kvctl_with_code(&cluster.endpoint(0), "backups now");
+    assert!(code == 1 && output.contains("SignatureDoesNotMatch"), "{output}");
+}
+
+#[tokio::test]
+async fn an_error_has_the_reason_of_the_server_and_no_secret() {
+    let (cluster, bucket) = start_with_bucket().await;
+    let shortened = format!("({})", "é".repeat(300));
+    for (body, reason) in [
+        (
+            "<Error><Code>AccessDenied</Code><Message>Cap\n exceeded.</Message></Error>",
+            "AccessDenied (Cap exceeded);",
+        ),
+        ("<Error><Message>arn:aws:iam::1:user/pi is barred</Message></Error>", "(*** is barred)"),
+        ("no route for URL", "403 Forbidden (no route for ***)"),
+        (&*format!("bad '{KEY_ID}' {SECRET} {SESSION_TOKEN}").leak(), "(bad *** *** ***)"),
+        ("bad Fw0G%2BZXIv%2FYXdz%3D%3D", "(bad ***)"),
+        (r#"{"id":7,"message":"over\u001b quota"}"#, r"(over\x1b quota)"),
+        ("<html>URL</html>", "403 Forbidden;"),
+        (&*"é".repeat(5000).leak(), shortened.as_str()),
+    ] {
+        bucket.lock().unwrap().quirk = Some(Quirk::Denies(body));
+        let (code, output) = kvctl_with_code(&cluster.endpoint(0), "backups now");
+        assert!(code == 1 && output.contains(reason), "{reason}: {output}");
     }
 }
 
