@@ -1,4 +1,5 @@
-# Setup and checks, as in setup.sh, for kOps' etcd-manager and Bitnami's chart, which configure etcd with variables.
+# Setup and checks, as in setup.sh, for kOps' etcd-manager and Bitnami's chart, which configure etcd with variables,
+# and for clusters of k3s, RKE2 and k0s.
 
 # with_variables MACHINE COMMANDS: runs the commands with the variables in ~/variables and the programs of the image.
 with_variables() { on "$1" "set -a; source ~/variables; PATH=/usr/local/bin/image:\$PATH; $2"; }
@@ -91,4 +92,134 @@ bitnami_after() {
   start_etcd pi3
   etcd_logs pi3 'the member has been permanently removed from the cluster'
   on pi3 "! grep '$connected' ~/log"
+}
+
+# k3s, RKE2 and k0s with several servers and on a new card. These functions choose one of them for the others.
+use_k3s() { unit=k3s settings=/etc/rancher/k3s/config.yaml embedded=/var/lib/rancher/k3s/server/db/etcd; }
+use_rke2() { unit=rke2-server settings=/etc/rancher/rke2/config.yaml embedded=/var/lib/rancher/rke2/server/db/etcd; }
+use_k0s() { unit=k0scontroller settings=/etc/k0s/k0s.yaml embedded=/var/lib/k0s/etcd; }
+
+install_stand_in() { # MACHINE
+  on "$1" "useradd kube-apiserver"
+  mock_service "$1" "$unit" / "external-datastore $settings"
+}
+
+new_servers() {
+  local n
+  new_machines 3
+  for n in 1 2 3; do install_stand_in pi$n; done
+}
+
+server_starts() { # MACHINE
+  until_true "$1" "test -e /run/datastore-ready || systemctl is-failed $unit"
+  on "$1" "systemctl is-active $unit || ! journalctl -u $unit"
+}
+
+three_servers_work() {
+  local n
+  for n in 1 2 3; do server_starts pi$n; done
+  all_three_work
+}
+
+first_server_works() {
+  server_starts pi1
+  on pi1 "kvctl put greeting hello"
+}
+
+is_refused() { on "$1" "! timeout 60 external-datastore $settings 2>&1" | grep "$2"; } # MACHINE REASON
+
+# Only the backups and the archive from the guide survive.
+lose_all_cards() {
+  plug_in_stick pi1
+  on pi1 "install -d -o kvd /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
+  on pi1 "kvctl backups now && cp ~/*.tar /lan"
+  destroy pi2
+  destroy pi3
+  new_card pi1
+  install_stand_in pi1
+  plug_in_stick pi1
+  on pi1 "cp /lan/*.tar ~"
+}
+
+# The restored server works, and would not without the secret from the archive.
+restored_server_needs() { # FILE REASON
+  server_starts pi1
+  on pi1 "kvctl get greeting | grep hello && systemctl stop $unit && rm $1"
+  is_refused pi1 "$2"
+}
+
+# Three servers that share their secrets. Each runs etcd until it is stopped, and the stand-in after that.
+embedded_servers() { # SECRET-FILE...
+  local n path all=pi1-1f=http://10.0.0.1:2380,pi2-1f=http://10.0.0.2:2380,pi3-1f=http://10.0.0.3:2380
+  new_machines 3
+  for n in 1 2 3; do
+    mock_service pi$n "$unit" "${settings%/*}" "etcd --name pi$n-1f --data-dir $embedded --initial-cluster $all \
+      --listen-peer-urls http://10.0.0.$n:2380 --initial-advertise-peer-urls http://10.0.0.$n:2380"
+    on pi$n "systemctl start $unit"
+    for path; do on pi$n "echo shared | install -D /dev/stdin $path"; done
+  done
+  until_true pi3 "etcdctl put greeting hello"
+  until_true pi1 "etcdctl get greeting"
+  for n in 1 2 3; do install_stand_in pi$n; done
+}
+
+k3s_servers_before() { use_k3s; new_servers; }
+k3s_servers_after() { first_server_works; }
+k3s_servers_again() { lose_all_cards; }
+k3s_servers_last() { restored_server_needs /var/lib/rancher/k3s/server/token 'different token'; }
+
+# A server that has started without the token needs the guide's remedy as well as the token.
+k3s_servers_back() {
+  three_servers_work
+  on pi3 "systemctl stop k3s && rm -r /var/lib/rancher && sed -i.good /^token/d $settings"
+  is_refused pi3 'different token'
+  on pi3 "mv $settings.good $settings"
+  is_refused pi3 'newer than the datastore'
+  on pi3 "rm -rf /var/lib/rancher/k3s/server/{tls,cred} && systemctl start k3s"
+  server_starts pi3
+}
+
+k3s_embedded_before() { use_k3s; embedded_servers /var/lib/rancher/k3s/server/{token,tls/server-ca.key}; }
+k3s_embedded_after() { three_servers_work; }
+
+# Runs a section of the guide for k3s with the names that the page for RKE2 gives.
+as_for_k3s() { # MACHINE HEADING
+  local commands=${commands_of[k3s#$2]//--now k3s/--now rke2-server}
+  on "$1" "${commands//k3s/rke2}"
+}
+
+rke2_servers_before() { use_rke2; new_servers; }
+
+rke2_servers_after() {
+  local n
+  first_server_works
+  for n in 2 3; do as_for_k3s pi$n 'Add servers'; done
+  three_servers_work
+
+  as_for_k3s pi1 'Back up the token'
+  lose_all_cards
+  as_for_k3s pi1 'Restore on a new card'
+  restored_server_needs /var/lib/rancher/rke2/server/token 'different token'
+}
+
+# Writes the k0s.yaml of the guide.
+configure_k0s() { # MACHINE...
+  local name
+  for name; do on "$name" "${commands_of[k0s#A new cluster]%%kvd init*}"; done
+}
+
+k0s_controllers_before() { use_k0s; new_servers; }
+k0s_controllers_after() { first_server_works; configure_k0s pi2 pi3; }
+k0s_controllers_back() { three_servers_work; lose_all_cards; }
+k0s_controllers_again() { restored_server_needs /var/lib/k0s/pki/ca.key 'different CA'; }
+
+k0s_embedded_before() { use_k0s; embedded_servers /var/lib/k0s/pki/{ca.crt,ca.key,sa.key,sa.pub}; }
+
+# The commands for one controller, with the changes that the guide describes.
+k0s_embedded_after() {
+  local n commands=${commands_of[k0s#A controller with its own etcd]}
+  for n in 3 2; do on pi$n "systemctl stop k0scontroller"; done
+  on pi1 "${commands/migrate/migrate --name pi1 --initial-cluster pi1=https://10.0.0.1:2380}"
+  for n in 2 3; do on pi$n "${commands/kvutl migrate*kvd init/kvd join pi1 --token K1…}"; done
+  three_servers_work
 }

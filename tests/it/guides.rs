@@ -88,6 +88,15 @@ guides!(
     k0s "k0s#A new cluster",
     k0s_etcd "k0s#A controller with its own etcd" then "back-to-etcd#k0s",
     rke2 "rke2",
+    k3s_servers "k3s#A new cluster"
+        then "k3s#Add servers"
+        then "k3s#Back up the token"
+        then "k3s#Restore on a new card",
+    k3s_embedded "k3s#Several servers with their own etcd",
+    k0s_controllers "k0s#A new cluster"
+        then "k0s#Share and back up the keys"
+        then "k0s#Restore on a new card",
+    rke2_servers "rke2",
     upgrade "upgrade#Upgrade the binary",
     kubeadm_upgrade "upgrade#Upgrade kubeadm's pods",
     release_before "upgrade#Downgrade",
@@ -127,6 +136,12 @@ fn in_place_and_purge() {
 #[ignore = "slow"]
 fn k3s_three_servers() {
     run("k3s_three_servers", &[]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn k0s_embedded() {
+    run("k0s_embedded", &[]);
 }
 
 /// The page has no commands for these machines, because Talos has no shell.
