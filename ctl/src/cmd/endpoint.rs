@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use client::health::MemberMetrics;
+use client::transport;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, RangeRequest, StatusRequest,
@@ -73,7 +75,7 @@ impl Endpoint {
             options.endpoints.clone()
         };
         match command {
-            EndpointCommand::Health { .. } => health(&options, endpoints).await,
+            EndpointCommand::Health { .. } => health(&options, endpoints, self.cluster).await,
             EndpointCommand::Status { .. } => status(&options, endpoints).await,
             EndpointCommand::Hashkv { rev, .. } => hash(&options, endpoints, *rev).await,
         }
@@ -112,8 +114,16 @@ where
     .await
 }
 
-async fn health(options: &Options, endpoints: Vec<String>) -> Result<(), Failure> {
-    let list = query_all(options, endpoints, health_of).await;
+async fn health(
+    options: &Options,
+    endpoints: Vec<String>,
+    is_cluster: bool,
+) -> Result<(), Failure> {
+    let list = if is_cluster {
+        query_all(options, endpoints, member_health_of).await
+    } else {
+        query_all(options, endpoints, health_of).await
+    };
     print::answer(options.style, &Answer::Health(&list))?;
     if options.style.format == Format::Simple {
         for health in list.iter().filter(|health| !health.healthy) {
@@ -128,9 +138,37 @@ async fn health(options: &Options, endpoints: Vec<String>) -> Result<(), Failure
     }
 }
 
+/// Like [`health_of`], for a check of the whole cluster. A standby is not meant to serve clients, so it is
+/// healthy if it keeps up with the leader.
+pub(super) async fn member_health_of(options: Options, endpoint: String) -> Health {
+    let health = health_of(options.clone(), endpoint.clone()).await;
+    if program::is_etcdctl() || health.error != "etcdserver: rpc not supported for learner" {
+        return health;
+    }
+
+    let start = Instant::now();
+    match is_current_standby(options, &endpoint).await {
+        Ok(true) => Health { endpoint, healthy: true, took: start.elapsed(), error: String::new() },
+        Ok(false) => health,
+        Err(failure) => unhealthy(endpoint, start.elapsed(), failure.text()),
+    }
+}
+
+/// Fails if the member cannot catch up with a leader, which a linearizable member list waits for.
+async fn is_current_standby(options: Options, endpoint: &str) -> Result<bool, Failure> {
+    let page = transport::page(&options.tls, endpoint, "/metrics").await.unwrap_or_default();
+    let standbys = MemberMetrics::read(&page, 0).unwrap_or_default().standbys;
+    if standbys.is_empty() {
+        return Ok(false);
+    }
+
+    let listed = Session::open(options).await?.members(true).await?;
+    Ok(listed.header.is_some_and(|header| standbys.contains(&header.member_id)))
+}
+
 /// An endpoint is healthy if it serves a linearizable read and no alarm is active. A read that is
 /// rejected for lack of permission proves the same.
-pub(super) async fn health_of(options: Options, endpoint: String) -> Health {
+async fn health_of(options: Options, endpoint: String) -> Health {
     let start = Instant::now();
     let mut session = match Session::open(options).await {
         Ok(session) => session,

@@ -248,9 +248,13 @@ impl Session {
         &mut self,
         linearizable: bool,
     ) -> Result<MemberListResponse, Failure> {
-        let request = MemberListRequest { linearizable };
-        let call =
-            self.call(CallKind::Read, |to| async move { to.cluster().member_list(request).await });
+        let call = self.call(CallKind::Read, |to| async move {
+            let mut request = tonic::Request::new(MemberListRequest { linearizable });
+            if !program::is_etcdctl() {
+                request.metadata_mut().insert(client::health::ALLOW_LEARNER_HEADER, 1_u32.into());
+            }
+            to.cluster().member_list(request).await
+        });
         call.await
     }
 

@@ -151,7 +151,10 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
 
 /// Requests whether authentication is enabled, which an etcd answers through its log.
 pub(crate) async fn check_auth_enabled(options: &Options, survey: &mut Survey) {
-    let Some(leader) = survey.answers().find(|answer| answer.status.leader != 0) else { return };
+    let Some(leader) = survey.answers().find(|it| it.status.leader != 0 && !it.status.is_learner)
+    else {
+        return;
+    };
     let Ok(mut session) = Session::reach(options.for_endpoint(&leader.endpoint)).await else {
         return;
     };
@@ -189,7 +192,7 @@ async fn log_in_once(
 }
 
 /// Returns the members of a cluster, from the first member that lists them. Voters with a leader
-/// and the highest applied index are asked first: learners do not answer, and a member that is
+/// and the highest applied index are asked first: learners may refuse, and a member that is
 /// behind may have an old list.
 async fn members(
     options: &Options,

@@ -40,7 +40,7 @@ impl EndpointAnswers {
     }
 
     /// Waits until a voter has answered and the other endpoints had `GRACE_PERIOD` to do so, or until
-    /// all probes have ended. A learner is not enough, because it does not list the members.
+    /// all probes have ended. A learner is not enough, because it may refuse to list the members.
     pub(super) async fn wait_for_first(
         &mut self,
         probes: &mut JoinSet<ProbeResult>,

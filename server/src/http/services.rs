@@ -147,7 +147,12 @@ impl Services {
     }
 
     fn dispatch(&self, rpc: &'static Rpc, request: Request<RequestBody>) -> Answer {
-        if !self.replica.status().is_learner || rpc.role == Role::AnyRole {
+        // kvctl needs the member list of a standby when no voter is left to ask.
+        let allows_learner = || {
+            request.uri().path() == "/etcdserverpb.Cluster/MemberList"
+                && request.headers().contains_key(client::health::ALLOW_LEARNER_HEADER)
+        };
+        if !self.replica.status().is_learner || rpc.role == Role::AnyRole || allows_learner() {
             return self.check_and_call(rpc, request);
         }
         let this = self.clone();

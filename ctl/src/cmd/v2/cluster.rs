@@ -9,7 +9,7 @@ use clap::Args;
 use proto::etcdserverpb::{Member, StatusRequest};
 
 use crate::cmd::backups::Backups;
-use crate::cmd::endpoint::health_of;
+use crate::cmd::endpoint::member_health_of;
 use crate::cmd::snapshot;
 use crate::failure::{Exit, Failure};
 use crate::format::Format;
@@ -78,7 +78,7 @@ async fn check_member(options: &Options, member: &Member) -> Result<bool, Failur
     let id = format!("member {:x}", member.id);
     let mut why = "no available published client urls".to_owned();
     for url in &member.client_ur_ls {
-        let health = health_of(options.for_endpoint(url), url.clone()).await;
+        let health = member_health_of(options.for_endpoint(url), url.clone()).await;
         if health.healthy {
             print::line(&format!("{id} is healthy: got healthy result from {url}"))?;
             return Ok(true);

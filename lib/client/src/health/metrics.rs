@@ -54,6 +54,8 @@ pub struct MemberMetrics {
     pub has_force_new_cluster: bool,
     pub is_log_on_btrfs: bool,
     pub leader_priority: f64,
+    /// IDs of the cluster's standbys.
+    pub standbys: Vec<u64>,
 }
 
 /// Bytes that a member has written to its disk.
@@ -190,6 +192,8 @@ impl MemberMetrics {
         };
         self.lost_data = remote("kvd_network_peer_lost_data{").or(self.lost_data);
         self.connected_peers.extend(remote("etcd_network_active_peers{"));
+        let standby = between(name, "kvd_standby{member_id=\"", "\"}");
+        self.standbys.extend(standby.and_then(|id| u64::from_str_radix(id, 16).ok()));
         let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");
         self.unreachable_peers.extend(unreachable.map(unescape));
         if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {

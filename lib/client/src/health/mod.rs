@@ -26,6 +26,9 @@ pub const MEMBER_ENDPOINTS_FILE: &str = "member/endpoints";
 /// Path of the [`TakeoverWait`] on the client port. Only a waiting member has this page.
 pub const TAKEOVER_WAIT_PATH: &str = "/kvd/waiting";
 
+/// Header with which a learner answers `MemberList`. Without it, a learner refuses that call, as in etcd.
+pub const ALLOW_LEARNER_HEADER: &str = "kvd-allow-learner";
+
 /// True on a control plane node whose store runs in kubeadm's pod, also while that is stopped.
 #[must_use]
 pub fn is_kubeadm_node() -> bool {

@@ -46,6 +46,7 @@ impl Survey {
             // Scripts read this word.
             Err(_) => "silent",
             Ok(answer) if answer.status.leader == member.id => "leader",
+            Ok(_) if self.is_standby(member) => "standby",
             Ok(_) if member.is_learner => "learner",
             Ok(answer) if answer.status.leader == 0 => "no leader",
             Ok(_) => "follower",

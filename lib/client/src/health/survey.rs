@@ -146,6 +146,12 @@ impl Survey {
             || self.out_of_reach.contains(&member.id)
     }
 
+    /// True if the member is a learner that is meant to stay one.
+    pub fn is_standby(&self, member: &Member) -> bool {
+        let mut metrics = self.answers().flat_map(|answer| &answer.metrics);
+        member.is_learner && metrics.any(|it| it.standbys.contains(&member.id))
+    }
+
     /// Returns the members that do not answer, although one that does is connected to them.
     pub fn seen_only_by_peers(&self) -> Vec<u64> {
         let metrics = || self.answers().filter_map(|answer| answer.metrics.as_ref().ok());

@@ -137,6 +137,11 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
     for member in survey.members.iter().filter(is_down) {
         let Err(unreachable) = &member.answer else { continue };
         let (severity, why) = match spare {
+            _ if survey.is_standby(member) => (
+                Severity::Warning,
+                "a standby does not count towards the quorum, but its copy of the data is falling behind"
+                    .to_owned(),
+            ),
             _ if member.is_learner => (
                 Severity::Warning,
                 "a learner does not count towards the quorum, but this one receives no data"
@@ -226,11 +231,12 @@ fn service_command(survey: &Survey, verb: &str) -> String {
     }
 }
 
-/// Names the steps that make a new cluster of one member's data.
-fn new_cluster(survey: &Survey) -> &'static str {
-    match is_from_init(survey) {
-        true => "the steps of \"Most machines are dead\" in docs/operate/machines.md",
-        false => "\0kvutl migrate --help\0",
+/// Names the command that makes a new cluster of one member's data, and where to run it.
+fn new_cluster(survey: &Survey) -> String {
+    let remaining: Vec<String> = survey.answering().map(|(member, _)| member.title()).collect();
+    match remaining.as_slice() {
+        [only] => format!("\0kvd recover\0 on {only}"),
+        _ => "\0kvd recover\0 on the member with the newest data".to_owned(),
     }
 }
 
@@ -239,6 +245,13 @@ pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
     let (title, id, urls) =
         (member.shell_word(), member.id, text::shell_word(member.peer_urls.join(",")));
     match is_from_init(survey) {
+        true if survey.is_standby(member) => format!(
+            "\0kvctl member remove {id:x}\0, then \0kvctl member token create\0, and add --standby to \
+             the command that it prints"
+        ),
+        false if survey.is_standby(member) => format!(
+            "\0kvctl member remove {id:x}\0, then \0kvctl member add {title} --learner --peer-urls {urls}\0"
+        ),
         true => format!("\0kvctl member replace {title}\0"),
         false => {
             format!(
@@ -420,6 +433,7 @@ pub(super) fn learners(survey: &Survey) -> Vec<Finding> {
                 >= survey.applied() * proto::LEARNER_READY_PERCENT
     };
     let ready = survey.answering().filter(|(member, answer)| member.is_learner && is_ready(answer));
+    let ready = ready.filter(|(member, _)| !survey.is_standby(member));
     let to_finding = |(member, _): (&Member, &MemberAnswer)| {
         let what =
             format!("{} has caught up with the leader and is still a learner", member.title());

@@ -28,6 +28,7 @@ fn answer(member_id: u64) -> MemberAnswer {
     let metrics = MemberMetrics {
         unreachable_peers: Vec::new(),
         leader_priority: 0.0,
+        standbys: Vec::new(),
         backups: Default::default(),
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),
         notify_error: None,
@@ -626,7 +627,7 @@ fn a_cluster_that_serves_reads_is_never_called_lost() {
         assert!(findings[0].what.starts_with(expected), "{findings:#?}");
         assert!(findings.iter().all(|it| it.severity == Severity::Warning), "{findings:#?}");
         let text = format!("{findings:?}");
-        for harmful in ["is lost", "restore", "new cluster", "member remove", "kvutl migrate"] {
+        for harmful in ["is lost", "restore", "new cluster", "member remove", "kvd recover"] {
             assert!(!text.contains(harmful), "{harmful}: {text}");
         }
     }

@@ -12,6 +12,7 @@ use crate::ops::backup::{BackupState, records};
 use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
+use crate::storage::standbys;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::text::MetricsPage;
 use crate::versions::{KVD_VERSION, Minor};
@@ -107,6 +108,20 @@ impl MemberMetrics {
             ),
         ] {
             text.gauge(name, help, value);
+        }
+    }
+
+    /// Writes the cluster's standbys, so that they are known as such while they are down.
+    pub fn standbys(&self, text: &mut MetricsPage) {
+        let store = self.replica.store();
+        let mut ids = standbys::ids(&store);
+        ids.retain(|id| store.is_learner(*id));
+
+        if !ids.is_empty() {
+            text.family("kvd_standby", "gauge", "1 for each standby of the cluster.");
+        }
+        for id in ids {
+            text.series("kvd_standby", &[("member_id", &format!("{id:x}"))], 1u64);
         }
     }
 

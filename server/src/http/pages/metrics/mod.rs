@@ -13,6 +13,7 @@ use crate::telemetry::metrics::{APPLIED, METRICS, Peer, Transfers, calls, proces
 pub fn page(sources: &MemberMetrics) -> String {
     let mut text = MetricsPage::default();
     sources.server(&mut text);
+    sources.standbys(&mut text);
     sources.elections(&mut text);
     sources.backups(&mut text);
     sources.history(&mut text);
