@@ -102,24 +102,31 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
         probes.spawn(probe_endpoint(options.clone(), endpoint.clone()));
     }
     seen.wait_for_first(&mut probes).await?;
-    let (cluster, found) = loop {
+    let (cluster, listed_by, found) = loop {
         let Some(cluster) = seen.cluster(&options.endpoints) else {
             seen.unreachable
                 .sort_by_key(|unreachable| position(&options.endpoints, &unreachable.endpoint));
             return Ok(Survey { unmatched_endpoints: seen.unreachable, ..survey });
         };
         let mut searches = Vec::new();
-        for member in members(options, &seen.answers, cluster).await? {
+        let list = members(options, &seen.answers, cluster).await?;
+        for member in list.members {
             let is_from_member = |answer: &&MemberAnswer| answer.header.member_id == member.id;
             let known = seen.answers.iter().find(is_from_member).cloned();
-            searches.push(find_member(options.clone(), member, known, seen.unreachable.clone()));
+            searches.push(find_member(
+                options.clone(),
+                cluster,
+                member,
+                known,
+                seen.unreachable.clone(),
+            ));
         }
         let late = std::mem::take(&mut probes).join_all();
         let (found, late) = tokio::join!(join_ordered(searches), late);
         late.into_iter().try_for_each(|result| result.map(|result| seen.add(result)))?;
         // Late answers may show that most endpoints lead to another cluster.
         if seen.cluster(&options.endpoints) == Some(cluster) {
-            break (cluster, found);
+            break (cluster, list.header.unwrap_or_default().member_id, found);
         }
     };
     let mut urls = Vec::new();
@@ -144,6 +151,7 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
         .extend(seen.answers.into_iter().map(|answer| non_member(answer, cluster)));
     survey.unmatched_endpoints.sort_by_key(|it| position(&options.endpoints, &it.endpoint));
     survey.members.sort_by(|one, other| one.name.cmp(&other.name));
+    survey.discard_other_clusters(listed_by);
     check_silent_members(options, &mut survey).await;
     survey.mark_lagging(|_, endpoint| applied_index(options.for_endpoint(&endpoint))).await;
     Ok(survey)
@@ -198,7 +206,7 @@ async fn members(
     options: &Options,
     answers: &[MemberAnswer],
     cluster: u64,
-) -> Result<Vec<pb::Member>, Failure> {
+) -> Result<pb::MemberListResponse, Failure> {
     let mut answers: Vec<&MemberAnswer> =
         answers.iter().filter(|answer| answer.header.cluster_id == cluster).collect();
     answers.sort_by_key(|MemberAnswer { status, .. }| {
@@ -211,7 +219,7 @@ async fn members(
             session.members(false).await
         };
         match list.await {
-            Ok(list) => return Ok(list.members),
+            Ok(list) => return Ok(list),
             Err(failure) => last_failure = failure,
         }
     }
@@ -222,6 +230,7 @@ async fn members(
 /// returned, too.
 async fn find_member(
     options: Options,
+    cluster: u64,
     member: pb::Member,
     known: Option<MemberAnswer>,
     unreachable: Vec<UnreachableEndpoint>,
@@ -236,7 +245,7 @@ async fn find_member(
             {
                 let result = result?.and_then(|answer| match answer.header.member_id == id {
                     true => Ok(answer),
-                    false => Err(other_member(answer)),
+                    false => Err(other_member(answer, cluster)),
                 });
                 // An error replaces only the initial one, which has no endpoint.
                 if result.is_ok()
@@ -279,9 +288,13 @@ fn no_client_url() -> UnreachableEndpoint {
     UnreachableEndpoint { endpoint: String::new(), cause }
 }
 
-fn other_member(answer: MemberAnswer) -> UnreachableEndpoint {
+fn other_member(answer: MemberAnswer, cluster: u64) -> UnreachableEndpoint {
     let advice = "start it with --advertise-client-urls that are reachable from this machine";
-    let cause = Diagnosis::new("another member answers there", advice);
+    let cause = if answer.header.cluster_id == cluster {
+        Diagnosis::new("another member answers there", advice)
+    } else {
+        Diagnosis::other_cluster(answer.header.cluster_id)
+    };
     UnreachableEndpoint { endpoint: answer.endpoint, cause }
 }
 

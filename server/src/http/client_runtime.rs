@@ -354,6 +354,7 @@ fn spawn_monitor_tasks(
         monitor.replica.clone(),
         config.data_dir.clone(),
     ));
+    tokio::spawn(monitor::other_clusters::keep_searching(monitor.clone()));
     tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
     if let Some(notify) = config.monitor.notify.clone() {
         tokio::spawn(monitor::notify::run(monitor.clone(), notify, history.clone()));

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::health::Sighting;
+
 /// Number of fsyncs since the start that a meaningful percentile needs.
 const FSYNCS_MIN: f64 = 100.0;
 /// A percentile ignores so many of the slowest fsyncs, because every SD card stalls now and then.
@@ -56,6 +58,8 @@ pub struct MemberMetrics {
     pub leader_priority: f64,
     /// IDs of the cluster's standbys.
     pub standbys: Vec<u64>,
+    /// The running members of other clusters that this member knows of.
+    pub sightings: Vec<Sighting>,
 }
 
 /// Bytes that a member has written to its disk.
@@ -192,6 +196,7 @@ impl MemberMetrics {
         };
         self.lost_data = remote("kvd_network_peer_lost_data{").or(self.lost_data);
         self.connected_peers.extend(remote("etcd_network_active_peers{"));
+        self.sightings.extend(Sighting::from_series(name));
         let standby = between(name, "kvd_standby{member_id=\"", "\"}");
         self.standbys.extend(standby.and_then(|id| u64::from_str_radix(id, 16).ok()));
         let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");
@@ -213,7 +218,7 @@ impl MemberMetrics {
 }
 
 /// Returns the text in the value of a label.
-fn unescape(label: &str) -> String {
+pub(super) fn unescape(label: &str) -> String {
     label.replace("\\\"", "\"").replace("\\\\", "\\")
 }
 

@@ -9,11 +9,13 @@
 
 mod findings;
 mod metrics;
+mod sighting;
 mod summary;
 mod survey;
 
 pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
 pub use metrics::{Backups, Disk, MemberMetrics, Wear, fsync_quantile};
+pub use sighting::{Age, Sighting};
 pub use summary::COLUMNS;
 pub use survey::{
     ClockOffset, Diagnosis, Member, MemberAnswer, Survey, TakeoverWait, UnreachableEndpoint,

@@ -6,7 +6,7 @@ use base::text;
 use futures_util::future::join_all;
 use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 
-use crate::health::MemberMetrics;
+use crate::health::{MemberMetrics, Sighting};
 use crate::transport::Certificate;
 
 /// Number of unapplied entries above which a member is checked for lag.
@@ -100,6 +100,8 @@ pub struct Diagnosis {
     pub is_tls_failure: bool,
     /// True if kvd runs there, and waits to take over from etcd.
     pub is_takeover: bool,
+    /// True if a member of another cluster answers there.
+    pub is_other_cluster: bool,
 }
 
 impl Diagnosis {
@@ -110,7 +112,16 @@ impl Diagnosis {
             server_time: None,
             is_tls_failure: false,
             is_takeover: false,
+            is_other_cluster: false,
         }
+    }
+
+    /// For a member's address at which a member of the cluster `cluster_id` answers.
+    pub fn other_cluster(cluster_id: u64) -> Self {
+        let reason = format!("a member of another cluster, {cluster_id:x}, answers there");
+        let advice = "run kvctl doctor on that machine before you change any member, because it may \
+                      have been restored or recovered; otherwise check the URLs that the member advertises";
+        Self { is_other_cluster: true, ..Self::new(reason, advice) }
     }
 }
 
@@ -144,6 +155,25 @@ impl Survey {
         member.answer.is_ok()
             || self.without_report.contains(&member.id)
             || self.out_of_reach.contains(&member.id)
+    }
+
+    /// Discards the answers from machines that the member `observer` has found to run another cluster.
+    /// Their headers do not always show it: a cluster that was rebuilt by hand may repeat all IDs.
+    pub fn discard_other_clusters(&mut self, observer: u64) {
+        let observed = self.answers().filter(|answer| answer.header.member_id == observer);
+        let metrics = observed.flat_map(|answer| &answer.metrics);
+        let sightings: Vec<Sighting> = metrics.flat_map(|it| it.sightings.clone()).collect();
+
+        for member in &mut self.members {
+            if let Some(other) = sightings.iter().find(|it| member.peer_urls.contains(&it.peer_url))
+                && let Ok(answer) = &member.answer
+                && answer.header.cluster_id == other.cluster_id
+            {
+                let endpoint = answer.endpoint.clone();
+                let cause = Diagnosis::other_cluster(other.cluster_id);
+                member.answer = Err(UnreachableEndpoint { endpoint, cause });
+            }
+        }
     }
 
     /// True if the member is a learner that is meant to stay one.

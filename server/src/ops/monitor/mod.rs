@@ -7,11 +7,13 @@
 //! ```
 //! # Invariants
 //! - Nothing here fails without a leader or writes to the log, because it matters most without a quorum.
-//! - A member asks the others only for a page that is requested, or if it has `--notify`.
+//! - A member asks the others only for a page that is requested, or if it has `--notify`. The exception
+//!   is the search for [`other_clusters`].
 
 pub mod activity;
 pub mod endpoints;
 pub mod notify;
+pub mod other_clusters;
 mod report;
 mod survey;
 pub mod wear;
@@ -29,7 +31,7 @@ use self::wear::WearCounter;
 use crate::config::{Config, NotifyConfig};
 use crate::net::tls::{Acceptor, Connector, TlsContexts};
 use crate::raft::Identity;
-use crate::raft::peer::pages::ReportSource;
+use crate::raft::peer::pages::{ReportSource, Reporter};
 use crate::replica::Replica;
 
 pub use self::survey::ClusterSurvey;
@@ -50,6 +52,7 @@ pub struct MonitorState {
     /// changes that.
     pub is_log_on_btrfs: bool,
     pub activity: Mutex<activity::Activity>,
+    pub sightings: other_clusters::Sightings,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
     connector: Arc<Connector>,
@@ -70,6 +73,7 @@ impl MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
             notify_error: Mutex::default(),
             activity: Mutex::default(),
+            sightings: other_clusters::Sightings::default(),
             acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
             has_force_new_cluster: config.force_new_cluster,
             is_log_on_btrfs: is_on_btrfs(&dir.join("wal")),
@@ -115,9 +119,16 @@ impl Monitor {
 
     /// Makes this member's report available on its peer port.
     pub fn publish_report(&self, source: &ReportSource) {
-        let monitor = self.clone();
-        let encode =
-            move || serde_json::to_string(&monitor.report()).expect("a report can be encoded");
-        source.get_or_init(|| Arc::new(encode));
+        source.get_or_init(|| Arc::new(self.clone()));
+    }
+}
+
+impl Reporter for Monitor {
+    fn report_json(&self) -> String {
+        serde_json::to_string(&self.report()).expect("a report can be encoded")
+    }
+
+    fn record_sighting(&self, encoded: &[u8]) {
+        self.state.sightings.record_announcement(encoded);
     }
 }

@@ -19,6 +19,7 @@ use super::notify::SentNotification;
 use crate::config::Config;
 use crate::net::tls::TlsContexts;
 use crate::replica::records::now;
+use crate::storage::lineage::Lineage;
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct MemberReport {
@@ -33,6 +34,8 @@ pub(super) struct MemberReport {
     pub(super) can_notify: bool,
     #[serde(default)]
     pub(super) activity: Vec<Sample>,
+    #[serde(default)]
+    pub(super) lineage: Lineage,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -93,14 +96,19 @@ impl Monitor {
             notifications: state.sent.as_ref().map(|sent| sent.all()).unwrap_or_default(),
             can_notify: state.sent.as_ref().is_some_and(|sent| sent.can_deliver()),
             activity: lock(&state.activity).samples.clone(),
+            lineage: Lineage::read(&self.replica.store()).unwrap_or_default(),
         }
     }
 }
 
 impl MemberReport {
+    pub(super) fn status(&self) -> Option<StatusResponse> {
+        StatusResponse::decode(&*STANDARD.decode(&self.status).ok()?).ok()
+    }
+
     /// `requested_at` is the Unix time before the request. None if the status cannot be decoded.
     pub(super) fn to_answer(&self, endpoint: String, requested_at: i64) -> Option<MemberAnswer> {
-        let status = StatusResponse::decode(&*STANDARD.decode(&self.status).ok()?).ok()?;
+        let status = self.status()?;
         Some(MemberAnswer {
             endpoint,
             header: status.header?,

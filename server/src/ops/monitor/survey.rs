@@ -38,6 +38,8 @@ enum Response {
     NoReport,
     /// The member runs, but one side refuses the certificate or the settings of the other.
     TlsFailed(String),
+    /// A member of the cluster with this ID answers instead.
+    OtherCluster(u64),
     Failed(String),
 }
 
@@ -79,6 +81,10 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
                 unreachable.cause.is_tls_failure = true;
                 Err(unreachable)
             }
+            Response::OtherCluster(id) => Err(UnreachableEndpoint {
+                endpoint: member.peer_urls.join(","),
+                cause: Diagnosis::other_cluster(id),
+            }),
             Response::Failed(reason) => Err(unreachable(member, reason)),
         };
         let Member { id, name, is_learner, peer_urls, .. } = member.clone();
@@ -118,13 +124,17 @@ async fn request_report(monitor: &Monitor, member: &Member) -> Response {
         Err(_) => return Response::Failed("the request timed out".to_owned()),
     };
     let endpoint = member.client_urls.first().cloned().unwrap_or_default();
-    let is_from_member = |answer: &MemberAnswer| {
-        (answer.header.cluster_id, answer.header.member_id)
-            == (monitor.identity.cluster_id, member.id)
-    };
-    match report.to_answer(endpoint, requested_at).filter(is_from_member) {
-        Some(answer) => Response::Report(Box::new((answer, report))),
-        None => Response::Failed("another member answers there".to_owned()),
+    // A cluster that was rebuilt by hand may repeat the IDs of this one.
+    let sightings = monitor.state.sightings.current(&monitor.replica.store());
+    let is_sighted = sightings.iter().any(|it| member.peer_urls.contains(&it.peer_url));
+    match report.to_answer(endpoint, requested_at) {
+        Some(answer) if is_sighted || answer.header.cluster_id != monitor.identity.cluster_id => {
+            Response::OtherCluster(answer.header.cluster_id)
+        }
+        Some(answer) if answer.header.member_id == member.id => {
+            Response::Report(Box::new((answer, report)))
+        }
+        _ => Response::Failed("another member answers there".to_owned()),
     }
 }
 

@@ -21,8 +21,20 @@ pub const REPORT_PATH: &str = "/kvd/report";
 /// Path at which members exchange the ends of etcd's logs, and later learn which one was converted.
 pub const TAKEOVER_PATH: &str = "/kvd/takeover";
 
-/// Returns that report as JSON, and may block. It is set when the member's monitor has started.
-pub type ReportSource = Arc<OnceLock<Arc<dyn Fn() -> String + Send + Sync>>>;
+/// Path at which a member of another cluster announces itself, and the header that describes it.
+pub const SIGHTING_PATH: &str = "/kvd/sighting";
+pub const SIGHTING_HEADER: HeaderName = HeaderName::from_static("x-kvd-sighting");
+
+/// What the peer port needs of the member's monitor.
+pub trait Reporter: Send + Sync {
+    /// Returns the page at [`REPORT_PATH`], and may block.
+    fn report_json(&self) -> String;
+    /// Takes the value of a [`SIGHTING_HEADER`].
+    fn record_sighting(&self, encoded: &[u8]);
+}
+
+/// Set when the member's monitor has started.
+pub type ReportSource = Arc<OnceLock<Arc<dyn Reporter>>>;
 
 /// Process that sends the request or response: member ID and incarnation, in hexadecimal.
 pub const PROCESS_HEADER: HeaderName = HeaderName::from_static("x-kvd-process");
@@ -121,6 +133,14 @@ impl PeerPages {
             (TAKEOVER_PATH, Some(record)) => {
                 page(StatusCode::OK, "application/json", record.clone())
             }
+            (SIGHTING_PATH, _) => {
+                if let Some(reporter) = self.report.get()
+                    && let Some(sighting) = request.headers().get(SIGHTING_HEADER)
+                {
+                    reporter.record_sighting(sighting.as_bytes());
+                }
+                page(StatusCode::OK, "text/plain", String::new())
+            }
             ("/version", _) => page(StatusCode::OK, "application/json", self.versions.to_json()),
             ("/members", _) => page(StatusCode::OK, "application/json", self.members_json()),
             _ => page(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", NOT_FOUND.into()),
@@ -137,7 +157,7 @@ impl PeerPages {
     fn report(&self) -> Answer {
         let source = self.report.get().cloned();
         Box::pin(async move {
-            let json = tokio::task::spawn_blocking(move || source.map(|report| report())).await;
+            let json = tokio::task::spawn_blocking(move || source.map(|it| it.report_json())).await;
             Ok(match json {
                 Ok(Some(json)) => page(StatusCode::OK, "application/json", json),
                 _ => page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", String::new()),

@@ -41,6 +41,15 @@ pub async fn answering(context: &RaftContext, pool: &PeerPool) -> BTreeSet<u64> 
     join_all(answers).await.into_iter().flatten().collect()
 }
 
+/// True if the last probe of a member was rejected by a process with another cluster ID, member ID or log.
+/// All releases word these errors alike.
+pub fn reaches_stranger(id: u64) -> bool {
+    let peers = lock(&METRICS.raft.peers);
+    let peer = peers.iter().find(|(peer_id, _)| *peer_id == id);
+    let failure = peer.and_then(|(_, peer)| lock(&peer.failure).clone());
+    failure.is_some_and(|reason| reason.contains(" mismatch: this "))
+}
+
 async fn run(context: RaftContext, pool: PeerPool) {
     let mut reachability = Reachability::new(Instant::now());
     // A member that does not answer keeps the version that it had.

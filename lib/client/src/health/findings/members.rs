@@ -175,6 +175,8 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             _ => unreachable.cause.advice.clone(),
         };
         let fix = match spare {
+            // That machine may have the newer data, so it must not simply be replaced.
+            _ if unreachable.cause.is_other_cluster => first,
             None if survey.is_serving => {
                 "run \0kvctl status\0 on the machine of a member".to_owned()
             }
@@ -222,7 +224,7 @@ pub(super) fn is_from_init(survey: &Survey) -> bool {
 
 /// Returns the command that starts or stops a member. On a node of kubeadm, the kubelet runs it for as long as
 /// its manifest is in place.
-fn service_command(survey: &Survey, verb: &str) -> String {
+pub(super) fn service_command(survey: &Survey, verb: &str) -> String {
     const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
     match (crate::health::is_kubeadm_node() && !is_from_init(survey), verb) {
         (false, _) => format!("systemctl {verb} {}", survey.service_name()),

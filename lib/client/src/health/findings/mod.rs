@@ -12,6 +12,7 @@ mod settings;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod two_clusters;
 
 pub use self::data::FSYNC_S_MAX;
 use base::text::printable;
@@ -107,6 +108,7 @@ impl Severity {
 /// effects.
 const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::no_answer,
+    two_clusters::other_clusters,
     members::no_leader,
     members::separated_by_tls,
     members::unresponsive,
@@ -150,6 +152,7 @@ impl Survey {
         }
         let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(self)).collect();
         findings.sort_by_key(|finding| finding.severity);
+        two_clusters::postpone_repairs(self, &mut findings);
         if members::is_from_init(self) {
             findings.iter_mut().for_each(settings::name_as_in_config_file);
         }

@@ -28,6 +28,7 @@ fn answer(member_id: u64) -> MemberAnswer {
     let metrics = MemberMetrics {
         unreachable_peers: Vec::new(),
         leader_priority: 0.0,
+        sightings: Vec::new(),
         standbys: Vec::new(),
         backups: Default::default(),
         wear: Some(Wear { written: 1e11, per_day: Some(4e8), endurance: Some(1e13) }),

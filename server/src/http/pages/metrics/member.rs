@@ -125,6 +125,27 @@ impl MemberMetrics {
         }
     }
 
+    /// Writes the running members of other clusters. kvctl relies on the order of the labels.
+    pub fn other_clusters(&self, text: &mut MetricsPage) {
+        let name = "kvd_other_cluster_member";
+        let sightings = self.monitor.sightings.current(&self.replica.store());
+
+        if !sightings.is_empty() {
+            text.family(name, "gauge", "1 for each running member of a second cluster.");
+        }
+        for sighting in sightings {
+            let cluster_id = format!("{:x}", sighting.cluster_id);
+            let labels = [
+                ("age", sighting.age.name()),
+                ("cluster_id", cluster_id.as_str()),
+                ("has_leader", if sighting.has_leader { "true" } else { "false" }),
+                ("name", sighting.name.as_str()),
+                ("peer_url", sighting.peer_url.as_str()),
+            ];
+            text.series(name, &labels, 1u64);
+        }
+    }
+
     /// Writes the settings of elections, and the recent figures that show whether they suit the disk.
     pub fn elections(&self, text: &mut MetricsPage) {
         let name = "kvd_election_timeout_seconds";

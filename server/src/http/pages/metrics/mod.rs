@@ -14,6 +14,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     let mut text = MetricsPage::default();
     sources.server(&mut text);
     sources.standbys(&mut text);
+    sources.other_clusters(&mut text);
     sources.elections(&mut text);
     sources.backups(&mut text);
     sources.history(&mut text);

@@ -1,4 +1,4 @@
-//! The last notification of each topic. A file keeps them over a restart. There are at most six
+//! The last notification of each topic. A file keeps them over a restart. There are at most seven
 //! topics for the cluster, and eight for each member that it has had.
 
 use std::collections::BTreeMap;
