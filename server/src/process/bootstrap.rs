@@ -96,7 +96,11 @@ fn first_start(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<
             Ok(initial)
         }
         ClusterState::Existing => {
-            let responses = query_members(required_others(config)?, JOIN_TIMEOUT, transport, None)?;
+            let mut responses =
+                query_members(required_others(config)?, JOIN_TIMEOUT, transport, None)?;
+            if config.join.pki_dir.is_some() {
+                keep_admitting_cluster(config, &mut responses);
+            }
             Ok(Origin { identity: join(config, &responses)?, founders: None })
         }
     }
@@ -207,6 +211,20 @@ fn is_added(config: &Config, own: Identity, answer: &query::MemberAnswer) -> boo
     new.any(|member| same_urls(&member.peer_urls, &urls))
 }
 
+/// Drops the answers of clusters that are not waiting for this member, if one is. A machine that was
+/// admitted at the same time may not have stopped its old member yet.
+fn keep_admitting_cluster(config: &Config, responses: &mut PeerAnswers) {
+    let admitting: Vec<u64> = responses
+        .answers
+        .iter()
+        .filter(|answer| match_members(config, answer).is_ok_and(|own| !own.has_started()))
+        .map(|answer| answer.cluster_id)
+        .collect();
+    if !admitting.is_empty() {
+        responses.answers.retain(|answer| admitting.contains(&answer.cluster_id));
+    }
+}
+
 /// Returns the identity that a running cluster has assigned to this member.
 fn join(config: &Config, responses: &PeerAnswers) -> anyhow::Result<Identity> {
     let Some(first) = responses.answers.iter().find(|answer| !answer.members.is_empty()) else {
@@ -266,6 +284,8 @@ fn match_members<'a>(
 ) -> anyhow::Result<&'a ListedMember> {
     let own = own_entry(config)?;
     let (list, option) = (&config.initial_cluster, &config.initial_cluster_origin);
+    // `kvd join` has written the list itself, and members may have been added or removed since.
+    let may_differ = config.join.pki_dir.is_some();
     let mut found = None;
     for member in &answer.members {
         let same =
@@ -273,6 +293,7 @@ fn match_members<'a>(
         match list.iter().find(same) {
             Some(listed) if listed.name == own.name => found = Some(member),
             Some(_) => {}
+            None if may_differ => {}
             None => bail!(
                 "{option}: it has no member with the URLs {} of member {:x}, which {} lists; \
                  add that member to it, or correct its URLs",
@@ -293,9 +314,8 @@ fn match_members<'a>(
             add_command(config)
         );
     };
-    // `kvd join` has written the list itself, and a member may have been removed since.
     ensure!(
-        config.join.pki_dir.is_some() || list.len() == answer.members.len(),
+        may_differ || list.len() == answer.members.len(),
         "{option}: it lists {} members, but {} lists {}; list exactly those",
         list.len(),
         answer.from,
