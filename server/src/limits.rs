@@ -120,6 +120,9 @@ pub const DEVICE_DAYS_MAX: u32 = 20 * 365;
 /// Time for which a device without a valid certificate stays connected, to receive the reason.
 pub const REFUSED_DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Number of standbys in a cluster. The leader sends every write to each of them.
+pub const STANDBYS_MAX: usize = 4;
+
 /// Number of join tokens in a cluster, and of the uses of one, and its TTL.
 pub const JOIN_TOKENS_MAX: usize = 100;
 pub const JOIN_TOKEN_USES_MAX: u32 = 16;

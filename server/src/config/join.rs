@@ -22,6 +22,8 @@ pub struct JoinConfig {
     pub certificate_hosts: Vec<String>,
     /// True if this member, as a learner, becomes a voter when it has caught up.
     pub auto_promote: bool,
+    /// True if this member, as a learner, is meant to stay one. Overrides `auto_promote`.
+    pub is_standby: bool,
     /// The member that this one removes when it has caught up.
     pub replaces: Option<u64>,
     /// Time after which a member that has come back without its data is replaced. None: never.
@@ -39,6 +41,7 @@ impl JoinConfig {
             certificate_lifetime: s.parse("certificate-lifetime", lifetime)?,
             certificate_hosts: words(s, "certificate-hosts"),
             auto_promote: s.parse("auto-promote", value::boolean)?,
+            is_standby: s.parse("standby", value::boolean)?,
             replaces: s.parse_changed("replace-member", member_id)?,
             auto_replace: Some(s.parse("auto-replace", value::duration)?)
                 .filter(|it| !it.is_zero()),

@@ -31,6 +31,7 @@ pub fn replace_if_data_is_lost(mut config: Config) -> anyhow::Result<Config> {
         InitialMember::parse_list(&admission.initial_cluster).map_err(anyhow::Error::msg)?;
     config.initial_cluster_state = ClusterState::Existing;
     config.join.auto_promote = true;
+    config.join.is_standby = admission.is_standby.unwrap_or(config.join.is_standby);
     config.join.replaces = admission.replaces;
     Ok(config)
 }

@@ -48,11 +48,14 @@ pub(super) const JOIN: &str = "\
 kvd join: add this machine to a cluster
 
 Usage: kvd join HOST[:PORT] (--token TOKEN | --token-file FILE) [--address HOST[:PORT]]
-                [--arbiter] [--foreground] [options of kvd]
+                [--arbiter | --standby] [--yes] [--foreground] [options of kvd]
 
 Asks the member at HOST to add this machine, writes certificates and a config file, and starts the
 member. It becomes a voter when it has caught up. kvd init, kvctl member token create and kvctl member
 replace print the whole command.
+
+If this machine has the data of another cluster, kvd join asks before it stops that member and moves
+the data to before-join-N in the data directory. The machine keeps its settings.
 
 Options:
   --token <token>
@@ -65,6 +68,13 @@ Options:
   --arbiter
       The member stores all data and votes, but transfers leadership whenever it wins an election. Use
       it for a third machine that is slow or far away. Short for --leader-priority=-1.
+  --standby
+      The member stores all data but never votes. Use it for a live copy at another site, which kvd
+      recover can turn into a cluster. A cluster can have 4 standbys. By default, a replacement takes
+      the role of the old member, and a standby that joins again stays one; --standby=false makes a
+      voter.
+  --yes
+      Set the data of another cluster aside without asking.
   --foreground
       Run the member in this process, not as kvd.service. The default without systemd.
   --name <text>

@@ -1,8 +1,6 @@
 //! `kvd join`: asks a member to add this machine, and starts the new member.
 
-use std::fs;
 use std::io::{self, Write as _};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
@@ -11,9 +9,9 @@ use base::text;
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
-use super::{TWO_MEMBERS, instructions, print_line, quoted};
+use super::{TWO_MEMBERS, instructions, old_member, print_line, quoted};
 use crate::config::settings::Settings;
-use crate::config::{Error, options};
+use crate::config::{Error, options, value};
 use crate::http::client_runtime::runtime;
 use crate::limits;
 use crate::net::tls::joining::HandshakeError;
@@ -34,32 +32,74 @@ pub(super) fn run(
     let runtime = runtime()?;
     let address = match &arguments.address {
         Some(given) => given.clone(),
-        None => runtime.block_on(own_address(member))?,
+        None => runtime.block_on(own_address(machine, member))?,
     };
     let mut settings = member_settings::merge(arguments, machine, &address)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
+    old_member::check_log_disk(arguments, machine, &config)?;
+
+    // Nothing on this machine is stopped or moved until the cluster has admitted it.
     let data = machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member });
-    let request = JoinRequest { data, ..JoinRequest::new(&token, &config) };
-    let admission = runtime.block_on(request_admission(machine, member, &token, request))?;
+    let wants_standby = arguments.settings.given("standby").map(|_| config.join.is_standby);
+    let mut request = JoinRequest { data, wants_standby, ..JoinRequest::new(&token, &config) };
+    let admission =
+        runtime.block_on(request_admission(arguments, machine, member, &token, &mut request))?;
     drop(runtime);
 
     machine.stop_service()?;
-    move_old_data(machine)?;
-    machine.forget_earlier_start();
+    old_member::set_data_aside(machine, request.data.is_none())?;
+    old_member::place_new_log(machine, &config)?;
+    old_member::keep_authority(machine, &admission.authority)?;
+
     admission.authority.write(&machine.pki_dir())?;
     pki::renew_certificates(&config)?;
     set_admitted(&mut settings, &admission);
     inherit_settings(&mut settings, &admission);
     machine.write_settings(&settings)?;
-    let (name, voters) = (&machine.name, admission.voters);
-    let old = admission.replaces.map(|old| format!(", and the member {old:x} is removed"));
+    // Not earlier: after a reboot, the old settings could found an empty cluster.
+    machine.forget_earlier_start();
+
+    let outcome = match admission.is_standby.unwrap_or(config.join.is_standby) {
+        true => standby_outcome(&request, &admission),
+        false => voter_outcome(&admission),
+    };
     machine.start(&format!(
-        "The member {name} at {address} has joined. When it has caught up, it becomes a voter{}.\n{}\n\n{}",
-        old.unwrap_or_default(),
-        tolerance(voters),
+        "The member {} at {address} {outcome}\n\n{}",
+        machine.name,
         instructions(machine, &config)
     ))
+}
+
+fn voter_outcome(admission: &Admission) -> String {
+    let old = admission.replaces.map(|old| format!(", and the member {old:x} is removed"));
+    format!(
+        "has joined. When it has caught up, it becomes a voter{}.\n{}",
+        old.unwrap_or_default(),
+        tolerance(admission.voters)
+    )
+}
+
+fn standby_outcome(request: &JoinRequest, admission: &Admission) -> String {
+    let mut outcome =
+        "has joined as a standby. It receives every write but has no vote, so keep it out \
+        of your clients' endpoints. If the voters are lost, run kvd recover here."
+            .to_owned();
+    if request.wants_standby.is_none() {
+        outcome += &format!(
+            "\nIt stays a standby because the old member was one. To give it a vote, run this on a \
+             voter: kvctl member promote {}",
+            text::shell_word(&request.name)
+        );
+    }
+    if let Some(old) = admission.replaces {
+        outcome += &format!("\nWhen it has caught up, the member {old:x} is removed.");
+    }
+    if admission.is_standby.is_none() {
+        outcome += "\nThe cluster runs an older kvd, which counts a standby towards --max-learners. \
+            Upgrade the voters before you add or replace a machine.";
+    }
+    outcome
 }
 
 /// Sets the options for the first start of a learner.
@@ -68,6 +108,14 @@ pub(super) fn set_admitted(settings: &mut Settings, admission: &Admission) {
     set(settings, "initial-cluster-state", "existing");
     if let Some(old) = admission.replaces {
         set(settings, "replace-member", format!("{old:x}"));
+    }
+
+    let is_configured = settings.parse("standby", value::boolean).unwrap_or(false);
+    settings.remove_given("standby");
+    if admission.is_standby.unwrap_or(is_configured) {
+        set(settings, "standby", "true");
+        // It must also stay a learner after a downgrade to a release without standbys.
+        set(settings, "auto-promote", "false");
     }
 }
 
@@ -141,13 +189,24 @@ fn read_token(arguments: &Arguments) -> anyhow::Result<Token> {
     Ok(Token::parse(&text).map_err(|why| malformed(why).usage())?)
 }
 
-/// Returns the address from which this machine reaches the member.
-async fn own_address(member: &Address) -> anyhow::Result<Address> {
+/// Returns the address that was given for this machine's old member, if it is still valid, or else the one
+/// from which this machine reaches `member`.
+async fn own_address(machine: &Machine, member: &Address) -> anyhow::Result<Address> {
     let ip = resolve(member).await?.into_iter().find_map(address::source_ip);
     let ip = ip.with_context(|| {
         format!("this machine has no route to {member}; connect it to the network")
     })?;
-    Ok(Address::of_ip(ip, None))
+
+    let is_set_up = machine.previous.given("pki-dir").is_some();
+    let is_kept = |old: &Address| match old.ip() {
+        Some(old_ip) => {
+            let was_given = machine.previous.text("listen-client-urls") == old.client_url();
+            was_given && old.is_own_ip() && old_ip.is_loopback() == ip.is_loopback()
+        }
+        None => old.host != "localhost" || ip.is_loopback(),
+    };
+    let kept = member_settings::previous_address(machine).filter(|old| is_set_up && is_kept(old));
+    Ok(kept.unwrap_or_else(|| Address::of_ip(ip, None)))
 }
 
 pub(super) fn report_wait(reason: &str) {
@@ -177,19 +236,20 @@ impl WaitReporter {
     }
 }
 
-/// Repeats the request until the cluster admits or refuses this machine, or does not respond.
+/// Repeats the request until the cluster admits or refuses this machine, or does not respond. Clears
+/// `request.data` if that belongs to another cluster and the user gives it up.
 async fn request_admission(
+    arguments: &Arguments,
     machine: &Machine,
     member: &Address,
     token: &Token,
-    mut request: JoinRequest,
+    request: &mut JoinRequest,
 ) -> anyhow::Result<Admission> {
     let (addresses, mut waiting) = (resolve(member).await?, WaitReporter::default());
-    let data = quoted(&machine.data_dir.join("member"));
     loop {
         let answer = tokio::time::timeout(
             limits::JOIN_CONNECT_TIMEOUT,
-            send_request(&addresses, token, &request),
+            send_request(&addresses, token, request),
         )
         .await;
         match answer.unwrap_or_else(|timeout| Err(HandshakeError::Io(timeout.into()))) {
@@ -209,11 +269,14 @@ async fn request_admission(
                 "this machine is a member of the cluster already; start it with: kvd --config-file {}",
                 quoted(&machine.config_file)
             ),
-            Ok(JoinResponse::OtherData) => bail!(
-                "this machine has the data of another cluster. To give it up, stop its member, and \
-                 move the data away:\n  mv -T --backup=numbered {data} {data}.old\n\
-                 Then repeat kvd join"
-            ),
+            Ok(JoinResponse::OtherData) => {
+                let old = request
+                    .data
+                    .take()
+                    .context("the cluster objects to data that was not offered")?;
+                old_member::ask_to_set_aside(arguments, machine, old)?;
+                waiting.since = None;
+            }
             Err(HandshakeError::OtherAuthority) => bail!(
                 "{member} is not a member of the cluster that this token is for; check the address, \
                  or get a token from that member (kvctl member token create)"
@@ -233,30 +296,4 @@ async fn request_admission(
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Moves the data of a member that is removed or replaced out of the way.
-fn move_old_data(machine: &Machine) -> anyhow::Result<()> {
-    let Some(old) = machine.identity else { return Ok(()) };
-    let (from, name) =
-        (machine.data_dir.join("member"), format!("removed-member-{:x}", old.member));
-    // With `--wal-dir`. The log moves first: the next attempt finds it through this link only.
-    if from.join("wal").is_symlink() {
-        let log = from.join("wal").canonicalize()?;
-        let moved = move_files(&log, &log.join(&name));
-        moved.with_context(|| format!("cannot move the log in {}", log.display()))?;
-        print_line(&format!("The log of the old member is in {}.", quoted(&log.join(&name))));
-    }
-    machine.move_data_aside(&name)
-}
-
-fn move_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        if entry.file_type()?.is_file() {
-            fs::rename(entry.path(), to.join(entry.file_name()))?;
-        }
-    }
-    Ok(())
 }

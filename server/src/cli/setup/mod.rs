@@ -14,6 +14,7 @@ mod join;
 mod kubeadm;
 mod machine;
 mod member_settings;
+mod old_member;
 mod outcome;
 mod replay;
 mod restore;

@@ -201,6 +201,13 @@ pub static JOIN: &[OptionSpec] = &[
          have a quorum; 0 disables automatic replacement. Joining machines inherit this setting.",
     ),
     option("auto-promote", Bool, "false", "As a learner, become a voter after catching up."),
+    option(
+        "standby",
+        Bool,
+        "false",
+        "As a learner, stay one permanently, even with --auto-promote. A standby does not count towards \
+         --max-learners.",
+    ),
     option("replace-member", Text, "", "ID of a member that this one removes after catching up."),
     option(
         "auto-update-peer-urls",

@@ -11,10 +11,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::auto_replace::{AutoReplace, Decision};
-use super::membership;
 use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
+use super::{membership, standby};
 use crate::config::build::QUOTA_BYTES_DEFAULT;
 use crate::config::{Config, Url};
 use crate::consensus::Unavailable;
@@ -28,6 +28,7 @@ use crate::raft::proposals::requests::{Admin, AdminError};
 use crate::raft::{Change, ChangeError, Identity};
 use crate::replica::Replica;
 use crate::replica::records::now;
+use crate::storage::standbys;
 
 const NEW_TOKEN: &str =
     "run kvctl member token create on a member, and use the line that it prints";
@@ -178,7 +179,8 @@ impl Admitter {
     ) -> Result<Admission, NotAdmitted> {
         let replica = &self.replica;
         let members = replica.store().members();
-        check_data(replica, self.identity, request.data, token.record.replaces)?;
+        let has_other_data =
+            check_data(replica, self.identity, request.data, token.record.replaces)?;
         let earlier = earlier_use(replica, &token, request);
         let replaced = members.iter().find(|member| Some(member.id) == token.record.replaces);
         check_token(&token, earlier.is_some(), replaced.is_some())?;
@@ -195,8 +197,17 @@ impl Admitter {
                 "the old member still runs at this address; stop it, or give another --address";
             return Err(refused(why.to_owned()));
         }
+        let is_standby = joins_as_standby(replica, request, token.record.replaces, earlier);
+        if is_standby {
+            check_standby(replica, token.record.replaces, earlier)?;
+        }
+        // The last check, so that the user is asked to give data up only for a join that can succeed.
+        if has_other_data {
+            return Err(JoinResponse::OtherData.into());
+        }
 
         let id = use_token(replica, &mut token, request, earlier).await?;
+        standby::record(replica, id, is_standby).await?;
         let mut settings = match token.record.replaces {
             Some(old) => backup::records::inherit(replica, old, id).await?,
             None => BTreeMap::new(),
@@ -220,7 +231,8 @@ impl Admitter {
             initial_cluster: initial_cluster(&members, id, &request.name),
             replaces,
             auto_replace: self.auto_replace.as_ref().map(|it| it.delay),
-            voters: members.iter().filter(stays).count() + 1,
+            is_standby: Some(is_standby),
+            voters: members.iter().filter(stays).count() + usize::from(!is_standby),
         })
     }
 }
@@ -237,21 +249,66 @@ fn check_request(request: &JoinRequest) -> Result<(), NotAdmitted> {
     }
 }
 
-/// A machine with data may join only if that is the data of a removed member, or of the replaced one.
+/// Refuses the data of a present member, unless that is the replaced one. Returns true for the data of
+/// another cluster.
 fn check_data(
     replica: &Replica,
     own: Identity,
     data: Option<DataIds>,
     replaces: Option<u64>,
-) -> Result<(), NotAdmitted> {
-    match data {
-        Some(data) if data.cluster_id != own.cluster_id => Err(JoinResponse::OtherData.into()),
-        Some(data) if Some(data.member_id) == replaces => Ok(()),
-        Some(data) if !replica.store().is_removed(data.member_id) => {
-            Err(JoinResponse::AlreadyMember.into())
-        }
-        _ => Ok(()),
+) -> Result<bool, NotAdmitted> {
+    let Some(DataIds { cluster_id, member_id }) = data else { return Ok(false) };
+    if cluster_id != own.cluster_id {
+        return Ok(true);
     }
+
+    let store = replica.store();
+    let is_listed = store.members().iter().any(|member| member.id == member_id);
+    if is_listed && Some(member_id) != replaces {
+        return Err(JoinResponse::AlreadyMember.into());
+    }
+    // Clusters that were built with the same `--initial-cluster` and token have the same ID.
+    Ok(!is_listed && !store.is_removed(member_id))
+}
+
+/// `earlier` is the ID that the machine got in an interrupted attempt.
+fn joins_as_standby(
+    replica: &Replica,
+    request: &JoinRequest,
+    replaces: Option<u64>,
+    earlier: Option<u64>,
+) -> bool {
+    let store = replica.store();
+    let recorded = standbys::ids(&store);
+    request.wants_standby.unwrap_or_else(|| match replaces {
+        // That attempt recorded the role before it removed the old member.
+        Some(old) if store.is_removed(old) => earlier.is_some_and(|id| recorded.contains(&id)),
+        Some(old) => store.is_learner(old) && (recorded.contains(&old) || request.was_standby),
+        None => request.was_standby,
+    })
+}
+
+fn check_standby(
+    replica: &Replica,
+    replaces: Option<u64>,
+    earlier: Option<u64>,
+) -> Result<(), NotAdmitted> {
+    let store = replica.store();
+    if store.members().iter().all(|member| member.is_learner || Some(member.id) == replaces) {
+        let why = "a standby cannot replace the only voter; join another machine first";
+        return Err(refused(why.to_owned()));
+    }
+
+    let mut others = standby::current(&store);
+    others.retain(|id| ![replaces, earlier].contains(&Some(*id)));
+    if others.len() >= limits::STANDBYS_MAX {
+        return Err(refused(format!(
+            "the cluster already has {} standbys, which is the limit; remove one with kvctl member \
+             remove",
+            limits::STANDBYS_MAX
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the ID of an earlier use of the token that this request continues: that of a member at this
@@ -329,6 +386,15 @@ async fn use_token(
 async fn change(replica: &Replica, change: Change) -> Result<(), NotAdmitted> {
     let Err(error) = replica.administer(Admin::Change(change)).await else { return Ok(()) };
     Err(match error {
+        AdminError::Refused(ChangeError::TooManyLearners)
+            if !standby::current(&replica.store()).is_empty() =>
+        {
+            wait(
+                "another machine joins first; if that has failed, kvctl status shows it as a learner, and \
+             kvctl member remove removes it. If it shows only standbys, upgrade the voters: kvd 1.1 \
+             counts standbys towards --max-learners",
+            )
+        }
         AdminError::Refused(ChangeError::TooManyLearners) => wait(
             "another machine joins first; if that has failed, kvctl member list shows it as a \
              learner, and kvctl member remove removes it",

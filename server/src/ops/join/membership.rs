@@ -98,10 +98,11 @@ pub(super) async fn finish_join(
     connector: Arc<Connector>,
     id: u64,
 ) {
+    let wants_vote = config.auto_promote && !config.is_standby;
     let mut reported = None;
     loop {
         let old = config.replaces.filter(|old| *old != id).and_then(|old| find(&replica, old));
-        let needs_vote = config.auto_promote && find(&replica, id).is_some_and(|it| it.is_learner);
+        let needs_vote = wants_vote && find(&replica, id).is_some_and(|it| it.is_learner);
         let change = match old {
             Some(old) if !needs_vote || !responds(&old, &connector).await => {
                 Change::Remove { id: old.id }

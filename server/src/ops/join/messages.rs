@@ -24,6 +24,12 @@ pub struct JoinRequest {
     /// True if the key of the CA is to add a member, and not only to replace one: `kvd up`.
     #[serde(default)]
     pub may_add: bool,
+    /// Whether the machine is to be a standby. None: it takes the role of the member that it replaces,
+    /// or else keeps the one in its settings.
+    pub wants_standby: Option<bool>,
+    /// `--standby` in the machine's settings. It is out of date if the member was promoted by hand.
+    #[serde(default)]
+    pub was_standby: bool,
 }
 
 impl JoinRequest {
@@ -36,6 +42,8 @@ impl JoinRequest {
             peer_url,
             data: None,
             may_add: false,
+            wants_standby: (!config.join.is_standby).then_some(false),
+            was_standby: config.join.is_standby,
         }
     }
 }
@@ -71,7 +79,9 @@ pub struct Admission {
     pub initial_cluster: String,
     /// The member that is to be removed when the new one has caught up.
     pub replaces: Option<u64>,
-    /// Number of voters once the new member is one.
+    /// None if the member that responds is of a release without standbys.
+    pub is_standby: Option<bool>,
+    /// Number of voters once the join is complete.
     pub voters: usize,
     /// `--auto-replace` of the member that responds.
     pub auto_replace: Option<Duration>,

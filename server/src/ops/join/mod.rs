@@ -21,6 +21,7 @@ mod auto_replace;
 pub mod client;
 mod membership;
 pub mod messages;
+mod standby;
 pub mod token;
 pub mod tokens;
 
@@ -57,6 +58,7 @@ pub async fn start(
     joining: Option<mpsc::Receiver<Stream>>,
 ) {
     let id = identity.member_id;
+    tokio::spawn(standby::publish_own(replica.clone(), id, config.join.is_standby));
     tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), connector, id));
     let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
     let mark = dir.join(pki::STARTED_MARK);

@@ -24,6 +24,7 @@ use crate::raft::peer::pool::{CallError, PeerChannelKind, PeerPool, with_timeout
 use crate::raft::peer::{probe, wire};
 use crate::raft::proposals::requests::AdminError;
 use crate::raft::types::{self, Membership, Payload, Types};
+use crate::storage::standbys;
 use crate::telemetry::metrics::METRICS;
 
 /// Errors by their codes in messages between members. The first has code 1.
@@ -264,6 +265,7 @@ fn permit(
         max_learners: context.max_learners,
         leader: metrics.id,
         members: &store.members(),
+        standbys: &standbys::ids(&store),
         is_removed: &|id| store.is_removed(id),
         is_active: &|id| answering.contains(&id) && has_answered(metrics, context, id),
         match_percent: &|id| match_index(metrics, id).unwrap_or(0) * 100 / last.max(1),
@@ -283,6 +285,7 @@ fn permit_without_leader(context: &RaftContext, change: &Change) -> Result<(), C
         max_learners: context.max_learners,
         leader: context.member_id,
         members: &store.members(),
+        standbys: &standbys::ids(&store),
         is_removed: &|id| store.is_removed(id),
         is_active: &|id| id == context.member_id || context.reachable_peers.contains(id),
         match_percent: &|_| 0,

@@ -1,9 +1,12 @@
 //! Rules for membership changes. They are etcd's, in etcd's order, which decides the error if
 //! several rules forbid a change.
 
+use std::collections::BTreeSet;
+
 use store::mvcc::Member;
 
 use super::request::{Change, ChangeError};
+use crate::limits::STANDBYS_MAX;
 
 /// State that a membership change is checked against.
 pub struct ReconfigContext<'a> {
@@ -12,6 +15,8 @@ pub struct ReconfigContext<'a> {
     pub max_learners: usize,
     pub leader: u64,
     pub members: &'a [Member],
+    /// IDs with the record of a standby, which is written before the member is added.
+    pub standbys: &'a BTreeSet<u64>,
     pub is_removed: &'a dyn Fn(u64) -> bool,
     /// True if the member has answered lately.
     pub is_active: &'a dyn Fn(u64) -> bool,
@@ -62,8 +67,12 @@ impl ReconfigContext<'_> {
         if urls.iter().any(taken) {
             return Err(ChangeError::PeerUrlExists);
         }
-        let learners = self.members.len() - self.voters().count();
-        if learner && learners >= self.max_learners {
+
+        // Standbys and other learners have separate limits.
+        let is_standby = self.standbys.contains(&id);
+        let limit = if is_standby { STANDBYS_MAX } else { self.max_learners };
+        let is_alike = |it: &&Member| it.is_learner && self.standbys.contains(&it.id) == is_standby;
+        if learner && self.members.iter().filter(is_alike).count() >= limit {
             return Err(ChangeError::TooManyLearners);
         }
         Ok(())
@@ -149,6 +158,7 @@ mod tests {
             max_learners: 1,
             leader: 1,
             members: &members,
+            standbys: &BTreeSet::new(),
             is_removed: &|id| id == 99,
             is_active: &active,
             match_percent: &|id| if active(id) { 90 } else { 89 },
