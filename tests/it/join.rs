@@ -2,13 +2,15 @@
 //! as services on machines of their own.
 
 mod existing_data;
+mod old_member;
 mod own_ca;
+mod standby;
 mod up;
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use harness::{Cluster, Target, WAIT_TIMEOUT, free_port, has_programs, workspace_binary};
@@ -79,7 +81,7 @@ impl WorkDir {
         let log = self.0.path().join(format!("{dir}.log"));
         let output = File::create(&log).unwrap();
         let mut command = Command::new(Target::Kvd.binary().unwrap());
-        command.args(args.split(' ')).current_dir(self.0.path());
+        command.args(args.split(' ')).current_dir(self.0.path()).stdin(Stdio::null());
         let process = command.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
         Member { name, address: address.into(), data_dir: self.0.path().join(dir), log, process }
     }
