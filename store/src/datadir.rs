@@ -201,7 +201,7 @@ pub struct DataDir {
     path: PathBuf,
     layout: Layout,
     /// `None` if there is no `LOCK` file and none can be created: then no process can write to the
-    /// directory.
+    /// directory. Also after [`Self::open_unlocked`].
     _lock: Option<Lock>,
     identity: Mutex<Option<Identity>>,
 }
@@ -259,6 +259,15 @@ impl DataDir {
         };
         let identity = Mutex::new(layout.read_version(&path)?.flatten());
         Ok(Self { path, layout, _lock: lock, identity })
+    }
+
+    /// Opens an existing directory for reading, although a member may be using it. Files may then change
+    /// during a read, so the result is only good for a preview.
+    pub fn open_unlocked(path: impl AsRef<Path>) -> Result<Self, DataDirError> {
+        let path = path.as_ref().to_owned();
+        let layout = layout::find(&path)?;
+        let identity = Mutex::new(layout.read_version(&path)?.flatten());
+        Ok(Self { path, layout, _lock: None, identity })
     }
 
     /// Reads the identity without writing anything. `None` if no member has used the directory yet.

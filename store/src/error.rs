@@ -121,6 +121,27 @@ pub(crate) fn is_media_error(error: &std::io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| LOST.contains(&errno))
 }
 
+/// True if the error shows that files are damaged, absent or of another format. After any other
+/// error, they may have data that must not be given up.
+pub fn is_damage(fatal: &Fatal) -> bool {
+    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    let Fatal::Io { source, .. } = fatal else { return true };
+    fatal.is_media_error() || matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
+}
+
+/// Describes what is wrong with a file, without a remedy.
+pub fn describe_fatal(fatal: &Fatal) -> String {
+    match fatal {
+        Fatal::Damaged { path, offset, what, .. } => {
+            format!("{} is damaged at offset {offset}: {what}", path.display())
+        }
+        Fatal::Engine(what) => what.trim_start_matches("engine: ").to_owned(),
+        Fatal::Io { operation, path, source } => {
+            format!("cannot {operation} {}: {}", path.display(), base::text::without_errno(source))
+        }
+    }
+}
+
 /// Error of a read: the request was refused, or the engine or the disk failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {

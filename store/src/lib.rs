@@ -26,6 +26,8 @@ pub mod entry;
 
 pub mod boot;
 
+pub mod offline;
+
 pub use error::{Fatal, ReadError, Refusal};
 pub use revision::{LogId, Revision};
 pub use thresholds::{Thresholds, thresholds};

@@ -59,33 +59,18 @@ impl Failure {
     }
 }
 
+impl From<Fatal> for Failure {
+    fn from(fatal: Fatal) -> Self {
+        Self::of_files(&fatal)
+    }
+}
+
 impl From<etcd_data::Error> for Failure {
     fn from(error: etcd_data::Error) -> Self {
         let is_in_use = matches!(error, etcd_data::Error::InUse(_));
         match error {
             etcd_data::Error::Files(fatal) => Self::of_files(&fatal),
             other => Self { is_in_use, ..Self::new(Exit::Error, other.to_string()) },
-        }
-    }
-}
-
-/// True if the error shows that files are damaged, absent or of another format. After any other
-/// error, they may have data that must not be given up.
-pub(crate) fn is_damage(fatal: &Fatal) -> bool {
-    use ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-    let Fatal::Io { source, .. } = fatal else { return true };
-    fatal.is_media_error() || matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
-}
-
-/// Describes what is wrong with a file, without a remedy.
-pub(crate) fn describe_fatal(fatal: &Fatal) -> String {
-    match fatal {
-        Fatal::Damaged { path, offset, what, .. } => {
-            format!("{} is damaged at offset {offset}: {what}", path.display())
-        }
-        Fatal::Engine(what) => what.trim_start_matches("engine: ").to_owned(),
-        Fatal::Io { operation, path, source } => {
-            format!("cannot {operation} {}: {}", path.display(), text::without_errno(source))
         }
     }
 }

@@ -96,7 +96,7 @@ mod writer;
 
 pub use self::shared::Completion;
 pub use log::{Recovered, Wal, WalOptions};
-pub use salvage::{NewLog, ReadableRecord, SalvageReport, read_damaged, salvage};
+pub use salvage::{NewLog, ReadableRecord, SalvageReport, read_damaged, read_fragments, salvage};
 pub use stats::{FLUSH_BUCKETS_US, Histogram, RemainingSpace, WalStats};
 
 use std::path::Path;

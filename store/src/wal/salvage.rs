@@ -123,6 +123,30 @@ pub fn read_damaged(
     Ok(report)
 }
 
+/// Passes on every entry in `dir` that has a valid checksum, and skips whatever cannot be read.
+pub fn read_fragments(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(LogId, &[u8])) {
+    let names = disk.list(dir).unwrap_or_default();
+    let mut sequences: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
+    sequences.sort_unstable();
+
+    for sequence in sequences {
+        let Ok(segment) = open_segment(disk, sequence, &dir.join(name(sequence)), None) else {
+            continue;
+        };
+        let segment = Arc::new(segment);
+        let mut group = Some(0);
+        while let Some(offset) = group {
+            let mut scan = Scan::new(segment.clone(), offset, CHUNK);
+            while let Ok(Some((decoded, _))) = scan.next() {
+                if let Record::Entry { id, payload } = decoded.record {
+                    visit(id, payload);
+                }
+            }
+            group = next_group(&segment, scan.end().max(offset)).unwrap_or(None);
+        }
+    }
+}
+
 /// What a new log has before its first entry.
 #[derive(Clone, Debug)]
 pub struct NewLog {

@@ -15,11 +15,12 @@ use proto::KeyValue;
 use serde::Serialize;
 use store::Fatal;
 use store::mvcc::{level_end, row_bytes};
+use store::offline;
 use store::snapshot::{Change, Checksum, Snapshot, Source};
 
 use crate::failure::Failure;
 use crate::format::{Format, columns, humanize_bytes};
-use crate::member::{self, Log};
+use crate::member;
 use crate::print::{self, Progress};
 
 /// Shows the size of the data under each prefix, and the largest values
@@ -54,8 +55,8 @@ impl Analyze {
         let progress = Progress::of_unknown_length(format!("reading {}", self.source.display()));
         let counted = if self.source.is_dir() {
             let dir = member::open(&self.source)?;
-            let log = Log::expect(&dir)?;
-            count(&member::state(&dir, &log)?.snapshot_source(), &mut counter)
+            let log = member::log(&dir)?;
+            count(&offline::state(&dir, &log)?.snapshot_source(), &mut counter)
         } else {
             Snapshot::open_given(&self.source, Checksum::VerifyIfThere)
                 .and_then(|file| count(&file, &mut counter))

@@ -10,13 +10,15 @@ use serde::Serialize;
 use store::datadir::DataDir;
 use store::engine::OpenError;
 use store::entry::Entry;
+use store::error::{describe_fatal, is_damage};
 use store::mvcc::{Store, StoreOptions};
+use store::offline::{self, Log, undecodable_entry};
 use store::snapshot::{self, Checksum, Snapshot};
 use store::{Fatal, LogId, boot};
 
-use crate::failure::{Exit, Failure, describe_fatal, is_damage};
+use crate::failure::{Exit, Failure};
 use crate::format::Format;
-use crate::member::{self, Log, undecodable_entry};
+use crate::member;
 use crate::print::{self, Progress};
 
 /// Checks all files of a stopped member without changing them
@@ -180,7 +182,7 @@ pub(super) fn check(dir: &DataDir) -> Report {
         }
         (Some(log), None) => {
             // The engine must have something to be built from.
-            if let Err(fatal) = member::from_snapshot(dir, &log, u64::MAX) {
+            if let Err(fatal) = offline::from_snapshot(dir, &log, u64::MAX) {
                 report.add_error(&fatal, false);
             }
         }
@@ -210,7 +212,7 @@ fn check_log(dir: &DataDir, report: &mut Report) -> Option<Log> {
     report.unfinished_bytes = log.recovered.cut_bytes;
     let read = log.read(1, u64::MAX, |id, payload| match Entry::decode(payload) {
         Ok(_) => Ok(ControlFlow::Continue(())),
-        Err(what) => Err(undecodable_entry(id, &what)),
+        Err(what) => Err(Failure::from(undecodable_entry(id, &what))),
     });
     if let Err(Failure { message, .. }) = read {
         report.has_undecodable_entry = true;
@@ -261,7 +263,7 @@ fn check_engine(dir: &DataDir, report: &mut Report) -> Option<Arc<Store>> {
         return None;
     }
     let read = opened.map_err(Fatal::from).and_then(|store| {
-        store.iter().try_for_each(member::read_all_rows)?;
+        store.iter().try_for_each(offline::read_all_rows)?;
         Ok(store)
     });
     match read {
@@ -294,7 +296,7 @@ fn compare(
     if applied.index < log.purged().index {
         // The entries between them are only in a snapshot file. A killed member may leave its files
         // like this.
-        match member::from_snapshot(dir, log, u64::MAX) {
+        match offline::from_snapshot(dir, log, u64::MAX) {
             Ok(_) => (report.is_engine_old, report.is_engine_consistent) = (true, true),
             Err(fatal) => {
                 let first = log.purged().index + 1;
@@ -328,7 +330,7 @@ fn compare(
     // A member may be killed before it has installed a received snapshot file. The log does not
     // lead from the engine to such a file, so the comparison ignores it.
     let upto = applied.index.max(log.last().index);
-    let expected = match member::from_snapshot(dir, log, upto) {
+    let expected = match offline::from_snapshot(dir, log, upto) {
         Ok(expected) => expected,
         Err(fatal) => {
             // Only the engine has the state.

@@ -14,8 +14,8 @@ use store::mvcc::StoreOptions;
 use super::repair::rebuild;
 use crate::failure::{Exit, Failure};
 use crate::format::humanize_bytes;
+use crate::member;
 use crate::member::owner::OwnerGuard;
-use crate::member::{self, Log};
 use crate::print::{self, Progress, etcdutl_log};
 use crate::program::ProgramName;
 
@@ -52,7 +52,7 @@ impl Defrag {
         let opened = boot::open_engine_read_only(&paths.db, StoreOptions::default());
         let has_engine = match opened {
             Err(OpenError::OtherFormat) => {
-                let log = Log::expect(&dir).map_err(failed)?;
+                let log = member::log(&dir).map_err(failed)?;
                 rebuild(&dir, &log).map_err(failed)?;
                 true
             }

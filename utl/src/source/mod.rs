@@ -17,21 +17,18 @@ mod network;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::sync::Arc;
 
 use etcd_data::{Database, SourceData};
-use prost::Message as _;
-use proto::internal::Vote;
 use sha2::{Digest, Sha256};
 use store::Fatal;
 use store::datadir::DataDir;
-use store::mvcc::{Member, Store};
+use store::mvcc::Member;
+use store::offline::NewestState;
 use store::snapshot::Checksum;
 
 use self::etcd::StoppedEtcd;
 use crate::failure::{Exit, Failure, io_error_message};
-use crate::member::salvage::{self, BaseState};
-use crate::member::{self, Log};
+use crate::member;
 use crate::print;
 use crate::program::ProgramName;
 
@@ -98,7 +95,7 @@ impl DataSource {
     /// Describes the newest writes, if the source has lost them.
     pub(crate) fn loss(&self) -> Option<&str> {
         match self {
-            Self::Kvd(stopped) => stopped.loss.as_deref(),
+            Self::Kvd(stopped) => stopped.state.loss.as_deref(),
             _ => None,
         }
     }
@@ -194,11 +191,7 @@ fn begins_with(path: &Path, magic: &[u8]) -> Result<bool, Failure> {
 /// Data directory of a stopped kvd that has lost the other members, or does not start.
 pub(crate) struct StoppedMember {
     dir: DataDir,
-    store: Arc<Store>,
-    /// The term of its newest vote, or 0.
-    term: u64,
-    /// Describes the entries of the log that cannot be read, if there are any.
-    loss: Option<String>,
+    state: NewestState,
 }
 
 fn is_data_dir(path: &Path) -> bool {
@@ -208,49 +201,26 @@ fn is_data_dir(path: &Path) -> bool {
 impl StoppedMember {
     fn open(path: &Path) -> Result<Self, Failure> {
         let dir = member::open(path)?;
-        let Ok(Some(log)) = Log::open(&dir) else { return Self::salvage(dir) };
-        let store = member::state(&dir, &log)?;
-        // The newest acknowledged entries may not be recorded as committed yet.
-        log.replay(&store, u64::MAX)?;
-        // A follower may have ended before it installed a snapshot from the leader.
-        let received = member::newest_snapshot(&dir, store.applied().index + 1..=u64::MAX);
-        let store = received.map_err(|fatal| Failure::of_files(&fatal))?.unwrap_or(store);
-        let vote = log.recovered.vote.as_deref().and_then(|vote| Vote::decode(vote).ok());
-        Ok(Self { dir, store, term: vote.map_or(0, |vote| vote.term), loss: None })
-    }
-
-    /// Opens a member whose log is damaged or missing.
-    fn salvage(dir: DataDir) -> Result<Self, Failure> {
-        let store = BaseState::read(&dir, false).map_err(|fatal| Failure::of_files(&fatal))?.store;
-        let damage = salvage::replay_readable(&dir, &store)?;
-        let last = store.applied().index;
-        if last == 0 {
+        let state = NewestState::read(&dir)?.ok_or_else(|| {
             let message = format!(
                 "{} has no readable log, db/ or snapshot file; pass a backup to --from",
-                dir.path().display()
+                path.display()
             );
-            return Err(Failure::new(Exit::Error, message));
-        }
-        let loss = damage.map(|damage| {
-            format!(
-                "the data is readable up to entry {last} of the log, at revision {}; all later \
-                 entries are lost ({damage})",
-                store.revision()
-            )
-        });
-        Ok(Self { dir, store, term: 0, loss })
+            Failure::new(Exit::Error, message)
+        })?;
+        Ok(Self { dir, state })
     }
 
     fn members(&self) -> Vec<Member> {
-        self.store.members()
+        self.state.store.members()
     }
 
     fn read(self) -> SourceData {
-        let sizes = self.store.sizes();
+        let sizes = self.state.store.sizes();
         SourceData {
-            rows: Box::new(self.store.snapshot_source()),
-            revision: self.store.revision(),
-            term: self.term.max(self.store.applied().term),
+            rows: Box::new(self.state.store.snapshot_source()),
+            revision: self.state.store.revision(),
+            term: self.state.term,
             bytes: sizes.live_bytes + sizes.history_bytes,
             lock: Some(Box::new(self.dir)),
         }

@@ -14,7 +14,10 @@ use store::boot::{self, StatePaths};
 use store::datadir::{DataDir, Identity};
 use store::disk::{Disk, RealDisk, remove_all};
 use store::entry::Entry;
+use store::error::describe_fatal;
 use store::mvcc::Store;
+use store::offline::Log;
+use store::offline::salvage::{self, BaseState};
 use store::snapshot::{RESTORE_REVISION_BUMP, WithBumpedRevision};
 use store::wal::{self, NewLog, ReadableRecord, SalvageReport};
 use store::{Fatal, LogId};
@@ -22,9 +25,7 @@ use store::{Fatal, LogId};
 use super::remedy::DamagedMember;
 use super::{report_step, save};
 use crate::create::bumped_revision;
-use crate::failure::{Exit, Failure, describe_fatal};
-use crate::member::Log;
-use crate::member::salvage::{self, BaseState};
+use crate::failure::{Exit, Failure};
 use crate::print;
 
 /// Reports what would be lost, and writes the new log if the user agrees. Returns true if the

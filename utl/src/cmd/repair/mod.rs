@@ -17,14 +17,15 @@ use store::boot::{self, OpenReport, StatePaths};
 use store::datadir::DataDir;
 use store::disk::allocated_bytes;
 use store::mvcc::StoreOptions;
+use store::offline::{self, Log};
 use store::snapshot::{self, Checksum, Snapshot, Source};
 use store::{Fatal, LogId};
 
 use super::check::check;
 use crate::failure::{Exit, Failure};
 use crate::format::humanize_bytes;
+use crate::member;
 use crate::member::owner::OwnerGuard;
-use crate::member::{self, Log};
 use crate::print::{self, Progress};
 
 /// Time without progress after which the engine counts as hung.
@@ -79,8 +80,8 @@ impl Repair {
         if !before.is_log_sound {
             is_engine_consistent = log::replace_log(&dir, before.engine.is_some(), self.yes)?;
         }
-        let log = Log::expect(&dir)?;
-        if member::from_snapshot(&dir, &log, u64::MAX).is_err() && before.engine.is_some() {
+        let log = member::log(&dir)?;
+        if offline::from_snapshot(&dir, &log, u64::MAX).is_err() && before.engine.is_some() {
             // No snapshot file is left. The engine has the only state, if it reaches the beginning
             // of the WAL.
             let opened = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
@@ -170,7 +171,7 @@ fn estimate_engine_bytes(dir: &DataDir, log: &Log) -> Result<u64, Failure> {
     let (applied, mut bytes) = newest.map_or((0, 0), |(applied, path)| {
         (applied.index, std::fs::metadata(path).map_or(0, |file| file.len()))
     });
-    log.read(applied + 1, u64::MAX, |_, payload| {
+    log.read::<Failure>(applied + 1, u64::MAX, |_, payload| {
         bytes += payload.len() as u64;
         Ok(ControlFlow::Continue(()))
     })?;

@@ -17,10 +17,11 @@ use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde::Serialize;
 use store::LogId;
 use store::entry::Entry;
+use store::offline::undecodable_entry;
 
 use crate::failure::Failure;
 use crate::format::{Answer, Format, humanize_bytes};
-use crate::member::{self, Log, undecodable_entry};
+use crate::member;
 use crate::print::{self, Progress};
 
 #[derive(Args, Debug)]
@@ -63,7 +64,7 @@ impl Verify {
     fn run(self, write_out: &str) -> Result<(), Failure> {
         let format = Format::parse(write_out)?;
         let dir = member::open(&self.data_dir)?;
-        let log = Log::expect(&dir)?;
+        let log = member::log(&dir)?;
         let mut answer = VerifyAnswer {
             first_index: log.purged().index + 1,
             last_index: log.last().index,
@@ -72,7 +73,7 @@ impl Verify {
             ..VerifyAnswer::default()
         };
         let progress = Progress::of_unknown_length(format!("reading {}", dir.wal().display()));
-        log.read(1, u64::MAX, |_, payload| {
+        log.read::<Failure>(1, u64::MAX, |_, payload| {
             answer.entries += 1;
             answer.bytes += payload.len() as u64;
             Ok(ControlFlow::Continue(()))
@@ -168,7 +169,7 @@ impl Dump {
     fn run(self, write_out: &str) -> Result<(), Failure> {
         let format = Format::parse(write_out)?.require_one_of(&[Format::Simple, Format::Json])?;
         let dir = member::open(&self.data_dir)?;
-        let log = Log::expect(&dir)?;
+        let log = member::log(&dir)?;
         let mut text = String::new();
         let read = log.read(self.from, self.to, |id, payload| {
             let entry = Entry::decode(payload).map_err(|what| undecodable_entry(id, &what))?;

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use store::datadir::DataDir;
-use store::mvcc::{Store, StoreOptions};
-use store::wal::{self, ReadableRecord, SalvageReport};
-use store::{Fatal, LogId, boot};
+use crate::datadir::DataDir;
+use crate::mvcc::{Store, StoreOptions};
+use crate::wal::{self, ReadableRecord, SalvageReport};
+use crate::{Fatal, LogId, boot};
 
+use super::log;
 use super::overlay::Overlay;
-use crate::failure::{Failure, describe_fatal, is_damage};
+use crate::error::{describe_fatal, is_damage};
 
 /// The newest state that can be read without the log.
-pub(crate) struct BaseState {
-    pub(crate) store: Arc<Store>,
-    pub(crate) is_engine: bool,
+pub struct BaseState {
+    pub store: Arc<Store>,
+    pub is_engine: bool,
 }
 
 impl BaseState {
@@ -23,16 +24,16 @@ impl BaseState {
     ///
     /// # Errors
     /// If a file cannot be read for a cause outside of it, such as a missing permission.
-    pub(crate) fn read(dir: &DataDir, are_rows_intact: bool) -> Result<Self, Fatal> {
+    pub fn read(dir: &DataDir, are_rows_intact: bool) -> Result<Self, Fatal> {
         let engine = match open_engine(dir, are_rows_intact) {
             Err(fatal) if is_damage(&fatal) => None,
             opened => opened?,
         };
         let reached = engine.as_ref().map_or(0, |store| store.applied().index);
-        Ok(match (super::newest_snapshot(dir, reached + 1..=u64::MAX)?, engine) {
+        Ok(match (log::newest_snapshot(dir, reached + 1..=u64::MAX)?, engine) {
             (Some(store), _) => Self { store, is_engine: false },
             (None, Some(store)) => Self { store, is_engine: true },
-            (None, None) => Self { store: super::empty_state()?, is_engine: false },
+            (None, None) => Self { store: log::empty_state()?, is_engine: false },
         })
     }
 }
@@ -41,13 +42,13 @@ impl BaseState {
 fn open_engine(dir: &DataDir, are_rows_intact: bool) -> Result<Option<Arc<Store>>, Fatal> {
     let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default())?;
     if !are_rows_intact {
-        engine.iter().try_for_each(super::read_all_rows)?;
+        engine.iter().try_for_each(log::read_all_rows)?;
     }
     Ok(engine)
 }
 
 /// Passes on the readable records after the entry `base`.
-pub(crate) fn read_log(
+pub fn read_log(
     dir: &DataDir,
     base: LogId,
     visit: &mut dyn FnMut(ReadableRecord<'_>),
@@ -65,8 +66,7 @@ pub(crate) fn read_log(
 
 /// Applies the readable entries that follow the last one of the store, committed or not. Returns a
 /// description of the damage if later entries are lost.
-pub(crate) fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<String>, Failure> {
-    let failed = |fatal| Failure::of_files(&fatal);
+pub fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<String>, Fatal> {
     let base = store.applied();
     // A later leader may have replaced an entry, so the first pass only finds the truncations.
     let mut truncations = Vec::new();
@@ -75,7 +75,7 @@ pub(crate) fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<Str
             truncations.push(last);
         }
     };
-    read_log(dir, base, &mut find_truncations).map_err(failed)?;
+    read_log(dir, base, &mut find_truncations)?;
     let (mut later_truncations, mut applied) = (&truncations[..], Ok(()));
     let mut apply = |record: ReadableRecord<'_>| match record {
         ReadableRecord::Truncate(_) => {
@@ -83,13 +83,19 @@ pub(crate) fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<Str
         }
         ReadableRecord::Entry(id, payload) => {
             if applied.is_ok() && later_truncations.iter().all(|last| id.index <= *last) {
-                applied = super::apply(store, id, payload);
+                applied = log::apply(store, id, payload);
             }
         }
     };
-    let report = read_log(dir, base, &mut apply).map_err(failed)?;
+    let report = read_log(dir, base, &mut apply)?;
     applied?;
     Ok(report.damage.as_ref().map(describe_fatal))
+}
+
+/// Passes on every entry that can be decoded, including those beyond damage. They cannot be applied,
+/// because some in between are lost.
+pub fn read_fragments(dir: &DataDir, visit: &mut dyn FnMut(LogId, &[u8])) {
+    wal::read_fragments(&Overlay::default(), &dir.wal(), visit);
 }
 
 #[cfg(test)]
@@ -97,7 +103,7 @@ mod tests {
     use proto::etcdserverpb::PutRequest;
     use proto::internal::command::Op;
 
-    use super::super::tests::{append, open_log};
+    use super::log::tests::{append, open_log};
     use super::*;
 
     /// A link to itself stands for a missing permission, because root can read every file.
@@ -107,7 +113,7 @@ mod tests {
         let dir = DataDir::open(folder.path()).unwrap();
         let read = || read_log(&dir, LogId::default(), &mut |_| {});
         for path in [dir.db(), dir.wal()] {
-            store::disk::remove_all(&path).unwrap();
+            crate::disk::remove_all(&path).unwrap();
         }
         assert!(BaseState::read(&dir, false).is_ok_and(|base| !base.is_engine));
         assert!(read().is_ok_and(|report| report.damage.is_some()));

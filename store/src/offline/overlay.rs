@@ -9,14 +9,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use crate::disk::{Disk, DiskFile};
 use base::panics::lock;
-use store::disk::{Disk, DiskFile};
 
 const PAGE_BYTES: usize = 4096;
 
 /// The real files, with the changes on top of them.
 #[derive(Default)]
-pub(crate) struct Overlay {
+pub(super) struct Overlay {
     /// Files that were opened or created; `None` for removed ones.
     files: Mutex<BTreeMap<PathBuf, Option<Arc<OverlayFile>>>>,
 }

@@ -1,0 +1,10 @@
+//! Reads the files of a member without changing them: all writes stay in memory. `kvutl` inspects a member
+//! this way, and `kvd recover` builds a new cluster from what it finds.
+
+mod log;
+mod newest;
+mod overlay;
+pub mod salvage;
+
+pub use log::{Log, from_snapshot, read_all_rows, state, undecodable_entry};
+pub use newest::NewestState;
