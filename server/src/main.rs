@@ -11,7 +11,10 @@ use server::{ConfigReport, logging};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+#[expect(unsafe_code, reason = "only main knows that no other thread exists")]
 fn main() -> ExitCode {
+    // SAFETY: no other thread has been started.
+    unsafe { base::programs::hide_path() };
     panics::abort_on_panic();
     server::configure_allocator();
     match config::from_process() {
@@ -42,17 +45,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Keeps the engine from running the program `sync`, which it does whenever it opens its files.
-/// `sync` waits until all disks of the machine are synced, which takes minutes while a node pulls
-/// images. The engine's files are synced without it. With this `PATH` the program is not found.
-#[expect(unsafe_code, reason = "the engine finds programs through this variable only")]
-fn disable_sync_program() {
-    // SAFETY: no other thread exists yet that could read the environment.
-    unsafe { std::env::set_var("PATH", "/dev/null") };
-}
-
 fn run(config: Config) -> anyhow::Result<()> {
-    disable_sync_program();
     logging::init(&config.log).map_err(anyhow::Error::msg)?;
     for note in &config.notes {
         tracing::info!("{note}");

@@ -39,7 +39,10 @@ const ETCDUTL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts while a process uses the files.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+#[expect(unsafe_code, reason = "only main knows that no other thread exists")]
 fn main() -> ExitCode {
+    // SAFETY: no other thread has been started.
+    unsafe { base::programs::hide_path() };
     panics::abort_on_panic();
     match run() {
         Ok(()) => ExitCode::SUCCESS,

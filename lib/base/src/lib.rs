@@ -2,4 +2,5 @@
 
 pub mod addresses;
 pub mod panics;
+pub mod programs;
 pub mod text;

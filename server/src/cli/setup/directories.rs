@@ -4,10 +4,9 @@
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, anyhow, ensure};
-use base::text;
+use base::{programs, text};
 use rustix::fs::{Access, access};
 
 use super::systemd::{self, run};
@@ -70,13 +69,13 @@ impl Directories<'_> {
                 created.with_context(|| format!("cannot create {}", dir.display()))?;
             }
             if dir.exists() {
-                run(Command::new("chown").arg(&owner).arg(dir.join(".")))?;
+                run(programs::command("chown").arg(&owner).arg(dir.join(".")))?;
             }
         }
         // With `--wal-dir`, `member/wal` is a link.
         let own: [PathBuf; 3] = [self.data_dir.join("pki"), member.join("wal"), member];
         for path in own.iter().filter_map(|path| path.canonicalize().ok()) {
-            run(Command::new("chown").args(["-R", &owner]).arg(path))?;
+            run(programs::command("chown").args(["-R", &owner]).arg(path))?;
         }
         Ok(())
     }
@@ -98,7 +97,7 @@ pub(super) fn check_writable(option: &str, dir: &Path) -> anyhow::Result<()> {
 fn try_chown(owner: &str, dir: &Path) -> anyhow::Result<()> {
     let probe = dir.join(format!(".kvd-{:x}", rand::random::<u64>()));
     fs::File::create_new(&probe)?;
-    let changed = run(Command::new("chown").arg(owner).arg(&probe));
+    let changed = run(programs::command("chown").arg(owner).arg(&probe));
     fs::remove_file(&probe)?;
     changed.map(drop)
 }

@@ -5,10 +5,9 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
-use base::text;
+use base::{programs, text};
 use store::datadir::{DataDir, DataDirError, Identity};
 
 use super::arguments::Arguments;
@@ -149,7 +148,7 @@ impl Machine {
     /// Returns systemd's state of the service, such as `active`. Empty without a service.
     fn service_state(&self) -> String {
         // The exit code is 0 for few states.
-        let run = || Command::new("systemctl").args(["is-active", "kvd"]).output().ok();
+        let run = || programs::command("systemctl").args(["is-active", "kvd"]).output().ok();
         let stdout = self.is_service.then(run).flatten().map(|output| output.stdout);
         String::from_utf8_lossy(&stdout.unwrap_or_default()).trim().to_owned()
     }
@@ -236,7 +235,7 @@ impl Machine {
         super::print_line(report);
         let program = std::env::current_exe().context("cannot find the file of this program")?;
         // In the image, the file has etcd's name, and the name decides how the member logs.
-        let mut member = Command::new(&program);
+        let mut member = programs::command(&program);
         let error = member
             .arg0(std::env::args_os().next().unwrap_or_default())
             .arg("--config-file")

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 pub(super) fn systemctl(args: &[&str]) -> anyhow::Result<String> {
-    run(Command::new("systemctl").args(args))
+    run(base::programs::command("systemctl").args(args))
 }
 
 /// Returns a setting of `kvd.service`, such as `User`.
@@ -16,8 +16,10 @@ pub(super) fn property(name: &str) -> anyhow::Result<String> {
 
 /// Runs a program to its end, and returns its output.
 pub(super) fn run(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let shown = words.map(base::text::shell_word).collect::<Vec<_>>().join(" ");
+    let output = command.output().with_context(|| format!("cannot run {shown}"))?;
     let why = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {}", why.trim());
+    ensure!(output.status.success(), "{shown} failed: {}", why.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
