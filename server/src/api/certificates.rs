@@ -13,7 +13,7 @@ use proto::kvdpb::{
 use tonic::{Request, Response, Status};
 
 use super::{Identity, disk, status};
-use crate::auth::devices::{DeviceRecord, RECORD_PREFIX};
+use crate::auth::devices::{DeviceRecord, ISSUANCE_PREFIX, Issuance, RECORD_PREFIX};
 use crate::limits::{DEVICE_DAYS_MAX, DEVICE_NAME_BYTES_MAX, DEVICE_PREFIX_BYTES_MAX, DEVICES_MAX};
 use crate::net::tls;
 use crate::net::tls::pki::{self, Authority, DeviceKey};
@@ -57,6 +57,28 @@ impl Certificates {
         Record::read(&self.replica.store(), format!("{RECORD_PREFIX}{name}"))
     }
 
+    fn issuance(&self, name: &str) -> Record<Issuance> {
+        Record::read(&self.replica.store(), format!("{ISSUANCE_PREFIX}{name}"))
+    }
+
+    async fn record_issuance(
+        &self,
+        name: &str,
+        record: &DeviceRecord,
+        authority: &Authority,
+    ) -> Result<(), Status> {
+        let stored = self.issuance(name);
+        let issuance = Issuance {
+            certificate: record.fingerprint,
+            authority: authority.key_fingerprint().map_err(authority_failed)?,
+            time: now().max(stored.value.map_or(0, |previous| previous.time + 1)),
+        };
+        // The certificate is valid already, so it must reach its user. Without this record, a restore treats
+        // it like one that an earlier release has issued.
+        let _ = stored.swap(&self.replica, Some(&issuance)).await;
+        Ok(())
+    }
+
     /// Returns all certificates in the order of their names.
     fn all(&self) -> Vec<DeviceCertificate> {
         let records = self.replica.store().records(RECORD_PREFIX).into_iter();
@@ -82,12 +104,15 @@ impl Certificates {
             }
             if stored.value.is_none() && all.len() >= DEVICES_MAX {
                 let invalid = all.iter().filter(|it| it.state() != State::Valid);
-                let unused = invalid.map(|it| self.record(&it.name)).find(|it| !is_valid(it));
-                let unused = unused.ok_or_else(|| {
+                let unused = invalid
+                    .map(|it| (self.record(&it.name), self.issuance(&it.name)))
+                    .find(|(record, _)| !is_valid(record));
+                let (unused, issuance) = unused.ok_or_else(|| {
                     let why = format!("the cluster has {DEVICES_MAX} valid certificates");
                     Status::resource_exhausted(format!("{why}; revoke some first"))
                 })?;
                 unused.swap(&self.replica, None).await.map_err(status::unavailable)?;
+                issuance.swap(&self.replica, None).await.map_err(status::unavailable)?;
             } else if stored.swap(&self.replica, Some(record)).await.map_err(status::unavailable)? {
                 return Ok(());
             }
@@ -167,6 +192,7 @@ impl certificates_server::Certificates for Certificates {
         let fingerprint = tls::fingerprint(certificate.der());
         let record = DeviceRecord { fingerprint, access, prefix, expires, is_revoked: false };
         self.add(&name, &record).await?;
+        self.record_issuance(&name, &record, &authority).await?;
         tracing::info!(name, ?access, days, "issued the certificate of a device");
         Ok(Response::new(IssueCertificateResponse {
             header: self.header(),

@@ -2,7 +2,7 @@
 //! enabled or not, and in addition to the permissions of a user.
 //!
 //! The cluster has a record for each name. A certificate is valid only while the record has its
-//! fingerprint, so the loss of all records in a restore does not make a revoked one valid again.
+//! fingerprint, so the loss of all records in a migration does not make a revoked one valid again.
 
 use serde::{Deserialize, Serialize};
 use store::mvcc::{Need, Store, prefix_range};
@@ -13,6 +13,7 @@ use crate::rpc::DeviceAccess::{self, ReadOnly, ReadWrite};
 use crate::rpc::{Access, Rpc};
 
 pub const RECORD_PREFIX: &str = "device/";
+pub const ISSUANCE_PREFIX: &str = "device-issuance/";
 
 /// The pages that every device may request. A path that ends with a slash stands for all below it. The gateway
 /// checks the RPC that it calls.
@@ -32,6 +33,17 @@ pub struct DeviceRecord {
     /// Unix time in seconds. The handshake checks it.
     pub expires: i64,
     pub is_revoked: bool,
+}
+
+/// When and by which CA the certificate of a name was issued. A restore needs both to decide which
+/// certificates stay valid. It is a separate record because earlier releases refuse unknown fields.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub struct Issuance {
+    pub certificate: Fingerprint,
+    /// The fingerprint of the CA's public key, which a renewal does not change.
+    pub authority: Fingerprint,
+    /// Unix time in seconds. It is later than that of the previous certificate, even if a clock is wrong.
+    pub time: i64,
 }
 
 impl DeviceRecord {

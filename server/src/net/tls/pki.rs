@@ -129,6 +129,13 @@ impl Authority {
         Ok(fingerprint(&self.der()?))
     }
 
+    /// Unlike [`Self::fingerprint`], this stays the same when the certificate is renewed.
+    pub fn key_fingerprint(&self) -> anyhow::Result<Fingerprint> {
+        let der = self.der()?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(&der)?;
+        Ok(fingerprint(&certificate.public_key().raw.into()))
+    }
+
     /// True also if one has a renewed certificate of the other.
     pub fn has_key_of(&self, other: &Self) -> bool {
         other.der().is_ok_and(|certificate| CaKey::parse(&self.key, &certificate).is_ok())
