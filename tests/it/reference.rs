@@ -114,7 +114,7 @@ fn the_pages_of_commands_are_current() {
     }
     let section =
         |name| format!("\n## kvd {name}\n\n```text\n{}```\n", help(&format!("kvd {name}")));
-    check("kvd", &["init", "join", "restore", "up", "config"].map(section).concat());
+    check("kvd", &["init", "join", "restore", "recover", "up", "config"].map(section).concat());
 }
 
 /// The introduction of the page lists the metrics that a healthy member does not have.

@@ -80,17 +80,21 @@ pub fn fill(
     term: u64,
     progress: &mut dyn FnMut(InitProgress) -> ControlFlow<()>,
 ) -> Result<Option<Arc<Store>>, Fatal> {
+    fill_from(dir, &WithNewMembership::new(source, members).in_term(term), progress)
+}
+
+/// As [`fill`], for data that has its new members already.
+pub fn fill_from(
+    dir: &DataDirBuilder,
+    data: &WithNewMembership<'_>,
+    progress: &mut dyn FnMut(InitProgress) -> ControlFlow<()>,
+) -> Result<Option<Arc<Store>>, Fatal> {
     let options = boot::Options {
         store: StoreOptions::default(),
         engine: SledOptions::default(),
         stall: STALL_TIMEOUT,
     };
-    init_from_source(
-        dir,
-        &WithNewMembership::new(source, members).in_term(term),
-        &options,
-        progress,
-    )
+    init_from_source(dir, data, &options, progress)
 }
 
 /// Returns the space that a data directory needs for data of this size: the snapshot file, the

@@ -121,7 +121,7 @@ fn unknown(typed: &str, name: &str) -> Error {
     Error::new(typed, "there is no such option", remedy).usage()
 }
 
-const OWN_COMMANDS: [&str; 4] = ["init", "join", "restore", "config"];
+const OWN_COMMANDS: [&str; 5] = ["init", "join", "restore", "recover", "config"];
 /// Commands of kvctl that people try with kvd.
 const CLIENT_COMMANDS: &str =
     "status doctor ui get put del watch ls history undo member backups snapshot kube";

@@ -39,6 +39,8 @@ Commands:
       Set up and start a member of a cluster; see kvd init --help and kvd join --help.
   restore
       Start a new cluster from a backup; see kvd restore --help.
+  recover
+      Start a new cluster from this machine's data; see kvd recover --help.
   up
       Run a member in a container; see kvd up --help.
   config check, config show

@@ -328,8 +328,10 @@ pub fn load_with(
     }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
-        ["init" | "join" | "restore" | "up", ..] => return Ok(Startup::Setup(args.to_vec())),
-        ["help", "init" | "join" | "restore" | "up"] => {
+        ["init" | "join" | "restore" | "recover" | "up", ..] => {
+            return Ok(Startup::Setup(args.to_vec()));
+        }
+        ["help", "init" | "join" | "restore" | "recover" | "up"] => {
             return Ok(Startup::Setup(vec![args[1].clone(), "-h".into()]));
         }
         ["man"] => return Ok(Startup::Print(man::page())),

@@ -3,8 +3,10 @@
 //! Two sources change the data of another one: for the start of another cluster, or to a later
 //! revision.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use proto::internal::Membership;
 
 use super::buckets;
@@ -61,11 +63,17 @@ pub struct WithNewMembership<'a> {
     source: &'a dyn Source,
     initial_members: &'a InitialMembers,
     first_entry: LogId,
+    records: BTreeMap<Bytes, Bytes>,
 }
 
 impl<'a> WithNewMembership<'a> {
     pub fn new(source: &'a dyn Source, initial_members: &'a InitialMembers) -> Self {
-        Self { source, initial_members, first_entry: LogId { term: 1, index: 1 } }
+        Self {
+            source,
+            initial_members,
+            first_entry: LogId { term: 1, index: 1 },
+            records: BTreeMap::new(),
+        }
     }
 
     /// Continues the term of the source's cluster, whose ID the new one may have. Clients such as
@@ -73,6 +81,12 @@ impl<'a> WithNewMembership<'a> {
     #[must_use]
     pub fn in_term(self, term: u64) -> Self {
         Self { first_entry: LogId { term: term.max(1), index: 1 }, ..self }
+    }
+
+    /// Gives the new cluster these records of kvd. It never inherits those of the source.
+    #[must_use]
+    pub fn with_records(self, records: BTreeMap<Bytes, Bytes>) -> Self {
+        Self { records, ..self }
     }
 
     pub fn first_entry(&self) -> LogId {
@@ -85,6 +99,9 @@ impl Source for WithNewMembership<'_> {
         let mut state = self.source.state();
         for table in CLUSTER_TABLES {
             state.tables.remove(table);
+        }
+        if !self.records.is_empty() {
+            state.tables.insert(RECORDS.into(), self.records.clone());
         }
         let member = |(id, member): (&u64, &InitialMember)| Member {
             id: *id,

@@ -1,4 +1,4 @@
-//! The command lines of `kvd init`, `kvd join`, `kvd restore` and `kvd up`.
+//! The command lines of `kvd init`, `kvd join`, `kvd restore`, `kvd recover` and `kvd up`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -52,6 +52,7 @@ pub(super) enum Command {
     Init,
     Join,
     Restore,
+    Recover,
     Up,
 }
 
@@ -65,7 +66,7 @@ pub(super) struct Arguments {
     pub(super) goal: Goal,
     pub(super) output: Option<PathBuf>,
     pub(super) identity: Option<PathBuf>,
-    /// `kvd restore --check`.
+    /// `--check`.
     pub(super) only_checks: bool,
     /// `kvd restore --list`.
     pub(super) only_lists: bool,
@@ -92,6 +93,7 @@ impl Arguments {
         let (command, help) = match args[0].as_str() {
             "join" => (Command::Join, help::JOIN),
             "restore" => (Command::Restore, help::RESTORE),
+            "recover" => (Command::Recover, help::RECOVER),
             "up" => (Command::Up, help::UP),
             _ => (Command::Init, help::INIT),
         };
@@ -120,6 +122,11 @@ impl Arguments {
         }
     }
 
+    /// True if the command creates a new cluster from existing data.
+    pub(super) fn rebuilds(&self) -> bool {
+        matches!(self.command, Command::Restore | Command::Recover)
+    }
+
     /// Takes a word, and its value from `rest` if it needs one. Options of kvd are added to `options`.
     fn take(
         &mut self,
@@ -127,7 +134,7 @@ impl Arguments {
         rest: &mut std::slice::Iter<'_, String>,
         options: &mut Vec<String>,
     ) -> Result<(), String> {
-        use Command::{Init, Join, Restore, Up};
+        use Command::{Init, Join, Recover, Restore, Up};
         let (name, value) = word.split_once('=').map_or((word, None), |(a, b)| (a, Some(b)));
         let is_bare = value.is_none();
         let mut value = || {
@@ -138,9 +145,9 @@ impl Arguments {
         match (option.map(|name| name.trim_start_matches('-')), self.command) {
             (Some("address"), _) => self.address = Some(Address::parse(&value()?)?),
             (Some("foreground"), _) if is_bare => self.foreground = true,
-            (Some("yes" | "y"), Join) if is_bare => self.assumes_yes = true,
+            (Some("yes" | "y"), Join | Recover) if is_bare => self.assumes_yes = true,
             (Some("arbiter"), _) if is_bare => options.push("--leader-priority=-1".to_owned()),
-            (Some("check"), Restore) if is_bare => self.only_checks = true,
+            (Some("check"), Restore | Recover) if is_bare => self.only_checks = true,
             (Some("list"), Restore) if is_bare => self.only_lists = true,
             (Some("bump-revision"), Restore) if is_bare => self.bumps_revision = true,
             (Some("max-age"), Restore) => self.max_age = Some(value::duration(&value()?)?),
@@ -155,15 +162,19 @@ impl Arguments {
                 }
                 self.peers.sort();
             }
-            (Some("ca-cert"), Init | Restore | Up) => self.ca_cert = Some(value()?.into()),
-            (Some("ca-key"), Init | Restore | Up) => self.ca_key = Some(value()?.into()),
+            (Some("ca-cert"), Init | Restore | Recover | Up) => {
+                self.ca_cert = Some(value()?.into())
+            }
+            (Some("ca-key"), Init | Restore | Recover | Up) => self.ca_key = Some(value()?.into()),
             (Some("token"), Join) => self.token = Some(value()?),
-            (Some("token-file"), Init | Join | Restore) => self.token_file = Some(value()?.into()),
+            (Some("token-file"), Init | Join | Restore | Recover) => {
+                self.token_file = Some(value()?.into())
+            }
             (Some(option @ ("time" | "revision")), Restore) => {
                 self.goal = self.goal.parse(option, &value()?)?;
             }
             (Some("output"), Restore) => self.output = Some(value()?.into()),
-            (Some("identity"), Restore | Up) => self.identity = Some(value()?.into()),
+            (Some("identity"), Restore | Recover | Up) => self.identity = Some(value()?.into()),
             (Some("restore"), Up) => self.backup = Some(Location::parse(&value()?)?),
             (None, Restore) if self.backup.is_none() => {
                 self.backup = Some(Location::parse(if word == "-" { "/dev/stdin" } else { word })?);

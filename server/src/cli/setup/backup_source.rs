@@ -120,6 +120,11 @@ impl BackupSource {
         Ok(Self { shown, target, is_chosen, time, highest_revision, name, bytes, path })
     }
 
+    /// `None` for a snapshot file that is not named like a backup.
+    pub(super) fn cluster_id(&self) -> Option<u64> {
+        BackupFile::parse(&self.name, 0).map(|file| file.cluster_id)
+    }
+
     pub(super) fn is_encrypted(&self) -> bool {
         self.name.ends_with(ENCRYPTED_SUFFIX)
     }

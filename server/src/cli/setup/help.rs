@@ -92,6 +92,38 @@ Examples:
       A further member on the machine of the first.
 ";
 
+pub(super) const RECOVER: &str = "\
+kvd recover: start a new cluster from this machine's data
+
+Usage: kvd recover [--check | --yes] [--identity FILE] [options of kvd init]
+
+Use this when a cluster has lost its quorum for good. Run it on one surviving member or on a standby; it
+also works if the WAL is damaged. It prints what the data contains and what may be lost, points to any
+member or backup with newer data, and asks. It refuses while the old cluster has a quorum.
+
+The new cluster has a new ID, and its revision advances by 1,000,000,000, so that clients with a cache
+notice the change. The old files, the settings, the CA and the clients' certificates are kept. The other
+machines then join with the command that is printed. If it is interrupted, run it again.
+
+For kubeadm's pod, or a member that was set up by hand, it replaces the data and prints the next steps.
+
+Options:
+  --check
+      Only print, so that you can compare machines. The member goes on running.
+  --yes
+      Do not ask.
+  --identity <file>
+      File with the age secret key, to look for revoked certificates in encrypted backups.
+  --data-dir <directory>
+      The data of a member other than kvd.service or kubeadm's pod. If its peers use TLS, also give its
+      --config-file or its --peer-* options, so that they can be asked.
+
+Examples:
+  sudo kvd recover --check
+  sudo kvd recover
+  sudo kvd recover --data-dir /var/lib/etcd/default --yes
+";
+
 pub(super) const RESTORE: &str = "\
 kvd restore: start a new cluster from a backup
 
@@ -103,6 +135,9 @@ machine's member on the result. Given a snapshot file, it restores only that fil
 is moved aside; its settings and its CA stay. The other machines then join again with the command that
 is printed. The revision advances by 1,000,000,000, so that clients with a cache, such as Kubernetes,
 notice the change.
+
+Certificates from kvctl cert issue stay valid if the CA is kept, and revoked ones stay revoked. For
+kubeadm's pod, or a member that was set up by hand, it replaces the data and prints the next steps.
 
 Options:
   --time <time>

@@ -55,7 +55,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         && machine.identity.is_some()
         && member_settings::previous_address(machine).is_some_and(|old| old != address);
     let needs_token =
-        !(has_moved || has_peers) || arguments.token_file.is_some() || arguments.backup.is_some();
+        !(has_moved || has_peers) || arguments.token_file.is_some() || arguments.rebuilds();
     let token = Token::generate(authority.fingerprint()?);
     if let Some(file) = &arguments.token_file {
         replace_file(file, &format!("{token}\n"), 0o600)?;
@@ -79,7 +79,8 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         let urls: Vec<String> = arguments.peers.iter().map(Address::peer_url).collect();
         peer_search::write_urls(&machine.data_dir, &urls)?;
         print_line("The member waits for a leader. Run the same command on each other machine.");
-    } else if has_authority && (has_moved || machine.is_service_waiting()) {
+    } else if has_authority && !arguments.rebuilds() && (has_moved || machine.is_service_waiting())
+    {
         print_line(&steps_without_quorum(machine));
     }
     machine.write_settings(&settings)?;
@@ -209,7 +210,7 @@ fn join_instructions(
     token: &Token,
 ) -> String {
     let data = match machine.identity {
-        Some(_) if arguments.backup.is_none() => "keeps its data",
+        Some(_) if !arguments.rebuilds() => "keeps its data",
         _ => "is the first of a new cluster",
     };
     let token = match &arguments.token_file {

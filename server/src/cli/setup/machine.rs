@@ -29,6 +29,7 @@ const CONFIG_FILE: &str = "kvd.yaml";
 /// Extension of the copy of a file that was written by hand.
 const COPY_EXTENSION: &str = "before-init";
 
+#[derive(Clone)]
 pub(super) struct Machine {
     /// True if systemd runs the member.
     pub(super) is_service: bool,
@@ -37,6 +38,8 @@ pub(super) struct Machine {
     pub(super) config_file: PathBuf,
     /// Absolute.
     pub(super) data_dir: PathBuf,
+    /// True if the previous settings lead to the data in `data_dir`, and not only `--data-dir` does.
+    pub(super) is_configured_data: bool,
     pub(super) name: String,
     /// The settings that the member has had. Empty if there are none.
     pub(super) previous: Settings,
@@ -49,7 +52,10 @@ fn has_data(dir: &Path) -> bool {
 }
 
 /// Returns the settings from a command line and variables, and from the file that these name.
-fn read_settings(args: &[String], variables: &[(String, String)]) -> anyhow::Result<Settings> {
+pub(super) fn read_settings(
+    args: &[String],
+    variables: &[(String, String)],
+) -> anyhow::Result<Settings> {
     let CommandLine::Flags(flags, problems) = flags::parse(args) else {
         return Ok(Settings::default());
     };
@@ -62,7 +68,7 @@ fn read_settings(args: &[String], variables: &[(String, String)]) -> anyhow::Res
     Ok(settings)
 }
 
-fn read_config_file(path: &Path) -> anyhow::Result<Settings> {
+pub(super) fn read_config_file(path: &Path) -> anyhow::Result<Settings> {
     match path.exists() {
         true => read_settings(&[format!("--config-file={}", path.display())], &[]),
         false => Ok(Settings::default()),
@@ -109,7 +115,18 @@ impl Machine {
         let kept_name = previous.given("name").map(|it| it.text.clone());
         let name = given("name").or(kept_name).unwrap_or(name);
         let is_service = service.is_some();
-        Ok(Machine { is_service, is_system_wide, config_file, data_dir, name, previous, identity })
+        let is_configured_data =
+            !is_system_wide || system_data_dir(service.as_ref(), &previous, None)? == data_dir;
+        Ok(Machine {
+            is_service,
+            is_system_wide,
+            config_file,
+            data_dir,
+            is_configured_data,
+            name,
+            previous,
+            identity,
+        })
     }
 
     pub(super) fn pki_dir(&self) -> PathBuf {
@@ -169,7 +186,9 @@ impl Machine {
 
     /// Fails if the member could not have its ports or its directories.
     pub(super) fn check_can_start(&self, config: &Config) -> anyhow::Result<()> {
-        super::kubeadm::check_ports(self, config)?;
+        if self.is_system_wide && self.identity.is_none() {
+            super::kubeadm::check_ports(config)?;
+        }
         self.directories(config.wal_dir.as_deref()).check()?;
         if self.is_service_running() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! `kvd init`, `join`, `restore` and `up`: write the certificates and the config file of a member, and start it. The
+//! `kvd init`, `join`, `restore`, `recover` and `up`: write the certificates and the config file of a member, and start it. The
 //! members' side is in [`crate::ops::join`].
 //!
 //! Each command checks all that it can before it changes anything, and can be repeated after a failure.
@@ -16,6 +16,8 @@ mod machine;
 mod member_settings;
 mod old_member;
 mod outcome;
+mod rebuild;
+mod recover;
 mod replay;
 mod restore;
 mod systemd;
@@ -52,6 +54,7 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
     let machine = Machine::examine(&arguments)?;
     match (arguments.command, &arguments.member, &arguments.backup) {
         (Command::Up, ..) => up::run(&arguments, machine),
+        (Command::Recover, ..) => recover::run(&arguments, &machine),
         (_, Some(member), _) => join::run(&arguments, &machine, member),
         (_, _, Some(backup)) => restore::run(&arguments, &machine, backup),
         _ => init::run(&arguments, &machine),

@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
+use super::rebuild::Installation;
 use super::{init, join, print_line, restore};
 use crate::config::Config;
 use crate::config::settings::Settings;
@@ -73,7 +74,8 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
             start(&machine, &settings, "joins the cluster")
         }
         (Some(_), Some(backup)) => {
-            let keys = restore::replace_data(arguments, &machine, backup)?;
+            let mut installation = Installation::find(arguments, &machine)?;
+            let keys = restore::replace_data(arguments, &mut installation, backup)?;
             start(&machine, &settings, &format!("founds a cluster with the backup (keys: {keys})"))
         }
         (Some(_), None) => {

@@ -7,12 +7,13 @@ _kvd() {
         option=${word%%=*} word=${word#*=}
     fi
     case $option in
-    "$1") words='completion config help init join man restore up version' ;;
+    "$1") words='completion config help init join man recover restore up version' ;;
     completion) words='bash fish zsh' ;;
     config) words='check show' ;;
     esac
     case ${COMP_WORDS[1]}$word in
     init-*) words='--address --arbiter --ca-cert --ca-key --foreground --peers --token-file' ;;
+    recover-*) words='--address --check --foreground --identity --token-file --yes' ;;
     up-*) words='--address --arbiter --ca-cert --ca-key --identity --peers --restore' ;;
     restore-*) words='--address --check --foreground --identity --time --token-file' ;;
     join-*) words='--address --arbiter --foreground --token --token-file' ;;

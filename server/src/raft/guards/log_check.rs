@@ -60,9 +60,8 @@ impl Contradiction {
         let choice = format!(
             "Most members continued from an older state while {name} was down. Nothing was \
              changed at {name}. If the data of the other members is right, {replace}. If the \
-             data of {name} is right, stop all members and start a new cluster with it, which \
-             discards the later writes of the others: kvutl migrate --from DATA-DIR \
-             --bump-revision 1000000000 --mark-compacted"
+             data of {name} is right, stop all members and run kvd recover on {name}, which \
+             discards the later writes of the others"
         );
         match self {
             Contradiction::LostEntry { acknowledged, last } => format!(

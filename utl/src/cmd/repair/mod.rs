@@ -40,7 +40,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// and all later entries are lost. Revisions then continue 1,000,000,000 later, and all earlier
 /// ones count as compacted, so that clients detect the loss and read all data again. This is only
 /// done in a one-member cluster, and only after a confirmation. In a larger cluster, replace the
-/// member instead: it gets all data from the others. If the others are lost, use 'kvutl migrate'.
+/// member instead: it gets all data from the others. If the others are lost, use 'kvd recover'.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   kvutl check default.kvd || kvutl repair default.kvd")]

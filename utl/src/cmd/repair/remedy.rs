@@ -22,13 +22,8 @@ impl DamagedMember<'_> {
         let [name, peer_urls] = [name, peer_urls].map(text::shell_word);
         // `kvd init` and `kvd join` keep the certificates there.
         let joins_by_token = data_dir.join("pki").is_dir();
-        let guide = match joins_by_token {
-            true => "\"Most machines are dead\" in docs/operate/machines.md",
-            false => "\"Most members are dead\" in docs/reference/recovery-by-hand.md",
-        };
-        let migrate = format!(
-            "'kvutl migrate --from {}' makes a new cluster from what can be read; {guide} has the \
-             steps",
+        let recover = format!(
+            "'kvd recover --data-dir {}' makes a new cluster from what can be read",
             text::shell_word(data_dir)
         );
         let join = "on another one, and the line that it prints on this machine";
@@ -40,14 +35,14 @@ impl DamagedMember<'_> {
                      no quorum alone; run";
         let steps = match (*other_voters, joins_by_token) {
             (Some(0), _) => {
-                return format!("No other member votes, so none can replace it: {migrate}");
+                return format!("No other member votes, so none can replace it: {recover}");
             }
             (Some(1), true) => format!("{force} 'kvctl member token create' {join}"),
             (Some(1), false) => format!("{force} {add}"),
             (_, true) => format!("run 'kvctl member replace {name}' {join}"),
             (_, false) => format!("run 'kvctl member remove {id:x}' and {add}"),
         };
-        format!("Replace this member: {steps}. If the other members are lost, {migrate}")
+        format!("Replace this member: {steps}. If the other members are lost, {recover}")
     }
 }
 
@@ -66,7 +61,7 @@ mod tests {
         check(Some(2), "remove a' and 'kvctl member add n1 --peer-urls=URL'", "--force");
         check(None, "'kvctl member remove a'", "--force");
         check(Some(1), "alone; run 'kvctl member add n1 ", "member remove");
-        check(Some(0), "'kvutl migrate --from ", "kvctl");
+        check(Some(0), "'kvd recover --data-dir ", "kvctl");
         std::fs::create_dir(folder.path().join("pki")).unwrap();
         check(Some(2), "'kvctl member replace n1'", "member add");
         check(Some(1), "alone; run 'kvctl member token create'", "member replace");

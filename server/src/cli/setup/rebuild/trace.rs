@@ -1,0 +1,129 @@
+//! What a copy of a cluster's data says about that cluster, apart from its keys. A rebuild compares all the
+//! copies that it can find, because the one that it uses may not be the newest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use proto::internal::command::Op;
+use serde::de::DeserializeOwned;
+use store::LogId;
+use store::datadir::DataDir;
+use store::entry::Entry;
+use store::mvcc::{Member, RECORDS};
+use store::offline::{NewestState, salvage};
+use store::snapshot::Snapshot;
+
+use crate::cli::setup::{print_line, quoted};
+use crate::storage::lineage::{self, Lineage, Predecessor};
+
+#[derive(Clone, Default)]
+pub(in crate::cli::setup) struct Trace {
+    /// Unknown for a snapshot file that is not named like a backup.
+    pub(super) cluster_id: Option<u64>,
+    pub(super) revision: i64,
+    /// Index of the last entry of the log that was applied.
+    pub(super) index: u64,
+    pub(super) members: Vec<Member>,
+    pub(super) records: BTreeMap<String, Bytes>,
+}
+
+impl Trace {
+    pub(in crate::cli::setup) fn of_member(dir: &DataDir, state: &NewestState) -> Self {
+        let store = &state.store;
+        let mut trace = Self {
+            cluster_id: dir.identity().map(|identity| identity.cluster),
+            revision: store.revision(),
+            index: store.applied().index,
+            members: store.members(),
+            records: store.records("").into_iter().collect(),
+        };
+        if state.loss.is_some() {
+            salvage::read_fragments(dir, &mut |id, payload| trace.note_entry(id, payload));
+        }
+        trace
+    }
+
+    pub(in crate::cli::setup) fn of_snapshot(
+        snapshot: &Snapshot,
+        cluster_id: Option<u64>,
+    ) -> anyhow::Result<Self> {
+        let state = snapshot.state();
+        let records = state.tables.get(RECORDS).into_iter().flatten();
+        Ok(Self {
+            cluster_id,
+            revision: snapshot.revision()?,
+            index: state.applied.index,
+            members: snapshot.members(),
+            records: records
+                .map(|(key, value)| (String::from_utf8_lossy(key).into_owned(), value.clone()))
+                .collect(),
+        })
+    }
+
+    /// Reads the files of a member. Warns if that fails, because they may record a revocation.
+    pub(in crate::cli::setup) fn of_directory(path: &Path) -> Option<Self> {
+        let read = || {
+            let dir = DataDir::open_unlocked(path)?;
+            let state = NewestState::read(&dir)?.context("none of its files is readable")?;
+            anyhow::Ok(Self::of_member(&dir, &state))
+        };
+        read().inspect_err(|error| warn_unreadable(&quoted(path), error)).ok()
+    }
+
+    /// Takes over the change of a record from a later entry. Entries in between may be lost, so it does not
+    /// matter which value the change expects.
+    pub(super) fn note_entry(&mut self, id: LogId, payload: &[u8]) {
+        if id.index > self.index
+            && let Ok(Entry::Command(command)) = Entry::decode(payload)
+            && let Some(Op::SwapRecord(swap)) = command.op
+        {
+            self.records.insert(swap.key, swap.value.into());
+        }
+    }
+
+    pub(super) fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_slice(self.records.get(key)?).ok()
+    }
+
+    /// Orders copies from old to new. A rebuild raises the revision, so this also works across clusters.
+    pub(super) fn position(&self) -> (i64, u64) {
+        (self.revision, self.index)
+    }
+
+    pub(super) fn as_predecessor(&self) -> Option<Predecessor> {
+        let peer_urls = self.members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        Some(Predecessor { cluster_id: self.cluster_id?, peer_urls })
+    }
+
+    pub(super) fn predecessors(&self) -> Vec<Predecessor> {
+        self.record::<Lineage>(lineage::RECORD).unwrap_or_default().predecessors
+    }
+
+    /// True if both are copies of one cluster, or of clusters with a common origin.
+    pub(super) fn is_related_to(&self, other: &Self) -> bool {
+        !self.ids().is_disjoint(&other.ids())
+    }
+
+    fn ids(&self) -> BTreeSet<u64> {
+        let predecessors = self.predecessors().into_iter().map(|cluster| cluster.cluster_id);
+        let members = self.members.iter().map(|member| member.id);
+        predecessors.chain(members).chain(self.cluster_id).collect()
+    }
+}
+
+/// Reads the data that earlier restores, recoveries and joins have set aside in a data directory.
+pub(super) fn set_aside_in(data_dir: &Path) -> Vec<Trace> {
+    let folders = data_dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    folders
+        .filter(|folder| !folder.ends_with("member") && folder.join("VERSION").exists())
+        .filter_map(|folder| Trace::of_directory(&folder))
+        .collect()
+}
+
+pub(super) fn warn_unreadable(place: &str, error: &anyhow::Error) {
+    print_line(&format!(
+        "Warning: cannot check {place} for newer data or revoked certificates: {error:#}."
+    ));
+}

@@ -1,0 +1,122 @@
+//! `kvd recover`: turns the data of this machine's member into a new cluster, after the old one has lost its
+//! quorum for good. The member keeps running until the user has agreed. [`super::rebuild`] does the rest.
+
+mod old_cluster;
+mod report;
+
+use anyhow::{Context as _, bail, ensure};
+use etcd_data::{check_free_space, needed_bytes};
+use store::datadir::DataDir;
+use store::mvcc::Store;
+use store::offline::NewestState;
+
+use self::old_cluster::OldCluster;
+use super::arguments::Arguments;
+use super::machine::Machine;
+use super::rebuild::{self, Backups, Installation, Plan, Trace};
+use super::{confirm, member_settings, print_line, quoted};
+use crate::config::{Location, S3Options, options};
+use crate::ops::backup::records;
+
+pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
+    let mut installation = Installation::find(arguments, machine)?;
+    let shown_dir = quoted(installation.data_dir());
+    let identity = installation.machine.identity.with_context(|| {
+        format!(
+            "{shown_dir} has no data to recover; check that its disk is mounted, or give --data-dir. \
+             kvd restore starts from a backup instead"
+        )
+    })?;
+
+    print_line(&format!("Reading the data in {shown_dir}."));
+    let dir = DataDir::open_unlocked(installation.data_dir())?;
+    let preview = read_state(&dir)?;
+    let members = preview.store.members();
+    let revision = preview.store.revision();
+    let cluster = OldCluster::ask(&installation.config, identity, &members)?;
+    report::print_data(identity, &preview, &cluster);
+    cluster.check_is_down(revision)?;
+
+    let trace = Trace::of_member(&dir, &preview);
+    installation.identify_member(Some(&trace))?;
+    let backups = Backups::open_all(&backup_places(&installation, &preview.store));
+    let mut plan = Plan::new(arguments, &installation, trace, None, &backups)?;
+    plan.stay_above(cluster.highest_revision());
+    report::print_losses(&dir, &preview, &cluster);
+    plan.print_certificates();
+    report::print_newer_data(identity, &preview, &cluster, &backups);
+
+    installation.check_files(arguments)?;
+    let sizes = preview.store.sizes();
+    check_free_space(dir.path(), needed_bytes(sizes.live_bytes + sizes.history_bytes))?;
+    if arguments.only_checks {
+        print_line("This data can be recovered. Nothing was changed.");
+        return Ok(());
+    }
+    installation.check_can_replace()?;
+    if !arguments.assumes_yes {
+        ask()?;
+        // The other machines may have come back while the user was thinking.
+        OldCluster::ask(&installation.config, identity, &members)?.check_is_down(revision)?;
+    }
+
+    let previewed_entry = preview.store.applied();
+    drop(preview);
+    let locked = installation.stop()?.context("the data has disappeared")?;
+    let state = read_state(&locked)?;
+    ensure!(
+        locked.identity() == Some(identity) && state.store.applied() == previewed_entry,
+        "the data has changed in the meantime, so nothing was replaced. The member is stopped; start it, or \
+         repeat this command"
+    );
+    let data = state.store.snapshot_source();
+    rebuild::mention_server_token(&data)?;
+    let keys = plan.carry_out(&installation, &data, Some(&locked), "before-recover-")?;
+    drop((data, state, locked));
+
+    print_line(&format!(
+        "A new cluster has this machine's data (keys: {keys}), and continues at revision {}.",
+        plan.new_revision()
+    ));
+    installation.start(arguments)
+}
+
+fn read_state(dir: &DataDir) -> anyhow::Result<NewestState> {
+    let state = NewestState::read(dir)?.filter(|state| state.store.has_members());
+    state.with_context(|| {
+        format!(
+            "{} has no readable data; recover on another machine, or start from a backup with kvd restore",
+            quoted(dir.path())
+        )
+    })
+}
+
+/// Returns the backup targets of all members, this one's first. A standby often has none of its own.
+fn backup_places(installation: &Installation, store: &Store) -> Vec<(Location, S3Options)> {
+    let own = installation.config.backup.iter().map(|own| (own.location.clone(), own.s3.clone()));
+    let members = store.members();
+    let reports = members.iter().filter_map(|member| records::report(store, member.id).value);
+    let others = reports.filter_map(|report| {
+        let mut settings = installation.settings.clone();
+        for (name, value) in &report.settings {
+            if options::by_name(name).is_some() && settings.given(name).is_none() {
+                member_settings::set(&mut settings, name, value);
+            }
+        }
+        Some((Location::parse(&report.directory).ok()?, S3Options::parse(&settings).ok()?))
+    });
+    own.chain(others).collect()
+}
+
+fn ask() -> anyhow::Result<()> {
+    print_line(
+        "If a majority of the old members comes back, there will be two clusters that both accept writes.",
+    );
+    match confirm("Create a new cluster from this machine's data?") {
+        Some(true) => Ok(()),
+        Some(false) => bail!("nothing was changed"),
+        None => {
+            bail!("there is no terminal to ask in, so nothing was changed; add --yes to go ahead")
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Asks the members of the old cluster, on their peer ports, whether it still works and what data they have.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::join_all;
+use http::{Request, Response};
+use prost::Message as _;
+use proto::etcdserverpb::StatusResponse;
+use store::datadir::Identity;
+use store::mvcc::Member;
+
+use crate::config::{Config, Url};
+use crate::http::client_runtime::runtime;
+use crate::net::peer_request;
+use crate::net::tls::Connector;
+use crate::raft::peer::pages::REPORT_PATH;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member goes on naming a leader that has just failed for less than this many election timeouts.
+const STALE_LEADER_TIMEOUTS: u32 = 5;
+
+pub(super) struct OldCluster {
+    pub(super) peers: Vec<Peer>,
+}
+
+pub(super) struct Peer {
+    pub(super) name: String,
+    pub(super) is_own: bool,
+    pub(super) is_voter: bool,
+    pub(super) answer: Answer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Answer {
+    None,
+    /// Something runs there, but refuses our certificate or is too old to send a report.
+    Unknown,
+    Member {
+        revision: i64,
+        last_index: u64,
+        has_leader: bool,
+    },
+    OtherCluster {
+        id: u64,
+        revision: i64,
+        has_leader: bool,
+    },
+}
+
+impl OldCluster {
+    pub(super) fn ask(config: &Config, own: Identity, members: &[Member]) -> anyhow::Result<Self> {
+        let connector = Connector::new(&config.peer_tls)
+            .context("cannot ask the other members whether they have a quorum")?;
+        let runtime = runtime()?;
+        let deadline = Instant::now() + config.election_timeout * STALE_LEADER_TIMEOUTS;
+        loop {
+            let requests = members.iter().map(|member| Peer::ask(&connector, own, member));
+            let cluster = Self { peers: runtime.block_on(join_all(requests)) };
+            if !cluster.has_leader() || cluster.has_majority() || Instant::now() > deadline {
+                // Dropping it would wait for lookups at a name server that may be down.
+                runtime.shutdown_background();
+                return Ok(cluster);
+            }
+            std::thread::sleep(config.election_timeout / 2);
+        }
+    }
+
+    /// This also reveals a quorum of members that this machine cannot reach, or has never heard of.
+    fn has_leader(&self) -> bool {
+        self.peers.iter().any(|peer| matches!(peer.answer, Answer::Member { has_leader: true, .. }))
+    }
+
+    fn has_majority(&self) -> bool {
+        self.is_majority(Peer::is_running)
+    }
+
+    pub(super) fn is_majority(&self, counts: impl Fn(&Peer) -> bool) -> bool {
+        let voters = || self.peers.iter().filter(|peer| peer.is_voter);
+        2 * voters().filter(|peer| counts(peer)).count() > voters().count()
+    }
+
+    pub(super) fn highest_revision(&self) -> i64 {
+        let revisions = self.peers.iter().map(|peer| match peer.answer {
+            Answer::Member { revision, .. } | Answer::OtherCluster { revision, .. } => revision,
+            Answer::None | Answer::Unknown => 0,
+        });
+        revisions.max().unwrap_or(0)
+    }
+
+    /// Fails if a recovery would create a second cluster that accepts writes.
+    pub(super) fn check_is_down(&self, own_revision: i64) -> anyhow::Result<()> {
+        if self.has_leader() || self.has_majority() {
+            let running = self.peers.iter().filter(|peer| peer.is_running());
+            let names: Vec<&str> = running.map(|peer| peer.name.as_str()).collect();
+            bail!(
+                "the cluster still has a quorum (running: {}), so it needs no recovery. Nothing was changed. \
+                 kvctl doctor says how to replace a member that has failed. To give that cluster up all the \
+                 same, stop its members first",
+                names.join(", ")
+            );
+        }
+        for Peer { name, answer, .. } in &self.peers {
+            if let Answer::OtherCluster { id, revision, has_leader: true } = *answer
+                && revision > own_revision
+            {
+                bail!(
+                    "{name} already runs a newer cluster ({id:x}, revision {revision}), and a recovery here \
+                     would create a second one. Nothing was changed. Let this machine join that cluster, or \
+                     stop {name} first if the data here is better"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Peer {
+    async fn ask(connector: &Connector, own: Identity, member: &Member) -> Self {
+        let urls = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok());
+        let answers = join_all(urls.map(|url| Answer::fetch(connector, url, own.cluster))).await;
+        Self {
+            name: if member.name.is_empty() {
+                format!("{:x}", member.id)
+            } else {
+                member.name.clone()
+            },
+            is_own: member.id == own.member,
+            is_voter: !member.is_learner,
+            answer: answers
+                .into_iter()
+                .find(|answer| *answer != Answer::None)
+                .unwrap_or(Answer::None),
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.answer, Answer::Member { .. } | Answer::Unknown)
+    }
+}
+
+impl Answer {
+    async fn fetch(connector: &Connector, url: Url, cluster_id: u64) -> Self {
+        let request = peer_request::fetch(connector, &url, Request::get(REPORT_PATH));
+        match tokio::time::timeout(ANSWER_TIMEOUT, request).await {
+            Ok(Ok(page)) => Self::parse(&page, cluster_id).unwrap_or(Self::Unknown),
+            // The TLS library gives its errors this kind.
+            Ok(Err(error)) if io_error_kind(&error) == Some(io::ErrorKind::InvalidData) => {
+                Self::Unknown
+            }
+            _ => Self::None,
+        }
+    }
+
+    fn parse(page: &Response<Vec<u8>>, cluster_id: u64) -> Option<Self> {
+        let report: serde_json::Value = serde_json::from_slice(page.body()).ok()?;
+        let status =
+            StatusResponse::decode(&*STANDARD.decode(report["status"].as_str()?).ok()?).ok()?;
+        let header = status.header?;
+        let revision = header.revision;
+        let has_leader = status.leader != 0;
+        Some(match header.cluster_id {
+            id if id == cluster_id => {
+                Self::Member { revision, last_index: status.raft_index, has_leader }
+            }
+            id => Self::OtherCluster { id, revision, has_leader },
+        })
+    }
+}
+
+fn io_error_kind(error: &anyhow::Error) -> Option<io::ErrorKind> {
+    error.root_cause().downcast_ref::<io::Error>().map(io::Error::kind)
+}
