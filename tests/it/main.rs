@@ -39,6 +39,7 @@ mod process;
 mod protocol;
 mod quota;
 mod range_stream;
+mod recover;
 mod reference;
 mod scripts;
 mod short_memory;

@@ -1,0 +1,96 @@
+//! Certificates from `kvctl cert issue` after a restore or a recovery.
+
+use harness::workspace_binary;
+
+use super::*;
+
+/// Issues a certificate into a folder of its own.
+fn issue(work_dir: &WorkDir, member: &Member, name: &str, folder: &str) {
+    let folder = work_dir.path().join(folder);
+    fs::create_dir(&folder).unwrap();
+    member.kvctl(&format!("cert issue {name} --dir {}", folder.display()));
+}
+
+/// `files` is the path of a certificate and its key, without their extensions.
+fn gets_in(work_dir: &WorkDir, member: &Member, files: &str) -> bool {
+    let mut command = Command::new(workspace_binary("kvctl").unwrap());
+    command.current_dir(work_dir.path()).args(["get", "key"]).args([
+        format!("--endpoints=https://{}", member.address),
+        format!("--cacert={}/pki/ca.crt", member.data_dir.display()),
+        format!("--cert={files}.crt"),
+        format!("--key={files}.key"),
+    ]);
+    command.output().unwrap().status.success()
+}
+
+#[test]
+fn certificates_do_not_go_back_in_time_with_the_keys() {
+    let work_dir = WorkDir::new();
+    fs::create_dir(work_dir.path().join("backups")).unwrap();
+    let mut a = work_dir.start("a", "init --backup-to backups");
+    a.kvctl("put key old");
+    for name in ["kept", "stolen", "renewed"] {
+        issue(&work_dir, &a, name, name);
+    }
+    a.kvctl("put key old");
+    let revision = header(&a)["revision"].take();
+    a.kvctl("backups now");
+    a.kvctl(&format!("snapshot save {}/old.db", work_dir.path().display()));
+
+    a.kvctl("put key new");
+    a.kvctl("cert revoke stolen");
+    a.kvctl("cert revoke renewed");
+    issue(&work_dir, &a, "renewed", "again");
+    issue(&work_dir, &a, "later", "later");
+    a.kvctl("backups now");
+    a.kill();
+
+    let assert_access = |member: &Member| {
+        assert_eq!(member.kvctl("get key --print-value-only"), "old");
+        for files in ["kept/kept", "again/renewed", "later/later"] {
+            assert!(gets_in(&work_dir, member, files), "{files}");
+        }
+        for files in ["stolen/stolen", "renewed/renewed"] {
+            assert!(!gets_in(&work_dir, member, files), "{files}");
+        }
+    };
+
+    // On a new card, only the backups know what happened later.
+    let restore = format!("restore backups --revision {revision}");
+    let with_ca = format!("{restore} --ca-cert a/pki/ca.crt --ca-key a/pki/ca.key");
+    assert_access(&work_dir.start("b", &with_ca));
+
+    let mut other_ca = work_dir.start("c", "init");
+    other_ca.kvctl("get key");
+    let output = rebuild(&work_dir, "c", &mut other_ca, &restore);
+    assert!(output.contains("\n  kvctl cert issue kept\n"), "{output}");
+    assert!(!output.contains("remain valid") && !output.contains("stolen"), "{output}");
+
+    // Without the backups, only the old data does.
+    fs::remove_dir_all(work_dir.path().join("backups")).unwrap();
+    for command in ["restore old.db", "restore old.db", "recover --yes"] {
+        let output = rebuild(&work_dir, "a", &mut a, command);
+        assert!(output.contains("remain valid: kept, later, renewed. A last-minute"), "{output}");
+        assert_access(&a);
+    }
+}
+
+#[test]
+fn a_revocation_beyond_damage_in_the_wal_holds() {
+    let work_dir = WorkDir::new();
+    let mut a = work_dir.start("a", "init");
+    a.kvctl("put key old");
+    for name in ["kept", "stolen"] {
+        issue(&work_dir, &a, name, name);
+    }
+    a.kvctl(&format!("put key {}", "d".repeat(3000)));
+    a.kvctl("cert revoke stolen");
+    a.kill();
+    damage_wal(&a.data_dir, b'd');
+    fs::remove_dir_all(a.data_dir.join("member/db")).unwrap();
+
+    rebuild(&work_dir, "a", &mut a, "recover --yes");
+    assert_eq!(a.kvctl("get key --print-value-only"), "old");
+    assert!(gets_in(&work_dir, &a, "kept/kept"));
+    assert!(!gets_in(&work_dir, &a, "stolen/stolen"));
+}
