@@ -209,43 +209,6 @@ restore_without_leader_after() {
   on pi1 "kvd restore backup.db --check && kvd restore backup.db && kvctl get greeting | grep hello"
 }
 
-dead_machines_before() {
-  joined 3
-  new_card pi2
-  new_card pi3
-  on pi1 "mkdir -p /var/lib/kvd.old/of-an-earlier-rescue"
-}
-
-dead_machines_after() {
-  all_three_work
-  on pi1 "cmp /var/lib/kvd{,.old}/pki/ca.crt"
-}
-
-standby_before() { joined 2 3; }
-
-# The standby stays a learner and gets new writes, and the cluster admits a second learner. Then the main site is lost.
-standby_after() {
-  until_true pi1 "kvctl put last replicated"
-  until_true pi3 "kvctl get last --consistency s | grep replicated"
-  until_true pi1 "{ kvctl status || true; } | grep '^pi3  *learner'"
-  until_true pi1 "kvctl member add pi4 --learner --peer-urls https://10.0.0.4:2380"
-  on pi1 "scp /var/lib/kvd/pki/{ca.crt,client.crt,client.key} pi3:"
-  destroy pi1
-  destroy pi2
-}
-
-# A client of the old cluster keeps its certificate, and new machines can join.
-standby_back() {
-  local n
-  on pi3 "kvctl --endpoints https://10.0.0.3:2379 --cacert ca.crt --cert client.crt --key client.key get last | grep replicated"
-  on pi3 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
-  for n in 1 2; do
-    with_package pi$n
-    on pi$n "kvd join pi3 --token K1…"
-  done
-  all_three_work
-}
-
 scheduled_backups_before() {
   joined 2 3
   on pi2 "mkdir -p /mnt/usb && mount -t tmpfs -o size=2m usb /mnt/usb && echo 'backup-every: 1s' >>/etc/kvd/kvd.yaml"
@@ -270,26 +233,6 @@ scheduled_backups_after() {
   until_voters 3
   until_true pi1 "{ kvctl status || true; } | grep 'no disk is mounted at /mnt/usb'"
   on pi2 "rmdir /mnt/usb/kvd"
-}
-
-back_to_backup_before() {
-  joined 3
-  on pi2 "install -d -o kvd /mnt/usb/kvd && echo 'backup-to: /mnt/usb/kvd' >>/etc/kvd/kvd.yaml && systemctl restart kvd"
-  until_true pi1 "kvctl backups | grep /mnt/usb"
-  on pi1 "kvctl put other later"
-  # kvd restore refuses a backup that is damaged, and does not change the data.
-  on pi2 "cp -r /mnt/usb/kvd damaged && for file in damaged/*.db; do echo damaged >\$file; done
-    { kvd restore damaged 2>&1 || true; } | grep 'it is not a snapshot'
-    { kvd restore damaged --check 2>&1 || true; } | grep 'it is not a snapshot'
-    { kvd restore damaged --time 2001-01-01 2>&1 || true; } | grep 'no backup is that old'
-    kvctl get other | grep later; cp /var/lib/kvd/pki/ca.crt ."
-}
-
-back_to_backup_after() {
-  all_three_work
-  on pi1 "kvctl get other | grep later"
-  on pi2 "cmp ca.crt /var/lib/kvd/pki/ca.crt && ls -d /var/lib/kvd/before-restore-*/wal"
-  on pi1 "kvctl get greeting -w fields | grep '\"Revision\" : 1000000'"
 }
 
 new_machine_before() {

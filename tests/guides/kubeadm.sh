@@ -93,13 +93,15 @@ cluster() { # HOW-MANY [TAG]
   on pi1 "printf '%s\n' 'apiVersion: kubeadm.k8s.io/v1beta4' 'kind: ClusterConfiguration' \
     '${2:+"etcd: {local: {imageRepository: localhost/kvd, imageTag: $2\}\}"}' >kubeadm.yaml
     kubeadm init --config kubeadm.yaml"
-  for ((n = 2; n <= $1; n++)); do
-    on pi1 "tar -C /etc/kubernetes -c pki/{,front-proxy-,etcd/}ca.{crt,key} pki/sa.{key,pub} |
-      ssh pi$n 'mkdir -p /etc/kubernetes && tar -C /etc/kubernetes -x'"
-    on "pi$n" "$(on pi1 'kubeadm token create --print-join-command') --control-plane"
-  done
+  for ((n = 2; n <= $1; n++)); do join_control_plane "pi$n"; done
   start_pod
   for ((n = 1; n <= $1; n++)); do start_writer "pi$n"; done
+}
+
+join_control_plane() { # MACHINE
+  on pi1 "tar -C /etc/kubernetes -c pki/{,front-proxy-,etcd/}ca.{crt,key} pki/sa.{key,pub} |
+    ssh $1 'mkdir -p /etc/kubernetes && tar -C /etc/kubernetes -x'"
+  on "$1" "$(on pi1 'kubeadm token create --print-join-command') --control-plane"
 }
 
 start_pod() {
@@ -113,7 +115,8 @@ start_pod() {
 start_writer() { # MACHINE
   cat >"$lan/$1/root/root/writer" <<'END'
 cd /etc/kubernetes/pki
-for ((n = 1; ; n++)); do
+# A restarted writer must not repeat a name.
+for ((n = EPOCHSECONDS * 10; ; n++)); do
   curl -sf -m 5 -o /dev/null --cacert ca.crt --cert apiserver-kubelet-client.crt --key apiserver-kubelet-client.key \
     --json "{\"metadata\": {\"name\": \"$HOSTNAME-$n\"}}" "https://$HOSTNAME:6443/api/v1/namespaces/default/configmaps" &&
     echo "configmap/$HOSTNAME-$n" >>"/lan/acknowledged-$HOSTNAME" && date +%s >>"/lan/times-$HOSTNAME"
@@ -168,10 +171,11 @@ kubeadm_new_before() { node pi1; }
 kubeadm_new_after() {
   start_pod
   is_kvd pi1
-  on pi1 'kvctl snapshot save backup.db; mv /etc/kubernetes/manifests/etcd.yaml .; while pgrep -x etcd; do sleep 1; done
-    for command in init "restore backup.db" "restore backup.db --check"; do
-      { kvd $command 2>&1 || true; } | grep "belongs to its etcd pod"
-    done
+  on pi1 'kvctl snapshot save backup.db; kvd restore backup.db --check
+    { kvd restore backup.db 2>&1 || true; } | grep "etcd pod must not run"
+    mv /etc/kubernetes/manifests/etcd.yaml .; while pgrep -x etcd; do sleep 1; done
+    { kvd init 2>&1 || true; } | grep "belongs to its etcd pod"
+    kvd restore backup.db
     test ! -e /etc/kvd && { systemctl is-active kvd || true; } | grep -x inactive'
 }
 
@@ -201,15 +205,18 @@ kubeadm_upgrade_after() {
   on_kvd 3
 }
 
-# Waits until the backups have all acknowledged writes, and then removes the data under the running pods.
-lose_data() { # HOW-MANY
+# Stops the writers, and waits until the backups have all acknowledged writes.
+finish_writes() { # HOW-MANY
   local n second
   until_true pi1 'kvctl backups 2>&1 | grep "Any second from"'
   for ((n = 1; n <= $1; n++)); do on "pi$n" 'systemctl stop writer'; done
   second=$(date +%s)
   until_true pi1 "[ \$(kvctl backups -w json | grep -o 'log_until.:[0-9]*' | head -1 | cut -d: -f2) -gt $second ]"
-  for ((n = 1; n <= $1; n++)); do on "pi$n" 'rm -rf /var/lib/etcd/*'; done
-  for ((n = 1; n <= $1; n++)); do on "pi$n" 'pkill -KILL -x etcd || true'; done
+}
+
+# Removes the data under the running pod.
+lose_data() {
+  on pi1 'rm -rf /var/lib/etcd/*; pkill -KILL -x etcd || true'
   # The kubelet starts the pod again, which must not found an empty cluster.
   until_true pi1 'grep -h "has lost its data" /var/log/pods/*etcd*/etcd/*.log'
   on pi1 'test ! -e /var/lib/etcd/member/wal'
@@ -218,19 +225,35 @@ lose_data() { # HOW-MANY
 is_restored() { # HOW-MANY
   local n
   retry 300 has_all_writes
-  for ((n = 1; n <= $1; n++)); do
-    on "pi$n" "mv /lan/acknowledged-{,before-}pi$n"
-    start_writer "pi$n"
-  done
+  for ((n = 1; n <= $1; n++)); do start_writer "pi$n"; done
   on_kvd "$1"
-  on pi1 'kvctl backups now && kvd restore /mnt/usb/kvd --list | cut -d" " -f1 | uniq | wc -l | grep -x 3'
+  is_new_cluster pi1
+  on pi1 'kvctl backups now'
 }
 
-kubeadm_backups_before() { cluster 1 "$tag"; plug_in_stick pi1; }
-kubeadm_backups_after() { lose_data 1; }
+restore_node='kubeadm-backups#Restore one control plane node'
+recover_node() { follow "$restore_node" 'restore /mnt/usb/kvd' recover; }
 
+kubeadm_backups_before() { cluster 1 "$tag"; plug_in_stick pi1; }
+
+kubeadm_backups_after() {
+  is_new_cluster pi1
+  finish_writes 1
+}
+
+# After the restore come a recovery, a restore into an empty directory, and a new card.
 kubeadm_backups_back() {
   is_restored 1
+
+  finish_writes 1
+  recover_node
+  is_restored 1
+
+  finish_writes 1
+  lose_data
+  follow "$restore_node"
+  is_restored 1
+
   on pi1 'systemctl stop writer; kvctl backups now; kvctl get none -w fields | sed -n "s/.Revision. : //p" >/lan/revision'
   destroy pi1
   node pi1
@@ -243,8 +266,38 @@ kubeadm_backups_again() {
   until_true pi1 'pgrep -fx "sleep 99999"'
 }
 
-kubeadm_backups_last() { on pi1 'kvd restore /mnt/usb/kvd --max-age 5m --output last.db | grep "revision 4000000"'; }
+kubeadm_backups_last() {
+  is_new_cluster pi1
+  on pi1 "kvd restore /mnt/usb/kvd --max-age 5m --output last.db | grep 'revision $(($(header_field pi1 Revision) / 1000000))'"
+}
+
+stop_other_control_planes() {
+  finish_writes 3
+  on_each 'pi2 pi3' "$(head -2 <<<"${commands_of[$restore_node]}")"
+}
+
+rejoin_other_nodes() {
+  join_control_plane pi2
+  join_control_plane pi3
+  until_voters 3
+  is_restored 3
+}
 
 kubeadm_backups_of_three_before() { cluster 3 "$tag"; plug_in_stick pi1; }
-kubeadm_backups_of_three_after() { lose_data 3; }
-kubeadm_backups_of_three_back() { is_restored 3; }
+
+kubeadm_backups_of_three_after() {
+  is_new_cluster pi1
+  stop_other_control_planes
+}
+
+kubeadm_backups_of_three_back() { until_voters 1; }
+
+# The second time, the cluster is rebuilt from the data of pi1.
+kubeadm_backups_of_three_again() {
+  rejoin_other_nodes
+
+  stop_other_control_planes
+  recover_node
+  follow 'kubeadm-backups#Restore three control plane nodes'
+  rejoin_other_nodes
+}

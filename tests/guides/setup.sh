@@ -2,6 +2,21 @@
 
 until_true() { retry 300 on "$1" "$2"; } # MACHINE COMMAND
 
+# Runs the commands on all the machines at once.
+on_each() { # 'MACHINE...' COMMANDS
+  local name job jobs=()
+  for name in $1; do on "$name" "$2" & jobs+=($!); done
+  # Only with its number does `wait` return the exit status of a job.
+  for job in "${jobs[@]}"; do wait "$job"; done
+}
+
+# Runs the commands of a guide, optionally with one text in them replaced.
+follow() { # PAGE#HEADING [TEXT REPLACEMENT]
+  local script=${script_of[$1]}
+  [[ $script == *"${2-}"* ]] || { echo "$1 does not contain: $2" >&2 && return 1; }
+  eval "${script/"${2-}"/"${3-}"}"
+}
+
 with_package() { # MACHINE
   machine "$1"
   on "$1" 'dpkg -i /opt/release/apt/pool/kvd_*.deb >/dev/null'
@@ -133,14 +148,6 @@ keys() { # COMMAND
   on pi1 "$kvctl $1 get key --prefix --print-value-only" | grep -c of-kvd
 }
 
-backup_before() { members; }
-
-backup_after() {
-  keys '' | grep -x 5
-  on pi1 "$kvctl endpoint health --cluster"
-  [ "$(on pi1 "$kvctl endpoint hashkv --cluster" | cut -d, -f2 | sort -u | wc -l)" = 1 ]
-}
-
 forgotten_password_before() {
   members
   on pi1 "$kvctl user add root:forgotten && $kvctl auth enable"
@@ -162,21 +169,4 @@ dead_member_after() {
   until_true pi1 "$kvctl endpoint health --cluster"
   [ "$(on pi1 "$kvctl member list" | grep -c started)" = 3 ]
   on pi1 "kvctl --endpoints http://10.0.0.3:2379 get key5" | grep of-kvd
-}
-
-lost_quorum_before() {
-  members
-  # An earlier rescue has left older data.
-  on pi1 "systemctl stop kvd; cp -a /var/lib/kvd /var/lib/kvd.old; systemctl start kvd; $kvctl put later write"
-  # Enables auth, so that no client can log in after the quorum is lost.
-  on pi1 "$kvctl user add root:secret && $kvctl auth enable"
-  kvctl+=' --user root:secret'
-  for n in 2 3; do destroy pi$n; done
-}
-
-lost_quorum_after() {
-  on pi1 "$kvctl get later" | grep write
-  keys '' | grep -x 5
-  on pi1 "$kvctl put key6 of-kvd"
-  [ "$(on pi1 "$kvctl member list" | wc -l)" = 1 ]
 }

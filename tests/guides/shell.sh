@@ -8,7 +8,14 @@ copy_token() {
   echo "$printed"
   ! [[ $printed =~ K1[0-9a-f]{64} ]] || echo "${BASH_REMATCH[0]}" >/lan/token
 }
-kvd() { command kvd "${@/K1…/$(cat /lan/token 2>/dev/null)}" | copy_token; }
+kvd() {
+  set -- "${@/K1…/$(cat /lan/token 2>/dev/null)}"
+  case ${1-} in
+  # These ask for confirmation, so they get a terminal on which the user agrees.
+  recover | join) script --quiet --return --command "kvd ${*@Q}" /dev/null <<<y | tr -d '\r' ;;
+  *) command kvd "$@" ;;
+  esac | copy_token
+}
 kvctl() { command kvctl "$@" | copy_token; }
 
 # `kubeadm init --config FILE` also gets the settings that a test machine needs.

@@ -48,7 +48,8 @@ guides!(
     all_addresses "machines#All addresses have changed",
     dead_machines "machines#Most machines are dead",
     standby "disaster-recovery#Keep a standby at another site"
-        then "disaster-recovery#Fail over to the standby",
+        then "disaster-recovery#Fail over to the standby"
+        then "disaster-recovery#Return to the main site",
     scheduled_backups "backups#Set up backups",
     encrypted_backups "backups#Encrypt backups",
     undo_deletion "history#Undo a mistake",
@@ -70,6 +71,7 @@ guides!(
         then "kubeadm-backups#Restore on a new card"
         then "kubeadm-backups#Set up backups",
     kubeadm_backups_of_three "kubeadm-backups#Set up backups"
+        then "kubeadm-backups#Restore one control plane node"
         then "kubeadm-backups#Restore three control plane nodes",
     kubeadm_one_node "kubeadm#An existing cluster with one control plane node"
         then "back-to-etcd#kubeadm, one control plane node",
@@ -101,9 +103,10 @@ guides!(
     kubeadm_upgrade "upgrade#Upgrade kubeadm's pods",
     release_before "upgrade#Downgrade",
     monitoring "monitoring#At the command line",
-    backup "recovery-by-hand#Backup and restore",
+    backup "recovery-by-hand#Backup and restore" then "recovery-by-hand#Add the other members",
     dead_member "recovery-by-hand#A member is dead",
-    lost_quorum "recovery-by-hand#Most members are dead",
+    lost_quorum "recovery-by-hand#Most members are dead"
+        then "recovery-by-hand#Add the other members",
 );
 
 /// A guide, and the shell function that checks its result.
@@ -194,6 +197,13 @@ fn stopped_leader() {
 #[ignore = "slow"]
 fn restore_without_leader() {
     run("restore_without_leader", &[]);
+}
+
+/// Users' scripts still have the commands that the manual of 1.1.0 gave for a recovery.
+#[test]
+#[ignore = "slow"]
+fn kvutl_chains() {
+    run("kvutl_chains", &[]);
 }
 
 fn root() -> PathBuf {
@@ -319,8 +329,7 @@ fn guides_create_the_data_before_they_start_a_member() {
         "setup-by-hand#Three members without TLS",
         "rke2",
     ];
-    let joining =
-        ["recovery-by-hand#A member is dead", "disaster-recovery#Keep a standby at another site"];
+    let joining = ["recovery-by-hand#A member is dead", "recovery-by-hand#Add the other members"];
     let mut starts = 0;
     for (guide, steps) in read() {
         // A new cluster has no data. The new member of an existing one gets all data from the others.
@@ -341,7 +350,7 @@ fn guides_create_the_data_before_they_start_a_member() {
             }
         }
     }
-    assert!(starts >= 6, "{starts} were checked");
+    assert!(starts >= 3, "{starts} were checked");
 }
 
 /// Quotes a text as one word of a shell command.
@@ -373,32 +382,27 @@ fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
     let (dir, tag) = (given.path().display(), image_tag(Path::new(&release)));
     let scripts = root().join("tests/guides").display().to_string();
     let mut script = format!("tag={tag}\n. {}/machines.sh {dir}\n", quoted(&scripts));
-    for file in ["setup", "join", "switch", "kubernetes", "kubeadm", "installers", "containers"] {
+    for file in SCENARIO_FILES {
         writeln!(script, ". {}/{file}.sh", quoted(&scripts)).unwrap();
     }
     let all = read();
     // With these, a check can follow a guide on another machine, or at the wrong time.
-    script.push_str("declare -A commands_of\n");
+    script.push_str("declare -A commands_of script_of\n");
     for (guide, steps) in &all {
         let commands: String = steps.iter().map(|step| step.commands.as_str()).collect();
         writeln!(script, "commands_of[{}]={}", quoted(guide), quoted(&commands)).unwrap();
+        let on_machines = script_of(steps, &tag);
+        writeln!(script, "script_of[{}]={}", quoted(guide), quoted(&on_machines)).unwrap();
     }
     writeln!(script, "{setup}").unwrap();
     for (guide, check) in stages {
-        for Step { machines, commands } in &all[*guide] {
-            let commands = quoted(
-                &commands.replace("TAG", &tag).replace("VERSION", env!("CARGO_PKG_VERSION")),
-            );
-            for machine in machines {
-                writeln!(script, "on {machine} {commands} & jobs=\"${{jobs-}} $!\"").unwrap();
-            }
-            // Only with its number does `wait` return the exit status of a job.
-            script.push_str("for job in ${jobs-}; do wait $job; done; jobs=\n");
-        }
-        writeln!(script, "{check}").unwrap();
+        writeln!(script, "follow {}\n{check}", quoted(guide)).unwrap();
     }
+    // In a file, because Linux limits an argument to 128 KiB.
+    let script_file = given.path().join("scenario.sh");
+    fs::write(&script_file, script).unwrap();
     let mut command = Command::new("unshare");
-    command.args(NAMESPACES).args(["bash", "-c", &script]);
+    command.args(NAMESPACES).arg("bash").arg(script_file);
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
@@ -409,6 +413,19 @@ fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
             .unwrap();
     }
 }
+
+/// Returns the shell commands that run each step on all of its machines at once.
+fn script_of(steps: &[Step], tag: &str) -> String {
+    let mut script = String::new();
+    for Step { machines, commands } in steps {
+        let commands = commands.replace("TAG", tag).replace("VERSION", env!("CARGO_PKG_VERSION"));
+        writeln!(script, "on_each {} {}", quoted(&machines.join(" ")), quoted(&commands)).unwrap();
+    }
+    script
+}
+
+const SCENARIO_FILES: [&str; 8] =
+    ["setup", "join", "recovery", "switch", "kubernetes", "kubeadm", "installers", "containers"];
 
 const NAMESPACES: [&str; 7] =
     ["--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];
