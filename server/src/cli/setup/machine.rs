@@ -226,17 +226,6 @@ impl Machine {
         Ok(())
     }
 
-    /// Moves the data of the stopped member to another name in the data directory.
-    pub(super) fn move_data_aside(&self, name: &str) -> anyhow::Result<()> {
-        let (from, to) = (self.data_dir.join("member"), self.data_dir.join(name));
-        fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
-        super::print_line(&format!(
-            "The data of the old member is in {}. kvd does not use it.",
-            quoted(&to)
-        ));
-        Ok(())
-    }
-
     pub(super) fn stop_service(&self) -> anyhow::Result<()> {
         if self.is_service { systemctl(&["stop", "kvd"]).map(drop) } else { Ok(()) }
     }

@@ -17,7 +17,7 @@ use super::arguments::Arguments;
 use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT, open_target};
 use super::directories::check_writable;
 use super::machine::Machine;
-use super::rebuild::{self, Backups, Installation, Kind, Plan, Trace};
+use super::rebuild::{self, Backups, Installation, Kind, OldCluster, Plan, Trace, backup_places};
 use super::{choice, init, print_line, replay};
 use crate::config::{Config, Location, S3Options};
 use crate::ops::backup::listing::Listing;
@@ -66,12 +66,18 @@ pub(super) fn replace_data(
     if source.highest_revision > 0 {
         places.push((from.clone(), S3Options::parse(&installation.settings)?));
     }
-    let own = installation.config.backup.as_ref();
-    places.extend(own.map(|own| (own.location.clone(), own.s3.clone())));
+    places.extend(backup_places(installation, replaced.as_ref()));
     let backups = Backups::open_all(&places);
+
+    // A member that still runs, or a cluster that was rebuilt elsewhere, may be far ahead of the backups.
+    let old = installation.machine.identity.zip(replaced.as_ref());
+    let running = old.and_then(|(identity, old)| {
+        OldCluster::ask(&installation.config, identity, &old.members).ok()
+    });
 
     let mut plan = Plan::new(arguments, installation, restored, replaced, &backups)?;
     plan.stay_above(source.highest_revision);
+    plan.stay_above(running.map_or(0, |cluster| cluster.highest_revision()));
     let keys = plan.carry_out(installation, &snapshot, locked.as_ref(), "before-restore-")?;
     plan.print_certificates();
     Ok(keys)

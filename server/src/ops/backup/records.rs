@@ -16,7 +16,7 @@ use crate::replica::records::Record;
 
 const CLAIM: &str = "backup/claim";
 const ENDED: &str = "backup/ended";
-const REPORT_PREFIX: &str = "backup/member/";
+pub const REPORT_PREFIX: &str = "backup/member/";
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct Claim {

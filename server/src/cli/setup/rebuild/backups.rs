@@ -10,12 +10,13 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use store::snapshot::{Checksum, Snapshot};
 
+use super::installation::Installation;
 use super::trace::{Trace, warn_unreadable};
 use crate::cli::setup::arguments::Arguments;
 use crate::cli::setup::backup_source::{SecretKeys, open_target};
-use crate::cli::setup::print_line;
 use crate::cli::setup::replay::Scratch;
-use crate::config::{Location, S3Options};
+use crate::cli::setup::{member_settings, print_line};
+use crate::config::{Location, S3Options, options};
 use crate::ops::backup::catalog::{Backup, Catalog};
 use crate::ops::backup::files::ENCRYPTED_SUFFIX;
 use crate::ops::backup::listing::Listing;
@@ -30,6 +31,7 @@ const SCRATCH_DIR: &str = "restoring-other";
 
 pub(in crate::cli::setup) struct Backups {
     pub(in crate::cli::setup) location: Location,
+    pub(in crate::cli::setup) s3: S3Options,
     pub(in crate::cli::setup) catalog: Catalog,
     listing: Listing,
     target: Box<dyn Target>,
@@ -57,7 +59,7 @@ impl Backups {
         let (target, _) = open_target(location, s3)?;
         let listing = Listing::read(&*target, None)?;
         let catalog = Catalog::new(&listing, now());
-        Ok(Self { location: location.clone(), catalog, listing, target })
+        Ok(Self { location: location.clone(), s3: s3.clone(), catalog, listing, target })
     }
 
     pub(super) fn highest_revision(&self) -> i64 {
@@ -84,7 +86,7 @@ impl Backups {
             // If the newest backup is damaged, an older one and the log after it may still be intact.
             let mut first_error = None;
             let mut trace = backups.iter().rev().find_map(|backup| {
-                let read = match covering(traces, backup, timeline) {
+                let read = match self.covering(traces, backup, timeline) {
                     Some(known) => Ok(known.clone()),
                     None => self.read_backup(backup, identity, data_dir),
                 };
@@ -98,6 +100,29 @@ impl Backups {
             }
             traces.extend(trace);
         }
+    }
+
+    /// Returns the newest trace that has everything in a backup.
+    fn covering<'a>(
+        &self,
+        traces: &'a [Trace],
+        backup: &Backup,
+        timeline: Option<Timeline>,
+    ) -> Option<&'a Trace> {
+        let covers = |trace: &&Trace| match timeline {
+            Some(timeline) => {
+                let mut log = self.listing.log(timeline).iter();
+                let mark = log.rfind(|file| file.is_mark_of(&backup.file));
+                trace.record::<Timeline>(TIMELINE_RECORD) == Some(timeline)
+                    && mark.is_some_and(|mark| trace.last >= mark.last)
+            }
+            // An equal revision is not enough, because a revocation does not raise it.
+            None => {
+                trace.cluster_id == Some(backup.file.cluster_id)
+                    && trace.revision > backup.file.revision
+            }
+        };
+        traces.iter().filter(covers).max_by_key(|trace| trace.position())
     }
 
     fn read_backup(
@@ -123,7 +148,7 @@ impl Backups {
     ) -> anyhow::Result<()> {
         let mut outcome = Ok(());
         for file in self.listing.log(timeline) {
-            if !file.is_piece() || file.last.index <= trace.index {
+            if !file.is_piece() || file.last <= trace.last {
                 continue;
             }
             let path = timeline.path(file);
@@ -135,7 +160,7 @@ impl Backups {
             match read() {
                 Ok(entries) => {
                     entries.iter().for_each(|(id, payload)| trace.note_entry(*id, payload));
-                    trace.index = file.last.index;
+                    trace.last = file.last;
                     trace.revision =
                         trace.revision.max(file.piece_end().map_or(0, |end| end.revision));
                 }
@@ -154,23 +179,23 @@ impl Backups {
     }
 }
 
-/// Returns the newest trace that has everything in a backup.
-fn covering<'a>(
-    traces: &'a [Trace],
-    backup: &Backup,
-    timeline: Option<Timeline>,
-) -> Option<&'a Trace> {
-    let covers = |trace: &&Trace| match timeline {
-        Some(_) => {
-            trace.record::<Timeline>(TIMELINE_RECORD) == timeline && trace.index >= backup.index
+/// Returns the backup targets of all members in the old data, this one's first. A standby often has none
+/// of its own.
+pub(in crate::cli::setup) fn backup_places(
+    installation: &Installation,
+    old: Option<&Trace>,
+) -> Vec<(Location, S3Options)> {
+    let own = installation.config.backup.iter().map(|own| (own.location.clone(), own.s3.clone()));
+    let others = old.into_iter().flat_map(Trace::backup_reports).filter_map(|report| {
+        let mut settings = installation.settings.clone();
+        for (name, value) in &report.settings {
+            if options::by_name(name).is_some() && settings.given(name).is_none() {
+                member_settings::set(&mut settings, name, value);
+            }
         }
-        // An equal revision is not enough, because a revocation does not raise it.
-        None => {
-            trace.cluster_id == Some(backup.file.cluster_id)
-                && trace.revision > backup.file.revision
-        }
-    };
-    traces.iter().filter(covers).max_by_key(|trace| trace.position())
+        Some((Location::parse(&report.directory).ok()?, S3Options::parse(&settings).ok()?))
+    });
+    own.chain(others).collect()
 }
 
 fn check_responds(location: Location, s3: S3Options) -> anyhow::Result<()> {

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::text;
 use bytes::Bytes;
+use store::LogId;
 
-use super::trace::Trace;
+use super::trace::{self, Trace};
 use crate::auth::devices::{DeviceRecord, ISSUANCE_PREFIX, Issuance, RECORD_PREFIX};
 use crate::net::tls::device::Fingerprint;
 use crate::replica::records::now;
@@ -28,7 +29,7 @@ struct Certificate {
     /// that of the previous certificate.
     issuance: Option<Issuance>,
     /// The position of the copy that has it.
-    position: (i64, u64),
+    position: (i64, LogId),
 }
 
 impl Certificate {
@@ -90,8 +91,7 @@ impl Certificates {
         };
 
         // Unrelated clusters may share the backup target, and even the CA.
-        let related: Vec<&Trace> =
-            all.iter().filter(|trace| own.iter().any(|own| own.is_related_to(trace))).collect();
+        let related = trace::related_to(own, all);
         let mut candidates: Vec<Certificate> =
             related.iter().copied().flat_map(Certificate::all_in).collect();
         candidates.sort_by_key(|certificate| (has_authority(certificate), certificate.age()));
@@ -165,6 +165,7 @@ fn encode(record: &impl serde::Serialize) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::lineage::{self, Lineage};
 
     const CA: Fingerprint = [0xca; 16];
 
@@ -220,6 +221,22 @@ mod tests {
         ] {
             assert_eq!(valid_serial(copy(1, 10, 5, false), other), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_snapshot_file_is_linked_to_a_later_cluster_through_its_own() {
+        let members = vec![store::mvcc::Member { id: 7, ..Default::default() }];
+        let file = Trace { cluster_id: None, members: members.clone(), ..copy(1, 10, 5, false) };
+        let own_cluster = Trace { members, ..copy(1, 11, 5, false) };
+        let predecessors = own_cluster.as_predecessor().into_iter().collect();
+        let mut successor = copy(2, 20, 6, false);
+        successor
+            .records
+            .insert(lineage::RECORD.to_owned(), encode(&Lineage { created: 0, predecessors }));
+
+        let all = [file, successor, own_cluster];
+        let kept = Certificates::choose(&all[..1], &all, Some(CA)).kept;
+        assert_eq!(kept[0].record.fingerprint, [6; 16]);
     }
 
     #[test]

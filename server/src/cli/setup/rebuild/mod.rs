@@ -11,6 +11,7 @@ mod backups;
 mod certificates;
 mod files;
 mod installation;
+mod old_cluster;
 mod trace;
 
 use std::ops::ControlFlow;
@@ -22,9 +23,10 @@ use store::cluster::InitialMembers;
 use store::datadir::DataDir;
 use store::snapshot::{RESTORE_REVISION_BUMP, Source, WithBumpedRevision, WithNewMembership};
 
-pub(super) use self::backups::Backups;
+pub(super) use self::backups::{Backups, backup_places};
 use self::certificates::Certificates;
 pub(super) use self::installation::{Installation, Kind};
+pub(super) use self::old_cluster::{Answer, OldCluster, Peer};
 pub(super) use self::trace::Trace;
 use super::arguments::Arguments;
 use super::{init, print_line, quoted};

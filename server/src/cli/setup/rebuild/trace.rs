@@ -16,6 +16,7 @@ use store::offline::{NewestState, salvage};
 use store::snapshot::Snapshot;
 
 use crate::cli::setup::{print_line, quoted};
+use crate::ops::backup::records::{REPORT_PREFIX, Report};
 use crate::storage::lineage::{self, Lineage, Predecessor};
 
 #[derive(Clone, Default)]
@@ -23,9 +24,10 @@ pub(in crate::cli::setup) struct Trace {
     /// Unknown for a snapshot file that is not named like a backup.
     pub(super) cluster_id: Option<u64>,
     pub(super) revision: i64,
-    /// Index of the last entry of the log that was applied.
-    pub(super) index: u64,
-    pub(super) members: Vec<Member>,
+    /// The last entry of the log that was applied. A deposed leader may have entries that were never
+    /// committed, so the term counts before the index.
+    pub(super) last: LogId,
+    pub(in crate::cli::setup) members: Vec<Member>,
     pub(super) records: BTreeMap<String, Bytes>,
 }
 
@@ -35,7 +37,7 @@ impl Trace {
         let mut trace = Self {
             cluster_id: dir.identity().map(|identity| identity.cluster),
             revision: store.revision(),
-            index: store.applied().index,
+            last: store.applied(),
             members: store.members(),
             records: store.records("").into_iter().collect(),
         };
@@ -54,7 +56,7 @@ impl Trace {
         Ok(Self {
             cluster_id,
             revision: snapshot.revision()?,
-            index: state.applied.index,
+            last: state.applied,
             members: snapshot.members(),
             records: records
                 .map(|(key, value)| (String::from_utf8_lossy(key).into_owned(), value.clone()))
@@ -75,7 +77,7 @@ impl Trace {
     /// Takes over the change of a record from a later entry. Entries in between may be lost, so it does not
     /// matter which value the change expects.
     pub(super) fn note_entry(&mut self, id: LogId, payload: &[u8]) {
-        if id.index > self.index
+        if id > self.last
             && let Ok(Entry::Command(command)) = Entry::decode(payload)
             && let Some(Op::SwapRecord(swap)) = command.op
         {
@@ -87,9 +89,13 @@ impl Trace {
         serde_json::from_slice(self.records.get(key)?).ok()
     }
 
+    pub(super) fn backup_reports(&self) -> impl Iterator<Item = Report> {
+        self.members.iter().filter_map(|it| self.record(&format!("{REPORT_PREFIX}{:x}", it.id)))
+    }
+
     /// Orders copies from old to new. A rebuild raises the revision, so this also works across clusters.
-    pub(super) fn position(&self) -> (i64, u64) {
-        (self.revision, self.index)
+    pub(super) fn position(&self) -> (i64, LogId) {
+        (self.revision, self.last)
     }
 
     pub(super) fn as_predecessor(&self) -> Option<Predecessor> {
@@ -102,7 +108,7 @@ impl Trace {
     }
 
     /// True if both are copies of one cluster, or of clusters with a common origin.
-    pub(super) fn is_related_to(&self, other: &Self) -> bool {
+    fn is_related_to(&self, other: &Self) -> bool {
         !self.ids().is_disjoint(&other.ids())
     }
 
@@ -110,6 +116,21 @@ impl Trace {
         let predecessors = self.predecessors().into_iter().map(|cluster| cluster.cluster_id);
         let members = self.members.iter().map(|member| member.id);
         predecessors.chain(members).chain(self.cluster_id).collect()
+    }
+}
+
+/// Returns the copies that are related to one of `own`, directly or through other copies. A snapshot file
+/// knows only its members, and a later cluster knows only the IDs of the clusters before it.
+pub(super) fn related_to<'a>(own: &'a [Trace], all: &'a [Trace]) -> Vec<&'a Trace> {
+    let mut related: Vec<&Trace> = Vec::new();
+    loop {
+        let known = || own.iter().chain(related.iter().copied());
+        let found: Vec<&Trace> =
+            all.iter().filter(|trace| known().any(|it| it.is_related_to(trace))).collect();
+        if found.len() == related.len() {
+            return found;
+        }
+        related = found;
     }
 }
 

@@ -1,22 +1,17 @@
 //! `kvd recover`: turns the data of this machine's member into a new cluster, after the old one has lost its
 //! quorum for good. The member keeps running until the user has agreed. [`super::rebuild`] does the rest.
 
-mod old_cluster;
 mod report;
 
 use anyhow::{Context as _, bail, ensure};
 use etcd_data::{check_free_space, needed_bytes};
 use store::datadir::DataDir;
-use store::mvcc::Store;
 use store::offline::NewestState;
 
-use self::old_cluster::OldCluster;
 use super::arguments::Arguments;
 use super::machine::Machine;
-use super::rebuild::{self, Backups, Installation, Plan, Trace};
-use super::{confirm, member_settings, print_line, quoted};
-use crate::config::{Location, S3Options, options};
-use crate::ops::backup::records;
+use super::rebuild::{self, Backups, Installation, OldCluster, Plan, Trace, backup_places};
+use super::{confirm, print_line, quoted};
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     let mut installation = Installation::find(arguments, machine)?;
@@ -33,18 +28,19 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let preview = read_state(&dir)?;
     let members = preview.store.members();
     let revision = preview.store.revision();
-    let cluster = OldCluster::ask(&installation.config, identity, &members)?;
+    let cluster = OldCluster::ask_until_settled(&installation.config, identity, &members)?;
     report::print_data(identity, &preview, &cluster);
-    cluster.check_is_down(revision)?;
+    cluster.check_is_down()?;
+    check_successor(arguments, &cluster, revision)?;
 
     let trace = Trace::of_member(&dir, &preview);
     installation.identify_member(Some(&trace))?;
-    let backups = Backups::open_all(&backup_places(&installation, &preview.store));
+    let backups = Backups::open_all(&backup_places(&installation, Some(&trace)));
     let mut plan = Plan::new(arguments, &installation, trace, None, &backups)?;
     plan.stay_above(cluster.highest_revision());
     report::print_losses(&dir, &preview, &cluster);
     plan.print_certificates();
-    report::print_newer_data(identity, &preview, &cluster, &backups);
+    report::print_newer_data(arguments, identity, &preview, &cluster, &backups);
 
     installation.check_files(arguments)?;
     let sizes = preview.store.sizes();
@@ -57,7 +53,13 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     if !arguments.assumes_yes {
         ask()?;
         // The other machines may have come back while the user was thinking.
-        OldCluster::ask(&installation.config, identity, &members)?.check_is_down(revision)?;
+        let again = OldCluster::ask_until_settled(&installation.config, identity, &members)?;
+        again.check_is_down()?;
+        ensure!(
+            again.successor(revision) == cluster.successor(revision),
+            "another machine has started or stopped a new cluster in the meantime, so nothing was changed; \
+             repeat this command"
+        );
     }
 
     let previewed_entry = preview.store.applied();
@@ -91,21 +93,27 @@ fn read_state(dir: &DataDir) -> anyhow::Result<NewestState> {
     })
 }
 
-/// Returns the backup targets of all members, this one's first. A standby often has none of its own.
-fn backup_places(installation: &Installation, store: &Store) -> Vec<(Location, S3Options)> {
-    let own = installation.config.backup.iter().map(|own| (own.location.clone(), own.s3.clone()));
-    let members = store.members();
-    let reports = members.iter().filter_map(|member| records::report(store, member.id).value);
-    let others = reports.filter_map(|report| {
-        let mut settings = installation.settings.clone();
-        for (name, value) in &report.settings {
-            if options::by_name(name).is_some() && settings.given(name).is_none() {
-                member_settings::set(&mut settings, name, value);
-            }
-        }
-        Some((Location::parse(&report.directory).ok()?, S3Options::parse(&settings).ok()?))
-    });
-    own.chain(others).collect()
+/// Lets only a person at the terminal go ahead beside a newer cluster. That cluster has to run meanwhile,
+/// because nothing else on this machine knows which revisions its clients have seen.
+fn check_successor(
+    arguments: &Arguments,
+    cluster: &OldCluster,
+    revision: i64,
+) -> anyhow::Result<()> {
+    let Some((name, id)) = cluster.successor(revision) else { return Ok(()) };
+    let conflict = format!(
+        "{name} already runs a newer cluster ({id:x}), and a recovery here would create a second one"
+    );
+    ensure!(
+        !arguments.assumes_yes && !arguments.only_checks,
+        "{conflict}. Nothing was changed. Let this machine join that cluster. If the data here is \
+         better, run kvd recover without --yes while {name} is still running, so that the new revision \
+         is above its own, and stop {name} afterwards"
+    );
+    print_line(&format!(
+        "Warning: {conflict}. Go ahead only if the data here is better, and stop {name} afterwards."
+    ));
+    Ok(())
 }
 
 fn ask() -> anyhow::Result<()> {

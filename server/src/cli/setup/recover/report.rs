@@ -1,13 +1,18 @@
 //! Tells the user what a recovery would keep, what it may lose, and where better data is.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use base::text;
 use store::datadir::{DataDir, Identity};
 use store::offline::NewestState;
 
-use super::old_cluster::{Answer, OldCluster, Peer};
+use crate::cli::setup::arguments::Arguments;
 use crate::cli::setup::outcome::in_both_zones;
-use crate::cli::setup::rebuild::Backups;
+use crate::cli::setup::rebuild::{Answer, Backups, OldCluster, Peer};
 use crate::cli::setup::{print_line, quoted};
+use crate::config::S3Options;
+use crate::ops::backup::catalog::Range;
 
 /// Prints the figures by which machines can be compared.
 pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldCluster) {
@@ -50,13 +55,15 @@ pub(super) fn print_losses(dir: &DataDir, state: &NewestState, cluster: &OldClus
     if cluster.peers.iter().any(|peer| !peer.is_own) {
         print_line(
             "Any writes that had not reached this machine will be lost. If several machines are left, run \
-             kvd recover --check on each, and use the one with the highest revision.",
+             kvd recover --check on each, and use the one whose last entry has the highest term, and then the \
+             highest number.",
         );
     }
     print_line("The history for kvctl undo starts again.");
 }
 
 pub(super) fn print_newer_data(
+    arguments: &Arguments,
     identity: Identity,
     state: &NewestState,
     cluster: &OldCluster,
@@ -75,12 +82,19 @@ pub(super) fn print_newer_data(
             _ => continue,
         };
         print_line(&format!(
-            "Warning: {name} has newer data (revision {revision}). To keep it, run kvd recover there instead."
+            "Warning: {name} has newer data (revision {revision}). Run kvd recover --check there before you \
+             go ahead."
         ));
     }
 
-    for Backups { location, catalog, .. } in backups {
-        let newer = catalog.ranges.iter().filter(|range| range.revision > own_revision);
+    // A deposed leader may have a higher revision, from entries that were never committed.
+    let has_later_term = |range: &Range| {
+        range.cluster_id() == identity.cluster
+            && range.end.is_some_and(|(_, last)| last.term > state.store.applied().term)
+    };
+    let is_newer = |range: &&Range| range.revision > own_revision || has_later_term(range);
+    for Backups { location, s3, catalog, .. } in backups {
+        let newer = catalog.ranges.iter().filter(is_newer);
         let Some(range) = newer.max_by_key(|range| range.until) else { continue };
         let id = range.cluster_id();
         let whose = match id == identity.cluster {
@@ -89,10 +103,35 @@ pub(super) fn print_newer_data(
         };
         print_line(&format!(
             "Warning: the backups have {whose}: revision {}, as of {}. To use that instead, run:\n  \
-             kvd restore {} --cluster {id:x}",
+             kvd restore {} --cluster {id:x}{}",
             range.revision,
             in_both_zones(range.until * 1000),
-            text::shell_word(location.to_string())
+            text::shell_word(location.to_string()),
+            restore_options(arguments, s3)
         ));
     }
+}
+
+/// Returns the options that make `kvd restore` read the same backups and replace the same member, each
+/// after a space.
+fn restore_options(arguments: &Arguments, s3: &S3Options) -> String {
+    let path_text = |path: &PathBuf| path.display().to_string();
+    let mut values: BTreeMap<&str, String> =
+        arguments.settings.all_given().map(|(name, given)| (name, given.text.clone())).collect();
+    let others = [
+        ("address", arguments.address.as_ref().map(ToString::to_string)),
+        ("ca-cert", arguments.ca_cert.as_ref().map(path_text)),
+        ("ca-key", arguments.ca_key.as_ref().map(path_text)),
+        ("identity", arguments.identity.as_ref().map(path_text)),
+        ("backup-s3-endpoint", s3.endpoint.as_ref().map(ToString::to_string)),
+        ("backup-s3-region", s3.region.clone()),
+        ("backup-s3-credentials", s3.credentials_file.as_ref().map(path_text)),
+    ];
+    values.extend(others.into_iter().filter_map(|(name, value)| Some((name, value?))));
+
+    let mut options = String::from(if arguments.foreground { " --foreground" } else { "" });
+    for (name, value) in values {
+        options += &format!(" --{name}={}", text::shell_word(value));
+    }
+    options
 }

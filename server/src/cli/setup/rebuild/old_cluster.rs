@@ -23,19 +23,19 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member goes on naming a leader that has just failed for less than this many election timeouts.
 const STALE_LEADER_TIMEOUTS: u32 = 5;
 
-pub(super) struct OldCluster {
-    pub(super) peers: Vec<Peer>,
+pub(in crate::cli::setup) struct OldCluster {
+    pub(in crate::cli::setup) peers: Vec<Peer>,
 }
 
-pub(super) struct Peer {
-    pub(super) name: String,
-    pub(super) is_own: bool,
-    pub(super) is_voter: bool,
-    pub(super) answer: Answer,
+pub(in crate::cli::setup) struct Peer {
+    pub(in crate::cli::setup) name: String,
+    pub(in crate::cli::setup) is_own: bool,
+    pub(in crate::cli::setup) is_voter: bool,
+    pub(in crate::cli::setup) answer: Answer,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(in crate::cli::setup) enum Answer {
     None,
     /// Something runs there, but refuses our certificate or is too old to send a report.
     Unknown,
@@ -52,17 +52,31 @@ pub(super) enum Answer {
 }
 
 impl OldCluster {
-    pub(super) fn ask(config: &Config, own: Identity, members: &[Member]) -> anyhow::Result<Self> {
+    pub(in crate::cli::setup) fn ask(
+        config: &Config,
+        own: Identity,
+        members: &[Member],
+    ) -> anyhow::Result<Self> {
         let connector = Connector::new(&config.peer_tls)
             .context("cannot ask the other members whether they have a quorum")?;
         let runtime = runtime()?;
+        let requests = members.iter().map(|member| Peer::ask(&connector, own, member));
+        let peers = runtime.block_on(join_all(requests));
+        // Dropping it would wait for lookups at a name server that may be down.
+        runtime.shutdown_background();
+        Ok(Self { peers })
+    }
+
+    /// As [`Self::ask`], but waits until the members have noticed a leader that has just failed.
+    pub(in crate::cli::setup) fn ask_until_settled(
+        config: &Config,
+        own: Identity,
+        members: &[Member],
+    ) -> anyhow::Result<Self> {
         let deadline = Instant::now() + config.election_timeout * STALE_LEADER_TIMEOUTS;
         loop {
-            let requests = members.iter().map(|member| Peer::ask(&connector, own, member));
-            let cluster = Self { peers: runtime.block_on(join_all(requests)) };
+            let cluster = Self::ask(config, own, members)?;
             if !cluster.has_leader() || cluster.has_majority() || Instant::now() > deadline {
-                // Dropping it would wait for lookups at a name server that may be down.
-                runtime.shutdown_background();
                 return Ok(cluster);
             }
             std::thread::sleep(config.election_timeout / 2);
@@ -78,12 +92,12 @@ impl OldCluster {
         self.is_majority(Peer::is_running)
     }
 
-    pub(super) fn is_majority(&self, counts: impl Fn(&Peer) -> bool) -> bool {
+    pub(in crate::cli::setup) fn is_majority(&self, counts: impl Fn(&Peer) -> bool) -> bool {
         let voters = || self.peers.iter().filter(|peer| peer.is_voter);
         2 * voters().filter(|peer| counts(peer)).count() > voters().count()
     }
 
-    pub(super) fn highest_revision(&self) -> i64 {
+    pub(in crate::cli::setup) fn highest_revision(&self) -> i64 {
         let revisions = self.peers.iter().map(|peer| match peer.answer {
             Answer::Member { revision, .. } | Answer::OtherCluster { revision, .. } => revision,
             Answer::None | Answer::Unknown => 0,
@@ -91,8 +105,8 @@ impl OldCluster {
         revisions.max().unwrap_or(0)
     }
 
-    /// Fails if a recovery would create a second cluster that accepts writes.
-    pub(super) fn check_is_down(&self, own_revision: i64) -> anyhow::Result<()> {
+    /// Fails if the old cluster accepts writes, or could.
+    pub(in crate::cli::setup) fn check_is_down(&self) -> anyhow::Result<()> {
         if self.has_leader() || self.has_majority() {
             let running = self.peers.iter().filter(|peer| peer.is_running());
             let names: Vec<&str> = running.map(|peer| peer.name.as_str()).collect();
@@ -103,18 +117,17 @@ impl OldCluster {
                 names.join(", ")
             );
         }
-        for Peer { name, answer, .. } in &self.peers {
-            if let Answer::OtherCluster { id, revision, has_leader: true } = *answer
-                && revision > own_revision
-            {
-                bail!(
-                    "{name} already runs a newer cluster ({id:x}, revision {revision}), and a recovery here \
-                     would create a second one. Nothing was changed. Let this machine join that cluster, or \
-                     stop {name} first if the data here is better"
-                );
-            }
-        }
         Ok(())
+    }
+
+    /// Returns a machine that runs a cluster which was rebuilt from this one, with that cluster's ID.
+    pub(in crate::cli::setup) fn successor(&self, own_revision: i64) -> Option<(&str, u64)> {
+        self.peers.iter().find_map(|peer| match peer.answer {
+            Answer::OtherCluster { id, revision, has_leader: true } if revision > own_revision => {
+                Some((&*peer.name, id))
+            }
+            _ => None,
+        })
     }
 }
 
@@ -137,7 +150,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(in crate::cli::setup) fn is_running(&self) -> bool {
         matches!(self.answer, Answer::Member { .. } | Answer::Unknown)
     }
 }
