@@ -435,3 +435,39 @@ async fn a_mass_deletion_is_announced_once_with_its_author_and_its_undo() {
         "{namespace}"
     );
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn old_members_that_return_after_a_recovery_are_reported_on_both_sides() {
+    let webhook = Webhook::start();
+    let mut cluster = start(3, &[&format!("--notify={}", webhook.url), "--notify-after=1s"]);
+    cluster.member_indices().for_each(|member| cluster.kill(member).unwrap());
+    let mut recover = Command::new(Target::Kvd.binary().unwrap());
+    recover.args(["recover", "--yes", "--foreground", "--data-dir"]);
+    assert!(recover.arg(cluster.node(0).data_dir()).output().unwrap().status.success());
+    for member in cluster.member_indices() {
+        cluster.spawn(member).unwrap();
+    }
+    for member in [0, 1] {
+        let endpoint = cluster.node(member).endpoint();
+        let answers = async || HttpRequest::get(&endpoint, "/livez").send().ok().map(drop);
+        cluster.wait("the member answers", answers).await.unwrap();
+    }
+
+    wait_for_page(&cluster, 0, &["two clusters are running", "is newer than"]).await;
+    let advice = "decide which one to keep before you start or change any member";
+    wait_for_page(&cluster, 1, &["two clusters are running", "is older than", advice]).await;
+    let have_both_sent = async || {
+        let sent = webhook.about("two-clusters", None);
+        let is_new_side = |notification: &String| notification == "problem n1";
+        (sent.iter().any(is_new_side) && !sent.iter().all(is_new_side)).then_some(())
+    };
+    cluster.wait("both clusters send a notification", have_both_sent).await.unwrap();
+
+    (1..3).for_each(|member| cluster.kill(member).unwrap());
+    let is_over = async || {
+        let sent = webhook.about("two-clusters", None);
+        sent.contains(&"resolved n1".to_owned()).then_some(())
+    };
+    cluster.wait("the end is sent", is_over).await.unwrap();
+}
