@@ -86,7 +86,13 @@ impl WorkDir {
         Member { name, address: address.into(), data_dir: self.0.path().join(dir), log, process }
     }
 
-    fn set_up(&self, name: &'static str, dir: &str, address: &str, command: &str) -> Member {
+    pub(crate) fn set_up(
+        &self,
+        name: &'static str,
+        dir: &str,
+        address: &str,
+        command: &str,
+    ) -> Member {
         let own = format!("--foreground --name {name} --data-dir {dir} --address {address}");
         self.spawn(name, dir, address, &format!("{command} {own}"))
     }
@@ -145,7 +151,7 @@ impl WorkDir {
 }
 
 impl Member {
-    fn output(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
@@ -170,7 +176,7 @@ impl Member {
     }
 
     /// Returns the arguments of kvd in the line that a command of kvctl prints.
-    fn join_command(&self, line: &str) -> String {
+    pub(crate) fn join_command(&self, line: &str) -> String {
         self.kvctl(line).strip_prefix("sudo kvd ").unwrap().to_owned()
     }
 

@@ -5,22 +5,28 @@ use harness::workspace_binary;
 use super::*;
 
 /// Issues a certificate into a folder of its own.
-fn issue(work_dir: &WorkDir, member: &Member, name: &str, folder: &str) {
+pub(super) fn issue(work_dir: &WorkDir, member: &Member, name: &str, folder: &str) {
     let folder = work_dir.path().join(folder);
     fs::create_dir(&folder).unwrap();
     member.kvctl(&format!("cert issue {name} --dir {}", folder.display()));
 }
 
 /// `files` is the path of a certificate and its key, without their extensions.
-fn gets_in(work_dir: &WorkDir, member: &Member, files: &str) -> bool {
+pub(super) fn kvctl_as(address: &str, authority: &Path, files: &Path) -> Command {
     let mut command = Command::new(workspace_binary("kvctl").unwrap());
-    command.current_dir(work_dir.path()).args(["get", "key"]).args([
-        format!("--endpoints=https://{}", member.address),
-        format!("--cacert={}/pki/ca.crt", member.data_dir.display()),
-        format!("--cert={files}.crt"),
-        format!("--key={files}.key"),
+    command.args([
+        format!("--endpoints=https://{address}"),
+        format!("--cacert={}", authority.display()),
+        format!("--cert={}.crt", files.display()),
+        format!("--key={}.key", files.display()),
     ]);
-    command.output().unwrap().status.success()
+    command
+}
+
+pub(super) fn gets_in(work_dir: &WorkDir, member: &Member, files: &str) -> bool {
+    let authority = member.data_dir.join("pki/ca.crt");
+    let mut command = kvctl_as(&member.address, &authority, &work_dir.path().join(files));
+    command.args(["get", "key"]).output().unwrap().status.success()
 }
 
 #[test]

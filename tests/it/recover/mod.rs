@@ -2,6 +2,7 @@
 
 mod by_hand;
 mod certificates;
+mod sequences;
 
 use std::fs;
 use std::path::Path;
@@ -62,6 +63,7 @@ fn a_survivor_becomes_a_new_cluster_once_the_old_one_has_no_quorum() {
     c.kill();
     a.kvctl("put key new");
     let old = header(&a);
+    a.kvctl(&format!("snapshot save {}/old.db", work_dir.path().display()));
     for name in ["a", "c"] {
         let refusal = check(&work_dir, name).unwrap_err();
         assert!(refusal.contains("still has a quorum"), "{refusal}");
@@ -96,6 +98,11 @@ fn a_survivor_becomes_a_new_cluster_once_the_old_one_has_no_quorum() {
     }
     let second = check(&work_dir, "b").unwrap_err();
     assert!(second.contains("a already runs a newer cluster"), "{second}");
+
+    // No backup knows the revisions of that cluster, so a restore has to ask for them.
+    let newest = header(&a)["revision"].as_i64().unwrap();
+    rebuild(&work_dir, "b", &mut b, "restore old.db");
+    assert!(header(&b)["revision"].as_i64().unwrap() > newest);
 }
 
 #[test]
@@ -119,8 +126,9 @@ fn a_damaged_wal_is_named_together_with_the_backup_that_has_the_rest() {
     assert_eq!(a.kvctl("get --from-key / --keys-only"), "/bootstrap/0123456789ab");
 
     let advice = output.lines().find_map(|line| line.strip_prefix("  kvd restore")).expect(&output);
-    let output = rebuild(&work_dir, "a", &mut a, &format!("restore{advice}"));
-    assert!(output.contains("/var/lib/rancher/k3s/server/token"), "{output}");
+    a.kill();
+    let a = work_dir.spawn("a", "a", &a.address, &format!("restore{advice}"));
     assert_eq!(a.kvctl("get key --print-value-only"), "last");
+    assert!(a.output().contains("/var/lib/rancher/k3s/server/token"), "{}", a.output());
     assert!(header(&a)["revision"].as_i64().unwrap() > 2 * BUMP);
 }
