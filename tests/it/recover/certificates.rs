@@ -100,3 +100,24 @@ fn a_revocation_beyond_damage_in_the_wal_holds() {
     assert!(gets_in(&work_dir, &a, "kept/kept"));
     assert!(!gets_in(&work_dir, &a, "stolen/stolen"));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_revocation_that_the_standby_has_missed_returns_with_an_old_member() {
+    let work_dir = WorkDir::new();
+    let mut a = work_dir.start("a", "init");
+    issue(&work_dir, &a, "stolen", "stolen");
+    let join = a.join_command("member token create");
+    let mut standby = work_dir.start("s", &format!("{join} --standby"));
+    standby.kvctl("get key --consistency s");
+    standby.kill();
+    a.kvctl("cert revoke stolen");
+    a.kill();
+
+    rebuild(&work_dir, "s", &mut standby, "recover --yes");
+    assert!(gets_in(&work_dir, &standby, "stolen/stolen"));
+    let join = standby.join_command("member token create");
+    let a = work_dir.set_up("a", "a", &a.address, &format!("{join} --yes"));
+    a.kvctl("get key");
+    assert!(!gets_in(&work_dir, &standby, "stolen/stolen"));
+}

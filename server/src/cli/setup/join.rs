@@ -9,6 +9,7 @@ use base::text;
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
+use super::rebuild::{Trace, revoked_in};
 use super::{TWO_MEMBERS, instructions, old_member, print_line, quoted};
 use crate::config::settings::Settings;
 use crate::config::{Error, options, value};
@@ -275,6 +276,8 @@ async fn request_admission(
                     .take()
                     .context("the cluster objects to data that was not offered")?;
                 old_member::ask_to_set_aside(arguments, machine, old)?;
+                let old_data = Trace::of_directory(&machine.data_dir);
+                request.revoked = old_data.as_ref().map(revoked_in).unwrap_or_default();
                 waiting.since = None;
             }
             Err(HandshakeError::OtherAuthority) => bail!(

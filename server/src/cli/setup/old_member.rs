@@ -47,7 +47,7 @@ pub(super) fn ask_to_set_aside(
     let stop = if machine.is_service_running() { "stops that member and " } else { "" };
     print_line(&format!(
         "This machine has the data of another cluster: member {:x} of cluster {:x}{}.\n\
-         Joining {stop}moves the data to {}. None of it is copied into the cluster that you join; \
+         Joining {stop}moves the data to {}. The cluster that you join takes over only its revocations of certificates; \
          kvd recover --check shows what it holds.",
         old.member_id,
         old.cluster_id,

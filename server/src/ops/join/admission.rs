@@ -15,6 +15,7 @@ use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
 use super::{membership, standby};
+use crate::auth::devices::{self, DeviceRecord};
 use crate::config::build::QUOTA_BYTES_DEFAULT;
 use crate::config::{Config, Url};
 use crate::consensus::Unavailable;
@@ -27,7 +28,7 @@ use crate::raft::membership::request::Node;
 use crate::raft::proposals::requests::{Admin, AdminError};
 use crate::raft::{Change, ChangeError, Identity};
 use crate::replica::Replica;
-use crate::replica::records::now;
+use crate::replica::records::{Record, now};
 use crate::storage::standbys;
 
 const NEW_TOKEN: &str =
@@ -206,6 +207,7 @@ impl Admitter {
             return Err(JoinResponse::OtherData.into());
         }
 
+        revoke(replica, &request.revoked).await?;
         let id = use_token(replica, &mut token, request, earlier).await?;
         standby::record(replica, id, is_standby).await?;
         let mut settings = match token.record.replaces {
@@ -360,6 +362,25 @@ fn check_distinct(member: &Member, request: &JoinRequest) -> Result<(), NotAdmit
          {old} on another member, and use the line that it prints. To add a further member, give \
          another {option}"
     )))
+}
+
+/// Revokes those of these certificates that the cluster still accepts.
+async fn revoke(replica: &Replica, fingerprints: &[Fingerprint]) -> Result<(), NotAdmitted> {
+    for (name, _) in replica.store().records(devices::RECORD_PREFIX) {
+        let key = format!("{}{name}", devices::RECORD_PREFIX);
+        let stored: Record<DeviceRecord> = Record::read(&replica.store(), key);
+        let is_meant = |it: &DeviceRecord| !it.is_revoked && fingerprints.contains(&it.fingerprint);
+        let Some(record) = stored.value.clone().filter(is_meant) else { continue };
+
+        if !stored.swap(replica, Some(&DeviceRecord { is_revoked: true, ..record })).await? {
+            return Err(wait("the certificates have changed meanwhile"));
+        }
+        tracing::warn!(
+            name,
+            "revoked a certificate that is revoked in a joining machine's old data"
+        );
+    }
+    Ok(())
 }
 
 /// Records the use of the token, in place of the earlier one. Returns the ID of the new member.

@@ -12,6 +12,7 @@ use super::token::Token;
 use crate::config::Config;
 use crate::limits;
 use crate::net::tls::Stream;
+use crate::net::tls::device::Fingerprint;
 use crate::net::tls::pki::Authority;
 
 #[derive(Deserialize, Serialize)]
@@ -30,6 +31,10 @@ pub struct JoinRequest {
     /// `--standby` in the machine's settings. It is out of date if the member was promoted by hand.
     #[serde(default)]
     pub was_standby: bool,
+    /// The certificates that are revoked in the data of another cluster that the machine gives up. A
+    /// cluster that was recovered from a lagging member may not know of them.
+    #[serde(default)]
+    pub revoked: Vec<Fingerprint>,
 }
 
 impl JoinRequest {
@@ -44,6 +49,7 @@ impl JoinRequest {
             may_add: false,
             wants_standby: (!config.join.is_standby).then_some(false),
             was_standby: config.join.is_standby,
+            revoked: Vec::new(),
         }
     }
 }

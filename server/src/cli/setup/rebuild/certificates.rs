@@ -79,12 +79,7 @@ impl Certificates {
     /// `own` are the copies that the new cluster continues or replaces, and `all` includes them. `authority`
     /// is `None` if the new cluster gets a new CA.
     pub(super) fn choose(own: &[Trace], all: &[Trace], authority: Option<Fingerprint>) -> Self {
-        let revoked: BTreeSet<Fingerprint> = all
-            .iter()
-            .flat_map(Certificate::all_in)
-            .filter(|certificate| certificate.record.is_revoked)
-            .map(|certificate| certificate.record.fingerprint)
-            .collect();
+        let revoked: BTreeSet<Fingerprint> = all.iter().flat_map(revoked_in).collect();
         let has_authority = |certificate: &Certificate| {
             authority
                 .is_some_and(|kept| certificate.authority().is_none_or(|signer| signer == kept))
@@ -147,6 +142,11 @@ impl Certificates {
         }
         paragraphs
     }
+}
+
+pub(in crate::cli::setup) fn revoked_in(trace: &Trace) -> Vec<Fingerprint> {
+    let records = Certificate::all_in(trace).map(|certificate| certificate.record);
+    records.filter(|record| record.is_revoked).map(|record| record.fingerprint).collect()
 }
 
 /// A cluster with too many records removes one that is revoked or expired. So if a later copy is full and

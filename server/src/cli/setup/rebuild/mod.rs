@@ -25,6 +25,7 @@ use store::snapshot::{RESTORE_REVISION_BUMP, Source, WithBumpedRevision, WithNew
 
 pub(super) use self::backups::{Backups, backup_places};
 use self::certificates::Certificates;
+pub(super) use self::certificates::revoked_in;
 pub(super) use self::installation::{Installation, Kind};
 pub(super) use self::old_cluster::{Answer, OldCluster, Peer};
 pub(super) use self::trace::Trace;
