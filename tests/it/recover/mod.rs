@@ -132,3 +132,27 @@ fn a_damaged_wal_is_named_together_with_the_backup_that_has_the_rest() {
     assert!(a.output().contains("/var/lib/rancher/k3s/server/token"), "{}", a.output());
     assert!(header(&a)["revision"].as_i64().unwrap() > 2 * BUMP);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_wal_disk_that_is_not_mounted_is_neither_given_up_nor_mistaken_for_the_new_one() {
+    let work_dir = WorkDir::new();
+    let rename =
+        |from, to| fs::rename(work_dir.path().join(from), work_dir.path().join(to)).unwrap();
+    let mut a = work_dir.start("a", "init --wal-dir ssd");
+    a.kvctl("put key old");
+    rebuild(&work_dir, "a", &mut a, "recover --yes");
+    a.kvctl("put key on-the-disk");
+    a.kill();
+    rename("ssd", "unmounted");
+    let refusal = check(&work_dir, "a").unwrap_err();
+    assert!(refusal.contains("mount its disk"), "{refusal}");
+
+    rebuild(&work_dir, "a", &mut a, "recover --yes --wal-dir ssd");
+    a.kvctl("put key new");
+    a.kill();
+    rename("ssd", "hidden");
+    rename("unmounted", "ssd");
+    let stopped = run_kvd(work_dir.path(), "--config-file a/kvd.yaml").unwrap_err();
+    assert!(stopped.contains("mount its disk"), "{stopped}");
+}

@@ -31,7 +31,11 @@ pub(super) fn build(
     let builder = DataDirBuilder::begin(&staging_dir)?;
 
     // The old log stays where it is, so the old data is complete until the new data replaces it.
-    if let Some(dir) = installation.wal_dir() {
+    let is_log_disk_missing = old.is_some_and(|old| old.wal().is_symlink() && !old.wal().exists());
+    if let Some(dir) = installation.wal_dir().filter(|_| is_log_disk_missing) {
+        // If that disk is mounted here later, none of its folders may pass for the new log.
+        builder.place_log(&dir.join(format!("kvd-{}", rand::random_range(1_000_000..u32::MAX))))?;
+    } else if let Some(dir) = installation.wal_dir() {
         builder.place_log_in_new_folder(dir)?;
     } else if let Some(folder) = old.and_then(|old| old.unused_log_folder().ok()?) {
         builder.place_log(&folder)?;

@@ -25,6 +25,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
 
     print_line(&format!("Reading the data in {shown_dir}."));
     let dir = DataDir::open_unlocked(installation.data_dir())?;
+    check_log_disk(arguments, &dir)?;
     let preview = read_state(&dir)?;
     let members = preview.store.members();
     let revision = preview.store.revision();
@@ -81,6 +82,18 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         plan.new_revision()
     ));
     installation.start(arguments)
+}
+
+/// A WAL on a disk that is not mounted is not lost, and has the newest writes.
+fn check_log_disk(arguments: &Arguments, dir: &DataDir) -> anyhow::Result<()> {
+    let Ok(folder) = dir.wal().read_link() else { return Ok(()) };
+    ensure!(
+        dir.wal().exists() || arguments.settings.given("wal-dir").is_some(),
+        "the member's WAL is in {}, which does not exist; mount its disk. If that disk is lost, add \
+         --wal-dir with the directory for the new WAL",
+        quoted(&folder)
+    );
+    Ok(())
 }
 
 fn read_state(dir: &DataDir) -> anyhow::Result<NewestState> {
