@@ -64,7 +64,8 @@ fn replacement_instructions(config: &Config, stored_identity: Option<Identity>) 
     format!(
         "If it is the only member, repair its data directory:\n  \
          kvutl repair {data_dir}\n\
-         If the cluster has other members, replace this one. {}",
+         If the cluster has other members, replace this one; if most of them are lost or damaged, run kvd \
+         recover instead. {}",
         remedy::replace_in_lines(&id, &config.name, &urls.join(","), &data_dir)
     )
 }

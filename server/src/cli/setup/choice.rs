@@ -59,7 +59,8 @@ fn newest(catalog: &Catalog) -> anyhow::Result<Backup> {
     ensure!(
         highest.file.revision <= range.revision,
         "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
-         clock was wrong; name the file to restore, or give --time or --revision",
+         clock was wrong. Choose a cluster with --cluster (--list shows them), or give --time or --revision. \
+         You can also name the file to restore, which leaves out the WAL that was archived after it",
         chosen.file.name(),
         highest.file.name()
     );

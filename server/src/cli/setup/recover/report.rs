@@ -72,19 +72,21 @@ pub(super) fn print_newer_data(
     let own_revision = state.store.revision();
     let own_index = state.store.applied().index;
     for Peer { name, answer, .. } in cluster.peers.iter().filter(|peer| !peer.is_own) {
-        let revision = match *answer {
-            Answer::Member { revision, last_index, .. } if last_index > own_index => revision,
-            Answer::Member { revision, .. } | Answer::OtherCluster { revision, .. }
-                if revision > own_revision =>
+        match *answer {
+            Answer::Member { revision, last_index, .. }
+                if last_index > own_index || revision > own_revision =>
             {
-                revision
+                print_line(&format!(
+                    "Warning: {name} has newer data (revision {revision}). Run kvd recover --check there \
+                     before you go ahead."
+                ));
             }
-            _ => continue,
-        };
-        print_line(&format!(
-            "Warning: {name} has newer data (revision {revision}). Run kvd recover --check there before you \
-             go ahead."
-        ));
+            // A rebuild raises the revision, so that says nothing about the data.
+            Answer::OtherCluster { revision, .. } if revision > own_revision => print_line(
+                &format!("Warning: the cluster on {name} may have writes that this machine lacks."),
+            ),
+            _ => {}
+        }
     }
 
     // A deposed leader may have a higher revision, from entries that were never committed.
@@ -94,7 +96,11 @@ pub(super) fn print_newer_data(
     };
     let is_newer = |range: &&Range| range.revision > own_revision || has_later_term(range);
     for Backups { location, s3, catalog, .. } in backups {
-        let newer = catalog.ranges.iter().filter(is_newer);
+        // Another cluster that ended before this one did was only a rehearsal.
+        let own_ranges = catalog.ranges.iter().filter(|it| it.cluster_id() == identity.cluster);
+        let own_end = own_ranges.map(|range| range.until).max().unwrap_or(0);
+        let is_current = |it: &&Range| it.cluster_id() == identity.cluster || it.until >= own_end;
+        let newer = catalog.ranges.iter().filter(is_newer).filter(is_current);
         let Some(range) = newer.max_by_key(|range| range.until) else { continue };
         let id = range.cluster_id();
         let whose = match id == identity.cluster {
