@@ -24,10 +24,12 @@ use base::text;
 use layout::{Layout, MEMBER};
 
 pub use builder::DataDirBuilder;
+pub use exchange::exchange_member;
 pub use layout::unused_name;
 pub use replacement::Replacement;
 
 mod builder;
+mod exchange;
 mod layout;
 mod log_dir;
 mod replacement;
@@ -308,6 +310,24 @@ impl DataDir {
     /// Returns an unused folder on the disk of the log, if [`Self::wal`] is a link.
     pub fn unused_log_folder(&self) -> Result<Option<PathBuf>, DataDirError> {
         log_dir::unused_folder_of_link(&self.wal())
+    }
+
+    /// As [`Self::unused_log_folder`], directly in `--wal-dir` if that is known.
+    pub fn unused_log_folder_in(
+        &self,
+        wal_dir: Option<&Path>,
+    ) -> Result<Option<PathBuf>, DataDirError> {
+        match wal_dir.and_then(|dir| dir.canonicalize().ok()).filter(|_| self.wal().is_symlink()) {
+            Some(dir) => log_dir::unused_folder(&dir).map(Some),
+            None => self.unused_log_folder(),
+        }
+    }
+
+    /// Removes an old log: a folder, or a link together with the segments behind it. Never touches the
+    /// segments of the member's current log.
+    pub fn remove_old_log(&self, old: &Path) -> Result<(), DataDirError> {
+        log_dir::remove_linked(old, &self.wal())?;
+        builder::remove(old)
     }
 
     /// Makes the link [`Self::wal`] lead to the log in `folder`, in one step.

@@ -119,6 +119,18 @@ pub(super) fn clear(wal: &Path) -> Result<(), DataDirError> {
         .try_for_each(|file| fs::remove_file(file).map_err(|error| io_error("remove", file, error)))
 }
 
+/// Removes the log to which the link `old` leads, unless `current` leads there too. Other files stay.
+pub(super) fn remove_linked(old: &Path, current: &Path) -> Result<(), DataDirError> {
+    if !old.is_symlink() || !old.exists() || is_same(old, current) {
+        return Ok(());
+    }
+    clear(old)?;
+    for name in layout::names(old)?.iter().filter(|name| name.starts_with("recycled-")) {
+        super::builder::remove(&old.join(name))?;
+    }
+    Ok(())
+}
+
 fn is_same(one: &Path, other: &Path) -> bool {
     matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }

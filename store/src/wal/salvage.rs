@@ -133,17 +133,24 @@ pub fn read_fragments(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(LogId, 
         let Ok(segment) = open_segment(disk, sequence, &dir.join(name(sequence)), None) else {
             continue;
         };
-        let segment = Arc::new(segment);
-        let mut group = Some(0);
-        while let Some(offset) = group {
-            let mut scan = Scan::new(segment.clone(), offset, CHUNK);
-            while let Ok(Some((decoded, _))) = scan.next() {
-                if let Record::Entry { id, payload } = decoded.record {
-                    visit(id, payload);
-                }
+        read_intact_records(&Arc::new(segment), &mut |record, _| {
+            if let Record::Entry { id, payload } = record {
+                visit(id, payload);
             }
-            group = next_group(&segment, scan.end().max(offset)).unwrap_or(None);
+        });
+    }
+}
+
+/// Passes on every record of a segment that has a valid checksum, with the offset at which it ends.
+pub(super) fn read_intact_records(segment: &Arc<Segment>, visit: &mut dyn FnMut(Record<'_>, u32)) {
+    let mut group = Some(0);
+    while let Some(offset) = group {
+        let mut scan = Scan::new(segment.clone(), offset, CHUNK);
+        while let Ok(Some((decoded, start))) = scan.next() {
+            let end = start + decoded.record.size() as u32;
+            visit(decoded.record, end);
         }
+        group = next_group(segment, scan.end().max(offset)).unwrap_or(None);
     }
 }
 

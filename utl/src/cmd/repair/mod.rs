@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use etcd_data::check_free_space;
+use store::Fatal;
 use store::boot::{self, OpenReport, StatePaths};
 use store::datadir::DataDir;
 use store::disk::allocated_bytes;
 use store::mvcc::StoreOptions;
-use store::offline::{self, Log};
-use store::snapshot::{self, Checksum, Snapshot, Source};
-use store::{Fatal, LogId};
+use store::offline::{self, Log, repair};
+use store::snapshot::{self, Checksum, Snapshot};
 
 use super::check::check;
 use crate::failure::{Exit, Failure};
@@ -58,7 +58,7 @@ impl Repair {
         let failed = |fatal| Failure::of_files(&fatal);
         let dir = member::open_to_write(&self.data_dir)?;
         let _owner = OwnerGuard::new(&dir);
-        log::resume(&dir).map_err(failed)?;
+        repair::resume(&dir).map_err(failed)?;
         let name = self.data_dir.display().to_string();
         let before = check(&dir);
         if before.access_error.is_some() {
@@ -87,7 +87,8 @@ impl Repair {
             let opened = boot::open_engine_read_only(&dir.db(), StoreOptions::default());
             let store = opened.map_err(|error| failed(error.into()))?;
             if let Some(store) = store.filter(|it| it.applied().index >= log.purged().index) {
-                save(&dir, &store.snapshot_source(), store.applied()).map_err(failed)?;
+                repair::save_state(&dir, &store.snapshot_source(), store.applied(), &report_step)
+                    .map_err(failed)?;
                 is_engine_consistent = true;
             }
         }
@@ -118,14 +119,6 @@ fn set_aside_damaged(dir: &DataDir) -> Result<(), Fatal> {
         std::fs::rename(&path, &aside).map_err(|error| Fatal::io("rename", &path, error))?;
         report_step(&format!("{} is kept as {}", path.display(), aside.display()));
     }
-    Ok(())
-}
-
-/// Writes a snapshot file of the state at `applied`.
-fn save(dir: &DataDir, state: &dyn Source, applied: LogId) -> Result<(), Fatal> {
-    let path = dir.snap().join(snapshot::file_name(applied));
-    snapshot::save(state, &path, &mut |_| ControlFlow::Continue(()))?;
-    report_step(&format!("{} was written from the remaining data", path.display()));
     Ok(())
 }
 

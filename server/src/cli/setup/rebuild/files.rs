@@ -7,10 +7,8 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
 use store::cluster::InitialMembers;
-use store::datadir::{DataDir, DataDirBuilder, Identity, unused_name};
+use store::datadir::{DataDir, DataDirBuilder, Identity, exchange_member, unused_name};
 use store::disk::remove_all;
 use store::snapshot::WithNewMembership;
 
@@ -77,7 +75,7 @@ pub(super) fn swap(data_dir: &Path, aside_prefix: &str) -> anyhow::Result<Option
     let aside = member.exists().then(|| unused_name(data_dir, aside_prefix));
 
     let moved = match &aside {
-        Some(aside) => replace(&member, &new, aside),
+        Some(aside) => exchange_member(&member, &new, aside),
         None => fs::rename(&new, &member),
     };
     moved
@@ -85,20 +83,4 @@ pub(super) fn swap(data_dir: &Path, aside_prefix: &str) -> anyhow::Result<Option
         .and_then(|()| remove_all(&staging_dir))
         .with_context(|| format!("cannot move the new data to {}", member.display()))?;
     Ok(aside)
-}
-
-/// Exchanges the folders in one step, so that a power cut leaves the member with either its old or its new
-/// data. Without any, it might found an empty cluster.
-fn replace(member: &Path, new: &Path, aside: &Path) -> io::Result<()> {
-    fs::rename(new, aside)?;
-    let Err(errno) = renameat_with(CWD, member, CWD, aside, RenameFlags::EXCHANGE) else {
-        return Ok(());
-    };
-    fs::rename(aside, new)?;
-    if !matches!(errno, Errno::INVAL | Errno::NOSYS) {
-        return Err(errno.into());
-    }
-    // This file system cannot exchange names.
-    fs::rename(member, aside)?;
-    fs::rename(new, member)
 }
