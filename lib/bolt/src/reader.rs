@@ -112,6 +112,10 @@ impl BoltImage {
 
     /// Reads the whole image and computes its SHA-256 and CRC-32C.
     pub fn digest(&self) -> Result<([u8; 32], u32), Error> {
+        self.digest_in_steps(&mut |_| {})
+    }
+
+    fn digest_in_steps(&self, after_step: &mut dyn FnMut(u64)) -> Result<([u8; 32], u32), Error> {
         let mut sha = Context::new(&SHA256);
         let mut crc = 0;
         let mut buffer = vec![0; HASH_STEP_BYTES];
@@ -123,18 +127,24 @@ impl BoltImage {
             sha.update(step);
             crc = crc32c::crc32c_append(crc, step);
             at += step.len() as u64;
+            after_step(step.len() as u64);
         }
         Ok((sha.finish().as_ref().try_into().expect("a SHA-256 has 32 bytes"), crc))
     }
 
     /// Compares the image with the SHA-256 after it.
     pub fn verify_sha(&self) -> Result<(), Error> {
+        self.verify_sha_in_steps(&mut |_| {})
+    }
+
+    /// As [`Self::verify_sha`]. `after_step` gets the number of bytes of each read.
+    pub fn verify_sha_in_steps(&self, after_step: &mut dyn FnMut(u64)) -> Result<(), Error> {
         if !self.has_sha {
             return Err(self.damaged(self.image_bytes, "there is no checksum at its end".into()));
         }
         let mut expected = [0; 32];
         self.read_exact(&mut expected, self.image_bytes)?;
-        if self.digest()?.0 != expected {
+        if self.digest_in_steps(after_step)?.0 != expected {
             return Err(Error::Damaged {
                 path: self.path.clone(),
                 offset: self.image_bytes,

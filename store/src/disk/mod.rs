@@ -38,6 +38,10 @@ pub trait Disk: Send + Sync + 'static {
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path)
     }
+    /// Makes the next reads of a file come from the medium, as far as it is synced.
+    fn drop_cached_pages(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// Replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -141,6 +145,10 @@ impl Disk for RealDisk {
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(RealFile::new(File::open(path)?)))
+    }
+
+    fn drop_cached_pages(&self, path: &Path) -> io::Result<()> {
+        drop_cached_pages(&File::open(path)?)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -26,7 +26,7 @@ mod tests;
 pub use bolt::open_given;
 pub use live::LiveDatabase;
 pub use load::{copy, load, mount};
-pub use read::{Changes, Checksum, Snapshot};
+pub use read::{Changes, Checksum, Snapshot, scrub};
 pub use save::{
     Saved, file_name, list, open_listed, prune, remove_damaged, remove_unfinished, save, set_aside,
     unfinished_name,

@@ -25,6 +25,15 @@ pub enum Checksum {
     Skip,
 }
 
+/// Checks the file as the disk has stored it, not as the page cache remembers it. `pace` is called with the
+/// size of each read, and may sleep.
+pub fn scrub(path: &Path, pace: &mut dyn FnMut(u64)) -> Result<(), Fatal> {
+    let failed = |error| Fatal::io("open", path, error);
+    let file = File::open(path).map_err(failed)?;
+    crate::disk::drop_cached_pages(&file).map_err(failed)?;
+    Ok(BoltImage::from_file(file, path)?.verify_sha_in_steps(pace)?)
+}
+
 /// An open snapshot file, with its small tables in memory.
 pub struct Snapshot {
     bolt: BoltImage,

@@ -258,7 +258,7 @@ impl Wal {
         self.inner.shared.lock()
     }
 
-    fn enqueue(&self, mut state: std::sync::MutexGuard<'_, State>, op: WriteOp) {
+    pub(super) fn enqueue(&self, mut state: std::sync::MutexGuard<'_, State>, op: WriteOp) {
         state.queued_bytes += op.bytes();
         state.queue.push(op);
         let wake = std::mem::take(&mut state.is_writer_idle);
@@ -296,7 +296,7 @@ impl Drop for Inner {
 }
 
 impl State {
-    fn accepts(&self) -> bool {
+    pub(super) fn accepts(&self) -> bool {
         self.failed.is_none() && !self.closing
     }
 

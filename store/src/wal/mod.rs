@@ -80,6 +80,7 @@ mod cache;
 pub mod fuzzing;
 mod index;
 mod log;
+mod lost_end;
 mod read;
 mod record;
 mod recover;
@@ -87,6 +88,7 @@ mod repair;
 mod replay;
 mod salvage;
 mod scan;
+mod scrub;
 mod sector;
 mod segment;
 mod segment_pool;
@@ -96,6 +98,7 @@ mod writer;
 
 pub use self::shared::Completion;
 pub use log::{Recovered, Wal, WalOptions};
+pub use lost_end::bytes_after_entry;
 pub use salvage::{NewLog, ReadableRecord, SalvageReport, read_damaged, read_fragments, salvage};
 pub use stats::{FLUSH_BUCKETS_US, Histogram, RemainingSpace, WalStats};
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::disk::{Disk, DiskFile, UNSYNCED_BYTES_MAX, write_all_at};
 
@@ -29,13 +29,16 @@ pub(super) struct Segment {
     pub(super) recycled: bool,
     /// Highest index of any entry in the segment, truncated ones included.
     index_max: AtomicU64,
+    /// True once a scrub has found that a restart could not read the file.
+    is_damaged: AtomicBool,
 }
 
 impl Segment {
     pub(super) fn new(path: PathBuf, header: &Header, file: Arc<dyn DiskFile>) -> Self {
         let key = SegmentKey::new(header.salt, header.sequence);
         let index_max = AtomicU64::new(0);
-        Self { path, key, file, bytes: header.bytes, recycled: false, index_max }
+        let is_damaged = AtomicBool::new(false);
+        Self { path, key, file, bytes: header.bytes, recycled: false, index_max, is_damaged }
     }
 
     pub(super) fn sequence(&self) -> u32 {
@@ -48,6 +51,14 @@ impl Segment {
 
     pub(super) fn index_max(&self) -> u64 {
         self.index_max.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_damaged(&self) {
+        self.is_damaged.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn raise_index_max(&self, index: u64) {

@@ -81,6 +81,10 @@ impl SegmentPool {
         Self { disk, dir, salt, segment_bytes, state: Mutex::new(state), changed: Condvar::new() }
     }
 
+    pub(super) fn disk(&self) -> &dyn Disk {
+        &*self.disk
+    }
+
     pub(super) fn salt(&self) -> u64 {
         self.salt
     }
@@ -217,7 +221,9 @@ impl SegmentPool {
     /// the reader. The writer thread can take the next segment meanwhile.
     fn recycle(&self, mut state: MutexGuard<'_, State>) {
         let segment = state.retired.pop_front().expect("the caller has checked that there is one");
-        let is_needed = state.recycled.len() < RECYCLED_MAX && segment.bytes == self.segment_bytes;
+        // In a reused file, a decayed sector at the end of the stream would look like a lost write.
+        let is_reusable = segment.bytes == self.segment_bytes && !segment.is_damaged();
+        let is_needed = state.recycled.len() < RECYCLED_MAX && is_reusable;
         self.release(state, |state| state.is_recycling = true);
         let (path, to) = (segment.path.clone(), self.dir.join(recycled_name(segment.sequence())));
         let recycled = match Arc::into_inner(segment).is_some() && is_needed {

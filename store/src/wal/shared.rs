@@ -20,6 +20,8 @@ pub(super) enum WriteOp {
     Vote(Bytes, Completion),
     Truncate(LogId),
     Purge(LogId),
+    /// Continues in the next segment if the current one is damaged.
+    LeaveDamaged,
 }
 
 impl WriteOp {
@@ -30,13 +32,14 @@ impl WriteOp {
             }
             WriteOp::Vote(vote, _) => HEADER + vote.len(),
             WriteOp::Truncate(_) | WriteOp::Purge(_) => HEADER + 16,
+            WriteOp::LeaveDamaged => 0,
         }
     }
 
     pub(super) fn complete(self, result: io::Result<()>) {
         match self {
             WriteOp::Entries(_, done) | WriteOp::Vote(_, done) => done(result),
-            WriteOp::Truncate(_) | WriteOp::Purge(_) => {}
+            WriteOp::Truncate(_) | WriteOp::Purge(_) | WriteOp::LeaveDamaged => {}
         }
     }
 }

@@ -151,6 +151,8 @@ impl Writer {
                 }
                 self.group.may_drop_segments = true;
             }
+            WriteOp::LeaveDamaged if self.segment.is_damaged() => self.roll(0)?,
+            WriteOp::LeaveDamaged => {}
         }
         Ok(())
     }
@@ -205,7 +207,9 @@ impl Writer {
         self.group.segments_recycled += u64::from(self.segment.recycled);
         self.group.may_drop_segments = true;
         self.begin_segment();
-        self.shared.lock().segments.push_back(Arc::clone(&self.segment));
+        let mut state = self.shared.lock();
+        state.segments.push_back(Arc::clone(&self.segment));
+        state.position = 0;
         Ok(())
     }
 

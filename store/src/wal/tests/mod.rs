@@ -19,6 +19,7 @@ mod format;
 mod model;
 mod random;
 mod salvage;
+mod scrub;
 
 const DIR: &str = "/wal";
 
