@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::Sighting;
+use crate::health::{Repairs, Sighting};
 
 /// Number of fsyncs since the start that a meaningful percentile needs.
 const FSYNCS_MIN: f64 = 100.0;
@@ -60,6 +60,7 @@ pub struct MemberMetrics {
     pub standbys: Vec<u64>,
     /// The running members of other clusters that this member knows of.
     pub sightings: Vec<Sighting>,
+    pub repairs: Repairs,
 }
 
 /// Bytes that a member has written to its disk.
@@ -151,6 +152,7 @@ impl MemberMetrics {
                 fsync_buckets.push((bound.parse().unwrap_or(f64::INFINITY), value));
             }
             metrics.read_labels(name, value);
+            metrics.repairs.read(name, value, now);
             match name {
                 _ if name.starts_with("kvd_backup_") => metrics.backups.read(name, value, now),
                 "etcd_server_leader_changes_seen_total" => metrics.elections = value,
@@ -222,7 +224,7 @@ pub(super) fn unescape(label: &str) -> String {
     label.replace("\\\"", "\"").replace("\\\\", "\\")
 }
 
-fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
+pub(super) fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     text.strip_prefix(before)?.strip_suffix(after)
 }
 

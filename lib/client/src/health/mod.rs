@@ -9,12 +9,14 @@
 
 mod findings;
 mod metrics;
+mod repairs;
 mod sighting;
 mod summary;
 mod survey;
 
 pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
 pub use metrics::{Backups, Disk, MemberMetrics, Wear, fsync_quantile};
+pub use repairs::{LastRepair, REPAIR_MEMORY_DAYS, Repairs};
 pub use sighting::{Age, Sighting};
 pub use summary::COLUMNS;
 pub use survey::{

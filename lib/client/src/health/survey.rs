@@ -125,15 +125,21 @@ impl Diagnosis {
     }
 }
 
-/// A member's own account of why it has not taken over from etcd yet.
+/// A member's own account of why it does not serve yet: it has not taken over from etcd, or it is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct TakeoverWait {
+    /// True if it waits for its replacement instead of a takeover.
+    #[serde(default)]
+    pub is_damaged: bool,
     pub reason: String,
     pub advice: String,
 }
 
 impl From<TakeoverWait> for Diagnosis {
     fn from(wait: TakeoverWait) -> Self {
+        if wait.is_damaged {
+            return Self::new(wait.reason, wait.advice);
+        }
         let reason = format!("kvd has not taken over from etcd yet: {}", wait.reason);
         Self { is_takeover: true, ..Self::new(reason, wait.advice) }
     }

@@ -6,6 +6,7 @@
 mod backups;
 mod data;
 mod members;
+mod repairs;
 mod revocations;
 mod security;
 mod settings;
@@ -47,6 +48,8 @@ pub struct Topic {
 impl Topic {
     /// Name for a member that does not take part in the cluster.
     pub const AWAY: &str = "member";
+    /// Name for the last repair of a member's files. Each repair is sent, even while the last one is open.
+    pub const REPAIR: &str = "repair";
     const LEADER: &str = "leader";
     const SLOW_DISK: &str = "slow-disk";
     const BACKUP_OVERDUE: &str = "backup-overdue";
@@ -117,6 +120,9 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::unmatched_endpoints,
     data::alarms,
     data::full_disks,
+    repairs::unhealed,
+    repairs::failing_disks,
+    repairs::recent,
     data::quota,
     data::uncompacted,
     backups::failed_or_overdue,

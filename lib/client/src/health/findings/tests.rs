@@ -26,6 +26,7 @@ fn cluster() -> Survey {
 
 fn answer(member_id: u64) -> MemberAnswer {
     let metrics = MemberMetrics {
+        repairs: Default::default(),
         unreachable_peers: Vec::new(),
         leader_priority: 0.0,
         sightings: Vec::new(),
