@@ -140,3 +140,7 @@ pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5 * 60);
 
 /// Purges of the history that the cluster remembers. One replaces the earlier ones that it covers.
 pub const PURGES_MAX: usize = 256;
+
+/// Size of a damaged end of the WAL that a single member drops with `--self-repair`. It covers the flash pages
+/// that a power cut can tear.
+pub const DROPPED_LOG_BYTES_MAX: u64 = 256 << 10;

@@ -8,6 +8,10 @@ use base::text::shell_word;
 /// A process has one member, and the errors arise in threads that have no settings.
 static JOINS_BY_TOKEN: AtomicBool = AtomicBool::new(false);
 
+/// Ends the error about damage that the option would have repaired.
+pub const SELF_REPAIR: &str =
+    "With --self-repair, kvd takes these steps by itself where that is safe";
+
 const RUN_THE_LINE: &str = "on another member, and the line that it prints on this machine";
 
 /// `joins_by_token` is true if `kvd init` or `kvd join` has set this member up.

@@ -11,6 +11,9 @@
 //!
 //! 1 and 2 are etcd's. `server/kvd.service` does not restart the process after 2 or 78.
 
+use std::fs::File;
+use std::io::Write as _;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use store::Fatal;
@@ -27,11 +30,20 @@ pub const EXIT_PERMANENT: u8 = 78;
 #[error("{0}")]
 pub struct PermanentFailure(pub String);
 
+/// Error at the start of a member whose log lacks entries that it had.
+#[derive(Debug, thiserror::Error)]
+#[error("{what}. {remedy}")]
+pub struct LostEntries {
+    pub what: String,
+    pub remedy: String,
+}
+
 /// The exit code for an error that ended the process.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
     let is_permanent = error.chain().any(|cause| {
         let (fatal, data_dir) = (cause.downcast_ref(), cause.downcast_ref::<DataDirError>());
         cause.is::<PermanentFailure>()
+            || cause.is::<LostEntries>()
             || matches!(fatal, Some(Fatal::Damaged { .. }))
             || data_dir.is_some_and(DataDirError::is_permanent)
     });
@@ -88,6 +100,38 @@ pub fn exit_permanently(why: &str) -> ! {
     exit(why, EXIT_PERMANENT)
 }
 
+/// File in the folder `member` that says why this member must not run under its ID again.
+pub const LOST_MARK: &str = "LOST-ENTRIES";
+
+/// That folder, if the member has `--self-repair`.
+static SELF_REPAIRING: OnceLock<PathBuf> = OnceLock::new();
+
+/// From here on, [`exit_without_entries`] leaves the loss to the next start.
+pub fn repair_after_loss(member_folder: PathBuf) {
+    // A process has one data directory.
+    let _ = SELF_REPAIRING.set(member_folder);
+}
+
+/// Ends a member whose disk has lost entries that it had acknowledged. With `--self-repair`, it records
+/// `what`, and exits so that its supervisor restarts it. Otherwise it logs `explanation`, and stays down.
+pub fn exit_without_entries(what: &str, explanation: &str) -> ! {
+    let Some(folder) = SELF_REPAIRING.get() else {
+        exit_permanently(&format!("{explanation}. {}", crate::remedy::SELF_REPAIR))
+    };
+    let mark = || {
+        let mut file = File::create(folder.join(LOST_MARK))?;
+        file.write_all(what.as_bytes())?;
+        file.sync_all()?;
+        File::open(folder)?.sync_all()
+    };
+    match mark() {
+        Ok(()) => abort_process(&format!("{what}; the next start replaces this member")),
+        Err(error) => {
+            exit_permanently(&format!("cannot write {LOST_MARK} ({error}); {explanation}"))
+        }
+    }
+}
+
 fn exit(why: &str, code: u8) -> ! {
     tracing::error!("{why}; stopping");
     std::process::exit(code.into())
@@ -134,8 +178,6 @@ pub fn exit_if_removed() {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use anyhow::Context;
 
     use super::*;

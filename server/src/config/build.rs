@@ -93,6 +93,8 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         history: HistoryConfig::parse(s)?,
         compaction_batch: positive_integer(s, "compaction-batch-limit")?.map(|n| n as usize),
         compaction_pause: positive(duration("compaction-sleep-interval")?),
+        scrub_interval: positive(duration("scrub-interval")?),
+        self_repair: flag("self-repair")?,
         defragment_threshold: defragment_threshold(s)?,
         unhealthy_while_defragmenting: gate(s, "StopGRPCServiceOnDefrag")?,
         memory: memory_limits(s)?,

@@ -161,6 +161,10 @@ pub struct Config {
     pub compaction_batch: Option<usize>,
     /// Pause between two steps of a compaction; None: no pause.
     pub compaction_pause: Option<Duration>,
+    /// Time between two checks of the files on disk; None: no checks.
+    pub scrub_interval: Option<Duration>,
+    /// True if a member with damaged files repairs or replaces itself at its start.
+    pub self_repair: bool,
     /// Unused bytes in the engine's files from which they are defragmented at the start.
     pub defragment_threshold: Option<u64>,
     /// True if gRPC's health service reports `NOT_SERVING` during a defragmentation.

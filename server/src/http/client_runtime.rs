@@ -39,9 +39,10 @@ use crate::net::connection::{self, AcceptedConnection, ConnectionOptions, Remote
 use crate::net::tls::{Connector, Stream};
 use crate::ops::backup::{self, BackupState, BackupTask};
 use crate::ops::join;
+use crate::ops::join::replacement::Replacer;
 use crate::ops::monitor::{self, Monitor, MonitorState};
 use crate::raft::Identity;
-use crate::raft::peer::pages::ReportSource;
+use crate::raft::peer::pages::{ReplacementCall, ReportSource};
 use crate::raft::proposals::requests::CompletionReceiver;
 use crate::replica::{Replica, ReplicaContext, quota};
 use crate::storage::defragment::Defragmenter;
@@ -77,6 +78,7 @@ pub struct MemberTasks {
     pub joining: Option<mpsc::Receiver<Stream>>,
     pub connector: Arc<Connector>,
     pub report: ReportSource,
+    pub replacements: mpsc::Receiver<ReplacementCall>,
 }
 
 impl ClientRuntime {
@@ -298,14 +300,14 @@ fn permission_check(replica: &Replica) -> PermissionCheck {
 }
 
 /// Starts the tasks that run once per member. They publish the member's attributes and then notify
-/// `done`, admit machines, renew certificates, log cluster events,
+/// `done`, admit machines, replace damaged members, renew certificates, log cluster events,
 /// watch the quota, and compact or warn that nothing compacts.
 fn spawn_member_tasks(
     replica: &Replica,
     config: &Config,
     identity: Identity,
     wal: &Wal,
-    MemberTasks { done, joining, connector, .. }: MemberTasks,
+    MemberTasks { done, joining, connector, replacements, .. }: MemberTasks,
 ) {
     let Identity { member_id, .. } = identity;
     let attributes = MemberAttributes {
@@ -319,6 +321,13 @@ fn spawn_member_tasks(
     tokio::spawn(slow_disk::watch_disk(wal.clone()));
     join::warn_of_lost_address(config);
     tokio::spawn(join::keep_renewing(config.clone()));
+    let replacer = Replacer {
+        replica: replica.clone(),
+        cluster_id: identity.cluster_id,
+        wal: wal.clone(),
+        connector: connector.clone(),
+    };
+    tokio::spawn(replacer.serve(replacements));
     let (publisher, settings) = (replica.clone(), config.clone());
     tokio::spawn(async move {
         startup::publish(publisher.clone(), attributes).await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 pub mod compaction;
 pub mod events;
+pub mod scrub;
 pub mod slow_disk;
 pub mod startup;
 pub mod thread;

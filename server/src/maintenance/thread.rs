@@ -241,6 +241,7 @@ impl MaintenanceThread {
                 }
                 schedule.log_bytes = schedule.log_bytes_before;
                 schedule.compacted = None;
+                schedule.damaged_upto = None;
                 schedule.not_before = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
             }
         }
@@ -253,10 +254,13 @@ impl MaintenanceThread {
             bytes: written.saturating_sub(schedule.log_bytes),
             is_short_of_space: !self.snapshots.space().has_room(3 * data_bytes),
         };
+        let applied = self.store().applied().index;
+        let damaged_upto = self.wal.damaged_upto().filter(|upto| *upto <= applied);
         // On a full disk, a compaction frees space only once the log is purged, which takes a new
         // snapshot file.
         let due = self.retention.is_snapshot_due(growth, data_bytes)
             || self.snapshots.needs_replacement()
+            || damaged_upto > schedule.damaged_upto
             || (self.shared.admission.disk.is_full() && compacted != schedule.compacted);
         let waits = schedule.not_before.is_some_and(|until| Instant::now() < until);
         if schedule.writer.is_some() || waits || !due {
@@ -271,6 +275,7 @@ impl MaintenanceThread {
             Ok(writer) => {
                 schedule.writer = Some(writer);
                 schedule.compacted = compacted;
+                schedule.damaged_upto = damaged_upto;
                 schedule.log_bytes_before = std::mem::replace(&mut schedule.log_bytes, written);
             }
             Err(error) => tracing::warn!(%error, "cannot start the thread that writes snapshots"),
@@ -294,12 +299,15 @@ impl MaintenanceThread {
         by_bytes.min(by_entries).min(by_files)
     }
 
-    /// Returns the index up to which the log is purged: on a full disk, the newest snapshot file's.
+    /// Returns the index up to which the log is purged: on a full disk, the newest snapshot file's. A
+    /// damaged part goes as soon as that file covers it.
     fn purgeable_index(&self) -> u64 {
-        match self.shared.admission.disk.is_full() {
-            true => self.newest_snapshot_index(),
-            false => self.last_unneeded_entry(),
+        let in_snapshot = self.newest_snapshot_index();
+        if self.shared.admission.disk.is_full() {
+            return in_snapshot;
         }
+        let damaged_upto = self.wal.damaged_upto().filter(|upto| *upto <= in_snapshot);
+        self.last_unneeded_entry().max(damaged_upto.unwrap_or(0))
     }
 
     /// Allows the raft thread to purge the log. If there was no room for a checkpoint, a purge beyond
@@ -316,7 +324,7 @@ impl MaintenanceThread {
             let further = upto > *known;
             *known = upto.max(*known);
             // openraft may not have had the newest snapshot when the same index was sent before.
-            further || full
+            further || full || self.wal.damaged_upto().is_some()
         });
     }
 }
@@ -331,6 +339,8 @@ struct SnapshotSchedule {
     log_bytes_before: u64,
     /// Last finished compaction when the last file was begun.
     compacted: Option<i64>,
+    /// End of the damaged part of the log that the last file covers.
+    damaged_upto: Option<u64>,
     /// The thread that writes a file. It returns false if there was not enough disk space.
     writer: Option<JoinHandle<bool>>,
     /// Time of the next attempt, if the last one had not enough disk space.

@@ -20,7 +20,7 @@ use crate::raft::membership::request::Node;
 use crate::raft::peer::pages::Process;
 use crate::raft::{self, Identity, types};
 use crate::remedy;
-use crate::stop::{self, PermanentFailure};
+use crate::stop::{self, LOST_MARK, LostEntries, PermanentFailure};
 use crate::storage::ENGINE_STALL_TIMEOUT;
 use crate::storage::snapshots::Snapshots;
 use crate::storage::space::Space;
@@ -30,12 +30,8 @@ use crate::versions::Versions;
 /// Error of a member without its log, which may have lost votes and entries that it acknowledged.
 fn lost_log_error(config: &Config, stored_identity: Option<Identity>, what: &str) -> anyhow::Error {
     let wal = config.data_dir.join("member/wal");
-    PermanentFailure(format!(
-        "{}: {what}. {}",
-        wal.display(),
-        replacement_instructions(config, stored_identity)
-    ))
-    .into()
+    let what = format!("{}: {what}", wal.display());
+    LostEntries { what, remedy: replacement_instructions(config, stored_identity) }.into()
 }
 
 /// Error of a member whose log is not in its directory. A disk of its own may not be mounted yet.
@@ -151,6 +147,14 @@ impl Member {
         // The identity is written after the log was created.
         if stored_identity.is_some() && !has_log(&data_dir.wal())? {
             return Err(missing_log_error(config, stored_identity, &data_dir));
+        }
+
+        if let Ok(what) = std::fs::read(data_dir.member().join(LOST_MARK)) {
+            let what = String::from_utf8_lossy(&what);
+            return Err(lost_log_error(config, stored_identity, &what));
+        }
+        if config.self_repair {
+            stop::repair_after_loss(data_dir.member());
         }
 
         let (wal, recovered) = open_log(config, &data_dir, stored_identity)?;

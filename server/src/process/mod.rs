@@ -10,15 +10,19 @@
 //! | `peer_search.rs` | finds the other members after all addresses have changed |
 //! | `discovery` | finds the members of a new cluster by DNS, or in a list of another cluster |
 //! | `systemd.rs` | reports to the service manager, and to its watchdog |
+//! | `lobby.rs` | answers on the ports while a takeover or a repair waits for the other members |
+//! | `repair` | with `--self-repair`, gets a member with damaged files running again |
 //! | `rejoin.rs` | has a member replaced that has lost its data |
 
 pub mod bootstrap;
 mod discovery;
+mod lobby;
 pub mod member;
 pub mod new_cluster;
 pub mod ownership;
 pub mod peer_search;
 mod rejoin;
+mod repair;
 pub mod server;
 pub mod systemd;
 pub mod takeover;

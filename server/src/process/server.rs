@@ -15,19 +15,20 @@ use crate::consensus::RaftStatus;
 use crate::history::{History, Recorder};
 use crate::http::client_runtime::{ClientRuntime, MemberTasks, runtime};
 use crate::lease::Lessor;
+use crate::maintenance::scrub::Scrubber;
 use crate::maintenance::thread::MaintenanceThread;
 use crate::net::connection::{AcceptedConnection, ConnectionOptions, Remote};
 use crate::net::listeners::{BoundListeners, ConnectionDispatcher, max_client_connections};
 use crate::net::tls::{self, Connector};
 use crate::ops::backup::{self, BackupTask};
 use crate::ops::monitor::MonitorState;
-use crate::process::bootstrap::{self, PeerTransport};
+use crate::process::bootstrap;
 use crate::process::member::Member;
 use crate::process::peer_search::PeerSearch;
 use crate::process::rejoin::replace_if_data_is_lost;
 use crate::process::systemd::ServiceManager;
-use crate::process::takeover;
-use crate::raft::peer::pages::{PeerPages, Process, ReportSource};
+use crate::process::{repair, takeover};
+use crate::raft::peer::pages::{PeerPages, Process, ReplacementCall, ReportSource};
 use crate::raft::peer::pool::{PEER_PING_INTERVAL, PEER_PING_TIMEOUT};
 use crate::raft::proposals::admission::{AdmissionControl, RECENT_PERCENT_MAX};
 use crate::raft::proposals::requests::{Admin, CompletionQueues, CompletionReceiver, RequestBatch};
@@ -36,6 +37,7 @@ use crate::replica::quota::Quota;
 use crate::replica::{ReplicaContext, ReplicaOptions};
 use crate::storage::defragment::Defragmenter;
 use crate::storage::maintenance_waker::MaintenanceWaker;
+use crate::storage::repairs::Repairs;
 use crate::storage::store_handle::StoreHandle;
 use crate::telemetry::spans::Exporter;
 use crate::telemetry::{metrics, slow};
@@ -50,6 +52,8 @@ const STOP_BACKUP_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Connections of other members. Each member has a few.
 const PEER_CONNECTIONS_MAX: usize = 256;
+/// Requests of damaged members that wait for their turn.
+const REPLACEMENT_CALLS_MAX: usize = 4;
 
 /// Runs a member until it is stopped. Every error names what failed, and the process can exit safely.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -68,14 +72,15 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     // Sockets first, so that the data directory is not touched if a port is in use.
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;
-    let transport = PeerTransport { listeners: &listeners.peers, connector: &tls.to_members };
+    let repairs = Arc::new(Repairs::load(&config.data_dir));
+    let open = |()| repair::open_member(&config, &listeners, &tls, &repairs);
     let taken_over = takeover::take_over(&config, &listeners, &tls);
-    let member = taken_over.and_then(|()| Member::open(&config, transport)).map_err(|error| {
+    let member = taken_over.and_then(open).map_err(|error| {
         let is_denied = format!("{error:#}").contains("ermission denied");
         let foreign = super::ownership::foreign_file(&config).filter(|_| is_denied);
         foreign.map_or(error, |(problem, remedy)| anyhow::anyhow!("{problem}; {remedy}"))
     })?;
-    member.serve(&config, listeners, tls, started)
+    member.serve(&config, listeners, tls, repairs, started)
 }
 
 /// Locks the memory of the process. Pages are locked when they are first used, not when they are reserved.
@@ -93,13 +98,16 @@ impl Member {
         config: &Config,
         listeners: BoundListeners,
         mut tls: tls::TlsContexts,
+        repairs: Arc<Repairs>,
         started: Instant,
     ) -> anyhow::Result<()> {
         let (stop_clients, clients_stopping) = watch::channel(false);
         let (stop_raft, raft_stopping) = watch::channel(false);
         let (peer_sender, peer_connections) = mpsc::unbounded_channel();
         let (found_sender, found) = mpsc::channel(1);
-        let mut parts = self.start(config, peer_connections, found, &tls, raft_stopping.clone())?;
+        let (replacement_sender, replacements) = mpsc::channel(REPLACEMENT_CALLS_MAX);
+        let inputs = PeerInputs { connections: peer_connections, found, replacement_sender };
+        let mut parts = self.start(config, inputs, &tls, repairs, raft_stopping.clone())?;
 
         // The next leader must reach this member until the last client has its response.
         let peers = ConnectionDispatcher {
@@ -113,6 +121,7 @@ impl Member {
             joining: tls.joining.take(),
             connector: tls.to_members.clone(),
             report: parts.report.clone(),
+            replacements,
         };
         let (mut client_runtimes, clients) =
             self.client_runtimes(config, &mut parts, tasks, &clients_stopping);
@@ -221,9 +230,9 @@ impl Member {
     fn start(
         &self,
         config: &Config,
-        peers: mpsc::UnboundedReceiver<AcceptedConnection>,
-        found_peers: mpsc::Receiver<raft::FoundPeer>,
+        peers: PeerInputs,
         tls: &tls::TlsContexts,
+        repairs: Arc<Repairs>,
         stop: watch::Receiver<bool>,
     ) -> anyhow::Result<MemberParts> {
         let (completion_queues, completion_receivers) = CompletionQueues::new(config.grpc_threads);
@@ -259,7 +268,7 @@ impl Member {
             me: self.local_identity(),
             founders: self.founders.clone(),
             moved_to: self.announced_urls.clone(),
-            found_peers,
+            found_peers: peers.found,
             options: raft_options(config),
             log: self.log.clone(),
             machine: self.state_machine(config, &shared, &hub, &waker, &forwarded),
@@ -276,15 +285,18 @@ impl Member {
             lessor,
             lease_requests,
             checks: corruption_check_options(config, &compacted),
-            peers,
+            peers: peers.connections,
             connector: tls.to_members.clone(),
             peer_options: peer_options(config),
-            pages: self.peer_pages(),
+            pages: self.peer_pages(peers.replacement_sender),
         };
         let report = start.pages.report.clone();
         let (raft_runtime, raft) = spawn_raft(start, stop)?;
+        if let Some(interval) = config.scrub_interval {
+            self.scrubber(repairs.clone()).spawn(interval)?;
+        }
         Ok(MemberParts {
-            monitor: Arc::new(MonitorState::open(config, tls)),
+            monitor: Arc::new(MonitorState::open(config, tls, repairs)),
             report,
             shared,
             completion_receivers,
@@ -413,8 +425,18 @@ impl Member {
         }
     }
 
-    fn peer_pages(&self) -> PeerPages {
+    fn scrubber(&self, repairs: Arc<Repairs>) -> Scrubber {
+        Scrubber {
+            wal: self.wal.clone(),
+            snapshots: self.snapshots.clone(),
+            store_handle: self.store_handle.clone(),
+            repairs,
+        }
+    }
+
+    fn peer_pages(&self, replacements: mpsc::Sender<ReplacementCall>) -> PeerPages {
         PeerPages {
+            replacements,
             versions: self.versions.clone(),
             identity: self.identity,
             incarnation: self.incarnation,
@@ -512,6 +534,13 @@ async fn transfer_leadership(shared: &ReplicaContext) {
              new leader"
         ),
     }
+}
+
+/// The channels between the raft thread and the rest of the member that concern other members.
+struct PeerInputs {
+    connections: mpsc::UnboundedReceiver<AcceptedConnection>,
+    found: mpsc::Receiver<raft::FoundPeer>,
+    replacement_sender: mpsc::Sender<ReplacementCall>,
 }
 
 /// Threads and shared state behind the client runtimes.

@@ -6,6 +6,7 @@ pub mod defragment;
 pub mod frame;
 pub mod lineage;
 pub mod maintenance_waker;
+pub mod repairs;
 pub mod snapshots;
 pub mod space;
 pub mod standbys;

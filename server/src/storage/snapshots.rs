@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use store::boot::{self, Installation, StatePaths};
 use store::disk::remove_in_steps;
+use store::error::is_damage;
 use store::mvcc::Store;
 use store::snapshot::{self, Checksum, Snapshot};
 use store::{Fatal, LogId};
@@ -428,6 +429,41 @@ impl Snapshots {
         };
         let index = written.applied.index;
         tracing::warn!(what, index, "a snapshot file was damaged; it was replaced by a new one");
+        Ok(RepairOutcome::Replaced)
+    }
+
+    /// Reads all files from the disk, and returns those that seem damaged. A file that is removed meanwhile
+    /// seems so, too. `pace` is called with the size of each read, and may sleep.
+    pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<Vec<(PathBuf, Fatal)>, Fatal> {
+        let paths = snapshot::list(&self.paths.snap)?.into_iter().map(|(_, path)| path);
+        let mut suspects = Vec::new();
+        for path in paths {
+            match snapshot::scrub(&path, pace) {
+                Ok(()) => {}
+                Err(damage) if is_damage(&damage) => suspects.push((path, damage)),
+                Err(other) => return Err(other),
+            }
+        }
+        Ok(suspects)
+    }
+
+    /// Checks a file from [`Self::scrub`] again, and writes a new one in its place if it is damaged.
+    pub fn replace_suspect(&self, path: &Path, store: &Arc<Store>) -> Result<RepairOutcome, Fatal> {
+        if self.lock().files.iter().any(|file| file.path == path) {
+            return self.repair(path, store);
+        }
+
+        // Files are removed only under this lock.
+        let write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let damage = Snapshot::open(path, Checksum::Verify).err().filter(is_damage);
+        let Some(damage) = damage.filter(|_| path.exists()) else {
+            return Ok(RepairOutcome::Sound);
+        };
+        snapshot::set_aside(path, &damage)?;
+        drop(write_guard);
+
+        // A newer file is intact, so this one is only the reserve, which can wait for space.
+        self.write_if_room(store)?;
         Ok(RepairOutcome::Replaced)
     }
 

@@ -111,6 +111,7 @@ fn set_bootstrap_options(
          instead, remove {}",
         quoted(&dir)
     );
+    member_settings::repair_by_default(settings);
     if arguments.settings.given("initial-cluster-token").is_none() {
         member_settings::set(settings, "initial-cluster-token", new_cluster_token());
     }

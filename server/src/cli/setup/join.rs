@@ -123,15 +123,13 @@ pub(super) fn set_admitted(settings: &mut Settings, admission: &Admission) {
 /// Sets the options that the cluster has sent, unless this machine has its own quota, or its own target for
 /// backups or notifications.
 fn inherit_settings(settings: &mut Settings, admission: &Admission) {
-    const QUOTA: &str = "quota-backend-bytes";
     let sent = &admission.settings;
     if let Some(delay) = admission.auto_replace.filter(|_| settings.given("auto-replace").is_none())
     {
         set(settings, "auto-replace", format!("{delay:?}"));
     }
-    if let Some(bytes) = sent.get(QUOTA).filter(|_| settings.given(QUOTA).is_none()) {
-        set(settings, QUOTA, bytes);
-    }
+    inherit_option(settings, admission, "quota-backend-bytes");
+    inherit_option(settings, admission, "self-repair");
     for (prefix, target) in [("backup-", "backup-to"), ("notify", "notify")] {
         let has_own = settings.given(target).is_some();
         // Backups stay encrypted at another place, too.
@@ -152,6 +150,13 @@ fn inherit_settings(settings: &mut Settings, admission: &Admission) {
             }
             None => {}
         }
+    }
+}
+
+/// Sets an option to the value that the cluster has sent, unless this machine has its own.
+pub(super) fn inherit_option(settings: &mut Settings, admission: &Admission, name: &str) {
+    if let Some(value) = admission.settings.get(name).filter(|_| settings.given(name).is_none()) {
+        set(settings, name, value);
     }
 }
 

@@ -132,6 +132,13 @@ pub(super) fn compact_by_default(settings: &mut Settings) {
     }
 }
 
+/// Only for a new cluster, so that an existing one behaves as its owner expects.
+pub(super) fn repair_by_default(settings: &mut Settings) {
+    if settings.given("self-repair").is_none() {
+        set(settings, "self-repair", "true");
+    }
+}
+
 /// Copies the options with these names, as far as they are given.
 pub(super) fn copy(from: &Settings, to: &mut Settings, names: &[&str]) {
     for (name, given) in from.all_given().filter(|(name, _)| names.contains(name)) {

@@ -52,6 +52,9 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
     pki::renew_certificates(&config)?;
     if machine.identity.is_some() {
         member_settings::copy(&previous, &mut settings, &KEPT_OPTIONS);
+        if settings.given("self-repair").is_none() {
+            member_settings::copy(&previous, &mut settings, &["self-repair"]);
+        }
         return start(&machine, &settings, "starts with its data");
     }
 
@@ -71,15 +74,18 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
         (Some(Outcome::Admitted(admission)), _) => {
             machine.forget_earlier_start();
             join::set_admitted(&mut settings, &admission);
+            join::inherit_option(&mut settings, &admission, "self-repair");
             start(&machine, &settings, "joins the cluster")
         }
         (Some(_), Some(backup)) => {
+            member_settings::repair_by_default(&mut settings);
             let mut installation = Installation::find(arguments, &machine)?;
             let keys = restore::replace_data(arguments, &mut installation, backup)?;
             start(&machine, &settings, &format!("founds a cluster with the backup (keys: {keys})"))
         }
         (Some(_), None) => {
             check_never_started(&machine.pki_dir(), &machine.name)?;
+            member_settings::repair_by_default(&mut settings);
             set(&mut settings, "initial-cluster-token", init::new_cluster_token());
             start(&machine, &settings, "founds an empty cluster")
         }

@@ -200,6 +200,14 @@ pub static JOIN: &[OptionSpec] = &[
         "Time after which a member that has come back without its data is replaced, if the others \
          have a quorum; 0 disables automatic replacement. Joining machines inherit this setting.",
     ),
+    option(
+        "self-repair",
+        Bool,
+        "false",
+        "If this member's WAL or snapshot files are damaged, replace it under a new ID once the others \
+         have a quorum. A single member drops a damaged end of its WAL of up to 256 KiB instead. kvd \
+         init and kvd up turn this on for new clusters, and joining machines inherit it.",
+    ),
     option("auto-promote", Bool, "false", "As a learner, become a voter after catching up."),
     option(
         "standby",

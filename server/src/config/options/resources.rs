@@ -44,6 +44,13 @@ pub static OPTIONS: &[OptionSpec] = &[
          including old versions, if that is more.",
     ),
     option(
+        "scrub-interval",
+        Duration,
+        "24h",
+        "Time between two checks of the WAL and the snapshot files on disk; 0 disables them. A damaged \
+         file is replaced from the member's live state.",
+    ),
+    option(
         "log-retention-bytes",
         Bytes,
         "16MiB",

@@ -39,7 +39,7 @@ pub(super) struct Admitter {
     identity: Identity,
     pki_dir: PathBuf,
     auto_replace: Option<AutoReplace>,
-    /// This member's quota and options for notifications, which new members take over.
+    /// This member's quota, `--self-repair` and options for notifications, which new members take over.
     shared_settings: BTreeMap<String, String>,
 }
 
@@ -74,6 +74,9 @@ impl Admitter {
             let bytes =
                 config.quota_backend_bytes.map_or("-1".to_owned(), |bytes| bytes.to_string());
             shared_settings.insert("quota-backend-bytes".to_owned(), bytes);
+        }
+        if config.self_repair {
+            shared_settings.insert("self-repair".to_owned(), "true".to_owned());
         }
         Arc::new(Self { replica, identity, pki_dir, auto_replace, shared_settings })
     }

@@ -12,6 +12,7 @@ use store::mvcc::Member;
 use tokio::net::TcpStream;
 
 use super::RETRY_PAUSE;
+use super::replacement::{self, Role};
 use crate::config::{Config, JoinConfig, Url};
 use crate::consensus::Unavailable;
 use crate::net::peer_request::{self, BOOTSTRAP_TIMEOUT};
@@ -21,7 +22,7 @@ use crate::raft::Change;
 use crate::raft::proposals::requests::{Admin, AdminError};
 use crate::replica::Replica;
 
-fn find(replica: &Replica, id: u64) -> Option<Member> {
+pub(super) fn find(replica: &Replica, id: u64) -> Option<Member> {
     replica.store().members().into_iter().find(|member| member.id == id)
 }
 
@@ -98,7 +99,9 @@ pub(super) async fn finish_join(
     connector: Arc<Connector>,
     id: u64,
 ) {
-    let wants_vote = config.auto_promote && !config.is_standby;
+    let inherited_role = replacement::inherited_role(&replica.store(), id);
+    let is_configured_voter = config.auto_promote && !config.is_standby;
+    let wants_vote = inherited_role.map_or(is_configured_voter, |role| role == Role::Voter);
     let mut reported = None;
     loop {
         let old = config.replaces.filter(|old| *old != id).and_then(|old| find(&replica, old));

@@ -21,6 +21,7 @@ mod auto_replace;
 pub mod client;
 mod membership;
 pub mod messages;
+pub mod replacement;
 mod standby;
 pub mod token;
 pub mod tokens;

@@ -1,16 +1,17 @@
 //! Keeps the client URLs of all members in a file, so that kvctl finds the others while this member is down.
+//! It also tells a member whose WAL is damaged that it is not alone.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use client::health::MEMBER_ENDPOINTS_FILE;
 
+use crate::net::tls::replace_file;
 use crate::replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes the file when the URLs change. It is only a hint, so it is not synced, and a failure is not retried.
+/// Writes the file when the URLs change. It is only a hint, so a failure is not retried.
 pub async fn keep_writing(replica: Replica, data_dir: PathBuf) {
     let mut written = String::new();
     loop {
@@ -20,7 +21,8 @@ pub async fn keep_writing(replica: Replica, data_dir: PathBuf) {
         if text != written {
             written.clone_from(&text);
             let path = data_dir.join(MEMBER_ENDPOINTS_FILE);
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || fs::write(path, text)).await
+            if let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || replace_file(&path, &text, 0o644)).await
             {
                 tracing::debug!(%error, "cannot write {MEMBER_ENDPOINTS_FILE}");
             }

@@ -33,6 +33,7 @@ use crate::net::tls::{Acceptor, Connector, TlsContexts};
 use crate::raft::Identity;
 use crate::raft::peer::pages::{ReportSource, Reporter};
 use crate::replica::Replica;
+use crate::storage::repairs::Repairs;
 
 pub use self::survey::ClusterSurvey;
 
@@ -43,6 +44,7 @@ const SURVEY_AGE_MAX: Duration = Duration::from_secs(1);
 /// The part of the monitor that all client runtimes share.
 pub struct MonitorState {
     pub wear: WearCounter,
+    pub repairs: Arc<Repairs>,
     /// Reason why the last notification was not delivered.
     pub notify_error: Mutex<Option<String>>,
     pub acceptors: Vec<Arc<Acceptor>>,
@@ -64,13 +66,14 @@ pub struct MonitorState {
 }
 
 impl MonitorState {
-    pub fn open(config: &Config, tls: &TlsContexts) -> MonitorState {
+    pub fn open(config: &Config, tls: &TlsContexts, repairs: Arc<Repairs>) -> MonitorState {
         let (dir, clients) = (config.data_dir.join("member"), &config.client_tls);
         let sent = |notify: &NotifyConfig| {
             SentNotifications::load(dir.join("notifications.json"), &notify.url)
         };
         MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
+            repairs,
             notify_error: Mutex::default(),
             activity: Mutex::default(),
             sightings: other_clusters::Sightings::default(),

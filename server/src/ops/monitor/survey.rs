@@ -16,7 +16,7 @@ use super::report::MemberReport;
 use super::{Monitor, REPORT_TIMEOUT};
 use crate::config::Url;
 use crate::net::peer_request;
-use crate::raft::peer::pages::REPORT_PATH;
+use crate::raft::peer::pages::{DAMAGED_STATUS, REPORT_PATH};
 use crate::replica::records::now;
 
 pub struct ClusterSurvey {
@@ -163,6 +163,7 @@ async fn fetch(monitor: &Monitor, member: &Member) -> anyhow::Result<Option<Memb
     match page.status() {
         StatusCode::OK => Ok(Some(serde_json::from_slice(page.body())?)),
         StatusCode::NOT_FOUND => Ok(None),
+        DAMAGED_STATUS => anyhow::bail!("{}", String::from_utf8_lossy(page.body())),
         status => anyhow::bail!("it returned {status}"),
     }
 }

@@ -59,5 +59,5 @@ pub fn explain(
             format!("{GO_BACK}, and then switch again, beginning with the learner"),
         ),
     };
-    TakeoverWait { reason, advice }
+    TakeoverWait { is_damaged: false, reason, advice }
 }

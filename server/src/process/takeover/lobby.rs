@@ -1,65 +1,27 @@
-//! Serves a member's offer and its liveness probes while it waits for the other members.
-//!
-//! gRPC connections are accepted and left unanswered. Clients then prefer the members of etcd that still run,
-//! and do not lengthen their backoff as they would after many refusals.
+//! Serves a member's offer while it waits for the other members.
 
-use std::convert::Infallible;
-use std::future::ready;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
 use base::panics::lock;
-use client::health::{TAKEOVER_WAIT_PATH, TakeoverWait};
-use etcd_data::Digest;
-use http::{Response, StatusCode, Uri};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, oneshot};
-use tonic::body::Body;
+use client::health::TakeoverWait;
+use http::{StatusCode, Uri};
 
 use super::etcd_member::EtcdMember;
 use super::offer::{Offer, Stage, spans_of_query};
 use crate::config::Config;
-use crate::http::client_runtime::runtime;
-use crate::limits;
-use crate::net::connection::ListenerConfig;
-use crate::net::listen::Listener;
-use crate::net::listeners::{BoundListeners, max_client_connections};
-use crate::net::page::{TEXT, page};
-use crate::net::tls::{Stream, TlsContexts};
-use crate::process::systemd::ServiceManager;
+use crate::net::listeners::BoundListeners;
+use crate::net::page::page;
+use crate::net::tls::TlsContexts;
+use crate::process::lobby;
 use crate::raft::peer::pages::TAKEOVER_PATH;
 
 const WAITING: &str = "waiting for the other members, to take over from etcd";
-/// Time after which a connection is closed. gRPC clients give up after 20 s by default.
-const CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Serves on a thread of its own until it is dropped.
+/// Serves until it is dropped.
 pub struct Lobby {
-    pages: Arc<Pages>,
-    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
-    exits_on_signal: Arc<AtomicBool>,
-}
-
-/// The contents that all listeners serve from.
-struct Pages {
-    offer: Mutex<Offer>,
-    digest: Arc<Digest>,
-    wait: Mutex<TakeoverWait>,
-}
-
-/// A listener's settings. Only peers get the offer.
-#[derive(Clone)]
-struct Door {
-    config: Arc<ListenerConfig>,
-    pages: Arc<Pages>,
-    is_for_peers: bool,
+    ports: lobby::Lobby,
+    offer: Arc<Mutex<Offer>>,
 }
 
 impl Lobby {
@@ -69,116 +31,35 @@ impl Lobby {
         listeners: &BoundListeners,
         tls: &TlsContexts,
     ) -> io::Result<Self> {
+        let offer = Arc::new(Mutex::new(member.offer.clone()));
+        let served_offer = offer.clone();
+        let digest = member.digest.clone();
+        let offer_page = move |uri: &Uri| {
+            (uri.path() == TAKEOVER_PATH).then(|| {
+                let spans = spans_of_query(uri.query().unwrap_or_default());
+                let mut offer = lock(&served_offer).clone();
+                offer.data = Some(digest.fingerprint(&spans));
+                let json =
+                    serde_json::to_string(&offer).expect("an offer is plain text and numbers");
+                page(StatusCode::OK, "application/json", json)
+            })
+        };
+
         let wait = TakeoverWait {
+            is_damaged: false,
             reason: "contacting the other members".to_owned(),
             advice: "ask again in a few seconds".to_owned(),
         };
-        let pages = Arc::new(Pages {
-            offer: Mutex::new(member.offer.clone()),
-            digest: member.digest.clone(),
-            wait: Mutex::new(wait),
-        });
-        let runtime = runtime()?;
-        let open = listeners.duplicate()?.configure(config, tls);
-        for (sockets, is_for_peers, connections_max) in [
-            (open.peers, true, limits::METRICS_CONNECTIONS_MAX),
-            (open.metrics, false, limits::METRICS_CONNECTIONS_MAX),
-            (open.clients, false, max_client_connections()),
-        ] {
-            let permits = Arc::new(Semaphore::new(connections_max));
-            for (socket, config) in sockets {
-                let _in_runtime = runtime.enter();
-                let door = Door { config, pages: pages.clone(), is_for_peers };
-                tokio::spawn(door.accept(socket.listen()?, permits.clone()));
-            }
-        }
-        // The first process of a container ignores signals that it does not handle.
-        let exits_on_signal = Arc::new(AtomicBool::new(true));
-        for signal in [SIGTERM, SIGINT].into_iter().filter(|_| std::process::id() == 1) {
-            signal_hook::flag::register_conditional_shutdown(signal, 0, exits_on_signal.clone())?;
-        }
-        let (stop, stopped) = oneshot::channel();
-        let serve =
-            move || runtime.block_on(ServiceManager::from_environment().wait_for(WAITING, stopped));
-        let thread = std::thread::Builder::new().name("kvd-lobby".into()).spawn(serve)?;
-        Ok(Self { pages, thread: Some((stop, thread)), exits_on_signal })
+        let ports =
+            lobby::Lobby::open(WAITING, wait, Box::new(offer_page), config, listeners, tls)?;
+        Ok(Self { ports, offer })
     }
 
     pub fn set_stage(&self, stage: Stage) {
-        lock(&self.pages.offer).stage = stage;
+        lock(&self.offer).stage = stage;
     }
 
     pub fn set_wait(&self, wait: TakeoverWait) {
-        *lock(&self.pages.wait) = wait;
-    }
-}
-
-impl Drop for Lobby {
-    fn drop(&mut self) {
-        self.exits_on_signal.store(false, Ordering::Relaxed);
-        if let Some((stop, thread)) = self.thread.take() {
-            drop(stop);
-            // A panic aborts the process.
-            let _ = thread.join();
-        }
-    }
-}
-
-impl Door {
-    async fn accept(self, listener: Listener, permits: Arc<Semaphore>) {
-        while let Ok(permit) = permits.clone().acquire_owned().await {
-            let Ok(stream) = listener.accept().await.and_then(TcpStream::from_std) else {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            };
-            let serving = tokio::time::timeout(CONNECTION_TIME_MAX, self.clone().serve(stream));
-            tokio::spawn(async move { drop((serving.await, permit)) });
-        }
-    }
-
-    async fn serve(self, stream: TcpStream) -> Option<()> {
-        let from = stream.peer_addr().ok().map(crate::net::connection::canonical);
-        let mut stream = match &self.config.tls {
-            Some(tls) => {
-                tls.accept_preferring_http1(stream, from, self.config.allows_plaintext).await?.0
-            }
-            None => Stream::Plain(stream),
-        };
-        let service = service_fn(|request| ready(Ok::<_, Infallible>(self.answer(request.uri()))));
-        let mut http1 = http1::Builder::new();
-        let served =
-            http1.keep_alive(false).serve_connection(TokioIo::new(&mut stream), service).await;
-        if served.is_err_and(|error| error.is_parse()) {
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok()?;
-        }
-        Some(())
-    }
-
-    fn answer(&self, uri: &Uri) -> Response<Body> {
-        let is_serializable =
-            uri.query().is_some_and(|it| it.split('&').any(|it| it == "serializable=true"));
-        let json = |status, text: String| page(status, "application/json", text);
-        match (uri.path(), self.is_for_peers) {
-            (TAKEOVER_PATH, true) => {
-                let spans = spans_of_query(uri.query().unwrap_or_default());
-                let mut offer = lock(&self.pages.offer).clone();
-                offer.data = Some(self.pages.digest.fingerprint(&spans));
-                let offer = serde_json::to_string(&offer);
-                json(StatusCode::OK, offer.expect("an offer is plain text and numbers"))
-            }
-            (TAKEOVER_WAIT_PATH, false) => {
-                let wait = serde_json::to_string(&*lock(&self.pages.wait));
-                json(StatusCode::OK, wait.expect("it is plain text"))
-            }
-            ("/livez", false) => page(StatusCode::OK, TEXT, "ok\n".to_owned()),
-            ("/health", false) if is_serializable => {
-                json(StatusCode::OK, r#"{"health":"true","reason":""}"#.to_owned())
-            }
-            ("/health", false) => json(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!(r#"{{"health":"false","reason":"{WAITING}"}}"#),
-            ),
-            _ => page(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{WAITING}\n")),
-        }
+        self.ports.set_wait(wait);
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::net::page::{Answer, NOT_FOUND, page};
 use crate::storage::store_handle::StoreHandle;
@@ -24,6 +25,15 @@ pub const TAKEOVER_PATH: &str = "/kvd/takeover";
 /// Path at which a member of another cluster announces itself, and the header that describes it.
 pub const SIGHTING_PATH: &str = "/kvd/sighting";
 pub const SIGHTING_HEADER: HeaderName = HeaderName::from_static("x-kvd-sighting");
+
+/// Path at which a damaged member asks for its replacement, and the header with its request.
+pub const REPLACEMENT_PATH: &str = "/kvd/replacement";
+pub const REPLACEMENT_HEADER: HeaderName = HeaderName::from_static("x-kvd-replacement");
+/// Status with which such a member answers at [`REPORT_PATH`]. The page describes the damage.
+pub const DAMAGED_STATUS: StatusCode = StatusCode::GONE;
+
+/// The value of a [`REPLACEMENT_HEADER`], and the channel for the page that answers it.
+pub type ReplacementCall = (HeaderValue, oneshot::Sender<String>);
 
 /// What the peer port needs of the member's monitor.
 pub trait Reporter: Send + Sync {
@@ -110,6 +120,7 @@ pub struct PeerPages {
     pub incarnation: u64,
     pub store_handle: Arc<StoreHandle>,
     pub report: ReportSource,
+    pub replacements: mpsc::Sender<ReplacementCall>,
     /// The page at [`TAKEOVER_PATH`], if this member has taken over an etcd.
     pub takeover: Option<String>,
 }
@@ -118,6 +129,11 @@ impl PeerPages {
     pub fn answer<B>(&self, request: &Request<B>) -> Answer {
         if request.uri().path() == REPORT_PATH {
             return self.report();
+        }
+        if request.uri().path() == REPLACEMENT_PATH
+            && let Some(asked) = request.headers().get(REPLACEMENT_HEADER)
+        {
+            return self.replacement(asked.clone());
         }
         let own = Process { member_id: self.identity.member_id, incarnation: self.incarnation };
         if let Some(other) = Process::from_headers(request.headers())
@@ -161,6 +177,18 @@ impl PeerPages {
             Ok(match json {
                 Ok(Some(json)) => page(StatusCode::OK, "application/json", json),
                 _ => page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", String::new()),
+            })
+        })
+    }
+
+    fn replacement(&self, asked: HeaderValue) -> Answer {
+        let (sender, response) = oneshot::channel();
+        // If too many wait, the sender is dropped, and the damaged member asks again.
+        let _ = self.replacements.try_send((asked, sender));
+        Box::pin(async move {
+            Ok(match response.await {
+                Ok(json) => page(StatusCode::OK, "application/json", json),
+                Err(_) => page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", String::new()),
             })
         })
     }

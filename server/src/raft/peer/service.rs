@@ -180,7 +180,16 @@ impl PeerService {
             let why = why.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(EXIT_DELAY).await;
-                crate::stop::exit_permanently(&why)
+                match contradiction {
+                    Contradiction::LostEntry { acknowledged, .. } => {
+                        let what = format!(
+                            "the disk has lost acknowledged writes: entry {acknowledged} is missing from the log"
+                        );
+                        crate::stop::exit_without_entries(&what, &why)
+                    }
+                    // This member may have the only copy of some entries, so a person must decide.
+                    _ => crate::stop::exit_permanently(&why),
+                }
             });
         }
         Status::aborted(why)

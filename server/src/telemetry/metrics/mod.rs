@@ -172,6 +172,7 @@ pub struct Disk {
     pub snapshots: Histogram,
     pub defragmentations: Histogram,
     pub failed_backups: Counter,
+    pub scrubs: Counter,
     /// Bytes written to directories for backups.
     pub backup_bytes: Counter,
     pub defragmenting: Counter,
@@ -249,6 +250,7 @@ impl Metrics {
                 snapshots: Histogram::new(Buckets::SNAPSHOT),
                 defragmentations: Histogram::new(Buckets::DEFRAGMENTATION),
                 failed_backups: Counter::new(),
+                scrubs: Counter::new(),
                 backup_bytes: Counter::new(),
                 defragmenting: Counter::new(),
             },

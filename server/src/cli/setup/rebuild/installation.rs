@@ -61,6 +61,9 @@ impl Installation {
             let address = init::own_address(arguments, &machine)?;
             let mut settings = member_settings::merge(arguments, &machine, &address)?;
             settings.remove_given("standby");
+            if machine.identity.is_none() {
+                member_settings::repair_by_default(&mut settings);
+            }
             settings
         } else {
             machine.is_service = kind == Kind::Service;

@@ -30,6 +30,7 @@ pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldC
         let answer = match peer.answer {
             Answer::None => "does not respond".to_owned(),
             Answer::Unknown => "is running, but does not tell this command what it has".to_owned(),
+            Answer::Damaged => "has damaged files, and waits for a quorum".to_owned(),
             Answer::Member { revision, .. } => format!("is running, at revision {revision}"),
             Answer::OtherCluster { id, .. } => format!("belongs to another cluster, {id:x}"),
         };

@@ -125,6 +125,31 @@ impl MemberMetrics {
         }
     }
 
+    /// Writes what scrubs and `--self-repair` have found. kvctl relies on the order of the labels.
+    pub fn repairs(&self, text: &mut MetricsPage) {
+        let help = "Completed checks of the WAL and the snapshot files on disk.";
+        text.counter("kvd_scrubs_total", help, &METRICS.disk.scrubs);
+
+        let recent = self.monitor.repairs.recent();
+        let help = "Repairs of damaged files on this machine in the last 30 days.";
+        text.gauge("kvd_recent_repairs", help, recent.len() as u64);
+        if let Some(last) = recent.last() {
+            let name = "kvd_last_repair_timestamp_seconds";
+            text.family(name, "gauge", "Time of the last repair, with its cause and its outcome.");
+            let labels = [("damage", last.damage.as_str()), ("outcome", last.outcome.as_str())];
+            text.series(name, &labels, last.time().max(0).cast_unsigned());
+        }
+        if let Some(damage) = self.monitor.repairs.unhealed() {
+            let name = "kvd_unhealed_damage";
+            text.family(
+                name,
+                "gauge",
+                "1 while a damaged file that a restart needs is not replaced.",
+            );
+            text.series(name, &[("damage", damage.as_str())], 1u64);
+        }
+    }
+
     /// Writes the running members of other clusters. kvctl relies on the order of the labels.
     pub fn other_clusters(&self, text: &mut MetricsPage) {
         let name = "kvd_other_cluster_member";

@@ -50,7 +50,11 @@ impl Tracker {
         let mut changes: Vec<Change> = sent.iter().filter(is_over).map(resolution_of).collect();
         for (topic, finding) in problems {
             let last = sent.iter().find(|last| last.topic == topic);
-            if last.is_none_or(|last| !last.is_open || finding.severity < last.severity) {
+            let is_news = |last: &SentNotification| {
+                let is_another_repair = topic.name == Topic::REPAIR && finding.what != last.what;
+                !last.is_open || finding.severity < last.severity || is_another_repair
+            };
+            if last.is_none_or(is_news) {
                 let (number, what) = (last.map_or(1, |last| last.number + 1), finding.what.clone());
                 let after = SentNotification {
                     topic,

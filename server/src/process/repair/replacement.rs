@@ -1,0 +1,218 @@
+//! The repair of a member that has others: it asks them to [replace](crate::ops::join::replacement) it, and
+//! then exchanges its files for those of a new member without data.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use base::text;
+use client::health::TakeoverWait;
+use http::{Request, StatusCode, Uri};
+use store::datadir::{DataDirBuilder, Identity, exchange_member};
+use store::disk::{RealDisk, remove_all};
+use store::offline::repair::DamagedLog;
+use store::offline::salvage;
+use store::wal::{Wal, WalOptions};
+
+use super::Patient;
+use crate::config::Url;
+use crate::http::client_runtime::runtime;
+use crate::net::listeners::BoundListeners;
+use crate::net::page::{TEXT, page};
+use crate::net::peer_request;
+use crate::net::tls::{Connector, TlsContexts};
+use crate::ops::join::replacement::{ReplacementRequest, ReplacementResponse};
+use crate::process::lobby::Lobby;
+use crate::raft::peer::pages::{
+    DAMAGED_STATUS, PROCESS_HEADER, REPLACEMENT_HEADER, REPLACEMENT_PATH, REPORT_PATH,
+};
+
+const WAITING: &str = "its files are damaged; waiting for the other members to replace it";
+/// Time for the response of a member, which commits three entries for it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Interval at which the reason for the wait is logged again.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Folders in the data directory: for the new member until it is complete, and for the damaged one.
+const STAGING_DIR: &str = "repairing";
+const OLD_MEMBER_DIR: &str = "before-repair";
+/// Files in the folder `member` that describe the machine and not the member.
+const MACHINE_FILES: [&str; 2] = ["wear.json", "notifications.json"];
+
+impl Patient<'_> {
+    /// `later_peers` are peer URLs that only entries behind the damage name.
+    pub(super) fn replace(
+        self,
+        log: DamagedLog,
+        later_peers: BTreeSet<String>,
+        listeners: &BoundListeners,
+        tls: &TlsContexts,
+    ) -> anyhow::Result<()> {
+        let old = log.identity;
+        let request = ReplacementRequest {
+            cluster_id: old.cluster,
+            member_id: old.member,
+            incarnation: rand::random(),
+            committed: (log.report.committed.term, log.report.committed.index),
+        };
+        let others = self.other_members(log, later_peers);
+        if others.is_empty() {
+            return Err(self.give_up(&format!(
+                "the addresses of the other members are lost with it. Run kvctl doctor on another \
+                 member, which says how to replace this one. If there is none, run kvd restore or {}",
+                self.recover_command()
+            )));
+        }
+
+        let lobby = self.open_lobby(&request, listeners, tls)?;
+        let runtime = runtime()?;
+        let asked = runtime.block_on(self.keep_asking(&request, &others, &tls.to_members, &lobby));
+        // Dropping it would wait for lookups at a name server that may be down.
+        runtime.shutdown_background();
+        let new = Identity { member: asked?, ..old };
+
+        let outcome = format!(
+            "member {:x} was replaced by {:x}, which gets the data from the others, so nothing was lost. \
+             The old files are in {}",
+            old.member,
+            new.member,
+            text::shell_word(self.dir.path().join(OLD_MEMBER_DIR))
+        );
+        self.repairs.record_attempt(&self.damage, &outcome);
+        self.exchange_files(new).context("cannot create the files of the new member")
+    }
+
+    /// Returns every peer URL at which the files or the settings suggest another member.
+    fn other_members(&self, log: DamagedLog, mut urls: BTreeSet<String>) -> Vec<Url> {
+        // The member table has the current URLs. What cannot be applied only makes it older.
+        let _ = salvage::replay_readable(&self.dir, &log.base.store);
+        let own_id = log.identity.member;
+        let listed = log.base.store.members().into_iter().filter(|member| member.id != own_id);
+        urls.extend(listed.flat_map(|member| member.peer_urls));
+        let configured =
+            self.config.initial_cluster.iter().filter(|it| it.name != self.config.name);
+        urls.extend(configured.flat_map(|member| &member.peer_urls).map(Url::to_string));
+
+        let parsed = urls.iter().filter_map(|url| Url::parse(url).ok());
+        parsed.filter(|url| !self.is_own_url(url)).collect()
+    }
+
+    /// The others check that this very process answers at the member's address.
+    fn open_lobby(
+        &self,
+        request: &ReplacementRequest,
+        listeners: &BoundListeners,
+        tls: &TlsContexts,
+    ) -> std::io::Result<Lobby> {
+        let process = request.process();
+        let report = format!("it waits for its replacement, because {}", self.damage);
+        let for_peers = move |uri: &Uri| {
+            let mut response = match uri.path() {
+                REPLACEMENT_PATH => page(StatusCode::OK, TEXT, String::new()),
+                REPORT_PATH => page(DAMAGED_STATUS, TEXT, report.clone()),
+                _ => return None,
+            };
+            response.headers_mut().insert(PROCESS_HEADER, process.to_header());
+            Some(response)
+        };
+        let wait = self.describe_wait("asking the other members");
+        Lobby::open(WAITING, wait, Box::new(for_peers), self.config, listeners, tls)
+    }
+
+    fn describe_wait(&self, why: &str) -> TakeoverWait {
+        TakeoverWait {
+            is_damaged: true,
+            reason: format!("it waits for its replacement ({why}), because {}", self.damage),
+            advice: format!(
+                "start the other members, because a replacement needs their quorum. If most members are \
+                 lost or damaged, stop them, compare them with {} --check, and recover the best one",
+                self.recover_command()
+            ),
+        }
+    }
+
+    /// Asks the members in turn, without a time limit. Returns the ID of the new member.
+    async fn keep_asking(
+        &self,
+        request: &ReplacementRequest,
+        others: &[Url],
+        connector: &Connector,
+        lobby: &Lobby,
+    ) -> anyhow::Result<u64> {
+        let mut logged_at: Option<Instant> = None;
+        loop {
+            let mut reasons = Vec::new();
+            for url in others {
+                let response = tokio::time::timeout(RESPONSE_TIMEOUT, ask(connector, url, request));
+                let reason = match response.await {
+                    Ok(Ok(ReplacementResponse::Replaced(new_id))) => return Ok(new_id),
+                    Ok(Ok(ReplacementResponse::Refused(why))) => return Err(self.give_up(&why)),
+                    Ok(Ok(ReplacementResponse::Wait(why))) => why,
+                    Ok(Err(error)) => text::without_errno(error.root_cause()),
+                    Err(_) => "it does not respond".to_owned(),
+                };
+                reasons.push(format!("{url}: {reason}"));
+            }
+
+            let wait = self.describe_wait(&reasons.join("; "));
+            if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+                logged_at = Some(Instant::now());
+                tracing::warn!("this member cannot start yet: {}; {}", wait.reason, wait.advice);
+            }
+            lobby.set_wait(wait);
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Puts an empty member in the place of the damaged one. Only the newest damaged one is kept.
+    fn exchange_files(&self, new: Identity) -> anyhow::Result<()> {
+        let staging_dir = self.dir.path().join(STAGING_DIR);
+        let old_member = self.dir.path().join(OLD_MEMBER_DIR);
+        for leftover in [staging_dir.join("member"), old_member.clone()] {
+            self.dir.remove_old_log(&leftover.join("wal"))?;
+            remove_all(&leftover)?;
+        }
+        remove_all(&staging_dir)?;
+
+        let builder = DataDirBuilder::begin(&staging_dir)?;
+        if let Some(folder) = self.dir.unused_log_folder_in(self.config.wal_dir.as_deref())? {
+            builder.place_log(&folder)?;
+        }
+        let segment_bytes = self.config.log_segment_bytes;
+        let options = WalOptions { segment_bytes, ..WalOptions::new(|_| {}) };
+        let (empty_log, _) = Wal::open(Arc::new(RealDisk), &builder.wal(), options)?;
+        empty_log.close();
+        for name in MACHINE_FILES {
+            // The member can do without them.
+            if let Ok(content) = fs::read(self.dir.member().join(name)) {
+                let _ = fs::write(builder.member().join(name), content);
+            }
+        }
+        builder.complete(new)?;
+        let new_member = builder.member();
+        builder.finish()?;
+
+        exchange_member(&self.dir.member(), &new_member, &old_member)?;
+        File::open(self.dir.path())?.sync_all()?;
+        Ok(remove_all(&staging_dir)?)
+    }
+}
+
+async fn ask(
+    connector: &Connector,
+    url: &Url,
+    request: &ReplacementRequest,
+) -> anyhow::Result<ReplacementResponse> {
+    let post =
+        Request::post(REPLACEMENT_PATH).header(REPLACEMENT_HEADER, serde_json::to_string(request)?);
+    let response = peer_request::fetch(connector, url, post).await?;
+    match response.status() {
+        StatusCode::OK if response.body().is_empty() => bail!("its files are damaged too"),
+        StatusCode::OK => Ok(serde_json::from_slice(response.body())?),
+        StatusCode::NOT_FOUND => bail!("its version of kvd cannot replace members"),
+        status => bail!("it returned {status}"),
+    }
+}
