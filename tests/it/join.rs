@@ -181,7 +181,7 @@ impl Member {
     }
 
     /// Waits until exactly these are the members, and all vote.
-    fn wait_for_voters(&self, voters: &[&Member]) {
+    pub(crate) fn wait_for_voters(&self, voters: &[&Member]) {
         let line = |it: &&Member| format!("{} https://{} false", it.name, it.address);
         let mut expected: Vec<String> = voters.iter().map(line).collect();
         expected.sort();
@@ -195,7 +195,7 @@ impl Member {
         });
     }
 
-    fn header(&self) -> Value {
+    pub(crate) fn header(&self) -> Value {
         let mut response: Value = serde_json::from_str(&self.kvctl("get key -w json")).unwrap();
         response["header"].take()
     }

@@ -41,6 +41,7 @@ mod quota;
 mod range_stream;
 mod recover;
 mod reference;
+mod repair;
 mod scripts;
 mod short_memory;
 mod simple_clients;

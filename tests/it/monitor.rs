@@ -22,14 +22,14 @@ struct Post {
 
 /// A server for notifications.
 #[derive(Clone, Default)]
-struct Webhook {
-    url: String,
+pub(crate) struct Webhook {
+    pub(crate) url: String,
     posts: Arc<Mutex<Vec<Post>>>,
     refuses: Arc<AtomicBool>,
 }
 
 impl Webhook {
-    fn start() -> Webhook {
+    pub(crate) fn start() -> Webhook {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://user:s3cret@{}/s3cret", listener.local_addr().unwrap());
         let webhook = Webhook { url, ..Webhook::default() };
@@ -58,6 +58,10 @@ impl Webhook {
         write!(stream, "HTTP/1.1 {status} -\r\n{headers}\r\n\r\n{reply}")
     }
 
+    pub(crate) fn bodies(&self) -> String {
+        self.posts.lock().unwrap().iter().map(|post| post.body.as_str()).collect()
+    }
+
     /// Returns the notifications with this topic and member, each as `STATE SENDER`.
     fn about(&self, topic: &str, member: Option<u64>) -> Vec<String> {
         let posts = self.posts.lock().unwrap().clone();
@@ -72,7 +76,13 @@ impl Webhook {
             .collect()
     }
 
-    async fn wait_for(&self, cluster: &Cluster, topic: &str, member: Option<u64>, count: usize) {
+    pub(crate) async fn wait_for(
+        &self,
+        cluster: &Cluster,
+        topic: &str,
+        member: Option<u64>,
+        count: usize,
+    ) {
         let arrived = async || (self.about(topic, member).len() >= count).then_some(());
         cluster.wait(&format!("{count} notifications about {topic}"), arrived).await.unwrap();
     }

@@ -16,7 +16,7 @@ use crate::join::{Member, WorkDir, wait};
 const BUMP: i64 = 1_000_000_000;
 
 /// Runs kvd without a terminal until it ends. Returns what it has printed, as an error if it has failed.
-fn run_kvd(dir: &Path, line: &str) -> Result<String, String> {
+pub(crate) fn run_kvd(dir: &Path, line: &str) -> Result<String, String> {
     let mut command = Command::new(Target::Kvd.binary().unwrap());
     let output =
         command.args(line.split(' ')).current_dir(dir).stdin(Stdio::null()).output().unwrap();
