@@ -65,6 +65,10 @@ pub struct Settings {
     pub heartbeat_millis: u64,
     pub pre_vote: bool,
     pub makes_backups: bool,
+    /// If true, no damage may need an operator.
+    pub self_repair: bool,
+    /// 0 for none.
+    pub scrub_seconds: u64,
     pub thresholds: Thresholds,
 }
 
@@ -117,7 +121,7 @@ pub enum Fault {
     CopyDisk {
         reaches_original: bool,
     },
-    /// Without other faults, an old image of a follower's disk is put back. The follower must stop.
+    /// Without other faults, an old image of a follower's disk is put back. The follower must notice it.
     OldImageOfFollower,
     /// Without other faults, the leader dies while each sync takes this time. A new leader must commit.
     SlowElection(Duration),
@@ -147,6 +151,8 @@ pub enum DataLoss {
     TornSectors(u32),
     /// A bit flips in the log or in a snapshot file.
     DamagedByte,
+    /// A bit flips in the log, and the power is cut before a scrub can find it.
+    DamagedLog,
 }
 
 impl Fault {
@@ -231,6 +237,10 @@ impl Plan {
             priorities = draw_priorities(side_rng, members, 3);
             draw_hung_disk(side_rng, members)
         });
+        let repair_rng = &mut StdRng::seed_from_u64(seed.rotate_left(16));
+        let self_repair = repair_rng.random_ratio(2, 3);
+        let repaired =
+            bad_disk.filter(|_| self_repair).map(|it| draw_repaired_loss(repair_rng, it));
         Self {
             seed,
             machines: priorities
@@ -251,9 +261,13 @@ impl Plan {
                 heartbeat_millis: pick(rng, &[100, 200, 200, 300, 300, 300]),
                 pre_vote: rng.random_ratio(7, 8),
                 makes_backups: seed % 3 == 1,
+                self_repair,
+                scrub_seconds: pick(repair_rng, &[0, 0, 3, 20]),
                 thresholds: draw_thresholds(&mut StdRng::seed_from_u64(seed)),
             },
-            faults: numbered(draw_faults(rng, members, bad_disk).into_iter().chain(hung_disk)),
+            faults: numbered(
+                draw_faults(rng, members, bad_disk).into_iter().chain(hung_disk).chain(repaired),
+            ),
         }
     }
 
@@ -321,6 +335,13 @@ fn draw_hung_disk(rng: &mut StdRng, members: usize) -> PlannedFault {
     let target = pick(rng, &[Target::Leader, Target::Leader, member]);
     let at = Duration::from_millis(rng.random_range(0..FAULT_TIME.as_millis() as u64 / 2));
     PlannedFault { number: 0, at, duration: HUNG_DISK_TIME, target, fault: Fault::HungDisk }
+}
+
+/// The other losses are often harmless, so each plan with a bad disk and `--self-repair` has this one.
+fn draw_repaired_loss(rng: &mut StdRng, member: usize) -> PlannedFault {
+    let at = Duration::from_millis(rng.random_range(0..FAULT_TIME.as_millis() as u64 / 2));
+    let fault = Fault::LoseData(DataLoss::DamagedLog);
+    PlannedFault { number: 0, at, duration: Duration::ZERO, target: Target::Member(member), fault }
 }
 
 /// Orders faults by their time, and numbers them.

@@ -43,6 +43,11 @@ impl End {
         self.exit == Exit::Code(1) && self.cause_contains("has already been bootstrapped")
     }
 
+    /// True if the member has noticed that it lacks entries, and leaves its replacement to the next start.
+    pub fn precedes_repair(&self) -> bool {
+        self.exit == Exit::Code(1) && self.cause_contains("the next start replaces this member")
+    }
+
     /// True after an error that a restart may resolve. sled panics at some errors.
     fn is_temporary(&self) -> bool {
         self.exit == Exit::Code(1) || (self.exit == Exit::Aborted && self.is_in_sled())
@@ -65,6 +70,7 @@ impl End {
             Damage::LostData => {
                 self.is_permanent()
                     || self.has_no_data()
+                    || self.precedes_repair()
                     || (self.is_temporary() && (names("") || self.is_in_sled()))
             }
         }

@@ -36,6 +36,8 @@ pub struct Node {
     pub membership: Cell<Membership>,
     pub damage: Cell<Damage>,
     pub is_paused: Cell<bool>,
+    /// Number of processes that have ended because they had lost data.
+    pub noticed_losses: Cell<u32>,
     plan: MachinePlan,
     options: RefCell<MemberOptions>,
     /// All processes so far. Only the last one may run.
@@ -149,6 +151,7 @@ impl Node {
             membership: Cell::new(Membership::Outside),
             damage: Cell::new(Damage::None),
             is_paused: Cell::new(false),
+            noticed_losses: Cell::new(0),
             plan,
             options: RefCell::new(options),
             processes: RefCell::default(),
@@ -184,6 +187,10 @@ impl Node {
             self.terminated.set(Some(process));
             process.terminate();
         }
+    }
+
+    pub fn has_self_repair(&self) -> bool {
+        self.options.borrow().has_self_repair()
     }
 
     pub fn hold_down(&self) -> DownGuard<'_> {

@@ -33,6 +33,8 @@ impl MemberOptions {
             format!("--leader-priority={leader_priority}"),
             format!("--pre-vote={}", settings.pre_vote),
             format!("--snapshot-count={}", settings.snapshot_entries),
+            format!("--self-repair={}", settings.self_repair),
+            format!("--scrub-interval={}s", settings.scrub_seconds),
             "--log-retention-bytes=0".to_owned(),
             "--watch-progress-notify-interval=2s".to_owned(),
             "--bcrypt-cost=4".to_owned(),
@@ -47,6 +49,10 @@ impl MemberOptions {
             ]);
         }
         Self { flags, cluster_flags: Vec::new(), settings, is_verbose }
+    }
+
+    pub fn has_self_repair(&self) -> bool {
+        self.settings.self_repair
     }
 
     pub fn set_cluster(&mut self, client_url: &str, peer_url: &str, all: &[String], joins: bool) {

@@ -75,7 +75,16 @@ impl Node {
             return Err(format!("a member ends by itself: {} {end}", self.name));
         }
         let needs_replacement = end.is_permanent() || end.has_no_data();
+        if needs_replacement || end.precedes_repair() {
+            self.noticed_losses.update(|count| count + 1);
+        }
         if membership == Membership::Member && needs_replacement {
+            if self.has_self_repair() {
+                return Err(format!(
+                    "a member with --self-repair needs an operator: {} {end}",
+                    self.name
+                ));
+            }
             self.membership.set(Membership::Failed);
         }
         Ok(())

@@ -2,7 +2,8 @@
 //!
 //! No system keeps its guarantees if such a member votes at the wrong moment. So the member starts
 //! only after all others have applied an entry that it does not know. From then on, each guarantee
-//! must hold, whatever other faults there are. The member may stop, and is replaced then.
+//! must hold, whatever other faults there are. The member may stop, and the operator replaces it then.
+//! With `--self-repair` there is no operator, and the member also crashes during its repair.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use anyhow::{Result, ensure};
 use os::{Crash, LinkFault};
 use tokio::time::{sleep, timeout};
 
-use super::{Nemesis, RECOVERY_TIME, crash_after, sleep_during_fault, wait_until};
+use super::{Nemesis, POLL_INTERVAL, RECOVERY_TIME, crash_after, sleep_during_fault, wait_until};
 use crate::cluster::{DATA_DIR, Damage, End, Membership, Node};
 use crate::plan::{DataLoss, FAULT_TIME};
 
@@ -21,6 +22,10 @@ const DETECTION_TIME: Duration = Duration::from_secs(15);
 /// Time after which the leader certainly has the acknowledgement of an entry that a follower without
 /// faults has applied.
 const ACKNOWLEDGEMENT_TIME: Duration = Duration::from_secs(1);
+
+/// Number of crashes during one repair, and about the operations of the disk from a start to the end of one.
+const REPAIR_CRASHES_MAX: u32 = 4;
+const REPAIR_OPERATIONS: u32 = 80;
 
 /// Flips a bit in a part of the data directory, if that has any data.
 pub fn damage_file(node: &Node, part: &str, damage: Damage) {
@@ -36,7 +41,12 @@ impl Nemesis<'_> {
     pub async fn lose_data(&self, member: usize, loss: DataLoss, duration: Duration) {
         let _membership_guard = self.membership.lock().await;
         let node = &self.cluster.nodes[member];
-        let (machine, _down) = (node.machine, node.hold_down());
+        if node.has_self_repair() {
+            // A disk that goes back to before its first start is empty, and that needs an operator.
+            self.catch_up(None).await;
+        }
+        let machine = node.machine;
+        let down = node.hold_down();
         node.add_damage(Damage::LostData);
         match loss {
             DataLoss::IgnoredSyncs => {
@@ -59,8 +69,36 @@ impl Nemesis<'_> {
                 sleep_during_fault(duration).await;
                 machine.crash(Crash::Kill);
             }
+            DataLoss::DamagedLog => {
+                machine.crash(Crash::PowerCut);
+                damage_file(node, "wal", Damage::LostData);
+            }
         }
         self.catch_up(Some(member)).await;
+        drop(down);
+        self.disturb_repair(member).await;
+    }
+
+    /// With `--self-repair`, crashes a member at random steps of its start and its repair, and then waits
+    /// until it votes again.
+    async fn disturb_repair(&self, member: usize) {
+        let node = &self.cluster.nodes[member];
+        if !node.has_self_repair() {
+            return;
+        }
+
+        for _ in 0..rand::random_range(0..=REPAIR_CRASHES_MAX) {
+            let kind = if rand::random() { Crash::Kill } else { Crash::PowerCut };
+            let operations = rand::random_range(0..REPAIR_OPERATIONS);
+            // The steps at the other members have no operations of this disk.
+            let latest = Duration::from_millis(rand::random_range(0..3000));
+            crash_after(node, kind, operations, latest).await;
+        }
+        self.catch_up(None).await;
+        // A learner refuses it.
+        while self.try_commit(member).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub async fn restore_old_follower_image(&self, member: usize) -> Result<()> {
@@ -80,8 +118,9 @@ impl Nemesis<'_> {
         node.machine.crash(Crash::Kill);
         node.machine.restore_disk(image);
         self.catch_up(Some(member)).await;
+        let noticed_before = node.noticed_losses.get();
         drop(down);
-        let has_failed = wait_until(|| node.membership.get() == Membership::Failed);
+        let has_failed = wait_until(|| node.noticed_losses.get() > noticed_before);
         ensure!(
             timeout(DETECTION_TIME, has_failed).await.is_ok()
                 || self.cluster.last_leader() != leader,
@@ -89,6 +128,7 @@ impl Nemesis<'_> {
              for {DETECTION_TIME:?}",
             node.name
         );
+        self.disturb_repair(member).await;
         Ok(())
     }
 
