@@ -58,6 +58,11 @@ pub enum DataDirError {
          the user that runs kvd", path.display()
     )]
     NotAccessible { operation: &'static str, path: PathBuf, error: io::Error },
+    #[error(
+        "cannot {operation} {}: the file system is read-only; if `dmesg` shows errors of its disk, the \
+         card is failing and must be replaced, otherwise mount it read-write", path.display()
+    )]
+    ReadOnly { operation: &'static str, path: PathBuf },
     #[error("cannot {operation} {}: {error}; check the disk, or give another path", path.display())]
     Io { operation: &'static str, path: PathBuf, error: io::Error },
     #[error(
@@ -159,6 +164,7 @@ impl DataDirError {
             | Self::NotEmpty { .. }
             | Self::OtherIdentity { .. } => true,
             Self::NotAccessible { .. }
+            | Self::ReadOnly { .. }
             | Self::Io { .. }
             | Self::Locked { .. }
             | Self::MissingLogDir { .. } => false,
@@ -254,9 +260,11 @@ impl DataDir {
         // Read first: if `VERSION` is another program's, so is `LOCK`.
         layout.read_version(&path)?;
         let lock = match lock(&folder) {
-            Err(DataDirError::NotAccessible { .. } | DataDirError::Io { .. }) => {
-                lock_without_pid(&folder)?
-            }
+            Err(
+                DataDirError::NotAccessible { .. }
+                | DataDirError::ReadOnly { .. }
+                | DataDirError::Io { .. },
+            ) => lock_without_pid(&folder)?,
             lock => Some(lock.map_err(|error| error.with_data_dir(&path))?),
         };
         let identity = Mutex::new(layout.read_version(&path)?.flatten());
@@ -483,9 +491,8 @@ fn write_version(dir: &Path, identity: Option<Identity>) -> Result<(), DataDirEr
 fn io_error(operation: &'static str, path: &Path, error: io::Error) -> DataDirError {
     let path = path.to_owned();
     match error.kind() {
-        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-            DataDirError::NotAccessible { operation, path, error }
-        }
+        io::ErrorKind::PermissionDenied => DataDirError::NotAccessible { operation, path, error },
+        io::ErrorKind::ReadOnlyFilesystem => DataDirError::ReadOnly { operation, path },
         io::ErrorKind::NotADirectory => DataDirError::NotADirectory(path),
         _ => DataDirError::Io { operation, path, error },
     }

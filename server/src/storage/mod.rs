@@ -6,6 +6,8 @@ pub mod defragment;
 pub mod frame;
 pub mod lineage;
 pub mod maintenance_waker;
+pub mod mounts;
+pub mod own_directory;
 pub mod repairs;
 pub mod snapshots;
 pub mod space;

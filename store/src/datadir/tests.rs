@@ -215,7 +215,7 @@ fn an_unwritable_directory_is_refused() {
         fs::remove_file(path.join("probe")).unwrap();
         let error = DataDir::open("/proc/kvd").unwrap_err();
         assert!(error.to_string().contains("/proc/kvd"), "{error}");
-        let denied = io_error("write", &path, io::ErrorKind::ReadOnlyFilesystem.into());
+        let denied = io_error("write", &path, io::ErrorKind::PermissionDenied.into());
         assert!(denied.to_string().contains("create the data directory beforehand"), "{denied}");
         return;
     }

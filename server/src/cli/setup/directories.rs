@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, ensure};
 use base::{programs, text};
 use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use super::systemd::{self, run};
 
@@ -89,7 +90,11 @@ pub(super) fn check_writable(option: &str, dir: &Path) -> anyhow::Result<()> {
     // The dot fails for a file.
     access(dir.join("."), Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
         let why = text::without_errno(&error);
-        anyhow!("cannot write to {}: {why}; give another {option}", dir.display())
+        let hint = match error {
+            Errno::ROFS => "check the disk for errors with dmesg and mount it read-write, or ",
+            _ => "",
+        };
+        anyhow!("cannot write to {}: {why}; {hint}give another {option}", dir.display())
     })
 }
 

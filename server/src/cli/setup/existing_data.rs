@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use store::datadir::{DataDir, DataDirError};
 
+use super::arguments::Arguments;
 use super::machine::{Machine, SYSTEM_DATA_DIR};
 use super::{confirm, print_line, quoted};
 
@@ -35,6 +36,30 @@ pub(super) fn check(machine: &Machine) -> anyhow::Result<()> {
 
     print_line(&notices.join("\n\n"));
     ensure!(confirm("Found an empty cluster?") != Some(false), "nothing was changed");
+    Ok(())
+}
+
+/// Asks before the command founds an empty cluster where the settings expect a member. Its disk may be
+/// missing without being in `/etc/fstab`. Emptying the default directory is the usual way to start over.
+pub(super) fn check_disk_is_present(
+    arguments: &Arguments,
+    machine: &Machine,
+) -> anyhow::Result<()> {
+    let is_from_settings = machine.previous.given("data-dir").is_some()
+        && arguments.settings.given("data-dir").is_none()
+        && machine.data_dir != Path::new(SYSTEM_DATA_DIR);
+    let was_set_up = machine.previous.given("pki-dir").is_some();
+    if !is_from_settings || !was_set_up || entries(&machine.data_dir).next().is_some() {
+        return Ok(());
+    }
+
+    let dir = quoted(&machine.data_dir);
+    let problem = format!("{dir} should hold the member of this machine, but is missing or empty");
+    ensure!(
+        confirm(&format!("{problem}. Its disk may not be mounted. Found an empty cluster?"))
+            == Some(true),
+        "{problem}; mount its disk, or add --data-dir {dir} to found a new, empty cluster there"
+    );
     Ok(())
 }
 

@@ -30,6 +30,7 @@ use crate::process::{bootstrap, peer_search};
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     if machine.identity.is_none() {
+        existing_data::check_disk_is_present(arguments, machine)?;
         existing_data::check(machine)?;
     }
     let (dir, has_authority) = (machine.pki_dir(), machine.has_authority());

@@ -22,6 +22,7 @@ use crate::config::{Config, merge_sources, options};
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::files::replace_file;
 use crate::net::tls::pki::{self, Authority};
+use crate::storage::mounts::{self, NotMounted};
 
 pub(super) const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
 /// Name of the config file in the data directory of a member that is not the machine's.
@@ -127,6 +128,14 @@ impl Machine {
             previous,
             identity,
         })
+    }
+
+    /// Fails if a disk of the member is not mounted. Until then, the files say nothing about this machine.
+    pub(super) fn check_mounts(&self, arguments: &Arguments) -> Result<(), NotMounted> {
+        let wal_dir = arguments.settings.given("wal-dir").or(self.previous.given("wal-dir"));
+        // A relative path may be meant for another working directory.
+        let wal_dir = wal_dir.map(|given| Path::new(&given.text)).filter(|dir| dir.is_absolute());
+        mounts::check(&self.data_dir, wal_dir)
     }
 
     pub(super) fn pki_dir(&self) -> PathBuf {

@@ -52,6 +52,7 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
         return restore::to_file(&arguments, backup, output);
     }
     let machine = Machine::examine(&arguments)?;
+    machine.check_mounts(&arguments)?;
     match (arguments.command, &arguments.member, &arguments.backup) {
         (Command::Up, ..) => up::run(&arguments, machine),
         (Command::Recover, ..) => recover::run(&arguments, &machine),

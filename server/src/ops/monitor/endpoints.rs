@@ -1,22 +1,28 @@
 //! Keeps the client URLs of all members in a file, so that kvctl finds the others while this member is down.
 //! It also tells a member whose WAL is damaged that it is not alone.
+//! The same loop stops a member whose data directory was replaced.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use client::health::MEMBER_ENDPOINTS_FILE;
 
+use super::Monitor;
 use crate::net::tls::replace_file;
-use crate::replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes the file when the URLs change. It is only a hint, so a failure is not retried.
-pub async fn keep_writing(replica: Replica, data_dir: PathBuf) {
+pub async fn keep_writing(monitor: Monitor, data_dir: PathBuf) {
     let mut written = String::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let urls = replica.store().members().into_iter().flat_map(|member| member.client_urls);
+        let state = monitor.state.clone();
+        // This fails only when the member stops.
+        let _ = tokio::task::spawn_blocking(move || state.directory.stop_if_replaced()).await;
+
+        let urls =
+            monitor.replica.store().members().into_iter().flat_map(|member| member.client_urls);
         let text: String = urls.map(|url| url + "\n").collect();
         if text != written {
             written.clone_from(&text);

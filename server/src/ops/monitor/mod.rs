@@ -33,6 +33,7 @@ use crate::net::tls::{Acceptor, Connector, TlsContexts};
 use crate::raft::Identity;
 use crate::raft::peer::pages::{ReportSource, Reporter};
 use crate::replica::Replica;
+use crate::storage::own_directory::OwnDirectory;
 use crate::storage::repairs::Repairs;
 
 pub use self::survey::ClusterSurvey;
@@ -57,6 +58,7 @@ pub struct MonitorState {
     pub sightings: other_clusters::Sightings,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
+    directory: OwnDirectory,
     connector: Arc<Connector>,
     name: String,
     certificate_files: CertificateFiles,
@@ -81,6 +83,7 @@ impl MonitorState {
             has_force_new_cluster: config.force_new_cluster,
             is_log_on_btrfs: is_on_btrfs(&dir.join("wal")),
             sent: config.monitor.notify.as_ref().map(sent),
+            directory: OwnDirectory::open(config),
             connector: tls.to_members.clone(),
             name: config.name.clone(),
             certificate_files: CertificateFiles::new(config, tls),

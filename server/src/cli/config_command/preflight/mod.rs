@@ -19,6 +19,7 @@ use crate::net::listen::{self, TcpOptions};
 use crate::ops::backup::targets::{Bucket, Directory};
 use crate::process::member::unused_data;
 use crate::process::{bootstrap, new_cluster, ownership};
+use crate::storage::own_directory;
 use crate::telemetry::logging;
 
 pub(super) fn run_checks(settings: &Settings, config: &Config) -> Findings {
@@ -102,6 +103,12 @@ fn check_backups(context: &mut PreflightContext<'_>) {
 fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
     let config = context.config;
     let path = config.data_dir.as_path();
+    if let Err(error) = own_directory::check_present(config) {
+        let text = error.to_string();
+        let (why, remedy) = text.split_once("; ").unwrap_or((&text, "mount its disk"));
+        context.problem("data-dir", why, remedy);
+        return true;
+    }
     if let Some((why, remedy)) = ownership::foreign_file(config) {
         context.problem("data-dir", why, remedy);
         return true;

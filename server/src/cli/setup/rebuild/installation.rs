@@ -122,6 +122,8 @@ impl Installation {
 
     /// Checks the CA, and the places of the data, the log and the token. The member may still run.
     pub(in crate::cli::setup) fn check_files(&self, arguments: &Arguments) -> anyhow::Result<()> {
+        // The pod of kubeadm has other directories than those that were checked at first.
+        self.machine.check_mounts(arguments)?;
         if self.kind != Kind::Managed {
             return check_writable("--data-dir", nearest_existing(self.data_dir()));
         }
