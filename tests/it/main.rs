@@ -23,6 +23,7 @@ mod guides;
 mod headers;
 mod histories;
 mod history;
+mod home_network;
 mod http2;
 mod join;
 mod json_streams;

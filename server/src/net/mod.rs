@@ -13,6 +13,7 @@ pub mod page;
 pub mod peer_request;
 pub mod refusal;
 pub mod request_body;
+pub mod resolver;
 pub mod tls;
 
 /// Largest HTTP/2 frame with data between members, and their write buffer for TLS. Each frame is a

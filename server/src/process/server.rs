@@ -68,6 +68,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     }
     let _spans = config.tracing.as_ref().map(Exporter::start).transpose()?;
     crate::storage::own_directory::check_present(&config)?;
+    crate::net::resolver::load(&config.data_dir);
     // Before the ports are bound: the others replace only a member that does not respond.
     let config = replace_if_data_is_lost(config)?;
     // Sockets first, so that the data directory is not touched if a port is in use.

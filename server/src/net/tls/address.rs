@@ -3,7 +3,11 @@
 use std::net::IpAddr;
 
 use client::dns;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use x509::CertificateNames;
+
+use crate::net::resolver;
 
 /// Accepts an address of the certificate, one that a host name of it resolves to, and one whose reverse
 /// lookup gives such a name. A certificate without names and addresses is for any address.
@@ -29,16 +33,24 @@ pub(super) async fn check_address(names: &CertificateNames, from: IpAddr) -> Res
     ))
 }
 
+/// Resolves all names at once, so that a slow one does not delay the one that matches.
 async fn has_address(hosts: &[String], address: IpAddr) -> bool {
+    let mut lookups = FuturesUnordered::new();
     for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
-        // A host name that does not resolve matches no address.
-        if let Ok(mut found) = tokio::net::lookup_host((host.as_str(), 0)).await
-            && found.any(|found| found.ip().to_canonical() == address)
-        {
+        lookups.push(resolves_to(host, address));
+    }
+    while let Some(is_match) = lookups.next().await {
+        if is_match {
             return true;
         }
     }
     false
+}
+
+/// A name that was deleted matches no address, not even its last one.
+async fn resolves_to(host: &str, address: IpAddr) -> bool {
+    let found = resolver::resolve(host, 0).await.unwrap_or_default();
+    !resolver::is_unknown(host) && found.iter().any(|it| it.ip().to_canonical() == address)
 }
 
 /// Here a wildcard stands for any number of labels.

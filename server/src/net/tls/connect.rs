@@ -18,7 +18,7 @@ use super::files::Reloadable;
 use super::{Stream, UNBUFFERED, reason};
 use crate::config::Url;
 use crate::config::tls::Settings;
-use crate::net::PEER_FRAME_BYTES_MAX;
+use crate::net::{PEER_FRAME_BYTES_MAX, resolver};
 
 /// Connects to members.
 pub struct Connector {
@@ -65,9 +65,10 @@ impl Connector {
         let (stream, host) = match url.socket_path() {
             Some(path) => (unix(path).await?, "localhost"),
             None => {
+                let addresses = resolver::resolve(url.host(), url.port()).await?;
                 let stream = match self.local_ip {
-                    Some(local_ip) => tcp_from(local_ip, url).await?,
-                    None => TcpStream::connect((url.host(), url.port())).await?,
+                    Some(local_ip) => tcp_from(local_ip, addresses).await?,
+                    None => TcpStream::connect(addresses.as_slice()).await?,
                 };
                 stream.set_nodelay(true)?;
                 (stream, url.certified_host())
@@ -113,10 +114,10 @@ fn load(settings: &Settings) -> anyhow::Result<Reloadable<ClientConfig>> {
 }
 
 /// Connects from a given address, to the addresses of the host that are of the same family.
-async fn tcp_from(local_ip: IpAddr, url: &Url) -> io::Result<TcpStream> {
+async fn tcp_from(local_ip: IpAddr, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let unreachable = format!("cannot connect from {local_ip}: the host has no such address");
     let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, unreachable);
-    for address in tokio::net::lookup_host((url.host(), url.port())).await? {
+    for address in addresses {
         let socket = match (local_ip, address) {
             (IpAddr::V4(_), SocketAddr::V4(_)) => TcpSocket::new_v4()?,
             (IpAddr::V6(_), SocketAddr::V6(_)) => TcpSocket::new_v6()?,

@@ -16,6 +16,7 @@ use super::replacement::{self, Role};
 use crate::config::{Config, JoinConfig, Url};
 use crate::consensus::Unavailable;
 use crate::net::peer_request::{self, BOOTSTRAP_TIMEOUT};
+use crate::net::resolver;
 use crate::net::tls::Connector;
 use crate::ops::monitor::REPORT_TIMEOUT;
 use crate::raft::Change;
@@ -139,7 +140,10 @@ async fn responds(member: &Member, connector: &Connector) -> bool {
 
 /// True if the member accepts connections at one of its peer URLs.
 pub(super) async fn is_listening(member: &Member) -> bool {
-    let connect = async |url: Url| TcpStream::connect((url.host(), url.port())).await.is_ok();
+    let connect = async |url: Url| {
+        let addresses = resolver::resolve(url.host(), url.port()).await.unwrap_or_default();
+        TcpStream::connect(addresses.as_slice()).await.is_ok()
+    };
     succeeds_at_any_url(member, BOOTSTRAP_TIMEOUT, connect).await
 }
 

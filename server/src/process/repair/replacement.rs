@@ -40,7 +40,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const STAGING_DIR: &str = "repairing";
 const OLD_MEMBER_DIR: &str = "before-repair";
 /// Files in the folder `member` that describe the machine and not the member.
-const MACHINE_FILES: [&str; 2] = ["wear.json", "notifications.json"];
+const MACHINE_FILES: [&str; 3] = ["wear.json", "notifications.json", "addresses.json"];
 
 impl Patient<'_> {
     /// `later_peers` are peer URLs that only entries behind the damage name.

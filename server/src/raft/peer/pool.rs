@@ -234,7 +234,12 @@ impl PeerPool {
             return;
         }
         lock(&self.address_book.moved).insert(id, urls);
-        // Another member may have the old address now. It refuses each request, but keeps the connection.
+        self.disconnect(id);
+    }
+
+    /// Closes the connections to a member's outdated address. Another member may have that address now. It
+    /// refuses each request, but keeps the connection.
+    pub fn disconnect(&self, id: u64) {
         let open = lock(&self.open);
         open.iter().filter(|((to, _), _)| *to == id).for_each(|(_, channel)| channel.abort());
     }

@@ -72,6 +72,10 @@ async fn run(context: RaftContext, pool: PeerPool) {
             peer.set_reachable(result.is_ok());
             *lock(&peer.failure) =
                 result.as_ref().err().map(|why| format!("{}: {why}", title(member)));
+            if reaches_stranger(member.id) {
+                // The next connection resolves the member's host name again.
+                pool.disconnect(member.id);
+            }
             reachability.probed(member, result, now);
             if let Ok(answer) = result
                 && etcd_versions.insert(member.id, answer.etcd_version.clone()).is_none()

@@ -1,0 +1,51 @@
+//! Faults of a home network: silent name servers, changed addresses, a late router and firewalls.
+
+use crate::machine::run_on_own_machine;
+
+/// Functions for three members without TLS. Member N has the ports 2N79 and 2N80 at the host `$host`.
+const THREE_MEMBERS: &str = r#"
+host=127.0.0.1
+run() {
+  kvd --name m$1 --data-dir /mnt/m$1 --initial-advertise-peer-urls http://$host:2${1}80 \
+    --listen-peer-urls http://0.0.0.0:2${1}80 --listen-client-urls http://127.0.0.1:2${1}79 \
+    --advertise-client-urls http://127.0.0.1:2${1}79 "${@:2}" \
+    --initial-cluster m1=http://$host:2180,m2=http://$host:2280,m3=http://$host:2380 &>>m$1.log &
+  pids[$1]=$!
+}
+at() { kvctl --endpoints 127.0.0.1:2${1}79 --command-timeout 2s "${@:2}"; }
+serves() { { at $1 put key value && at $1 get key; } &>output; }
+"#;
+
+#[test]
+fn a_cluster_starts_while_its_name_server_is_silent() {
+    let script = r#"
+host=pi.lan
+echo '127.0.0.1 pi.lan' >>/etc/hosts
+for n in 1 2 3; do run $n; done
+for n in 1 2 3; do eventually serves $n; eventually grep -qs pi.lan /mnt/m$n/member/addresses.json; done
+kill -9 "${pids[@]}"; wait
+
+# Queries go out on a link on which nothing answers, and time out long after the test.
+ip link add eth0 up type veth peer name eth1; ip link set eth1 up
+ip address add 10.0.0.1/24 dev eth0; ip neighbour add 10.0.0.53 lladdr 02:00:00:00:00:53 dev eth0
+printf 'nameserver 10.0.0.53\noptions timeout:30 attempts:5\n' >/etc/resolv.conf
+echo '127.0.0.1 localhost' >/etc/hosts
+for n in 1 2 3; do run $n; done
+for n in 1 2 3; do eventually serves $n; done
+"#;
+    run_on_own_machine(&format!("{THREE_MEMBERS}{script}"));
+}
+
+#[test]
+fn a_new_answer_replaces_the_remembered_address() {
+    let script = r#"
+host=pi.lan
+ip address add 10.0.0.1/32 dev lo; echo '10.0.0.1 pi.lan' >/etc/hosts
+for n in 1 2; do run $n; done
+for n in 1 2; do eventually grep -qs 10.0.0.1 /mnt/m$n/member/addresses.json; done
+
+ip address add 10.0.0.2/32 dev lo; echo '10.0.0.2 pi.lan' >/etc/hosts; ip address del 10.0.0.1/32 dev lo
+for n in 1 2; do eventually grep -qs 10.0.0.2 /mnt/m$n/member/addresses.json; eventually serves $n; done
+"#;
+    run_on_own_machine(&format!("{THREE_MEMBERS}{script}"));
+}
