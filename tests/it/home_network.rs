@@ -49,3 +49,76 @@ for n in 1 2; do eventually grep -qs 10.0.0.2 /mnt/m$n/member/addresses.json; ev
 "#;
     run_on_own_machine(&format!("{THREE_MEMBERS}{script}"));
 }
+
+/// The machine has the address 10.0.0.1 from its router.
+const ETHERNET: &str = r#"
+ip link add eth0 up type veth peer name router; ip link set router up
+lease() { ip -4 address flush dev eth0; ip address add $1/24 dev eth0; ip route add default via 10.0.0.254; }
+lease 10.0.0.1
+"#;
+
+#[test]
+fn a_member_with_a_given_address_always_serves_loopback() {
+    let script = r#"
+start kvd init --address 10.0.0.1
+prints https://127.0.0.1:2379 kvctl endpoint health
+kvctl put key value; stop
+
+# A second run keeps the choice.
+start kvd init; stop
+grep -q 'listen-client-urls.*10.0.0.1:2379.*127.0.0.1:2379' /etc/kvd/kvd.yaml
+
+ip -4 address flush dev eth0
+start member
+prints value kvctl get key
+lease 10.0.0.1
+eventually prints value kvctl --endpoints https://10.0.0.1:2379 get key
+"#;
+    run_on_own_machine(&format!("{ETHERNET}{script}"));
+}
+
+#[test]
+fn doctor_names_a_changed_address_and_the_command_for_it() {
+    let script = r#"
+start kvd init
+eventually test -s /var/lib/kvd/pki/held-addresses
+lease 10.0.0.9
+eventually prints 'no longer has its address 10.0.0.1' kvctl doctor
+stop; start member
+eventually prints 'run sudo kvd init on' kvctl doctor
+
+stop; start kvd init
+prints https://10.0.0.9:2380 kvctl member list
+prints 'no problems found' kvctl doctor
+"#;
+    run_on_own_machine(&format!("{ETHERNET}{script}"));
+}
+
+#[test]
+fn an_address_behind_nat_is_not_reported_as_changed() {
+    let script = r#"
+start kvd init --address 10.0.7.7
+eventually grep -q 'does not have the advertised address' member.log
+prints 'no problems found' kvctl doctor
+"#;
+    run_on_own_machine(&format!("{ETHERNET}{script}"));
+}
+
+#[test]
+fn init_guesses_no_address_while_the_router_is_down() {
+    let script = r#"
+start kvd init; stop
+ip -4 address flush dev eth0; ip address add 169.254.7.7/16 dev eth0
+ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
+refused '(it has 172.17.0.1 on docker0); wait until the network is up, or give --address' kvd init
+grep -q 'advertise-client-urls.*10.0.0.1' /etc/kvd/kvd.yaml
+
+# A switch without a router.
+ip address add 10.0.1.1/24 dev eth0; ip address add 10.0.2.1/24 dev eth0
+refused '10.0.1.1 on eth0, 10.0.2.1 on eth0' kvd init
+ip address del 10.0.2.1/24 dev eth0
+start kvd init
+grep -q 'the new address 10.0.1.1' member.log
+"#;
+    run_on_own_machine(&format!("{ETHERNET}{script}"));
+}

@@ -108,6 +108,7 @@ impl ClientRuntime {
         if let Some(tasks) = tasks {
             spawn_monitor_tasks(&pages.monitor, config, &self.wal, &tasks.report, &self.history);
             spawn_member_tasks(&replica, config, *identity, &self.wal, tasks);
+            tokio::spawn(join::keep_renewing(config.clone(), self.monitor.clone()));
             self.spawn_storage_tasks(&replica);
         }
         let backup_task = self.backup_task(&replica);
@@ -300,7 +301,7 @@ fn permission_check(replica: &Replica) -> PermissionCheck {
 }
 
 /// Starts the tasks that run once per member. They publish the member's attributes and then notify
-/// `done`, admit machines, replace damaged members, renew certificates, log cluster events,
+/// `done`, admit machines, replace damaged members, log cluster events,
 /// watch the quota, and compact or warn that nothing compacts.
 fn spawn_member_tasks(
     replica: &Replica,
@@ -319,8 +320,6 @@ fn spawn_member_tasks(
     tokio::spawn(crate::memory::keep_evicting_stalled_readers());
     tokio::spawn(events::watch_leader(replica.clone()));
     tokio::spawn(slow_disk::watch_disk(wal.clone()));
-    join::warn_of_lost_address(config);
-    tokio::spawn(join::keep_renewing(config.clone()));
     let replacer = Replacer {
         replica: replica.clone(),
         cluster_id: identity.cluster_id,

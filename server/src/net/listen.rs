@@ -36,6 +36,8 @@ pub struct TcpOptions {
     pub reuse_port: bool,
     /// Ports where this process listens on a single IPv6 address. There, 0.0.0.0 accepts IPv4 only.
     pub ipv6_ports: Vec<u16>,
+    /// An address need not belong to this machine yet (`IP_FREEBIND`).
+    pub free_bind: bool,
 }
 
 impl TcpOptions {
@@ -43,7 +45,8 @@ impl TcpOptions {
     pub fn new<'a>(reuse_port: bool, urls: impl Iterator<Item = &'a Url>) -> TcpOptions {
         let single = |address: &SocketAddr| address.is_ipv6() && !address.ip().is_unspecified();
         let addresses = urls.filter_map(Url::listen_address).filter(single);
-        TcpOptions { reuse_port, ipv6_ports: addresses.map(|address| address.port()).collect() }
+        let ipv6_ports = addresses.map(|address| address.port()).collect();
+        TcpOptions { reuse_port, ipv6_ports, free_bind: false }
     }
 }
 
@@ -81,14 +84,14 @@ pub fn try_bind_tcp(url: &Url, tcp: &TcpOptions) -> io::Result<std::net::TcpList
     let address = tcp_address(url)?;
     let port = address.port();
     if !address.ip().is_unspecified() || address.is_ipv4() && tcp.ipv6_ports.contains(&port) {
-        return retry_while_in_use(|| open_tcp(address, tcp.reuse_port));
+        return retry_while_in_use(|| open_tcp(address, tcp));
     }
     let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-    let error = match retry_while_in_use(|| open_tcp(both, tcp.reuse_port)) {
+    let error = match retry_while_in_use(|| open_tcp(both, tcp)) {
         Err(error) if address.is_ipv4() => error,
         bound => return bound,
     };
-    let listener = open_tcp(address, tcp.reuse_port)?;
+    let listener = open_tcp(address, tcp)?;
     if error.kind() == io::ErrorKind::AddrInUse {
         tracing::warn!("{url} takes connections over IPv4 only: port {port} of IPv6 is in use");
     }
@@ -122,13 +125,17 @@ fn retry_while_in_use<T>(bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
 }
 
 /// Opens a listening socket. `[::]` accepts IPv4 connections as well, whatever the system's default is.
-fn open_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<std::net::TcpListener> {
+fn open_tcp(address: SocketAddr, tcp: &TcpOptions) -> io::Result<std::net::TcpListener> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    if reuse_port {
+    if tcp.reuse_port {
         sockopt::set_socket_reuseport(&socket, true)?;
+    }
+    if tcp.free_bind {
+        // Some sandboxes lack the option. Binding then works for the addresses that are there.
+        let _ = sockopt::set_ip_freebind(&socket, true);
     }
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, !address.ip().is_unspecified())?;

@@ -35,7 +35,9 @@ impl BoundListeners {
         let http = &config.http;
         let all = [&config.listen_client_urls, &config.listen_peer_urls];
         let all = all.into_iter().chain([&http.listen_client_http_urls, &http.listen_metrics_urls]);
-        let tcp = TcpOptions::new(config.reuse_port, all.flatten());
+        // A member from `kvd init` serves 127.0.0.1 even while the router withholds its address.
+        let free_bind = config.join.pki_dir.is_some();
+        let tcp = TcpOptions { free_bind, ..TcpOptions::new(config.reuse_port, all.flatten()) };
         let bind = |urls: &[Url], option| listen::bind(&distinct_addresses(urls), option, &tcp);
         Ok(BoundListeners {
             clients: bind(&config.listen_client_urls, "--listen-client-urls")?,

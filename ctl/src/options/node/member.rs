@@ -85,6 +85,9 @@ impl Member {
     /// Returns the endpoint: without TLS an address that reaches the member, with TLS the
     /// advertised one, because the certificate is for that.
     fn endpoint(&self) -> Option<String> {
+        if let Some(loopback) = self.loopback_endpoint() {
+            return Some(loopback);
+        }
         let first = |name| self.get(name)?.split(',').map(str::trim).next();
         let listens = first("listen-client-urls")?;
         let (scheme, address) = scheme(listens);
@@ -95,6 +98,21 @@ impl Member {
             ("http", true) => Some(format!("http://127.0.0.1:{}", port.port)),
             _ => Some(listens.to_owned()),
         }
+    }
+
+    /// The certificate from `kvd init` is also for 127.0.0.1, which still works after the machine's
+    /// address has changed.
+    fn loopback_endpoint(&self) -> Option<String> {
+        let pki_dir = self.get("pki-dir")?;
+        if !Path::new(self.get("cert-file")?).starts_with(pki_dir) {
+            return None;
+        }
+        let urls = self.get("listen-client-urls")?.split(',');
+        let mut addresses = urls.filter_map(|url| {
+            Address::parse(url.trim().strip_prefix("https://")?.trim_end_matches('/'))
+        });
+        let local = addresses.find(|it| ["0.0.0.0", "::", "127.0.0.1"].contains(&&*it.host))?;
+        Some(format!("https://127.0.0.1:{}", local.port))
     }
 
     /// Returns the certificate files. Like the member itself, kvctl uses the server's certificate

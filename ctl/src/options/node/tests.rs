@@ -131,6 +131,25 @@ client-transport-security: {cert-file: /c, key-file: /k, client-cert-auth: false
 }
 
 #[test]
+fn a_member_from_init_is_reached_at_loopback_if_it_listens_there() {
+    let file = "/etc/kvd/kvd.yaml";
+    for (listen_urls, certificate, endpoint) in [
+        ("https://0.0.0.0:2479", "/pki/c", "https://127.0.0.1:2479"),
+        ("https://[::]:2479", "/pki/c", "https://127.0.0.1:2479"),
+        ("https://10.0.0.1:2479,https://127.0.0.1:2479", "/pki/c", "https://127.0.0.1:2479"),
+        ("https://10.0.0.1:2479", "/pki/c", "https://10.0.0.1:2479"),
+        ("https://0.0.0.0:2479", "/own/c", "https://10.0.0.1:2479"),
+    ] {
+        let yaml = format!(
+            "pki-dir: /pki\nlisten-client-urls: '{listen_urls}'\n\
+             advertise-client-urls: https://10.0.0.1:2479\n\
+             client-transport-security: {{cert-file: {certificate}}}\n"
+        );
+        check(&[(file, &yaml)], &format!("kvd: {file}"), [endpoint, certificate, "-", "-"]);
+    }
+}
+
+#[test]
 fn the_config_file_is_read_as_kvd_reads_it() {
     let file = "/etc/kvd/kvd.yaml";
     for switch in ["true", "True", "yes", "'on'", "*on"] {

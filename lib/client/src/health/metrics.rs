@@ -35,6 +35,8 @@ pub struct MemberMetrics {
     pub lost_data: Option<u64>,
     /// The members that it cannot reach, each with the reason.
     pub unreachable_peers: Vec<String>,
+    /// An advertised address that its machine no longer has.
+    pub lost_address: Option<String>,
     /// Bytes of old versions of keys. `None` for an etcd.
     pub history_bytes: Option<i64>,
     /// Seconds for which the history of changes goes back. `None` without one.
@@ -203,6 +205,9 @@ impl MemberMetrics {
         self.standbys.extend(standby.and_then(|id| u64::from_str_radix(id, 16).ok()));
         let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");
         self.unreachable_peers.extend(unreachable.map(unescape));
+        if let Some(address) = between(name, "kvd_address_lost{address=\"", "\"}") {
+            self.lost_address = Some(address.to_owned());
+        }
         if let Some(version) = between(name, "kvd_build_info{version=\"", "\"}") {
             self.kvd_version = Some(version.to_owned());
         }

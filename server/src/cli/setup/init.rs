@@ -150,9 +150,10 @@ pub(super) fn own_address(arguments: &Arguments, machine: &Machine) -> anyhow::R
         Some(ip) => old.is_own_ip() && (is_set_up || !ip.is_loopback() && !ip.is_unspecified()),
         None => true,
     };
-    let detected = || Some(Address::of_ip(address::own_ip()?, previous.as_ref().map(|it| it.port)));
-    let address = arguments.address.clone().or(previous.clone().filter(is_valid)).or_else(detected);
-    address.context("this machine has no address in a network; connect it, or give --address")
+    match arguments.address.clone().or(previous.clone().filter(is_valid)) {
+        Some(address) => Ok(address),
+        None => Ok(Address::of_ip(address::own_ip()?, previous.map(|it| it.port))),
+    }
 }
 
 /// Refuses a member of a larger cluster: the others would not accept its new certificates.

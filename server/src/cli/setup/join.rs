@@ -206,7 +206,7 @@ async fn own_address(machine: &Machine, member: &Address) -> anyhow::Result<Addr
     let is_set_up = machine.previous.given("pki-dir").is_some();
     let is_kept = |old: &Address| match old.ip() {
         Some(old_ip) => {
-            let was_given = machine.previous.text("listen-client-urls") == old.client_url();
+            let was_given = member_settings::was_given(machine, old);
             was_given && old.is_own_ip() && old_ip.is_loopback() == ip.is_loopback()
         }
         None => old.host != "localhost" || ip.is_loopback(),

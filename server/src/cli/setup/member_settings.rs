@@ -1,6 +1,7 @@
 //! The settings that `kvd init` and `kvd join` write: those that the member has had, those on the
 //! command line, and the addresses and certificates.
 
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use anyhow::ensure;
@@ -42,6 +43,25 @@ pub(super) fn previous_address(machine: &Machine) -> Option<Address> {
     Some(Address::of(&url))
 }
 
+/// True if the member has had this address from `--address`. It then does not listen on all addresses.
+pub(super) fn was_given(machine: &Machine, address: &Address) -> bool {
+    let first_url = machine.previous.text("listen-client-urls").split(',').next();
+    first_url == Some(address.client_url().as_str())
+}
+
+/// Adds 127.0.0.1, which kvctl and a Kubernetes on this machine rely on, unless `listen` covers it.
+fn listen_client_urls(machine: &Machine, listen: &Address) -> String {
+    let loopback = Address::of_ip(Ipv4Addr::LOCALHOST.into(), Some(listen.port));
+    let is_lan_only = listen.ip().is_some_and(|ip| !ip.is_loopback() && !ip.is_unspecified());
+    // Further members on this machine may use the same port at other addresses.
+    let is_available =
+        || machine.is_system_wide || TcpListener::bind((Ipv4Addr::LOCALHOST, listen.port)).is_ok();
+    match is_lan_only && is_available() {
+        true => format!("{},{}", listen.client_url(), loopback.client_url()),
+        false => listen.client_url(),
+    }
+}
+
 /// Returns the options that the commands always set, with their values.
 fn managed_options(
     arguments: &Arguments,
@@ -49,11 +69,10 @@ fn managed_options(
     address: &Address,
 ) -> Vec<(&'static str, String)> {
     // An address that was detected may change.
-    let was_given = machine.previous.text("listen-client-urls") == address.client_url();
-    let listen = address.to_listen(arguments.address.is_none() && !was_given);
+    let listen = address.to_listen(arguments.address.is_none() && !was_given(machine, address));
     let file = |name: &str| machine.pki_dir().join(name).display().to_string();
     let mut managed_options = vec![
-        ("listen-client-urls", listen.client_url()),
+        ("listen-client-urls", listen_client_urls(machine, &listen)),
         ("advertise-client-urls", address.client_url()),
         ("listen-peer-urls", listen.peer_url()),
         ("initial-advertise-peer-urls", address.peer_url()),

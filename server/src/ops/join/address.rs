@@ -1,11 +1,17 @@
 //! The address of a member: a host and the port for clients. Members use the next port.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use anyhow::{bail, ensure};
 
 use crate::config::Url;
 
 const DEFAULT_PORT: u16 = 2379;
+
+/// How the names of interfaces to a real network begin. `host0` is that of a container of systemd.
+const PHYSICAL_INTERFACES: [&str; 7] = ["eth", "en", "wl", "usb", "lan", "bond", "host"];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
@@ -104,16 +110,50 @@ pub fn source_ip(to: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Returns the address of this machine on its default route. Without one, returns its first IPv4
-/// address besides loopback.
-pub fn own_ip() -> Option<IpAddr> {
+/// Returns the address of this machine on its default route. Without one, returns its address on a
+/// physical interface, if it has exactly one.
+///
+/// # Errors
+/// Rather than guess. Before the router is up, the only address may be that of Docker's bridge or of a VPN.
+pub fn own_ip() -> anyhow::Result<IpAddr> {
     // Addresses that are reserved for documentation, so that only a default route leads to them.
     let outside = ["192.0.2.1:9", "[2001:db8::1]:9"];
-    outside.iter().find_map(|to| source_ip(to.parse().ok()?)).or_else(|| {
-        let table = std::fs::read_to_string("/proc/net/fib_trie").ok()?;
-        let listed = table.split_whitespace().filter_map(|word| word.parse::<IpAddr>().ok());
-        listed.filter(|ip| !ip.is_loopback()).find(|ip| source_ip((*ip, 9).into()) == Some(*ip))
-    })
+    if let Some(ip) = outside.iter().find_map(|to| source_ip(to.parse().ok()?)) {
+        return Ok(ip);
+    }
+
+    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let interfaces: BTreeMap<IpAddr, &str> = routes.lines().filter_map(source_of_route).collect();
+    let is_physical = |name: &str| PHYSICAL_INTERFACES.iter().any(|it| name.starts_with(it));
+    let physical: Vec<_> = interfaces.iter().filter(|(_, name)| is_physical(name)).collect();
+    if let [(only, _)] = physical.as_slice() {
+        return Ok(**only);
+    }
+
+    ensure!(
+        !interfaces.is_empty(),
+        "this machine has no address in a network; connect it, or give --address"
+    );
+    let listed: Vec<String> =
+        interfaces.iter().map(|(ip, name)| format!("{ip} on {name}")).collect();
+    bail!(
+        "this machine has no default route, so its address is not clear (it has {}); wait until the \
+         network is up, or give --address",
+        listed.join(", ")
+    )
+}
+
+/// Returns the address that this machine uses for a line of `/proc/net/route`, and the interface.
+fn source_of_route(line: &str) -> Option<(IpAddr, &str)> {
+    let mut fields = line.split_whitespace();
+    let interface = fields.next()?;
+    let network = Ipv4Addr::from(u32::from_str_radix(fields.next()?, 16).ok()?.to_ne_bytes());
+    // A DHCP client assigns itself such an address while it gets no answer.
+    if network.is_link_local() {
+        return None;
+    }
+    let first_host = Ipv4Addr::from_bits(network.to_bits() | 1);
+    Some((source_ip((first_host, 9).into())?, interface))
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Changes of the member list that a member makes for itself, once it has caught up with the leader.
 
-use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,19 +24,6 @@ use crate::replica::Replica;
 
 pub(super) fn find(replica: &Replica, id: u64) -> Option<Member> {
     replica.store().members().into_iter().find(|member| member.id == id)
-}
-
-/// Warns if this machine lacks an address that it advertises. The leader cannot reach such a member, so
-/// this must not wait for one.
-pub fn warn_of_lost_address(config: &Config) {
-    let urls = config.initial_advertise_peer_urls.iter().filter(|_| config.join.updates_peer_urls);
-    let mut addresses = urls.filter_map(|url| url.host().parse::<IpAddr>().ok());
-    if let Some(lost) = addresses.find(|address| UdpSocket::bind((*address, 0)).is_err()) {
-        tracing::warn!(
-            "this machine does not have the advertised address {lost}; if its address has changed, \
-             run kvd init, which keeps the data"
-        );
-    }
 }
 
 /// Writes this member's peer URLs into the member list, if they have changed and it may do so.

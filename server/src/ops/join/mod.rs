@@ -19,6 +19,7 @@ pub mod address;
 mod admission;
 mod auto_replace;
 pub mod client;
+mod lost_address;
 mod membership;
 pub mod messages;
 pub mod replacement;
@@ -30,19 +31,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::panics::lock;
 use base::text;
 use tokio::sync::mpsc;
 
 use self::admission::Admitter;
+use self::lost_address::AddressCheck;
 use crate::config::Config;
 use crate::consensus::Unavailable;
 use crate::net::tls::{self, Connector, Stream, pki};
+use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
 use crate::stop::PermanentFailure;
 
 pub use self::auto_replace::addresses;
-pub use self::membership::{update_peer_urls, warn_of_lost_address};
+pub use self::membership::update_peer_urls;
 
 /// Interval at which a member checks its certificates and tokens. Short, because the clock may be set.
 const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
@@ -96,11 +100,18 @@ pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFa
     )))
 }
 
-/// Renews the certificates in `--pki-dir` for as long as the member runs.
-pub async fn keep_renewing(config: Config) {
+/// Renews the certificates in `--pki-dir` for as long as the member runs, and checks its address.
+pub async fn keep_renewing(config: Config, monitor: Arc<MonitorState>) {
     let interval = (config.join.certificate_lifetime / 12).min(RENEWAL_CHECK_INTERVAL_MAX);
     let mut logged = None;
-    while config.join.pki_dir.is_some() {
+    let mut address_check = AddressCheck::default();
+    loop {
+        let lost_address = address_check.run(&config).await;
+        *lock(&monitor.lost_address) = lost_address;
+        if config.join.pki_dir.is_none() {
+            return;
+        }
+
         tokio::time::sleep(interval).await;
         let config = config.clone();
         let renew =

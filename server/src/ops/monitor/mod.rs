@@ -18,6 +18,7 @@ mod report;
 mod survey;
 pub mod wear;
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct MonitorState {
     pub repairs: Arc<Repairs>,
     /// Reason why the last notification was not delivered.
     pub notify_error: Mutex<Option<String>>,
+    /// An advertised address that this machine no longer has.
+    pub lost_address: Mutex<Option<IpAddr>>,
     pub acceptors: Vec<Arc<Acceptor>>,
     /// True if the member was started with `--force-new-cluster`.
     pub has_force_new_cluster: bool,
@@ -77,6 +80,7 @@ impl MonitorState {
             wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
             repairs,
             notify_error: Mutex::default(),
+            lost_address: Mutex::default(),
             activity: Mutex::default(),
             sightings: other_clusters::Sightings::default(),
             acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),

@@ -2,7 +2,7 @@
 
 use base::text::{self, humanize_duration};
 
-use super::{Finding, Severity, Topic, join_names};
+use super::{Finding, Severity, Topic, join_names, network};
 use crate::health::{Member, MemberAnswer, Survey, UnreachableEndpoint};
 
 /// Number of new leaders that cause no warning, and the time in which a member of kvd counts them.
@@ -187,6 +187,11 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
                     new_cluster(survey)
                 )
             }
+            _ if is_from_init(survey) && reason != "connection refused" => format!(
+                "{first}; if its address has changed, run \0sudo kvd init\0 on {title}; if it is lost \
+                 permanently: {}",
+                replacement(survey, member)
+            ),
             _ => format!("{first}; if it is lost permanently: {}", replacement(survey, member)),
         };
         findings.push(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)));
@@ -327,7 +332,8 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
             leader.title()
         );
         let finding = Finding::new(Severity::Urgent, what, why, fix);
-        (answer.status.leader == 0).then(|| finding.notify(Topic::AWAY, Some(member)))
+        let is_unexplained = answer.status.leader == 0 && network::lost_address(answer).is_none();
+        is_unexplained.then(|| finding.notify(Topic::AWAY, Some(member)))
     };
     survey.answering().filter_map(to_finding).collect()
 }

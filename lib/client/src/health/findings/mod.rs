@@ -6,6 +6,7 @@
 mod backups;
 mod data;
 mod members;
+mod network;
 mod repairs;
 mod revocations;
 mod security;
@@ -112,6 +113,7 @@ impl Severity {
 const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::no_answer,
     two_clusters::other_clusters,
+    network::changed_addresses,
     members::no_leader,
     members::separated_by_tls,
     members::unresponsive,

@@ -1,5 +1,7 @@
 //! Tests each rule on a cluster with one problem, and all of them on one without.
 
+mod network;
+
 use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 
 use super::{Finding, Severity, State};
@@ -48,6 +50,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         recent_elections: None,
         connected_peers: Vec::new(),
         lost_data: None,
+        lost_address: None,
         history_bytes: Some(20 << 20),
         history_reach: None,
         is_history_full: false,

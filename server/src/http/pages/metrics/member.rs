@@ -256,6 +256,11 @@ impl MemberMetrics {
             text.family("kvd_revocation_list_failed", "gauge", help);
             text.series("kvd_revocation_list_failed", &[("reason", &reason)], 1u64);
         }
+        if let Some(address) = *panics::lock(&self.monitor.lost_address) {
+            let help = "1 if this machine no longer has an address that the member advertises.";
+            text.family("kvd_address_lost", "gauge", help);
+            text.series("kvd_address_lost", &[("address", &address.to_string())], 1u64);
+        }
         if self.monitor.has_force_new_cluster {
             let help = "1 if this member was started with --force-new-cluster.";
             text.gauge("kvd_force_new_cluster", help, 1u64);
