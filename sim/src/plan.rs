@@ -16,6 +16,8 @@ use store::Thresholds;
 pub const FAULT_TIME: Duration = Duration::from_secs(60);
 /// Long enough for a leader with the longest heartbeat interval to notice its disk, and to resign.
 const HUNG_DISK_TIME: Duration = Duration::from_secs(20);
+/// Long enough for the leader to hand over at the longest election timeout, and for a failed attempt.
+const FIREWALL_TIME: Duration = Duration::from_secs(35);
 const FAULTS: std::ops::RangeInclusive<usize> = 4..=16;
 /// Number of members from which one may lose its data, or be down during an election.
 pub const REDUNDANT_MEMBERS: usize = 3;
@@ -127,6 +129,11 @@ pub enum Fault {
     SlowElection(Duration),
     /// Without other faults, the syncs of the target hang. Writes at the other members must go on.
     HungDisk,
+    /// Without other faults, the other members cannot open connections to the target. A majority must serve.
+    Firewall {
+        /// Their established connections to it are lost, too.
+        resets: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,6 +248,7 @@ impl Plan {
         let self_repair = repair_rng.random_ratio(2, 3);
         let repaired =
             bad_disk.filter(|_| self_repair).map(|it| draw_repaired_loss(repair_rng, it));
+        let firewall = may_hang.then(|| draw_firewall(seed, members)).flatten();
         Self {
             seed,
             machines: priorities
@@ -266,7 +274,11 @@ impl Plan {
                 thresholds: draw_thresholds(&mut StdRng::seed_from_u64(seed)),
             },
             faults: numbered(
-                draw_faults(rng, members, bad_disk).into_iter().chain(hung_disk).chain(repaired),
+                draw_faults(rng, members, bad_disk)
+                    .into_iter()
+                    .chain(hung_disk)
+                    .chain(repaired)
+                    .chain(firewall),
             ),
         }
     }
@@ -344,6 +356,17 @@ fn draw_repaired_loss(rng: &mut StdRng, member: usize) -> PlannedFault {
     PlannedFault { number: 0, at, duration: Duration::ZERO, target: Target::Member(member), fault }
 }
 
+/// Has random numbers of its own, so that the rest of a seed's plan does not depend on it.
+fn draw_firewall(seed: u64, members: usize) -> Option<PlannedFault> {
+    let rng = &mut StdRng::seed_from_u64(seed.rotate_left(16) ^ u64::from_be_bytes(*b"firewall"));
+    let member = Target::Member(rng.random_range(0..members));
+    let target = pick(rng, &[Target::Leader, Target::Leader, member]);
+    let at = Duration::from_millis(rng.random_range(0..FAULT_TIME.as_millis() as u64 * 2 / 3));
+    let fault = Fault::Firewall { resets: rng.random() };
+    let planned = PlannedFault { number: 0, at, duration: FIREWALL_TIME, target, fault };
+    rng.random_ratio(1, 5).then_some(planned)
+}
+
 /// Orders faults by their time, and numbers them.
 fn numbered(faults: impl Iterator<Item = PlannedFault>) -> Vec<PlannedFault> {
     let mut faults: Vec<_> = faults.collect();
@@ -390,6 +413,7 @@ mod tests {
         assert_eq!(sizes, (1..=5).collect());
         let faults = || plans.iter().flat_map(|plan| &plan.faults);
         assert!(faults().any(|planned| planned.fault == Fault::HungDisk));
+        assert!(faults().any(|planned| matches!(planned.fault, Fault::Firewall { .. })));
         for draw in KINDS.iter().chain(BAD_DISK_KINDS) {
             let kind = std::mem::discriminant(&draw(&mut StdRng::seed_from_u64(0)));
             assert!(faults().any(|planned| std::mem::discriminant(&planned.fault) == kind));

@@ -1,5 +1,7 @@
 //! Faults of a home network: silent name servers, changed addresses, a late router and firewalls.
 
+use harness::has_programs;
+
 use crate::machine::run_on_own_machine;
 
 /// Functions for three members without TLS. Member N has the ports 2N79 and 2N80 at the host `$host`.
@@ -121,4 +123,34 @@ start kvd init
 grep -q 'the new address 10.0.1.1' member.log
 "#;
     run_on_own_machine(&format!("{ETHERNET}{script}"));
+}
+
+/// m1 is the preferred leader, and leads.
+const FIRST_MEMBER_LEADS: &str = r#"
+leads() { at $1 endpoint status -w fields &>output && [ "$(grep -E '"(MemberID|Leader)"' output | cut -d: -f2 | uniq | wc -l)" = 1 ]; }
+block() { nft "table inet wall { chain in { type filter hook input priority 0; $1 drop; }; }"; }
+run 1 --leader-priority 1; run 2; run 3
+eventually leads 1
+for n in 1 2 3; do eventually serves $n; done
+"#;
+
+fn run_with_firewall(script: &str) {
+    if has_programs(&["nft"]) {
+        run_on_own_machine(&format!("{THREE_MEMBERS}{FIRST_MEMBER_LEADS}{script}"));
+    }
+}
+
+#[test]
+fn a_leader_behind_a_firewall_hands_over_until_its_port_is_open() {
+    run_with_firewall(
+        r#"
+block 'tcp dport 2180'
+for n in 2 3; do eventually serves $n; done
+eventually prints 'm1 has no leader' at 2 doctor
+grep -q firewall output
+
+nft delete table inet wall
+eventually leads 1
+"#,
+    );
 }

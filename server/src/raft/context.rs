@@ -56,6 +56,7 @@ impl RaftContext {
     /// The leader priority that counts: the lowest possible while this member is unfit to lead.
     pub fn reported_priority(&self) -> i32 {
         let is_unfit = self.is_stopping.load(Ordering::Relaxed)
+            || self.reachable_peers.is_blocked()
             || self.admission.disk.is_full()
             || lock(&self.disk_lagged_at).is_some_and(|at| at.elapsed() < SLOW_DISK_PENALTY);
         if is_unfit { i32::MIN } else { self.leader_priority }

@@ -2,6 +2,7 @@
 //! end of [`FAULT_TIME`].
 
 mod data_loss;
+mod firewall;
 mod operator;
 
 use std::time::Duration;
@@ -73,7 +74,10 @@ impl<'a> Nemesis<'a> {
         sleep(Duration::from_micros(rand::rng().random_range(0..3000))).await;
         let is_exclusive = matches!(
             planned.fault,
-            Fault::OldImageOfFollower | Fault::SlowElection(_) | Fault::HungDisk
+            Fault::OldImageOfFollower
+                | Fault::SlowElection(_)
+                | Fault::HungDisk
+                | Fault::Firewall { .. }
         );
         let _guards = match is_exclusive {
             true => (None, Some(self.active.write().await)),
@@ -144,6 +148,9 @@ impl<'a> Nemesis<'a> {
             Fault::OldImageOfFollower => self.restore_old_follower_image(member).await?,
             Fault::SlowElection(sync_time) => self.elect_on_slow_disks(sync_time).await?,
             Fault::HungDisk => self.write_beside_hung_disk(member, duration).await?,
+            Fault::Firewall { resets } => {
+                self.serve_beside_firewall(member, resets, duration).await?
+            }
         }
         Ok(())
     }

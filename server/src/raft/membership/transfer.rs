@@ -76,6 +76,10 @@ pub async fn transfer_to_preferred(
     let answer = probe::probe(context, pool, to).await;
     if answer.is_ok_and(|answer| answer.leader_priority > context.reported_priority()) {
         let why = match context.reported_priority() {
+            _ if context.reachable_peers.is_blocked() => {
+                "is fitter to lead, because the others cannot connect to this member's peer port \
+                 (check its firewall)"
+            }
             i32::MIN => "is fitter to lead, because this member's disk is full or slow",
             _ => "has a higher --leader-priority",
         };

@@ -4,7 +4,7 @@
 //! [`PeerChannelKind`]. A connection is opened at its first use, to the peer URLs that are known at
 //! that moment, and opened again after it broke.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -193,6 +193,8 @@ pub struct PeerPool {
     timeouts: ConnectionTimeouts,
     moved_to: MovedTo,
     open: Arc<Mutex<HashMap<(u64, PeerChannelKind), PeerChannel>>>,
+    /// The connections whose last attempt to connect has failed, or has not ended yet.
+    unconnected: Arc<Mutex<HashSet<(u64, PeerChannelKind)>>>,
     acknowledged: Arc<Mutex<HashMap<u64, Arc<Acknowledged>>>>,
 }
 
@@ -203,8 +205,8 @@ impl PeerPool {
         timeouts: ConnectionTimeouts,
         moved_to: MovedTo,
     ) -> PeerPool {
-        let (open, acknowledged) = Default::default();
-        PeerPool { me, address_book, timeouts, moved_to, open, acknowledged }
+        let (open, unconnected, acknowledged) = Default::default();
+        PeerPool { me, address_book, timeouts, moved_to, open, unconnected, acknowledged }
     }
 
     pub fn address_book(&self) -> &AddressBook {
@@ -244,6 +246,15 @@ impl PeerPool {
         open.iter().filter(|((to, _), _)| *to == id).for_each(|(_, channel)| channel.abort());
     }
 
+    pub fn was_used(&self, id: u64, kind: PeerChannelKind) -> bool {
+        lock(&self.open).contains_key(&(id, kind))
+    }
+
+    /// True if the last attempt to open this connection has not succeeded.
+    pub fn cannot_connect(&self, id: u64, kind: PeerChannelKind) -> bool {
+        lock(&self.unconnected).contains(&(id, kind))
+    }
+
     /// Returns the connection to a member. Must be called on the runtime that will use it.
     pub fn to(&self, id: u64, kind: PeerChannelKind) -> PeerConnection {
         let channel = lock(&self.open)
@@ -268,6 +279,7 @@ impl PeerPool {
         let (address_book, abort_handle) = (self.address_book.clone(), AbortHandle::default());
         let (connector_abort, open) = (abort_handle.clone(), Arc::downgrade(&self.open));
         let was_connected = Arc::new(AtomicBool::new(false));
+        let unconnected = self.unconnected.clone();
         let connector = tower::service_fn(move |_: http::Uri| {
             // The connection for heartbeats detects a lost peer earlier than the one for entries.
             if was_connected.swap(false, Relaxed)
@@ -279,8 +291,12 @@ impl PeerPool {
             }
             let (address_book, abort_handle) = (address_book.clone(), connector_abort.clone());
             let was_connected = was_connected.clone();
+            let unconnected = unconnected.clone();
             async move {
+                // Beforehand, because a timeout drops this future.
+                lock(&unconnected).insert((id, kind));
                 let stream = address_book.connect(id).await?;
+                lock(&unconnected).remove(&(id, kind));
                 was_connected.store(true, Relaxed);
                 io::Result::Ok(TokioIo::new(abort_handle.wrap(stream)))
             }

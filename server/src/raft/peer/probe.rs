@@ -4,6 +4,10 @@
 //! Heartbeats show only the leader which members answer, and followers get no messages from learners
 //! and other followers. The answers have the etcd version of each member, which decides the version
 //! of the cluster, its leader priority, and the [incarnation](crate::raft::guards::incarnation) of its process.
+//!
+//! Followers forward requests over connections that they open. If a firewall blocks only those, heartbeats
+//! still arrive and no election begins. So an answer also says whether its sender can connect back. A member
+//! that half of the voters cannot connect to is unfit to lead, and hands over like one with a low priority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,6 +19,7 @@ use store::mvcc::Member;
 use tokio::time::MissedTickBehavior;
 
 use super::pool::{PeerChannelKind, PeerPool, with_timeout};
+use super::reachable::ProbeRound;
 use crate::raft::context::RaftContext;
 use crate::telemetry::event_lines::{LineLimit, hex, title};
 use crate::telemetry::metrics::METRICS;
@@ -24,6 +29,10 @@ use crate::versions;
 /// reachable again, before that is logged.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const REACHABILITY_DEBOUNCE: Duration = Duration::from_secs(3);
+
+/// Number of election timeouts, or of probe intervals if those are longer, for which the others must fail to
+/// connect to this member. After its restart, their last probes have always failed.
+const BLOCKED_TIMEOUTS: u32 = 3;
 
 /// Starts the probe task. It ends with the runtime.
 pub fn start(context: &RaftContext, pool: &PeerPool) {
@@ -54,18 +63,15 @@ async fn run(context: RaftContext, pool: PeerPool) {
     let mut reachability = Reachability::new(Instant::now());
     // A member that does not answer keeps the version that it had.
     let mut etcd_versions: BTreeMap<u64, String> = BTreeMap::new();
+    let mut blocked_since = None;
     let mut probes = tokio::time::interval(PROBE_INTERVAL);
     probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         probes.tick().await;
         let mut others = pool.address_book().members();
         others.retain(|member| member.id != context.member_id);
-        let results = join_all(others.iter().map(|member| probe(&context, &pool, member.id))).await;
-        let answered = others.iter().zip(&results);
-        let priorities = answered.filter_map(|(member, result)| {
-            Some((member.id, result.as_ref().ok()?.leader_priority))
-        });
-        context.reachable_peers.replace(priorities.collect());
+        let results = join_all(others.iter().map(|member| check(&context, &pool, member.id))).await;
+        context.reachable_peers.replace(summarize(&context, &others, &results, &mut blocked_since));
         let now = Instant::now();
         for (member, result) in others.iter().zip(&results) {
             let peer = METRICS.raft.peer(member.id);
@@ -88,6 +94,62 @@ async fn run(context: RaftContext, pool: PeerPool) {
         reachability.retain(&others);
         reset_gauges_of_removed(&context);
     }
+}
+
+/// Probes a member. A new firewall spares established connections, such as the one for heartbeats, so this
+/// also tries another connection if there is reason to doubt it.
+async fn check(context: &RaftContext, pool: &PeerPool, id: u64) -> Result<LeasesResponse, String> {
+    let answer = probe(context, pool, id).await?;
+
+    let leader = context.status().leader;
+    // A follower without clients must find out, too, or too few would report the leader.
+    let is_untried = id == leader && !pool.was_used(id, PeerChannelKind::Request);
+    let kind = if id != leader && context.reachable_peers.has_failed(leader) {
+        // This member may be asked to lead, and must then be able to send entries.
+        PeerChannelKind::Log
+    } else if is_untried || pool.cannot_connect(id, PeerChannelKind::Request) {
+        PeerChannelKind::Request
+    } else {
+        return Ok(answer);
+    };
+    // On an open connection, the probe may merely wait behind large messages.
+    match probe_over(context, pool, id, kind).await {
+        Err(why) if pool.cannot_connect(id, kind) => Err(why),
+        _ => Ok(answer),
+    }
+}
+
+/// `blocked_since` is the first of the consecutive rounds in which too few could connect to this member.
+fn summarize(
+    context: &RaftContext,
+    others: &[Member],
+    results: &[Result<LeasesResponse, String>],
+    blocked_since: &mut Option<Instant>,
+) -> ProbeRound {
+    let mut round = ProbeRound::default();
+    let mut voters_answers = Vec::new();
+    for (member, result) in others.iter().zip(results) {
+        let Ok(answer) = result else {
+            round.failed.insert(member.id);
+            continue;
+        };
+        round.priorities.insert(member.id, answer.leader_priority);
+        voters_answers.extend((!member.is_learner).then_some(answer));
+    }
+
+    // This member counts as a voter, because a learner never leads.
+    let voters = others.iter().filter(|member| !member.is_learner).count() + 1;
+    let quorum = voters / 2 + 1;
+    round.lacks_quorum = voters_answers.len() + 1 < quorum;
+
+    let shut_out = voters_answers.iter().filter(|answer| answer.cannot_reach_sender).count();
+    let serves_majority = voters - shut_out >= quorum;
+    let can_be_spared = voters_answers.len() >= quorum;
+    *blocked_since =
+        (!serves_majority && can_be_spared).then(|| blocked_since.unwrap_or_else(Instant::now));
+    let patience = BLOCKED_TIMEOUTS * context.election_timeout.max(PROBE_INTERVAL);
+    round.is_blocked = blocked_since.is_some_and(|since| since.elapsed() >= patience);
+    round
 }
 
 /// No probe reaches a removed member, so its gauges would keep their last values.
@@ -114,7 +176,16 @@ pub async fn probe(
     pool: &PeerPool,
     id: u64,
 ) -> Result<LeasesResponse, String> {
-    let mut connection = pool.to(id, PeerChannelKind::Heartbeat);
+    probe_over(context, pool, id, PeerChannelKind::Heartbeat).await
+}
+
+async fn probe_over(
+    context: &RaftContext,
+    pool: &PeerPool,
+    id: u64,
+    kind: PeerChannelKind,
+) -> Result<LeasesResponse, String> {
+    let mut connection = pool.to(id, kind);
     let request = LeasesRequest { identity: Some(connection.identity()), questions: Vec::new() };
     let (call_started, call) = (Instant::now(), connection.client.ask_leases(request));
     let answer = with_timeout(context.election_timeout, call).await;

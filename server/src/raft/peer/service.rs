@@ -392,18 +392,22 @@ impl peer_server::Peer for PeerService {
         request: Request<peer::LeasesRequest>,
     ) -> Answer<peer::LeasesResponse> {
         let peer::LeasesRequest { identity, questions } = request.into_inner();
-        self.check(identity)?;
+        let sender = self.check(identity)?;
         // Shorter than the sender's timeout, so that one request that waits does not lose the other answers.
         let timeout = self.context.election_timeout / 2;
         let answers = lease::task::answer(&self.leases, questions, timeout).await;
         let etcd_version = self.context.versions.server.clone();
         let incarnation = self.me.incarnation;
-        let leader_priority = self.context.reported_priority();
+        let peers = &self.context.reachable_peers;
+        // A member that reaches no quorum would lose the election that a transfer begins.
+        let leader_priority =
+            if peers.lacks_quorum() { i32::MIN } else { self.context.reported_priority() };
         Ok(Response::new(peer::LeasesResponse {
             answers,
             etcd_version,
             incarnation,
             leader_priority,
+            cannot_reach_sender: peers.has_failed(sender),
         }))
     }
 

@@ -30,6 +30,9 @@ pub enum LinkFault {
     Loss(u32),
     /// Each packet is delayed by a random time up to this.
     Delay(Duration),
+    /// A firewall drops attempts to connect. Established connections, and those that the other machine
+    /// opens, work in both directions.
+    BlockConnections,
 }
 
 pub struct Network {
@@ -77,17 +80,23 @@ impl Network {
         let usual = random.random_range(self.latency / 4..self.latency);
         let more = self.faults(link).map(|fault| match fault {
             LinkFault::Delay(max) => random.random_range(Duration::ZERO..=max),
-            LinkFault::Cut | LinkFault::Loss(_) => Duration::ZERO,
+            LinkFault::Cut | LinkFault::Loss(_) | LinkFault::BlockConnections => Duration::ZERO,
         });
         usual + more.sum::<Duration>()
     }
 
     /// Draws if a link loses a packet.
-    fn loses(&self, link: (MachineId, MachineId), random: &mut StdRng) -> bool {
+    fn loses(
+        &self,
+        link: (MachineId, MachineId),
+        opens_connection: bool,
+        random: &mut StdRng,
+    ) -> bool {
         self.faults(link).any(|fault| match fault {
             LinkFault::Cut => true,
             LinkFault::Loss(percent) => random.random_ratio(percent, 100),
             LinkFault::Delay(_) => false,
+            LinkFault::BlockConnections => opens_connection,
         })
     }
 }

@@ -78,6 +78,25 @@ fn a_cut_holds_one_direction_until_it_ends() {
 }
 
 #[test]
+fn a_firewall_blocks_only_new_connections_in_one_direction() {
+    let (mut kernel, client, server) = connected();
+    let is_connected = |kernel: &Kernel, id| kernel.network.readiness(id) == libc::EPOLLOUT;
+    kernel.network.add_fault(SERVER, CLIENT, LinkFault::BlockConnections);
+    let other_direction = connect(&mut kernel, 80);
+    assert!(is_connected(&kernel, other_direction));
+
+    let firewall = kernel.network.add_fault(CLIENT, SERVER, LinkFault::BlockConnections);
+    kernel.send(client, b"established").unwrap();
+    let blocked = connect(&mut kernel, 80);
+    assert!(!is_connected(&kernel, blocked));
+    assert_eq!(receive(&mut kernel, server).unwrap(), b"established");
+
+    kernel.network.remove_fault(firewall);
+    pass(&mut kernel, 2 * SECOND);
+    assert!(is_connected(&kernel, blocked));
+}
+
+#[test]
 fn bytes_may_arrive_after_their_sender_has_seen_a_reset() {
     let (mut kernel, client, server) = connected();
     kernel.send(client, b"late").unwrap();

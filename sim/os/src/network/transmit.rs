@@ -27,7 +27,9 @@ impl Kernel {
     pub fn transmit(&mut self, id: SocketId) {
         let socket = &self.network.sockets[id];
         let (link, state) = ((socket.machine, socket.remote.0), socket.state);
-        let is_lost = !self.machines[link.1].is_on || self.network.loses(link, &mut self.random);
+        let opens_connection = matches!(socket.queue.segments.front(), Some((_, Segment::Syn)));
+        let is_lost = !self.machines[link.1].is_on
+            || self.network.loses(link, opens_connection, &mut self.random);
         let queue = &mut self.network.sockets[id].queue;
         let is_syn = matches!(queue.segments.front(), Some((_, Segment::Syn | Segment::SynAck)));
         let is_abandoned = state == State::Lost || (state == State::Closed && is_syn);

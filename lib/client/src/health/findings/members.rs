@@ -328,7 +328,8 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
         let why = "writes through this member fail, and it does not count towards the quorum";
         let fix = format!(
             "check that it reaches {} and the other members at their peer URLs, which '\0kvctl \
-             member list\0' shows; the log of {title} has the errors",
+             member list\0' shows, and that no firewall keeps them from reaching it; the logs of the \
+             members have the errors",
             leader.title()
         );
         let finding = Finding::new(Severity::Urgent, what, why, fix);
