@@ -24,6 +24,7 @@ mod own_config;
 mod own_confirmation;
 mod own_input;
 mod own_key_commands;
+mod reads;
 mod shells;
 pub(crate) mod terminal;
 mod watch_process;

@@ -125,18 +125,19 @@ grep -q 'the new address 10.0.1.1' member.log
     run_on_own_machine(&format!("{ETHERNET}{script}"));
 }
 
-/// m1 is the preferred leader, and leads.
-const FIRST_MEMBER_LEADS: &str = r#"
-leads() { at $1 endpoint status -w fields &>output && [ "$(grep -E '"(MemberID|Leader)"' output | cut -d: -f2 | uniq | wc -l)" = 1 ]; }
+const FIREWALL: &str = r#"
 block() { nft "table inet wall { chain in { type filter hook input priority 0; $1 drop; }; }"; }
-run 1 --leader-priority 1; run 2; run 3
-eventually leads 1
-for n in 1 2 3; do eventually serves $n; done
+leads() { curl -s http://127.0.0.1:2${1}79/metrics | grep -q '^etcd_server_is_leader 1'; }
+start_with_m1_preferred() {
+  run 1 --leader-priority 1; run 2; run 3
+  eventually leads 1
+  for n in 1 2 3; do eventually serves $n; done
+}
 "#;
 
 fn run_with_firewall(script: &str) {
-    if has_programs(&["nft"]) {
-        run_on_own_machine(&format!("{THREE_MEMBERS}{FIRST_MEMBER_LEADS}{script}"));
+    if has_programs(&["nft", "setpriv", "curl"]) {
+        run_on_own_machine(&format!("{THREE_MEMBERS}{FIREWALL}{script}"));
     }
 }
 
@@ -144,6 +145,7 @@ fn run_with_firewall(script: &str) {
 fn a_leader_behind_a_firewall_hands_over_until_its_port_is_open() {
     run_with_firewall(
         r#"
+start_with_m1_preferred
 block 'tcp dport 2180'
 for n in 2 3; do eventually serves $n; done
 eventually prints 'm1 has no leader' at 2 doctor
@@ -151,6 +153,51 @@ grep -q firewall output
 
 nft delete table inet wall
 eventually leads 1
+"#,
+    );
+}
+
+/// Probes and heartbeats still get through, over their established connections. m3 has no clients.
+#[test]
+fn a_leader_hands_over_if_only_new_connections_are_blocked() {
+    run_with_firewall(
+        r#"
+run 2; run 3; eventually serves 2
+run 1; eventually serves 1
+peers_of() { curl -s http://127.0.0.1:2${1}79/metrics | grep -c '^etcd_network_active_peers.* 1$'; }
+for n in 2 3; do eventually prints 2 peers_of $n; done
+
+block 'tcp dport 2180 tcp flags & (syn | ack) == syn'
+id=$(at 1 member list | grep ', m1,' | cut -d, -f1)
+eventually kvctl --endpoints 127.0.0.1:2279,127.0.0.1:2379 move-leader $id
+eventually grep -q 'cannot connect to this member' m1.log
+eventually serves 2
+"#,
+    );
+}
+
+/// Only m3 cannot connect, which is no reason for the leader to hand over. All three report a leader.
+#[test]
+fn a_follower_that_cannot_connect_to_the_leader_is_reported() {
+    run_with_firewall(
+        r#"
+start_with_m1_preferred
+at 1 user add root:pw; at 1 user add nobody:pw
+kill ${pids[3]}; wait ${pids[3]}
+# The group tells the packets of m3 from those of m2.
+kvd() { exec setpriv --regid 3 --clear-groups kvd "$@"; }
+run 3
+eventually serves 3
+nft 'table inet wall { chain out { type filter hook output priority 0; meta skgid 3 tcp dport 2180 drop; }; }'
+
+finding='m3 fails linearizable reads'
+status_page() { curl -s http://127.0.0.1:2279/status; }
+eventually prints "$finding" status_page
+eventually prints 'm3 cannot reach m1' at 2 doctor
+eventually prints "$finding" at 2 doctor
+at 1 auth enable
+eventually prints "$finding" at 2 doctor --user nobody:pw
+grep -L 'cannot connect to this member' m1.log | grep -q m1.log
 "#,
     );
 }

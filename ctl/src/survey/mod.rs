@@ -5,13 +5,15 @@
 //! ```
 //! A member is asked at the given endpoint that leads to it, or else at the client URLs that it
 //! publishes. The requests are calls that etcd has, too, and the metrics page. None of them writes
-//! anything, and only one read, which is made if members are missing, waits for a quorum. A machine that is switched off takes less than two seconds:
+//! anything, and only the [`reads`] wait for a quorum. A machine that is switched off takes less than two seconds:
 //! once one member has answered, the others are asked while the remaining endpoints are still
 //! tried, and only a member that is found to be alive gets more time.
 
 mod probe;
+mod reads;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -50,30 +52,35 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
 
 /// Finds out whether the members that do not answer are down, or only out of this machine's reach.
 async fn check_silent_members(options: &Options, survey: &mut Survey) {
-    if survey.members.iter().all(|member| member.answer.is_ok()) {
+    if survey.seen_only_by_peers().is_empty() {
         return;
     }
-    if !survey.seen_only_by_peers().is_empty() {
-        tokio::time::sleep(PEER_VIEW_DELAY).await;
-        let answers = survey.members.iter_mut().filter_map(|member| member.answer.as_mut().ok());
-        let refresh = async |answer: &mut MemberAnswer| {
-            if let Ok(Ok(fresh)) = probe_endpoint(options.clone(), answer.endpoint.clone()).await {
-                *answer = fresh;
-            }
-        };
-        join_all(answers.map(refresh)).await;
-        survey.out_of_reach = survey.seen_only_by_peers();
-    }
-    let with_leader = survey.answers().filter(|it| it.status.leader != 0 && !it.status.is_learner);
-    let reads = with_leader.map(async |answer| {
-        let Ok(session) = Session::reach(options.for_endpoint(&answer.endpoint)).await else {
-            return false;
-        };
-        let mut cluster = session.connection().cluster();
-        let read = cluster.member_list(pb::MemberListRequest { linearizable: true });
-        matches!(tokio::time::timeout(probe::response_timeout(options), read).await, Ok(Ok(_)))
-    });
-    survey.is_serving = join_all(reads).await.contains(&true);
+    tokio::time::sleep(PEER_VIEW_DELAY).await;
+    let answers = survey.members.iter_mut().filter_map(|member| member.answer.as_mut().ok());
+    let refresh = async |answer: &mut MemberAnswer| {
+        // A load balancer may lead to another member this time.
+        if let Ok(Ok(fresh)) = probe_endpoint(options.clone(), answer.endpoint.clone()).await
+            && fresh.header.member_id == answer.header.member_id
+        {
+            *answer = fresh;
+        }
+    };
+    join_all(answers.map(refresh)).await;
+    survey.out_of_reach = survey.seen_only_by_peers();
+}
+
+/// Returns the members that have answered, for a proxy that does not list them. Their IDs serve as names.
+fn members_behind_proxy(answers: &[MemberAnswer], cluster: u64) -> Vec<pb::Member> {
+    let of_cluster = answers.iter().filter(|answer| answer.header.cluster_id == cluster);
+    let roles: BTreeMap<u64, bool> =
+        of_cluster.map(|answer| (answer.header.member_id, answer.status.is_learner)).collect();
+    let member = |(id, is_learner)| pb::Member {
+        id,
+        name: format!("{id:x}"),
+        is_learner,
+        ..pb::Member::default()
+    };
+    roles.into_iter().map(member).collect()
 }
 
 async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
@@ -109,7 +116,12 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
             return Ok(Survey { unmatched_endpoints: seen.unreachable, ..survey });
         };
         let mut searches = Vec::new();
-        let list = members(options, &seen.answers, cluster).await?;
+        let mut list = members(options, &seen.answers, cluster).await?;
+        // etcd's gRPC proxy lists itself, without an ID.
+        survey.is_behind_proxy = list.members.iter().any(|member| member.id == 0);
+        if survey.is_behind_proxy {
+            list.members = members_behind_proxy(&seen.answers, cluster);
+        }
         for member in list.members {
             let is_from_member = |answer: &&MemberAnswer| answer.header.member_id == member.id;
             let known = seen.answers.iter().find(is_from_member).cloned();
@@ -130,8 +142,10 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
         }
     };
     let mut urls = Vec::new();
+    let mut client_urls = BTreeMap::new();
     for found in found {
         let (mut member, member_urls) = found?;
+        client_urls.insert(member.id, member_urls.clone());
         urls.push((member.name.clone(), member_urls));
         let late = seen.answers.iter().position(|answer| answer.header.member_id == member.id);
         if let Some(late) = late.map(|at| seen.answers.swap_remove(at))
@@ -153,14 +167,14 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
     survey.members.sort_by(|one, other| one.name.cmp(&other.name));
     survey.discard_other_clusters(listed_by);
     check_silent_members(options, &mut survey).await;
+    reads::read_at_voters(options, &mut survey, &client_urls).await;
     survey.mark_lagging(|_, endpoint| applied_index(options.for_endpoint(&endpoint))).await;
     Ok(survey)
 }
 
 /// Requests whether authentication is enabled, which an etcd answers through its log.
 pub(crate) async fn check_auth_enabled(options: &Options, survey: &mut Survey) {
-    let Some(leader) = survey.answers().find(|it| it.status.leader != 0 && !it.status.is_learner)
-    else {
+    let Some(leader) = survey.answers().find(|it| it.read == Some(Ok(()))) else {
         return;
     };
     let Ok(mut session) = Session::reach(options.for_endpoint(&leader.endpoint)).await else {

@@ -180,6 +180,7 @@ pub(super) async fn probe_endpoint(options: Options, endpoint: String) -> ProbeR
         header,
         status,
         is_lagging: false,
+        read: None,
         certificate,
         peer_certificate: None,
         clock,

@@ -30,6 +30,7 @@ impl Survey {
         let answering = self.answers().count() + self.without_report.len();
         let leader = match self.leader() {
             Some(leader) => format!("{} leads", leader.title()),
+            None if self.is_serving => "the leader is not known".to_owned(),
             None => "there is no leader".to_owned(),
         };
         let (cluster, revision, all) = (header.cluster_id, header.revision, self.members.len());

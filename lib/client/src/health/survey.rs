@@ -30,8 +30,10 @@ pub struct Survey {
     pub without_report: Vec<u64>,
     /// Members that do not answer this client, and that other members are connected to.
     pub out_of_reach: Vec<u64>,
-    /// True if a linearizable read has succeeded although members do not answer. That proves a quorum.
+    /// True if a linearizable read has succeeded, at whichever member. That proves a quorum.
     pub is_serving: bool,
+    /// True if a proxy lists itself in place of the members. `members` then has only those that answered.
+    pub is_behind_proxy: bool,
     /// The prefix of keys that takes the most room in the newest history, if kvctl has looked for it.
     pub busiest_prefix: Option<String>,
     /// True if a member has made the survey, and not kvctl.
@@ -58,6 +60,8 @@ pub struct MemberAnswer {
     pub status: StatusResponse,
     /// True if the member did not catch up within `LAG_TIME`.
     pub is_lagging: bool,
+    /// Result of a linearizable read at this member. `None` for a learner, and if none could be made.
+    pub read: Option<Result<(), String>>,
     /// Certificate of the server. `None` without TLS.
     pub certificate: Option<Certificate>,
     /// Certificate that its peers get. Only members know it.

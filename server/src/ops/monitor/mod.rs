@@ -23,6 +23,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use proto::etcdserverpb::StatusResponse;
 use rustix::fs::{FsWord, statfs};
 
@@ -134,8 +135,12 @@ impl Monitor {
 }
 
 impl Reporter for Monitor {
-    fn report_json(&self) -> String {
-        serde_json::to_string(&self.report()).expect("a report can be encoded")
+    fn read(&self) -> BoxFuture<'_, Option<Result<(), String>>> {
+        Box::pin(self.try_read())
+    }
+
+    fn report_json(&self, read: Option<Result<(), String>>) -> String {
+        serde_json::to_string(&self.report(read)).expect("a report can be encoded")
     }
 
     fn record_sighting(&self, encoded: &[u8]) {

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use base::panics::lock;
 use base64::Engine as _;
@@ -21,6 +22,9 @@ use crate::net::tls::TlsContexts;
 use crate::replica::records::now;
 use crate::storage::lineage::Lineage;
 
+/// Leaves a second of the [`REPORT_TIMEOUT`](super::REPORT_TIMEOUT) for the rest of the report.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Deserialize, Serialize)]
 pub(super) struct MemberReport {
     /// An encoded `StatusResponse`, in Base64.
@@ -36,6 +40,9 @@ pub(super) struct MemberReport {
     pub(super) activity: Vec<Sample>,
     #[serde(default)]
     pub(super) lineage: Lineage,
+    /// See [`MemberAnswer::read`].
+    #[serde(default)]
+    read: Option<Result<(), String>>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -85,8 +92,23 @@ impl CertificateFiles {
 }
 
 impl Monitor {
-    /// Reads files, and so it may block.
-    pub(super) fn report(&self) -> MemberReport {
+    /// Makes a linearizable read, unless this member is a learner.
+    pub(super) async fn try_read(&self) -> Option<Result<(), String>> {
+        let status = self.replica.status();
+        if status.is_learner {
+            return None;
+        }
+        if status.leader == 0 {
+            return Some(Err("no leader".to_owned()));
+        }
+        Some(match tokio::time::timeout(READ_TIMEOUT, self.replica.read_barrier()).await {
+            Ok(Ok(())) => Ok(()),
+            _ => Err(format!("no answer within {READ_TIMEOUT:?}")),
+        })
+    }
+
+    /// Reads files, and so it may block. `read` is the result of [`Self::try_read`].
+    pub(super) fn report(&self, read: Option<Result<(), String>>) -> MemberReport {
         let (state, time) = (&self.state, now());
         MemberReport {
             status: STANDARD.encode((self.status)().encode_to_vec()),
@@ -97,6 +119,7 @@ impl Monitor {
             can_notify: state.sent.as_ref().is_some_and(|sent| sent.can_deliver()),
             activity: lock(&state.activity).samples.clone(),
             lineage: Lineage::read(&self.replica.store()).unwrap_or_default(),
+            read,
         }
     }
 }
@@ -114,6 +137,7 @@ impl MemberReport {
             header: status.header?,
             status,
             is_lagging: false,
+            read: self.read.clone(),
             certificate: self.certificates.for_clients.clone(),
             peer_certificate: self.certificates.for_peers.clone(),
             clock: Some(ClockOffset::new(self.time, requested_at, now())),

@@ -16,7 +16,7 @@ use super::report::MemberReport;
 use super::{Monitor, REPORT_TIMEOUT};
 use crate::config::Url;
 use crate::net::peer_request;
-use crate::raft::peer::pages::{DAMAGED_STATUS, REPORT_PATH};
+use crate::raft::peer::pages::{DAMAGED_STATUS, READ_HEADER, REPORT_PATH};
 use crate::replica::records::now;
 
 pub struct ClusterSurvey {
@@ -90,10 +90,8 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
         let Member { id, name, is_learner, peer_urls, .. } = member.clone();
         survey.members.push(health::Member { id, name, is_learner, peer_urls, answer });
     }
-    if survey.leader().is_some() && survey.members.iter().any(|it| !survey.is_running(it)) {
-        let read = tokio::time::timeout(REPORT_TIMEOUT, monitor.replica.read_barrier()).await;
-        survey.is_serving = matches!(read, Ok(Ok(())));
-    }
+    let is_serving = survey.answers().any(|answer| answer.read == Some(Ok(())));
+    survey.is_serving = is_serving;
     survey.mark_lagging(|id, _| applied_index(monitor, &members, id)).await;
     ClusterSurvey {
         health: survey,
@@ -150,14 +148,16 @@ fn failure(error: &anyhow::Error) -> Response {
 /// Returns None if the member has no such page.
 async fn fetch(monitor: &Monitor, member: &Member) -> anyhow::Result<Option<MemberReport>> {
     if member.id == monitor.identity.member_id {
+        let read = monitor.try_read().await;
         let monitor = monitor.clone();
-        return Ok(Some(tokio::task::spawn_blocking(move || monitor.report()).await?));
+        return Ok(Some(tokio::task::spawn_blocking(move || monitor.report(read)).await?));
     }
     let urls: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
     anyhow::ensure!(!urls.is_empty(), "it has no peer URL");
     // All at once, because a wrong one may fail late, or never.
     let requests = urls.iter().map(|url| {
-        Box::pin(peer_request::fetch(&monitor.state.connector, url, Request::get(REPORT_PATH)))
+        let request = Request::get(REPORT_PATH).header(READ_HEADER, "true");
+        Box::pin(peer_request::fetch(&monitor.state.connector, url, request))
     });
     let (page, _) = select_ok(requests).await?;
     match page.status() {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub const KVD_HEADER: HeaderName = HeaderName::from_static("x-kvd-version");
 
 /// Path of the member's report about its health.
 pub const REPORT_PATH: &str = "/kvd/report";
+/// Asks for a report with the result of a linearizable read, which may take a while. Older members ignore it.
+pub const READ_HEADER: HeaderName = HeaderName::from_static("x-kvd-read");
 
 /// Path at which members exchange the ends of etcd's logs, and later learn which one was converted.
 pub const TAKEOVER_PATH: &str = "/kvd/takeover";
@@ -37,8 +40,10 @@ pub type ReplacementCall = (HeaderValue, oneshot::Sender<String>);
 
 /// What the peer port needs of the member's monitor.
 pub trait Reporter: Send + Sync {
+    /// Makes the linearizable read for a report, unless this member is a learner.
+    fn read(&self) -> BoxFuture<'_, Option<Result<(), String>>>;
     /// Returns the page at [`REPORT_PATH`], and may block.
-    fn report_json(&self) -> String;
+    fn report_json(&self, read: Option<Result<(), String>>) -> String;
     /// Takes the value of a [`SIGHTING_HEADER`].
     fn record_sighting(&self, encoded: &[u8]);
 }
@@ -128,7 +133,7 @@ pub struct PeerPages {
 impl PeerPages {
     pub fn answer<B>(&self, request: &Request<B>) -> Answer {
         if request.uri().path() == REPORT_PATH {
-            return self.report();
+            return self.report(request.headers().contains_key(READ_HEADER));
         }
         if request.uri().path() == REPLACEMENT_PATH
             && let Some(asked) = request.headers().get(REPLACEMENT_HEADER)
@@ -170,10 +175,15 @@ impl PeerPages {
         Box::pin(std::future::ready(Ok(page)))
     }
 
-    fn report(&self) -> Answer {
+    fn report(&self, wants_read: bool) -> Answer {
         let source = self.report.get().cloned();
         Box::pin(async move {
-            let json = tokio::task::spawn_blocking(move || source.map(|it| it.report_json())).await;
+            let read = match &source {
+                Some(reporter) if wants_read => reporter.read().await,
+                _ => None,
+            };
+            let report = move || source.map(|it| it.report_json(read));
+            let json = tokio::task::spawn_blocking(report).await;
             Ok(match json {
                 Ok(Some(json)) => page(StatusCode::OK, "application/json", json),
                 _ => page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", String::new()),

@@ -63,14 +63,10 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
             new_cluster(survey)
         )
     } else {
-        let failures = survey.answering().flat_map(|(member, answer)| {
-            let peers = answer.metrics.iter().flat_map(|metrics| &metrics.unreachable_peers);
-            peers.map(|peer| format!(". {} cannot reach {peer}", member.title()))
-        });
         format!(
             "check the network between the members: each must reach the peer URLs of all others, which \
              '\0kvctl member list\0' shows{}",
-            failures.collect::<String>()
+            network::failed_connections(survey)
         )
     };
     vec![
@@ -503,7 +499,7 @@ pub(super) fn forced_new_clusters(survey: &Survey) -> Vec<Finding> {
 
 pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
     let count = voters(survey).len();
-    if count == 0 || count % 2 == 1 || awaits_second_member(survey) {
+    if count == 0 || count % 2 == 1 || survey.is_behind_proxy || awaits_second_member(survey) {
         return Vec::new();
     }
     let what = format!("an even number of voting members: {count}");

@@ -74,7 +74,7 @@ pub enum Severity {
 pub enum State {
     Good,
     Warnings,
-    /// No member answers, or none reports a leader.
+    /// No member answers, or none reports a leader and no read succeeds.
     Down,
 }
 
@@ -119,6 +119,8 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     members::unresponsive,
     members::out_of_reach,
     members::cut_off,
+    network::failed_reads,
+    network::hidden_members,
     members::unmatched_endpoints,
     data::alarms,
     data::full_disks,
@@ -190,7 +192,7 @@ impl Survey {
 
     /// Returns the state of the cluster. Advice does not affect it.
     pub fn state(&self, findings: &[Finding]) -> State {
-        if self.answers().all(|answer| answer.status.leader == 0) {
+        if !self.is_serving && self.answers().all(|answer| answer.status.leader == 0) {
             State::Down
         } else if findings.iter().any(|finding| finding.severity != Severity::Advice) {
             State::Warnings

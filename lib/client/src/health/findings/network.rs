@@ -28,3 +28,50 @@ pub(super) fn changed_addresses(survey: &Survey) -> Vec<Finding> {
     };
     survey.answering().filter_map(to_finding).collect()
 }
+
+/// Finds voters that fail linearizable reads. Their status may show nothing wrong.
+pub(super) fn failed_reads(survey: &Survey) -> Vec<Finding> {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
+        let reason = answer.read.as_ref()?.as_ref().err()?;
+        // Other rules report a missing leader, unless only a read has shown that the cluster has one.
+        let is_reported_as_leaderless =
+            answer.status.leader == 0 && (survey.leader().is_some() || !survey.is_serving);
+        if is_reported_as_leaderless || lost_address(answer).is_some() {
+            return None;
+        }
+
+        let title = member.title();
+        let what = format!("{title} fails linearizable reads: {reason}");
+        let why = "it responds to status requests, but its clients get errors or wait";
+        let fix = match failed_connections(survey).as_str() {
+            "" => format!(
+                "see the log of {title}, and check its disk and its connection to the leader"
+            ),
+            failures => format!(
+                "check the firewalls: each member must be able to connect to the peer URLs of all \
+                 others, which '\0kvctl member list\0' shows{failures}"
+            ),
+        };
+        Some(Finding::new(Severity::Urgent, what, why, fix).notify(Topic::AWAY, Some(member)))
+    };
+    survey.answering().filter_map(to_finding).collect()
+}
+
+/// Returns a sentence for each member that another cannot reach, to be appended to a remedy.
+pub(super) fn failed_connections(survey: &Survey) -> String {
+    let failures = survey.answering().flat_map(|(member, answer)| {
+        let peers = answer.metrics.iter().flat_map(|metrics| &metrics.unreachable_peers);
+        peers.map(|peer| format!(". {} cannot reach {peer}", member.title()))
+    });
+    failures.collect()
+}
+
+pub(super) fn hidden_members(survey: &Survey) -> Vec<Finding> {
+    if !survey.is_behind_proxy {
+        return Vec::new();
+    }
+    let what = "the endpoint is a proxy that hides the members of the cluster";
+    let why = "only the member that has answered through it was checked";
+    let fix = "pass the address of a member in --endpoints, or run this command on its machine";
+    vec![Finding::new(Severity::Warning, what, why, fix)]
+}

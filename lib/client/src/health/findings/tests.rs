@@ -70,6 +70,7 @@ fn answer(member_id: u64) -> MemberAnswer {
             ..StatusResponse::default()
         },
         is_lagging: false,
+        read: None,
         certificate: None,
         peer_certificate: None,
         clock: Some(ClockOffset { min_offset: -1, max_offset: 1 }),

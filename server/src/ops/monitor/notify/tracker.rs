@@ -101,6 +101,7 @@ mod tests {
                 header: Default::default(),
                 status: StatusResponse { leader: 1, ..Default::default() },
                 is_lagging: false,
+                read: None,
                 certificate: None,
                 peer_certificate: None,
                 clock: None,
