@@ -19,6 +19,8 @@ use crate::telemetry::metrics::METRICS;
 
 /// A fifth of what a slow SD card delivers, so that the syncs of the log hardly wait.
 const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
+/// Not a whole interval, or a machine that restarts every night would never be checked.
+const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(3600);
 const RETIREMENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Scrubber {
@@ -32,12 +34,13 @@ impl Scrubber {
     /// The thread ends with the process: each of its steps can be interrupted.
     pub fn spawn(self, interval: Duration) -> std::io::Result<()> {
         let run = move || {
+            self.wal.wait_for_damage(interval.min(FIRST_SCRUB_DELAY));
             loop {
-                std::thread::sleep(interval);
                 match self.scrub() {
                     Ok(()) => METRICS.disk.scrubs.add(1),
                     Err(error) => tracing::warn!(%error, "cannot finish the scrub of the files"),
                 }
+                self.wal.wait_for_damage(interval);
             }
         };
         std::thread::Builder::new().name("kvd-scrub".into()).spawn(run).map(drop)

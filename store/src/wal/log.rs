@@ -195,7 +195,12 @@ impl Wal {
         end: u64,
         max_bytes: usize,
     ) -> Result<Vec<(LogId, Bytes)>, Fatal> {
-        read::read(&self.inner.shared, first, end, max_bytes)
+        read::read(&self.inner.shared, first, end, max_bytes).inspect_err(|error| {
+            if matches!(error, Fatal::Damaged { .. }) || error.is_media_error() {
+                self.lock().has_read_damage = true;
+                self.inner.shared.damage_read.notify_all();
+            }
+        })
     }
 
     /// Returns the ID of an entry without disk access. The last purged entry has one, earlier ones
@@ -376,6 +381,7 @@ fn assemble(
         is_mark_due: false,
         ended: false,
         failed: None,
+        has_read_damage: false,
         purged: replay.state.purged,
         last: replay.state.last,
         flushed: replay.state.last.index,
@@ -393,6 +399,7 @@ fn assemble(
         state: Mutex::new(state),
         work_available: Condvar::new(),
         flushed: Condvar::new(),
+        damage_read: Condvar::new(),
         rewriting: Mutex::new(()),
         pool,
     };

@@ -5,6 +5,7 @@
 //! [`Wal::damaged_upto`].
 
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use super::record::Record;
 use super::recover::open_segment;
@@ -20,6 +21,14 @@ use crate::error::is_damage;
 const CHUNK: usize = 256 << 10;
 
 impl Wal {
+    /// Blocks until a read meets damage, so that a scrub is due at once, or else for `timeout`.
+    pub fn wait_for_damage(&self, timeout: Duration) {
+        let condvar = &self.inner.shared.damage_read;
+        let waited = condvar.wait_timeout_while(self.lock(), timeout, |it| !it.has_read_damage);
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state.has_read_damage = false;
+    }
+
     /// Reads every segment from the disk, and returns the damage that it finds. Writes nothing. `pace` is
     /// called with the number of bytes read since its last call, and may sleep.
     ///

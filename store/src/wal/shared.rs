@@ -50,6 +50,8 @@ pub(super) struct Shared {
     pub(super) work_available: Condvar,
     /// Notified when `flushed` changes or the log ends.
     pub(super) flushed: Condvar,
+    /// Notified when `has_read_damage` is set.
+    pub(super) damage_read: Condvar,
     /// Held while sectors are written, so that a reader can tell a half-written sector from a
     /// damaged one.
     pub(super) rewriting: Mutex<()>,
@@ -70,6 +72,8 @@ pub(super) struct State {
     /// True once the writer thread has ended.
     pub(super) ended: bool,
     pub(super) failed: Option<LogFailure>,
+    /// True if a read has met damage, and no scrub has begun since.
+    pub(super) has_read_damage: bool,
 
     pub(super) purged: LogId,
     pub(super) last: LogId,

@@ -89,3 +89,28 @@ async fn a_leader_heals_while_a_follower_is_away_and_keeps_its_id() {
     assert_eq!(keys(&cluster, leader).await, ["first", "second"]);
     assert_eq!(cluster.id(leader).await.unwrap(), id);
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn damage_that_the_backups_meet_is_healed_without_waiting_for_the_scrub() {
+    let scratch = tempfile::tempdir().unwrap();
+    let backups = scratch.path().join("backups");
+    fs::create_dir(&backups).unwrap();
+    let backup_option = format!("--backup-to={}", backups.display());
+    let mut cluster = start(1, &[&backup_option, "--backup-log-every=1s"]);
+    kvctl(&cluster, "backups now");
+
+    // The write stays unarchived, and after the restart it is only on the disk.
+    fs::rename(&backups, scratch.path().join("away")).unwrap();
+    put(&cluster, 0, "key", 3000).await;
+    cluster.stop(0).unwrap();
+    cluster.start_again(0).unwrap();
+    damage_wal(&cluster, 0, "key");
+    fs::rename(scratch.path().join("away"), &backups).unwrap();
+    wait_for_repairs(&cluster, 0, 1).await;
+
+    let revision = put(&cluster, 0, "later", 10).await;
+    let restore = format!("restore backups --revision {revision} --output restored.db");
+    let is_archived = async || crate::recover::run_kvd(scratch.path(), &restore).ok();
+    cluster.wait("the backups go on", is_archived).await.unwrap();
+}

@@ -7,6 +7,7 @@ const LAST: u64 = 120;
 /// An open log of several segments.
 fn open_log() -> (SimulatedDisk, Fixture) {
     let disk = SimulatedDisk::new();
+    disk.record_events();
     let fixture = open(&disk).unwrap();
     for index in 1..=LAST {
         assert!(fixture.append(entries(1, index..index + 1)));
@@ -30,7 +31,6 @@ fn flip(disk: &SimulatedDisk, sequence: u32, offset: usize) {
 #[test]
 fn an_intact_log_is_read_completely_and_not_written() {
     let (disk, fixture) = open_log();
-    disk.record_events();
     let before = disk.events().len();
     let mut read = 0;
     assert!(fixture.wal.scrub(&mut |bytes| read += bytes).unwrap().is_empty());
