@@ -47,7 +47,14 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
     let mut of_others = survey_endpoints(&Options { endpoints, ..options.clone() }).await?;
     // The user has not given these endpoints, and they may be outdated.
     of_others.unmatched_endpoints.clear();
-    Ok(if of_others.members.is_empty() { survey } else { of_others })
+    if of_others.members.is_empty() {
+        return Ok(survey);
+    }
+    // The others may have moved on without this machine's member, and then do not miss it.
+    if of_others.members.iter().all(|member| member.answer.is_ok()) {
+        of_others.unmatched_endpoints = survey.unmatched_endpoints;
+    }
+    Ok(of_others)
 }
 
 /// Finds out whether the members that do not answer are down, or only out of this machine's reach.

@@ -31,6 +31,11 @@ pub fn write_urls(data_dir: &Path, urls: &[String]) -> anyhow::Result<()> {
     replace_file(&data_dir.join(URLS_FILE), &(urls.join("\n") + "\n"), 0o644)
 }
 
+/// Returns the URLs from [`write_urls`], unless the member has found the others since.
+pub fn pending_urls(data_dir: &Path) -> Vec<Url> {
+    read_urls(&data_dir.join(URLS_FILE)).unwrap_or_default()
+}
+
 pub struct PeerSearch {
     pub identity: Identity,
     pub shared: Arc<ReplicaContext>,

@@ -26,7 +26,7 @@ use crate::storage::mounts::{self, NotMounted};
 
 pub(super) const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
 /// Name of the config file in the data directory of a member that is not the machine's.
-const CONFIG_FILE: &str = "kvd.yaml";
+pub(super) const CONFIG_FILE: &str = "kvd.yaml";
 /// Extension of the copy of a file that was written by hand.
 const COPY_EXTENSION: &str = "before-init";
 

@@ -34,6 +34,8 @@ pub const REPLACEMENT_PATH: &str = "/kvd/replacement";
 pub const REPLACEMENT_HEADER: HeaderName = HeaderName::from_static("x-kvd-replacement");
 /// Status with which such a member answers at [`REPORT_PATH`]. The page describes the damage.
 pub const DAMAGED_STATUS: StatusCode = StatusCode::GONE;
+/// Header of that page with the revision up to which its data can be read.
+pub const READABLE_REVISION_HEADER: HeaderName = HeaderName::from_static("x-kvd-readable-revision");
 
 /// The value of a [`REPLACEMENT_HEADER`], and the channel for the page that answers it.
 pub type ReplacementCall = (HeaderValue, oneshot::Sender<String>);

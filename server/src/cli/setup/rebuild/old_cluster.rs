@@ -17,7 +17,7 @@ use crate::config::{Config, Url};
 use crate::http::client_runtime::runtime;
 use crate::net::peer_request;
 use crate::net::tls::Connector;
-use crate::raft::peer::pages::{DAMAGED_STATUS, REPORT_PATH};
+use crate::raft::peer::pages::{DAMAGED_STATUS, READABLE_REVISION_HEADER, REPORT_PATH};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member goes on naming a leader that has just failed for less than this many election timeouts.
@@ -40,7 +40,9 @@ pub(in crate::cli::setup) enum Answer {
     /// Something runs there, but refuses our certificate or is too old to send a report.
     Unknown,
     /// The member waits for its replacement, and has no vote meanwhile.
-    Damaged,
+    Damaged {
+        revision: i64,
+    },
     Member {
         revision: i64,
         last_index: u64,
@@ -102,7 +104,8 @@ impl OldCluster {
     pub(in crate::cli::setup) fn highest_revision(&self) -> i64 {
         let revisions = self.peers.iter().map(|peer| match peer.answer {
             Answer::Member { revision, .. } | Answer::OtherCluster { revision, .. } => revision,
-            Answer::None | Answer::Unknown | Answer::Damaged => 0,
+            Answer::Damaged { revision } => revision,
+            Answer::None | Answer::Unknown => 0,
         });
         revisions.max().unwrap_or(0)
     }
@@ -161,7 +164,11 @@ impl Answer {
     async fn fetch(connector: &Connector, url: Url, cluster_id: u64) -> Self {
         let request = peer_request::fetch(connector, &url, Request::get(REPORT_PATH));
         match tokio::time::timeout(ANSWER_TIMEOUT, request).await {
-            Ok(Ok(page)) if page.status() == DAMAGED_STATUS => Self::Damaged,
+            Ok(Ok(page)) if page.status() == DAMAGED_STATUS => {
+                let header = page.headers().get(READABLE_REVISION_HEADER);
+                let revision = header.and_then(|text| text.to_str().ok()?.parse().ok());
+                Self::Damaged { revision: revision.unwrap_or(0) }
+            }
             Ok(Ok(page)) => Self::parse(&page, cluster_id).unwrap_or(Self::Unknown),
             // The TLS library gives its errors this kind.
             Ok(Err(error)) if io_error_kind(&error) == Some(io::ErrorKind::InvalidData) => {

@@ -6,12 +6,14 @@ mod report;
 use anyhow::{Context as _, bail, ensure};
 use etcd_data::{check_free_space, needed_bytes};
 use store::datadir::DataDir;
+use store::mvcc::Member;
 use store::offline::NewestState;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::rebuild::{self, Backups, Installation, OldCluster, Plan, Trace, backup_places};
 use super::{confirm, print_line, quoted};
+use crate::process::peer_search;
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     let mut installation = Installation::find(arguments, machine)?;
@@ -27,7 +29,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let dir = DataDir::open_unlocked(installation.data_dir())?;
     check_log_disk(arguments, &dir)?;
     let preview = read_state(&dir)?;
-    let members = preview.store.members();
+    let members = members_to_ask(&dir, &preview);
     let revision = preview.store.revision();
     let cluster = OldCluster::ask_until_settled(&installation.config, identity, &members)?;
     report::print_data(identity, &preview, &cluster);
@@ -39,7 +41,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let backups = Backups::open_all(&backup_places(&installation, Some(&trace)));
     let mut plan = Plan::new(arguments, &installation, trace, None, &backups)?;
     plan.stay_above(cluster.highest_revision());
-    report::print_losses(&dir, &preview, &cluster);
+    report::print_losses(&preview, &cluster);
     plan.print_certificates();
     report::print_newer_data(arguments, identity, &preview, &cluster, &backups);
 
@@ -82,6 +84,18 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         plan.new_revision()
     ));
     installation.start(arguments)
+}
+
+/// Returns the listed members, and a stand-in without a vote for each address from `kvd init --peers`: the
+/// cluster may be running there.
+fn members_to_ask(dir: &DataDir, state: &NewestState) -> Vec<Member> {
+    let moved = peer_search::pending_urls(dir.path()).into_iter().map(|url| Member {
+        name: url.to_string(),
+        peer_urls: vec![url.to_string()],
+        is_learner: true,
+        ..Member::default()
+    });
+    state.store.members().into_iter().chain(moved).collect()
 }
 
 /// A WAL on a disk that is not mounted is not lost, and has the newest writes.

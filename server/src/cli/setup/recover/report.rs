@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use base::text;
-use store::datadir::{DataDir, Identity};
+use store::datadir::Identity;
 use store::offline::NewestState;
 
 use crate::cli::setup::arguments::Arguments;
 use crate::cli::setup::outcome::in_both_zones;
+use crate::cli::setup::print_line;
 use crate::cli::setup::rebuild::{Answer, Backups, OldCluster, Peer};
-use crate::cli::setup::{print_line, quoted};
 use crate::config::S3Options;
 use crate::ops::backup::catalog::Range;
 
@@ -30,7 +30,9 @@ pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldC
         let answer = match peer.answer {
             Answer::None => "does not respond".to_owned(),
             Answer::Unknown => "is running, but does not tell this command what it has".to_owned(),
-            Answer::Damaged => "has damaged files, and waits for a quorum".to_owned(),
+            Answer::Damaged { revision } => {
+                format!("has damaged files, readable up to revision {revision}")
+            }
             Answer::Member { revision, .. } => format!("is running, at revision {revision}"),
             Answer::OtherCluster { id, .. } => format!("belongs to another cluster, {id:x}"),
         };
@@ -38,15 +40,9 @@ pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldC
     }
 }
 
-pub(super) fn print_losses(dir: &DataDir, state: &NewestState, cluster: &OldCluster) {
+pub(super) fn print_losses(state: &NewestState, cluster: &OldCluster) {
     if let Some(loss) = &state.loss {
         print_line(&format!("Warning: {loss}."));
-        if let Ok(log) = dir.wal().read_link() {
-            print_line(&format!(
-                "The WAL belongs in {}; check that its disk is mounted.",
-                quoted(&log)
-            ));
-        }
     } else if cluster.is_majority(|peer| peer.is_own || peer.is_running()) {
         print_line(
             "Warning: this data is intact, and the cluster would have a quorum if this member were running. \
@@ -73,9 +69,11 @@ pub(super) fn print_newer_data(
     let own_revision = state.store.revision();
     let own_index = state.store.applied().index;
     for Peer { name, answer, .. } in cluster.peers.iter().filter(|peer| !peer.is_own) {
+        let has_longer_log =
+            matches!(*answer, Answer::Member { last_index, .. } if last_index > own_index);
         match *answer {
-            Answer::Member { revision, last_index, .. }
-                if last_index > own_index || revision > own_revision =>
+            Answer::Member { revision, .. } | Answer::Damaged { revision }
+                if has_longer_log || revision > own_revision =>
             {
                 print_line(&format!(
                     "Warning: {name} has newer data (revision {revision}). Run kvd recover --check there \
