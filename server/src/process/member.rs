@@ -27,6 +27,10 @@ use crate::storage::space::Space;
 use crate::storage::store_handle::StoreHandle;
 use crate::versions::Versions;
 
+/// File in the folder `member` of a member that has replaced a damaged one. Its log is empty at first, but
+/// it neither founds a cluster nor has to look for one.
+pub const SUCCESSOR_MARK: &str = "SUCCESSOR";
+
 /// Error of a member without its log, which may have lost votes and entries that it acknowledged.
 fn lost_log_error(config: &Config, stored_identity: Option<Identity>, what: &str) -> anyhow::Error {
     let wal = config.data_dir.join("member/wal");
@@ -162,7 +166,8 @@ impl Member {
         boot::adopt_snapshot(&paths, &wal, &recovered)?;
         let has_entries = wal.last().is_some();
         let takeover = takeover::read_record(&data_dir)?;
-        let has_begun = has_entries || takeover.is_some();
+        let is_successor = data_dir.member().join(SUCCESSOR_MARK).exists();
+        let has_begun = has_entries || takeover.is_some() || is_successor;
         let Origin { identity, founders } =
             bootstrap::origin(config, stored_identity, has_begun, transport)?;
         data_dir.check_identity(identity.cluster_id, identity.member_id)?;

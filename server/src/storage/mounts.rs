@@ -47,6 +47,15 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), NotMounted> 
     Ok(())
 }
 
+/// True if something is mounted at this very folder. False for a link to a mount point.
+pub fn is_mount_point(folder: &Path) -> bool {
+    let Some(real) = folder.canonicalize().ok().filter(|_| !folder.is_symlink()) else {
+        return false;
+    };
+    let mountinfo = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    String::from_utf8_lossy(&mountinfo).lines().filter_map(Mount::parse).any(|it| it.point == real)
+}
+
 /// Like `canonicalize`, but also for a path that does not exist, such as a link to a missing disk.
 fn follow_links(path: &Path, links_left: u32) -> PathBuf {
     if let Ok(real) = path.canonicalize() {

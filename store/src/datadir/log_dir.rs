@@ -125,7 +125,7 @@ pub(super) fn remove_linked(old: &Path, current: &Path) -> Result<(), DataDirErr
         return Ok(());
     }
     clear(old)?;
-    for name in layout::names(old)?.iter().filter(|name| name.starts_with("recycled-")) {
+    for name in layout::names(old)?.iter().filter(|name| name.ends_with(".tmp")) {
         super::builder::remove(&old.join(name))?;
     }
     Ok(())

@@ -87,6 +87,29 @@ async fn a_larger_loss_stops_the_member_and_names_the_backup() {
     assert_eq!(keys(&cluster, 0).await, ["early", "large"]);
 }
 
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_report_of_a_dropped_end_has_the_command_that_restores_it() {
+    let backups = tempfile::tempdir().unwrap();
+    let backup_option = format!("--backup-to={}", backups.path().display());
+    let mut cluster = start(1, &[SELF_REPAIR, &backup_option, "--backup-log-every=1s"]);
+    kvctl(&cluster, "backups now");
+    let revision = put(&cluster, 0, "torn", 3000).await;
+    let probe = format!("restore . --revision {revision} --output probe.db");
+    cluster.wait("it is archived", async || run_kvd(backups.path(), &probe).ok()).await.unwrap();
+    cluster.kill(0).unwrap();
+    damage_wal(&cluster, 0, "torn");
+    cluster.start_again(0).unwrap();
+    assert!(keys(&cluster, 0).await.is_empty());
+
+    cluster.kill(0).unwrap();
+    let log = cluster.node(0).log();
+    let (_, advice) = log.lines().find_map(|line| line.split_once("run kvd ")).expect(&log);
+    run_kvd(backups.path(), &format!("{advice} --foreground")).unwrap();
+    cluster.start_again(0).unwrap();
+    assert_eq!(keys(&cluster, 0).await, ["torn"]);
+}
+
 /// Its log ends before the others were added, and it must not carry on as a second cluster.
 #[tokio::test]
 #[ignore = "slow"]
@@ -130,7 +153,16 @@ async fn a_repair_that_is_killed_at_any_rename_is_completed_by_the_next_start() 
     if !has_programs(&["strace"]) {
         return;
     }
-    let mut cluster = start(1, &[SELF_REPAIR]);
+    kill_at_each_rename(start(1, &[SELF_REPAIR])).await;
+
+    let wal_dir = tempfile::tempdir().unwrap();
+    let wal_option = format!("--wal-dir={}", wal_dir.path().display());
+    kill_at_each_rename(start(1, &[SELF_REPAIR, &wal_option])).await;
+    let logs = files_in(wal_dir.path());
+    assert_eq!(logs.iter().filter(|it| it.join("00000001.wal").exists()).count(), 2, "{logs:?}");
+}
+
+async fn kill_at_each_rename(mut cluster: Cluster) {
     let mut expected = Vec::new();
     let mut kills = 0;
     for calls in ["?rename,?renameat", "renameat2"] {

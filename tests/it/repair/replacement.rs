@@ -62,6 +62,26 @@ async fn a_damaged_member_returns_under_a_new_id_and_keeps_one_old_copy() {
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn a_damaged_snapshot_is_repaired_although_the_cluster_has_a_learner() {
+    let mut cluster = start(3, &[SELF_REPAIR, "--scrub-interval=200ms"]);
+    cluster.add_stopped(0, true).await.unwrap();
+    let follower = (cluster.leader().await.unwrap() + 1) % 3;
+    let old_id = cluster.id(follower).await.unwrap();
+    put(&cluster, follower, "key", 3000).await;
+    // After the scrub, only its snapshot has the key.
+    damage_wal(&cluster, follower, "key");
+    wait_for_log(&cluster, follower, "nothing was lost").await;
+    cluster.kill(follower).unwrap();
+    damage(&cluster.node(follower).member_dir().join("snap"), "key");
+    fs::remove_dir_all(cluster.node(follower).member_dir().join("db")).unwrap();
+
+    cluster.spawn(follower).unwrap();
+    assert_eq!(keys(&cluster, follower).await, ["key"]);
+    assert_ne!(cluster.id(follower).await.unwrap(), old_id);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn without_a_quorum_nothing_changes_and_a_recovery_is_possible() {
     let mut cluster = start(3, &[SELF_REPAIR]);
     break_members(&mut cluster, &[0, 1], "key").await;

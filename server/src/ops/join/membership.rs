@@ -86,9 +86,11 @@ pub(super) async fn finish_join(
     connector: Arc<Connector>,
     id: u64,
 ) {
-    let inherited_role = replacement::inherited_role(&replica.store(), id);
-    let is_configured_voter = config.auto_promote && !config.is_standby;
-    let wants_vote = inherited_role.map_or(is_configured_voter, |role| role == Role::Voter);
+    let wants_vote = match replacement::inherited_role(&replica.store(), id) {
+        Some(Role::Voter) => true,
+        Some(Role::Standby) => false,
+        Some(Role::Learner) | None => config.auto_promote && !config.is_standby,
+    };
     let mut reported = None;
     loop {
         let old = config.replaces.filter(|old| *old != id).and_then(|old| find(&replica, old));

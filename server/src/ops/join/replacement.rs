@@ -80,6 +80,7 @@ fn wait(why: impl Into<String>) -> ReplacementResponse {
 pub(super) enum Role {
     Voter,
     Standby,
+    /// Its own settings say whether it is to get a vote.
     Learner,
 }
 
@@ -212,9 +213,11 @@ impl Replacer {
             Some(found) if own_ids.contains(&found.member_id) => {
                 Err(ReplacementResponse::Refused(remedy::copied()))
             }
-            _ => {
-                Err(wait(format!("it does not reach this machine at the member's address, {urls}")))
-            }
+            _ => Err(wait(format!(
+                "it does not reach this machine at the member's address, {urls}; if that has changed, run \
+                 kvctl member update {:x} --peer-urls URL on another member",
+                replacement.old_id
+            ))),
         }
     }
 
@@ -290,9 +293,6 @@ impl Replacer {
 
     async fn change(&self, change: Change) -> Result<(), ReplacementResponse> {
         self.replica.administer(Admin::Change(change)).await.map_err(|error| match error {
-            AdminError::Refused(ChangeError::TooManyLearners) => {
-                wait("the cluster has another learner; promote or remove it")
-            }
             AdminError::Refused(ChangeError::Unhealthy | ChangeError::NotEnoughStarted) => {
                 wait("too few members answer")
             }

@@ -30,7 +30,8 @@ use crate::config::{Config, Url};
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::TlsContexts;
 use crate::remedy;
-use crate::stop::{EXIT_PERMANENT, LostEntries, PermanentFailure, exit_code};
+use crate::stop::{EXIT_PERMANENT, LOST_MARK, LostEntries, PermanentFailure, exit_code};
+use crate::storage::mounts;
 use crate::storage::repairs::Repairs;
 
 /// A member that cannot start, with its data directory locked.
@@ -66,6 +67,13 @@ pub fn open_member(
     let log = DamagedLog::read(&dir, identity, false)?;
 
     let patient = Patient { config, dir, damage, repairs };
+    if mounts::is_mount_point(&patient.dir.wal()) {
+        return Err(patient.give_up(&format!(
+            "--self-repair cannot replace a WAL whose folder is a mount point; mount its disk elsewhere, \
+             and give that directory with --wal-dir. Or {}",
+            remedy::replace(&format!("{:x}", identity.member), &config.name, "URL")
+        )));
+    }
     let later_peers = patient.peers_beyond_damage(&log);
     if later_peers.is_empty() && patient.is_alone(&log) {
         patient.drop_end_of_log(log)?;
@@ -94,13 +102,15 @@ fn name_the_option(error: anyhow::Error) -> anyhow::Error {
 
 impl Patient<'_> {
     /// A member that wrongly believes this would continue as a second cluster. The entries that added the
-    /// others may be among the lost ones, so the list of endpoints has to agree.
+    /// others may be among the lost ones, so the list of endpoints has to agree, and no leader may
+    /// have reported the loss.
     fn is_alone(&self, log: &DamagedLog) -> bool {
         let Some(members) = &log.members else { return false };
         let endpoints =
             text::read(&self.dir.path().join(MEMBER_ENDPOINTS_FILE)).unwrap_or_default();
         members.nodes.iter().all(|node| node.id == log.identity.member)
             && endpoints.lines().count() <= self.config.advertise_client_urls.len()
+            && !self.dir.member().join(LOST_MARK).exists()
     }
 
     /// Returns the peer URLs of the other members that intact entries behind the damage name.
@@ -123,15 +133,19 @@ impl Patient<'_> {
 
     /// Returns the command that makes a new cluster of what can be read here.
     fn recover_command(&self) -> String {
-        match self.config.join.pki_dir {
-            Some(_) if std::env::var_os("NOTIFY_SOCKET").is_some() => "kvd recover".to_owned(),
-            _ => format!("kvd recover --data-dir {}", self.shown_dir()),
-        }
+        format!("kvd recover{}", self.dir_option())
     }
 
-    fn shown_dir(&self) -> String {
+    /// Returns the option that selects this member, after a space. The service of `kvd init` needs none.
+    fn dir_option(&self) -> String {
+        if self.config.join.pki_dir.is_some() && std::env::var_os("NOTIFY_SOCKET").is_some() {
+            return String::new();
+        }
         let dir = self.dir.path();
-        text::shell_word(std::path::absolute(dir).as_deref().unwrap_or(dir))
+        format!(
+            " --data-dir {}",
+            text::shell_word(std::path::absolute(dir).as_deref().unwrap_or(dir))
+        )
     }
 
     /// Returns the error for damage that a person has to deal with.

@@ -25,8 +25,11 @@ use crate::net::peer_request;
 use crate::net::tls::{Connector, TlsContexts};
 use crate::ops::join::replacement::{ReplacementRequest, ReplacementResponse};
 use crate::process::lobby::Lobby;
+use crate::process::member::SUCCESSOR_MARK;
+use crate::process::peer_search;
 use crate::raft::peer::pages::{
-    DAMAGED_STATUS, PROCESS_HEADER, REPLACEMENT_HEADER, REPLACEMENT_PATH, REPORT_PATH,
+    DAMAGED_STATUS, PROCESS_HEADER, READABLE_REVISION_HEADER, REPLACEMENT_HEADER, REPLACEMENT_PATH,
+    REPORT_PATH,
 };
 
 const WAITING: &str = "its files are damaged; waiting for the other members to replace it";
@@ -58,6 +61,9 @@ impl Patient<'_> {
             incarnation: rand::random(),
             committed: (log.report.committed.term, log.report.committed.index),
         };
+        // What cannot be applied only makes the member table and the revision older.
+        let _ = salvage::replay_readable(&self.dir, &log.base.store);
+        let revision = log.base.store.revision();
         let others = self.other_members(log, later_peers);
         if others.is_empty() {
             return Err(self.give_up(&format!(
@@ -67,7 +73,7 @@ impl Patient<'_> {
             )));
         }
 
-        let lobby = self.open_lobby(&request, listeners, tls)?;
+        let lobby = self.open_lobby(&request, revision, listeners, tls)?;
         let runtime = runtime()?;
         let asked = runtime.block_on(self.keep_asking(&request, &others, &tls.to_members, &lobby));
         // Dropping it would wait for lookups at a name server that may be down.
@@ -87,14 +93,13 @@ impl Patient<'_> {
 
     /// Returns every peer URL at which the files or the settings suggest another member.
     fn other_members(&self, log: DamagedLog, mut urls: BTreeSet<String>) -> Vec<Url> {
-        // The member table has the current URLs. What cannot be applied only makes it older.
-        let _ = salvage::replay_readable(&self.dir, &log.base.store);
         let own_id = log.identity.member;
         let listed = log.base.store.members().into_iter().filter(|member| member.id != own_id);
         urls.extend(listed.flat_map(|member| member.peer_urls));
         let configured =
             self.config.initial_cluster.iter().filter(|it| it.name != self.config.name);
         urls.extend(configured.flat_map(|member| &member.peer_urls).map(Url::to_string));
+        urls.extend(peer_search::pending_urls(self.dir.path()).iter().map(Url::to_string));
 
         let parsed = urls.iter().filter_map(|url| Url::parse(url).ok());
         parsed.filter(|url| !self.is_own_url(url)).collect()
@@ -104,6 +109,7 @@ impl Patient<'_> {
     fn open_lobby(
         &self,
         request: &ReplacementRequest,
+        revision: i64,
         listeners: &BoundListeners,
         tls: &TlsContexts,
     ) -> std::io::Result<Lobby> {
@@ -116,6 +122,7 @@ impl Patient<'_> {
                 _ => return None,
             };
             response.headers_mut().insert(PROCESS_HEADER, process.to_header());
+            response.headers_mut().insert(READABLE_REVISION_HEADER, revision.into());
             Some(response)
         };
         let wait = self.describe_wait("asking the other members");
@@ -127,8 +134,9 @@ impl Patient<'_> {
             is_damaged: true,
             reason: format!("it waits for its replacement ({why}), because {}", self.damage),
             advice: format!(
-                "start the other members, because a replacement needs their quorum. If most members are \
-                 lost or damaged, stop them, compare them with {} --check, and recover the best one",
+                "a replacement needs a quorum of the other voters, so start those that are down. If most \
+                 of them are lost or damaged, or there are none, stop all members, compare them with \
+                 {} --check, and recover the best one",
                 self.recover_command()
             ),
         }
@@ -191,6 +199,7 @@ impl Patient<'_> {
                 let _ = fs::write(builder.member().join(name), content);
             }
         }
+        File::create(builder.member().join(SUCCESSOR_MARK))?;
         builder.complete(new)?;
         let new_member = builder.member();
         builder.finish()?;

@@ -1,6 +1,9 @@
 //! The repair of a single member: it drops the damaged end of its WAL, as `kvutl repair` does, if that is short.
 
 use std::io;
+use std::os::unix::fs::symlink;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use base::text;
 use store::offline::repair::DamagedLog;
@@ -8,12 +11,15 @@ use store::offline::salvage;
 use store::snapshot::RESTORE_REVISION_BUMP;
 
 use super::Patient;
-use crate::config::Location;
+use crate::config::{BackupConfig, Location};
 use crate::limits::DROPPED_LOG_BYTES_MAX;
-use crate::ops::backup::catalog::Catalog;
+use crate::ops::backup::catalog::{Catalog, Range};
 use crate::ops::backup::listing::Listing;
 use crate::ops::backup::targets::{Bucket, Directory, Target};
 use crate::replica::records::now;
+
+/// After a power cut, the NAS may still be down, and the repair must not wait for it.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A number follows this in the names of old logs in the folder `member`.
 const OLD_LOG_PREFIX: &str = "wal.damaged-";
@@ -32,25 +38,34 @@ impl Patient<'_> {
         self.repairs.record_attempt(&self.damage, &outcome);
 
         self.remove_old_logs()?;
-        if let Ok(folder) = self.dir.wal().read_link() {
-            // The old log stays on its own disk, where the next repair must be able to find it.
-            std::os::unix::fs::symlink(
-                folder,
-                self.dir.member().join(format!("{OLD_LOG_PREFIX}1")),
-            )?;
+        let wal_dir = self.config.wal_dir.as_deref();
+        let link = |number| self.dir.member().join(format!("{OLD_LOG_PREFIX}{number}"));
+        if let Some(new_folder) = self.dir.unused_log_folder_in(wal_dir)? {
+            // Both logs are on a disk of their own. The next repair must find the old one, and also the
+            // new one if this attempt fails.
+            symlink(self.dir.wal().read_link()?, link(1))?;
+            symlink(new_folder, link(2))?;
         }
-        log.rewrite(&self.dir, self.config.wal_dir.as_deref(), &|step| tracing::info!("{step}"))?;
-        Ok(())
+        log.rewrite(&self.dir, wal_dir, &|step| tracing::info!("{step}"))?;
+        Ok(self.dir.remove_old_log(&link(2))?)
     }
 
     fn describe_loss(&self, log: &DamagedLog, bytes: u64) -> String {
-        let backups = match &self.config.backup {
-            Some(backup) => format!(", unless the backups in {} have them", backup.location),
+        let newest = self.newest_backup(log.identity.cluster);
+        let has_more =
+            |range: &Range| range.end.is_some_and(|(_, it)| it.index > log.report.last.index);
+        let backups = match newest.filter(|(_, range)| has_more(range)) {
+            Some((location, range)) => format!(
+                ". The backups reach further, to revision {0}; to go back there, which discards all later \
+                 writes, run {1} --revision {0}",
+                range.revision,
+                self.restore_command(location, &range)
+            ),
             None => String::new(),
         };
         format!(
-            "the last {} of the WAL were dropped, so any writes after entry {} are lost{backups}. Revisions \
-             continue {RESTORE_REVISION_BUMP} later, so that clients notice",
+            "the last {} of the WAL were dropped, so any writes after entry {} are lost. Revisions \
+             continue {RESTORE_REVISION_BUMP} later, so that clients notice{backups}",
             text::humanize_bytes(bytes),
             log.report.last.index
         )
@@ -74,17 +89,12 @@ impl Patient<'_> {
         let _ = salvage::replay_readable(&self.dir, &log.base.store);
         let readable = log.base.store.revision();
 
-        let cluster_id = log.identity.cluster;
-        let remedy = match self.newest_backup(cluster_id) {
-            Some((location, revision)) if revision > readable => {
-                let recover = self.recover_command();
-                let options = recover.trim_start_matches("kvd recover");
-                format!(
-                    "The backups reach revision {revision}, so restore them:\n  \
-                     kvd restore {} --cluster {cluster_id:x}{options}",
-                    text::shell_word(location.to_string())
-                )
-            }
+        let remedy = match self.newest_backup(log.identity.cluster) {
+            Some((location, range)) if range.revision > readable => format!(
+                "The backups reach revision {}, so restore them:\n  {}",
+                range.revision,
+                self.restore_command(location, &range)
+            ),
             _ => format!(
                 "Restore a newer backup if you have one (kvd restore --help), or keep what can be \
                  read:\n  {}",
@@ -97,17 +107,29 @@ impl Patient<'_> {
         ))
     }
 
-    /// Returns this member's backup target, and the highest revision of the cluster there.
-    fn newest_backup(&self, cluster_id: u64) -> Option<(&Location, i64)> {
-        let backup = self.config.backup.as_ref()?;
-        let target: Box<dyn Target> = match &backup.location {
-            Location::Directory(path) => Box::new(Directory::new(path.clone())),
-            Location::S3 { bucket, prefix } => {
-                Box::new(Bucket::new(bucket, prefix, &backup.s3).ok()?)
-            }
-        };
-        let catalog = Catalog::new(&Listing::read(&*target, None).ok()?, now());
-        let own = catalog.ranges.iter().filter(|range| range.cluster_id() == cluster_id);
-        Some((&backup.location, own.map(|range| range.revision).max()?))
+    fn restore_command(&self, location: &Location, range: &Range) -> String {
+        let location = text::shell_word(location.to_string());
+        format!("kvd restore {location} --cluster {:x}{}", range.cluster_id(), self.dir_option())
     }
+
+    /// Returns this member's backup target, and the newest range of the cluster there.
+    fn newest_backup(&self, cluster_id: u64) -> Option<(&Location, Range)> {
+        let backup = self.config.backup.as_ref()?;
+        let (sender, result) = mpsc::channel();
+        let settings = backup.clone();
+        // Nobody listens after the timeout.
+        std::thread::spawn(move || drop(sender.send(read_catalog(&settings))));
+        let catalog = result.recv_timeout(BACKUP_TIMEOUT).ok()?.ok()?;
+
+        let own = catalog.ranges.into_iter().filter(|range| range.cluster_id() == cluster_id);
+        Some((&backup.location, own.max_by_key(|range| range.revision)?))
+    }
+}
+
+fn read_catalog(backup: &BackupConfig) -> anyhow::Result<Catalog> {
+    let target: Box<dyn Target> = match &backup.location {
+        Location::Directory(path) => Box::new(Directory::new(path.clone())),
+        Location::S3 { bucket, prefix } => Box::new(Bucket::new(bucket, prefix, &backup.s3)?),
+    };
+    Ok(Catalog::new(&Listing::read(&*target, None)?, now()))
 }

@@ -33,7 +33,9 @@ impl ReconfigContext<'_> {
                 if !(*learner && *replaces) {
                     self.check_quorum_with_one_more(*learner)?;
                 }
-                self.permit_add(*id, &node.peer_urls, *learner)
+                self.permit_add(*id, &node.peer_urls)?;
+                // The member that it replaces may be removed already, so a refusal would cost a voter.
+                if *learner && !*replaces { self.check_learner_limit(*id) } else { Ok(()) }
             }
             Change::Promote { id } => self.permit_promote(*id),
             Change::Remove { id } => self.permit_remove(*id),
@@ -56,7 +58,7 @@ impl ReconfigContext<'_> {
         Ok(())
     }
 
-    fn permit_add(&self, id: u64, urls: &[String], learner: bool) -> Result<(), ChangeError> {
+    fn permit_add(&self, id: u64, urls: &[String]) -> Result<(), ChangeError> {
         if (self.is_removed)(id) {
             return Err(ChangeError::NotFound);
         }
@@ -67,12 +69,15 @@ impl ReconfigContext<'_> {
         if urls.iter().any(taken) {
             return Err(ChangeError::PeerUrlExists);
         }
+        Ok(())
+    }
 
+    fn check_learner_limit(&self, id: u64) -> Result<(), ChangeError> {
         // Standbys and other learners have separate limits.
         let is_standby = self.standbys.contains(&id);
         let limit = if is_standby { STANDBYS_MAX } else { self.max_learners };
         let is_alike = |it: &&Member| it.is_learner && self.standbys.contains(&it.id) == is_standby;
-        if learner && self.members.iter().filter(is_alike).count() >= limit {
+        if self.members.iter().filter(is_alike).count() >= limit {
             return Err(ChangeError::TooManyLearners);
         }
         Ok(())
