@@ -13,7 +13,11 @@ const MEMORY_BYTES: u64 = 1 << 30;
 const OPEN_FILES_MAX: u64 = 65_536;
 const PROCESS_ID: usize = 100;
 
-pub fn call(number: c_long, [mut a, b, mut c, d, ..]: Arguments) -> Option<CallResult> {
+/// The metrics of a process need the page size and the clock ticks, which rustix asks for with this option.
+const PR_GET_AUXV: i32 = 0x4155_5856;
+const AUXILIARY_VECTOR: [u64; 6] = [libc::AT_PAGESZ, 4096, libc::AT_CLKTCK, 100, libc::AT_NULL, 0];
+
+pub fn call(number: c_long, [mut a, mut b, mut c, d, ..]: Arguments) -> Option<CallResult> {
     Some(match number {
         libc::SYS_clock_gettime => Ok(read_clock(a.int(), b)),
         libc::SYS_getrandom => {
@@ -50,6 +54,10 @@ pub fn call(number: c_long, [mut a, b, mut c, d, ..]: Arguments) -> Option<CallR
         }
         libc::SYS_rt_sigaction => Ok(set_handler(a.int(), b, c)),
         libc::SYS_prctl if a.int() == libc::PR_SET_NAME => Ok(0),
+        libc::SYS_prctl if a.int() == PR_GET_AUXV => {
+            b.slice_mut(AUXILIARY_VECTOR.len()).copy_from_slice(&AUXILIARY_VECTOR);
+            Ok(size_of_val(&AUXILIARY_VECTOR))
+        }
         libc::SYS_ioctl if b.size() as u32 == libc::FIONBIO as u32 => Ok(0),
         libc::SYS_ioctl => Err(Errno(libc::ENOTTY)),
         libc::SYS_setsockopt | libc::SYS_fadvise64 | libc::SYS_fchmod | libc::SYS_chmod => Ok(0),
