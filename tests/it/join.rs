@@ -459,6 +459,8 @@ fn the_errors_of_a_member_name_steps_that_give_it_certificates() {
 
     b.kill();
     fs::remove_dir_all(b.data_dir.join("member/wal")).unwrap();
+    // Otherwise it would replace itself.
+    own_ca::shell(&work_dir, "sed -i /^self-repair:/d b/kvd.yaml");
     let mut started = work_dir.spawn("b", "b", &b.address, "--config-file b/kvd.yaml");
     wait("the member stops", || started.process.try_wait().unwrap());
     let output = started.output();

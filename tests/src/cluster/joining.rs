@@ -32,7 +32,8 @@ pub(super) fn configure(member: &mut NodeOptions, first: Option<&NodeOptions>, t
     member.env.push(("KVD_LISTEN_CLIENT_URLS".into(), format!("https://{secure},http://{plain}")));
     member.args.push(LIFETIME.to_owned());
     let mut command = match first {
-        None => vec!["init".to_owned()],
+        // The fault runs replace damaged members themselves, as an operator does.
+        None => vec!["init".to_owned(), "--self-repair=false".to_owned()],
         Some(first) => vec!["join".to_owned(), secure_address(first)],
     };
     command
