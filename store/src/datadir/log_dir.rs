@@ -126,7 +126,8 @@ pub(super) fn remove_linked(old: &Path, current: &Path) -> Result<(), DataDirErr
     }
     clear(old)?;
     for name in layout::names(old)?.iter().filter(|name| name.ends_with(".tmp")) {
-        super::builder::remove(&old.join(name))?;
+        let file = old.join(name);
+        fs::remove_file(&file).map_err(|error| io_error("remove", &file, error))?;
     }
     Ok(())
 }

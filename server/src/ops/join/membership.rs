@@ -22,7 +22,7 @@ use crate::raft::Change;
 use crate::raft::proposals::requests::{Admin, AdminError};
 use crate::replica::Replica;
 
-pub(super) fn find(replica: &Replica, id: u64) -> Option<Member> {
+fn find(replica: &Replica, id: u64) -> Option<Member> {
     replica.store().members().into_iter().find(|member| member.id == id)
 }
 

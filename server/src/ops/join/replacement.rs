@@ -20,7 +20,6 @@ use store::mvcc::{Member, Store};
 use store::wal::Wal;
 use tokio::sync::mpsc;
 
-use super::membership::find;
 use super::standby;
 use crate::config::Url;
 use crate::consensus::Unavailable;
@@ -104,8 +103,12 @@ impl Replacement {
         let has_role =
             |new: &Member| !new.is_learner || self.role != Role::Voter && has_started(new);
         store.is_removed(self.new_id)
-            || store.members().iter().any(|member| member.id == self.new_id && has_role(member))
+            || listed(store, self.new_id).is_some_and(|new| has_role(&new))
     }
+}
+
+fn listed(store: &Store, id: u64) -> Option<Member> {
+    store.members().into_iter().find(|member| member.id == id)
 }
 
 fn has_started(member: &Member) -> bool {
@@ -182,15 +185,15 @@ impl Replacer {
         let old_id = request.member_id;
         let new_id = request.successor_id();
         if store.is_removed(old_id) {
-            let successor = find(&self.replica, new_id);
+            let successor = listed(&self.replica.store(), new_id);
             let is_unused = !store.is_removed(new_id)
                 && successor.is_none_or(|new| new.is_learner && !has_started(&new));
             let begun = latest.filter(|it| it.old_id == old_id && is_unused);
             return begun.cloned().ok_or_else(|| ReplacementResponse::Refused(remedy::removed()));
         }
 
-        let old =
-            find(&self.replica, old_id).ok_or_else(|| wait("it does not list this member"))?;
+        let old = listed(&self.replica.store(), old_id)
+            .ok_or_else(|| wait("it does not list this member"))?;
         let role = match inherited_role(&store, old_id) {
             _ if !old.is_learner => Role::Voter,
             Some(inherited) => inherited,
@@ -283,7 +286,7 @@ impl Replacer {
                 "member {old_id:x} is damaged, and is replaced by {new_id:x} at its request"
             );
         }
-        if find(&self.replica, new_id).is_none() {
+        if listed(&self.replica.store(), new_id).is_none() {
             standby::record(&self.replica, new_id, replacement.role == Role::Standby).await?;
             let node = Node { peer_urls: replacement.peer_urls.clone(), ..Node::default() };
             self.change(Change::Add { id: new_id, node, learner: true, replaces: true }).await?;
