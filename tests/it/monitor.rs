@@ -447,6 +447,59 @@ async fn a_mass_deletion_is_announced_once_with_its_author_and_its_undo() {
 }
 
 #[tokio::test]
+async fn kubernetes_deletions_are_announced_as_they_begin_unless_they_are_routine() {
+    let webhook = Webhook::start();
+    let notify = format!("--notify={}", webhook.url);
+    let cluster = start(1, &[&notify, "--notify-after=5s", "--notify-deletions=3"]);
+    let put = |path: &str, metadata: &str| {
+        crate::history::write(
+            &cluster.endpoint(0),
+            &format!(r#"put /registry/{path} {{"metadata":{{{metadata}}}}}"#),
+        )
+    };
+    let delete = |path: &str, metadata: &str| {
+        put(path, metadata);
+        kvctl(&cluster, &format!("del /registry/{path}"));
+    };
+    let messages = || {
+        let posts = webhook.posts.lock().unwrap().clone();
+        posts
+            .into_iter()
+            .map(|it| it.body)
+            .filter(|it| it.contains(r#""deletion""#))
+            .collect::<Vec<_>>()
+    };
+
+    for _ in 0..3 {
+        delete("pods/shop/web", "");
+        delete("endpointslices/shop/web", r#""ownerReferences":[{}]"#);
+    }
+    put("namespaces/shop", "");
+    let began = put("namespaces/shop", r#""deletionTimestamp":"2027-01-01T00:00:00Z""#);
+    webhook.wait_for(&cluster, "deletion", None, 1).await;
+    kvctl(&cluster, "del /registry/namespaces/shop");
+
+    // A pause on a busy machine ends a burst, so the deletions go on until one is long enough.
+    let delete_until_announced = async || {
+        delete("secrets/other/db", "");
+        (messages().len() > 1).then_some(())
+    };
+    cluster.wait("the burst is announced", delete_until_announced).await.unwrap();
+
+    let messages = messages();
+    assert!(
+        messages[0].contains(&format!(
+            r#""127.0.0.1 has deleted the namespace shop in revision {began}""#
+        )),
+        "{messages:?}"
+    );
+    assert!(
+        messages[1].contains("kvctl kube undelete --since") && !messages[1].contains("shop"),
+        "{messages:?}"
+    );
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn old_members_that_return_after_a_recovery_are_reported_on_both_sides() {
     let webhook = Webhook::start();

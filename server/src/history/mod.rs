@@ -19,6 +19,7 @@
 
 mod folder;
 pub mod mass_deletions;
+mod object_metadata;
 pub mod purge;
 pub mod query;
 mod queue;

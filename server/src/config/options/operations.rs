@@ -236,8 +236,8 @@ pub static MONITORING: &[OptionSpec] = &[
         "notify-deletions",
         Integer(0, 1_000_000_000),
         "100",
-        "Number of keys that one request must delete to cause a notification. Deleting a namespace \
-         or a CRD in Kubernetes also causes one. 0 turns both off.",
+        "Number of keys that one request must delete, or of Kubernetes objects that must be deleted in quick \
+         succession, to cause a notification. Deleting a namespace or a CRD also causes one. 0 turns all of these off.",
     ),
     option(
         "card-tbw",

@@ -12,7 +12,7 @@ use proto::kvdpb::Change;
 use super::delivery::{self, Message};
 use crate::config::NotifyConfig;
 use crate::history::History;
-use crate::history::mass_deletions::MassDeletion;
+use crate::history::mass_deletions::{Burst, Deleted, MassDeletion};
 use crate::ops::monitor::Monitor;
 use crate::replica::records::Record;
 
@@ -26,6 +26,7 @@ pub(super) struct Announcer {
     pub(super) history: Arc<History>,
     /// The history up to this revision has been searched.
     pub(super) searched: i64,
+    pub(super) burst: Burst,
 }
 
 impl Announcer {
@@ -49,11 +50,13 @@ impl Announcer {
             return Ok(());
         }
         history.wait_recorded().await;
-        let search =
-            move || history.mass_deletions(after, text::now_ms() - AGE_MAX_MS, revision, keys_min);
-        let found = tokio::task::spawn_blocking(search).await.unwrap_or_default();
+        let burst = self.burst.clone();
+        let search = move || {
+            history.mass_deletions(after, text::now_ms() - AGE_MAX_MS, revision, keys_min, burst)
+        };
+        let (found, burst) = tokio::task::spawn_blocking(search).await.unwrap_or_default();
         if !found.is_empty() {
-            let (what, fix) = describe(&found, keys_min);
+            let (what, fix) = describe(&found);
             let message =
                 Message::deletion(monitor.identity.cluster_id, &monitor.state.name, &what, &fix);
             delivery::send(config, &message).await?;
@@ -62,23 +65,30 @@ impl Announcer {
             let _ = record.swap(replica, Some(&revision)).await;
         }
         self.searched = revision;
+        self.burst = burst;
         Ok(())
     }
 }
 
 /// Returns what has happened, and the commands that undo it.
-fn describe(found: &[MassDeletion], keys_min: u64) -> (String, String) {
-    let describe_one = |MassDeletion { revision, author, keys, object }: &MassDeletion| {
+fn describe(found: &[MassDeletion]) -> (String, String) {
+    let describe_one = |MassDeletion { revision, author, what }: &MassDeletion| {
         let author = author_of(&Change { author: author.clone(), ..Change::default() });
-        match object.as_ref().filter(|_| *keys < keys_min || *keys == 1) {
-            Some((kind, name)) => (
+        match what {
+            Deleted::Object(kind, name) => (
                 format!(
                     "{author} has deleted the {kind} {} in revision {revision}",
                     printable(name)
                 ),
                 format!("kvctl kube undelete {kind} {} --apply", printable(shell_word(name))),
             ),
-            None => (
+            Deleted::Objects(count) => (
+                format!(
+                    "{author} has deleted at least {count} objects of Kubernetes since revision {revision}"
+                ),
+                format!("kvctl kube undelete --since {revision} -A --apply"),
+            ),
+            Deleted::Keys(keys) => (
                 format!("{author} has deleted {keys} keys in revision {revision}"),
                 format!("kvctl undo {revision}"),
             ),

@@ -31,7 +31,7 @@ pub async fn run(monitor: Monitor, config: NotifyConfig, history: Arc<History>) 
     let Some(sent) = &monitor.state.sent else { return };
     let interval = (config.delay / 10).min(NOTIFY_SURVEY_INTERVAL_MAX);
     let mut tracker = Tracker::new(config.delay);
-    let mut announcer = Announcer { history, searched: 0 };
+    let mut announcer = Announcer { history, searched: 0, burst: Default::default() };
     loop {
         let result = send_due(&monitor, &config, sent, &mut tracker, &mut announcer).await;
         let before =
