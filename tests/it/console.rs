@@ -271,7 +271,14 @@ fn secrets_are_hidden_in_every_view_until_they_are_asked_for() {
     ] {
         console.expect(path, &["!c2VjcmV0", "!role=\"alert\""]);
     }
-    console.expect("/deleted", &["kvctl kube undelete secrets db -n shop --apply", "-A --apply"]);
+    console.expect(
+        "/deleted",
+        &[
+            "kvctl kube undelete --incident 4 --apply",
+            "kvctl kube undelete secrets db -n shop --apply",
+            "-A --apply",
+        ],
+    );
 }
 
 #[test]

@@ -93,7 +93,7 @@ pub(crate) enum Command {
     Undo(undo::Undo),
     /// Serves a web console for browsing keys and changes, and undoing them
     Ui(ui::Ui),
-    /// Objects of Kubernetes: get, history, diff, deleted, undelete, rollback, edit, delete
+    /// Objects of Kubernetes: get, history, diff, deleted, incidents, undelete, rollback, edit, delete
     Kube(kube::Kube),
     /// Compacts the event history up to a revision
     Compaction(maintenance::Compaction),

@@ -33,22 +33,44 @@ impl Object {
                 | ("certificates.k8s.io", "CertificateSigningRequest")
                 | ("storage.k8s.io", "VolumeAttachment" | "CSINode")
         );
-        let is_managed =
-            !self.text("/metadata/labels/endpoints.kubernetes.io~1managed-by").is_empty();
+        let has_label = |name: &str| self.json["metadata"]["labels"].get(name).is_some();
         controller.is_some() && !has_data
             || is_of_cluster
             || self.is("ConfigMap") && self.name() == "kube-root-ca.crt"
-            || self.is("Endpoints") && is_managed
+            || self.is("Endpoints") && has_label("endpoints.kubernetes.io/managed-by")
+            || self.kind() == "APIService" && has_label("kube-aggregator.kubernetes.io/automanaged")
+            // The load balancer of k3s cannot name a Service in another namespace as the owner.
+            || self.kind() == "DaemonSet" && has_label("svccontroller.k3s.cattle.io/svcname")
     }
 
-    /// True if its deletion may be the first step of a mistake. Helm prunes old records at each upgrade, and
-    /// controllers delete their own Secrets, finished Jobs and Pods, released volumes, and Nodes.
-    #[must_use]
-    pub fn may_begin_mistake(&self) -> bool {
+    /// True if its deletion may be the first step of a mistake. Helm deletes hooks and old records at each
+    /// upgrade, and controllers delete their own Secrets, finished Jobs and Pods, released volumes, and Nodes.
+    /// `is_marked` is true if the object stays for now, as the record of a release does that Helm uninstalls.
+    pub(crate) fn can_start_incident(&self, is_marked: bool) -> bool {
         !self.is_routine()
+            && !self.is_hook()
             && !["Job", "Pod", "PersistentVolume", "Node"].contains(&self.kind())
-            && self.controller().is_none()
-            && self.release_status() != Some("superseded")
+            && (self.controller().is_none() || self.is("PersistentVolumeClaim"))
+            && self.release_status().is_none_or(|status| is_marked || status == "deployed")
+    }
+
+    pub(crate) fn is_hook(&self) -> bool {
+        !self.text("/metadata/annotations/helm.sh~1hook").is_empty()
+    }
+
+    /// True for a hook that Helm deletes as soon as it has run.
+    pub(crate) fn is_temporary_hook(&self) -> bool {
+        self.text("/metadata/annotations/helm.sh~1hook-delete-policy").contains("hook-succeeded")
+    }
+
+    /// Returns `NAMESPACE/NAME` of the Helm release that it is a record or a part of.
+    pub(crate) fn release(&self) -> Option<String> {
+        if self.release_status().is_some() {
+            return Some(format!("{}/{}", self.namespace(), self.text("/metadata/labels/name")));
+        }
+        let namespace = self.text("/metadata/annotations/meta.helm.sh~1release-namespace");
+        let name = self.text("/metadata/annotations/meta.helm.sh~1release-name");
+        (!name.is_empty()).then(|| format!("{namespace}/{name}"))
     }
 
     /// Says what an object that is being deleted waits for.

@@ -6,18 +6,26 @@
 //!              `encryption`      `stored`    `protobuf` with `schema`                 `view`, `undelete`
 //! ```
 //! Values are not trusted: a damaged one is an error, and what is not understood is shown with a warning.
+//!
+//! For `undelete`, [`incidents`] groups the deletions, [`undelete`] turns the [`findings`] into a plan,
+//! [`plan_table`] shows that, and [`requests`] has the bodies that carry it out.
 
 mod definition;
 pub mod deletion;
 mod encryption;
+pub mod findings;
 mod formats;
+pub mod incidents;
 mod manifest;
 mod object;
+mod order;
+pub mod plan_table;
 mod protobuf;
 pub mod requests;
 pub mod resources;
 mod schema;
 pub mod selector;
+mod skips;
 mod stored;
 pub mod undelete;
 pub mod view;

@@ -110,6 +110,15 @@ impl Object {
         self.list("/metadata/ownerReferences").iter().find(|owner| owner["controller"] == true)
     }
 
+    pub(crate) fn owner_uids(&self) -> impl Iterator<Item = &str> {
+        self.list("/metadata/ownerReferences").iter().filter_map(|owner| owner["uid"].as_str())
+    }
+
+    /// False for a custom resource, and for a kind of a later release.
+    pub(crate) fn is_built_in(&self) -> bool {
+        crate::schema::find_kind(self.text("/apiVersion"), self.kind()).is_some()
+    }
+
     #[must_use]
     pub fn is_terminating(&self) -> bool {
         !self.text("/metadata/deletionTimestamp").is_empty()

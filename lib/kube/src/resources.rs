@@ -71,6 +71,12 @@ pub fn plural(singular: &str) -> String {
     }
 }
 
+/// Returns `1 Secret` or `2 Secrets`.
+#[must_use]
+pub fn counted(count: usize, kind: &str) -> String {
+    format!("{count} {}", if count == 1 { kind.to_owned() } else { plural(kind) })
+}
+
 impl Resource {
     #[must_use]
     pub fn built_in(word: &str) -> Option<Self> {
@@ -145,6 +151,13 @@ impl<'a> Place<'a> {
         let rest = if has_two_parts { rest.split_once('/')?.1 } else { rest };
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
         Some(Self { folder: &key[..key.len() - rest.len() - 1], namespace, name })
+    }
+
+    /// Returns the key that [`Self::of`] has parsed.
+    #[must_use]
+    pub fn path(&self) -> String {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        format!("{}/{}{slash}{}", self.folder, self.namespace, self.name)
     }
 
     /// Returns the name of its resource for a command line.

@@ -1,7 +1,8 @@
 //! Plans which deleted objects come back, in which order, and with which manifests.
 //!
 //! # Invariants
-//! - An object that exists is not printed, except for a volume that has lost its claim.
+//! - An object that exists is not written, except for a volume that has lost its claim, the record of an
+//!   uninstalled release, and an empty account `default`.
 //! - No manifest has the UID of a deleted object, so the garbage collector deletes nothing, and no volume is released.
 //! - An object comes after those that it needs. So a StatefulSet finds its claims, and makes no new ones.
 
@@ -10,46 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::Object;
+use crate::findings::{Chosen, Deleted, Surroundings};
 use crate::manifest::{POLICY, manifest};
 use crate::object::remove;
+use crate::order::{LAST, rank};
+use crate::skips::{self, MADE_AGAIN};
+use crate::volumes::Endangered;
 use crate::{requests, volumes};
 
-/// `""` is the place of the kinds that are not named. The Secret with the token of a missing account is deleted,
-/// and a quota refuses new objects until it is counted.
-const ORDER: [&str; 24] = [
-    "CustomResourceDefinition",
-    "Namespace",
-    "StorageClass",
-    "PersistentVolume",
-    "PersistentVolumeClaim",
-    "LimitRange",
-    "NetworkPolicy",
-    "ClusterRole",
-    "Role",
-    "ServiceAccount",
-    "Secret",
-    "ConfigMap",
-    "RoleBinding",
-    "Service",
-    "",
-    "Pod",
-    "ReplicationController",
-    "ReplicaSet",
-    "Deployment",
-    "StatefulSet",
-    "DaemonSet",
-    "Job",
-    "CronJob",
-    "ResourceQuota",
-];
-/// These come after all others: while their servers do not run yet, they would block other requests.
-const LAST: [&str; 5] = [
-    "APIService",
-    "MutatingAdmissionPolicyBinding",
-    "ValidatingAdmissionPolicyBinding",
-    "MutatingWebhookConfiguration",
-    "ValidatingWebhookConfiguration",
-];
 /// `kubectl apply` copies a manifest into an annotation, which has this limit.
 const APPLY_BYTES_MAX: usize = 256 << 10;
 /// Names that a note lists before it counts the rest.
@@ -57,50 +26,39 @@ const NAMES_MAX: usize = 5;
 const NOT_PRESERVED: &str = "manifests cannot preserve owners, finalizers, field managers and the last applied \
     configuration: your next 'kubectl apply' may remove fields, and 'helm upgrade' may need --force-conflicts. \
     --apply preserves them";
-const MADE_AGAIN: &str = "controllers make them again";
-
-/// An object in its last version before the deletion began.
-pub struct Deleted {
-    pub object: Object,
-    /// The object of the same name that exists now.
-    pub present: Option<Object>,
-    /// True for the object that the user has named. It comes back even if a controller would make it.
-    pub is_named: bool,
-    /// The option of `undelete` that selects this version, such as `--to 4711`.
-    pub origin: String,
-}
-
-/// What the cluster has now.
-#[derive(Default)]
-pub struct Surroundings {
-    pub volumes: Vec<Object>,
-    /// The last versions of deleted volumes, the newest first.
-    pub deleted_volumes: Vec<Object>,
-    pub claims: Vec<Object>,
-    pub services: Vec<Object>,
-    pub namespaces: Vec<Object>,
-    pub definitions: Vec<Object>,
-}
 
 #[derive(Default)]
 pub struct Plan {
     /// Volumes that need the policy `Retain` before anything else, or their data goes with their claims.
-    pub endangered: Vec<String>,
+    pub endangered: Vec<Endangered>,
+    /// Objects that have to be gone before the rest can come back.
+    pub terminating: Vec<Terminating>,
     /// Reason why nothing can come back yet.
     pub blocked: Option<String>,
-    /// True if objects are left out that can come back when their deletion has ended.
+    /// True if objects are left out that can come back later.
     pub is_partial: bool,
     pub items: Vec<Item>,
+    /// For each object that is left out because it runs once: the arguments of `kvctl kube` that start it again.
+    pub run_once: Vec<String>,
+    /// For each object that was created again with other content: the arguments that show or restore the old.
+    pub differing: Vec<String>,
     /// For the user: what is left out or changed, and what is lost.
     pub notes: Vec<String>,
     /// What holds only if the manifests are given to `kubectl apply`.
     pub notes_for_manifests: Vec<String>,
 }
 
+pub struct Terminating {
+    /// The key without the prefix of the API server.
+    pub path: String,
+    pub object: Object,
+}
+
 pub struct Item {
     pub manifest: Value,
     pub original: Object,
     pub action: Action,
+    pub incident: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,43 +94,34 @@ pub fn name_some(names: &[String]) -> String {
 #[must_use]
 pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings) -> Plan {
     let mut plan = Plan { endangered: volumes::endangered(&deleted, now), ..Plan::default() };
-    let is_blocking =
-        |it: &&Deleted| it.is_named && it.present.as_ref().is_some_and(Object::is_terminating);
-    if let Some(Deleted { present: Some(named), .. }) = deleted.iter().find(is_blocking) {
-        let reasons =
-            Some(named.waits_for()).filter(|it| !it.is_empty()).map(|it| format!(" ({it})"));
-        plan.blocked = Some(format!(
-            "{} is still being deleted{}, and would take new objects with it; run this again when it is gone",
-            named.full_name(),
-            reasons.unwrap_or_default()
-        ));
+    if plan.block_on_subject(&deleted) {
         return plan;
     }
+    plan.wait_for_orphaned_claims(&deleted, now);
+
+    // Claims are decided before the workloads that need them.
     deleted.sort_by_key(|it| rank(it.object.kind()));
+    let parents = skips::parents(&deleted, now);
     let mut left_out = BTreeMap::from([(MADE_AGAIN, routine)]);
-    let parents = parents(&deleted, now);
-    for one @ Deleted { object, present, is_named, .. } in &deleted {
+    for one in &deleted {
         plan.notes.extend(volumes::advice(one, &now.volumes));
-        let action = match present {
-            Some(present) if present.is_terminating() => {
-                let (name, reasons) = (present.full_name(), present.waits_for());
-                plan.notes
-                    .extend((!reasons.is_empty()).then(|| format!("{name} waits: {reasons}")));
-                plan.is_partial = true;
-                Err("they are still being deleted; run this again later")
+        if one.chosen == Chosen::WithOthers && skips::runs_once(&one.object, &deleted) {
+            if one.present.as_ref().is_none_or(Object::is_terminating) {
+                plan.run_once.push(format!("undelete {} {} --apply", one.words, one.origin));
             }
-            Some(present) if !present.is_alive() => Ok(Action::Patch),
-            Some(present) if requests::is_unfinished(present) => Ok(Action::Finish),
-            Some(_) => Err("they exist"),
-            None => missing_parent(object, &parents)
-                .or_else(|| (!is_named).then(|| reason_to_skip(object, &deleted, now)).flatten())
-                .map_or(Ok(Action::Create), Err),
+            continue;
+        }
+
+        let action = match &one.present {
+            Some(present) => plan.decide_existing(one, present),
+            None => plan.decide_missing(one, &deleted, &parents, now),
         };
         match action {
-            Ok(action) => plan.add(object, action, now),
-            Err(reason) => left_out.entry(reason).or_default().push(object.full_name()),
+            Ok(action) => plan.add(one, action, now),
+            Err(reason) => left_out.entry(reason).or_default().push(one.object.full_name()),
         }
     }
+
     plan.items.sort_by_key(Item::stage);
     for (reason, names) in left_out.into_iter().filter(|(_, names)| !names.is_empty()) {
         plan.notes.push(format!("left out, because {reason}: {}", name_some(&names)));
@@ -181,98 +130,132 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     plan
 }
 
-fn rank(kind: &str) -> Option<usize> {
-    let position = |kind| ORDER.iter().chain(&LAST).position(|listed| *listed == kind);
-    position(kind).or_else(|| position(""))
-}
-
-/// Returns the namespaces and definitions that exist, or come back.
-fn parents<'a>(deleted: &'a [Deleted], now: &'a Surroundings) -> Vec<&'a Object> {
-    let returning = deleted.iter().filter(|it| it.present.is_none()).map(|it| &it.object);
-    let returning =
-        returning.filter(|it| it.is("Namespace") || it.kind() == "CustomResourceDefinition");
-    returning.chain(&now.namespaces).chain(&now.definitions).collect()
-}
-
-/// Returns the reason why kubectl could not create the object.
-fn missing_parent(object: &Object, parents: &[&Object]) -> Option<&'static str> {
-    let is_its_namespace =
-        |it: &Object| it.is("Namespace") && it.name() == object.namespace() && !it.is_terminating();
-    let is_its_definition = |it: &Object| {
-        (it.text("/spec/group"), it.text("/spec/names/kind")) == (object.group(), object.kind())
-            && !it.is_terminating()
-    };
-    let is_built_in = crate::schema::find_kind(object.text("/apiVersion"), object.kind()).is_some();
-    if !object.namespace().is_empty() && !parents.iter().copied().any(is_its_namespace) {
-        Some("their namespace is gone; undelete that first")
-    } else if !is_built_in && !object.warnings.is_empty() {
-        Some("this kvctl does not know their kind")
-    } else if !is_built_in && !parents.iter().copied().any(is_its_definition) {
-        Some("their CustomResourceDefinition is gone; undelete that first")
-    } else {
-        None
-    }
-}
-
-/// Returns the reason why an object does not come back with its namespace, definition or owner.
-fn reason_to_skip(
-    object: &Object,
-    deleted: &[Deleted],
-    now: &Surroundings,
-) -> Option<&'static str> {
-    let has_selector = |it: &Deleted| {
-        it.object.is("Service")
-            && it.object.name() == object.name()
-            && it.object.json["spec"]["selector"].is_object()
-    };
-    let has_own_fields = || {
-        let json = manifest(object);
-        json.as_object().map(|it| it.len()) > Some(3)
-            || json["metadata"].as_object().map(|it| it.len()) > Some(2)
-    };
-    let is_made_again = object.is_routine()
-        || object.is("ServiceAccount") && object.name() == "default" && !has_own_fields()
-        || object.is("Endpoints") && deleted.iter().any(has_selector);
-    let last_version =
-        || now.deleted_volumes.iter().find(|it| it.name() == object.name()).unwrap_or(object);
-    let is_erased = object.is("PersistentVolume")
-        && last_version().text(POLICY) != "Retain"
-        && !object.text("/spec/claimRef/name").is_empty();
-    let has_ended =
-        |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
-    let is_finished = object.is("Pod")
-        && ["Succeeded", "Failed"].contains(&object.text("/status/phase"))
-        || (object.group(), object.kind()) == ("batch", "Job")
-            && object.list("/status/conditions").iter().any(has_ended);
-    match () {
-        () if is_made_again => Some(MADE_AGAIN),
-        () if object.is("Node") => Some("their machines may be gone; undelete a Node by its name"),
-        () if is_installed_again(object, deleted) => Some("their Helm release was installed again"),
-        () if is_erased => Some("their policy has deleted their data"),
-        () if is_finished => Some("they had finished, and would run again"),
-        () if object.is_terminating() => Some("they were being deleted before"),
-        () => None,
-    }
-}
-
-/// True for a record of Helm if another installation has taken the name of one of its release's records. Helm
-/// would take the old record with the highest number for the current one.
-fn is_installed_again(record: &Object, deleted: &[Deleted]) -> bool {
-    let release =
-        |it: &'_ Object| [it.namespace(), it.text("/metadata/labels/name")].map(str::to_owned);
-    let is_replaced = |Deleted { object, present, .. }: &Deleted| {
-        present.as_ref().is_some_and(|it| it.is_alive() && it.json["data"] != object.json["data"])
-            && object.release_status().is_some()
-            && release(object) == release(record)
-    };
-    record.release_status().is_some() && deleted.iter().any(is_replaced)
-}
-
 impl Plan {
-    fn add(&mut self, object: &Object, action: Action, now: &Surroundings) {
-        let (mut json, name) = (manifest(object), object.full_name());
+    /// Returns true if the object with which all others come back is still terminating.
+    fn block_on_subject(&mut self, deleted: &[Deleted]) -> bool {
+        let subject = deleted.iter().find(|it| it.chosen == Chosen::AsSubject);
+        let Some(Deleted { path, present: Some(present), .. }) = subject else { return false };
+        if !present.is_terminating() {
+            return false;
+        }
+
+        let reasons =
+            Some(present.waits_for()).filter(|it| !it.is_empty()).map(|it| format!(" ({it})"));
+        self.blocked = Some(format!(
+            "{} is still being deleted{}, and would take new objects with it; run this again when it is gone",
+            present.full_name(),
+            reasons.unwrap_or_default()
+        ));
+        self.terminating.push(Terminating { path: path.clone(), object: present.clone() });
+        true
+    }
+
+    /// The garbage collector may not have reached the claims of a deleted owner yet.
+    fn wait_for_orphaned_claims(&mut self, deleted: &[Deleted], now: &Surroundings) {
+        let living = now.claims.iter().filter(|it| !it.is_terminating());
+        for claim in living.filter(|it| volumes::is_going(it, deleted)) {
+            let path = format!("persistentvolumeclaims/{}/{}", claim.namespace(), claim.name());
+            self.terminating.push(Terminating { path, object: claim.clone() });
+        }
+    }
+
+    /// Returns the action for an object whose name is in use, or the reason for none.
+    fn decide_existing(&mut self, one: &Deleted, present: &Object) -> Result<Action, &'static str> {
+        if present.is_terminating() {
+            let reasons = present.waits_for();
+            if !reasons.is_empty() {
+                self.notes.push(format!("{} waits: {reasons}", present.full_name()));
+            }
+            self.terminating.push(Terminating { path: one.path.clone(), object: present.clone() });
+            self.is_partial = true;
+            return Err("they are still being deleted; run this again later");
+        }
+        if !present.is_alive() {
+            return Ok(Action::Patch);
+        }
+        if requests::is_unfinished(present) {
+            return Ok(Action::Finish);
+        }
+        if !skips::differs(&one.object, present) {
+            return Err("they exist");
+        }
+        if skips::is_plain_default_account(present) {
+            return Ok(Action::Create);
+        }
+
+        // A rollback cannot read a backup.
+        self.differing.push(match one.origin.starts_with("--to") {
+            true => format!("rollback {} {} --apply", one.words, one.origin),
+            false => format!("get {} {} -o yaml", one.words, one.origin),
+        });
+        Err("they exist with different content")
+    }
+
+    fn decide_missing(
+        &mut self,
+        one: &Deleted,
+        deleted: &[Deleted],
+        parents: &[&Object],
+        now: &Surroundings,
+    ) -> Result<Action, &'static str> {
+        if let Some(reason) = skips::missing_parent(&one.object, parents) {
+            return Err(reason);
+        }
+        if one.chosen != Chosen::AsSubject
+            && let Some(reason) = skips::reason_to_skip(one, deleted, now)
+        {
+            return Err(reason);
+        }
+        if let Some(claim) = self.missing_claim(&one.object, deleted, now) {
+            self.notes.push(format!(
+                "{} needs its claim first; when that is gone, run 'kvctl kube undelete pvc {claim} -n {} --apply'",
+                one.object.full_name(),
+                one.object.namespace()
+            ));
+            self.is_partial = true;
+            return Err("they would start without their data");
+        }
+        Ok(Action::Create)
+    }
+
+    /// Returns the name of a claim that the object needs, and that neither stays nor comes back with this plan.
+    fn missing_claim<'a>(
+        &'a self,
+        object: &Object,
+        deleted: &[Deleted],
+        now: &'a Surroundings,
+    ) -> Option<&'a str> {
+        let mut awaited = self.terminating.iter().map(|it| &it.object);
+        if let Some(claim) = awaited.find(|it| volumes::may_need(object, it)) {
+            return Some(claim.name());
+        }
+
+        // A volume remembers its claim, even if that was deleted earlier or is not among the chosen objects.
+        let is_available = |name: &str| {
+            let is_it = |it: &Object| {
+                it.is("PersistentVolumeClaim")
+                    && (it.namespace(), it.name()) == (object.namespace(), name)
+            };
+            now.claims.iter().any(|it| is_it(it) && !volumes::is_going(it, deleted))
+                || self.items.iter().any(|it| is_it(&it.original))
+        };
+        let mut claims = now.volumes.iter().map(volumes::claim_of);
+        let missing =
+            claims.find(|claim| volumes::mounts(object, *claim) && !is_available(claim.1));
+        missing.map(|(_, name)| name)
+    }
+
+    fn add(&mut self, one: &Deleted, action: Action, now: &Surroundings) {
+        let Deleted { ref object, incident, .. } = *one;
+        let mut json = manifest(object);
+        let name = object.full_name();
         if action != Action::Create {
-            return self.items.push(Item { manifest: json, original: object.clone(), action });
+            return self.items.push(Item {
+                manifest: json,
+                original: object.clone(),
+                action,
+                incident,
+            });
         }
         for warning in &object.warnings {
             self.notes.push(format!(
@@ -296,7 +279,7 @@ impl Plan {
             }
         } else if object.is("PersistentVolumeClaim") && !object.text("/spec/volumeName").is_empty()
         {
-            self.bind(object, &mut json, now);
+            self.bind(one, &mut json, now);
         } else if object.is("PersistentVolume") {
             // A claim that has outlasted its volume is bound again only by its UID.
             let uid = object.text("/spec/claimRef/uid");
@@ -310,7 +293,7 @@ impl Plan {
                 "kubectl apply refuses {name} for its size; then run this again with 'kubectl create -f -'"
             ));
         }
-        self.items.push(Item { manifest: json, original: object.clone(), action });
+        self.items.push(Item { manifest: json, original: object.clone(), action, incident });
     }
 
     /// Lets the API server choose the addresses and ports that another Service has got meanwhile.
@@ -350,7 +333,8 @@ impl Plan {
     }
 
     /// Adds the manifest that reserves a claim's volume for it, or makes the claim ask for a new volume.
-    fn bind(&mut self, claim: &Object, json: &mut Value, now: &Surroundings) {
+    fn bind(&mut self, one: &Deleted, json: &mut Value, now: &Surroundings) {
+        let Deleted { object: ref claim, incident, .. } = *one;
         let volume_name = claim.text("/spec/volumeName");
         let is_named = |volume: &&Object| volume.name() == volume_name;
         let is_free = |volume: &Object| {
@@ -391,7 +375,7 @@ impl Plan {
         // A volume that was deleted with the claim is in the plan already.
         self.items
             .retain(|it| !it.original.is("PersistentVolume") || it.original.name() != volume_name);
-        self.items.push(Item { manifest: reserved, original: volume.clone(), action });
+        self.items.push(Item { manifest: reserved, original: volume.clone(), action, incident });
     }
 
     fn retain(&mut self, volume: &mut Value, risk: &str) {

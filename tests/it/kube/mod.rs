@@ -1,6 +1,7 @@
 //! `kvctl kube` on objects that the tests store as JSON. `tests/control-plane/run` has a real control plane,
 //! and the tests of `lib/kube` have the other encodings.
 
+mod incidents;
 mod undelete;
 
 use harness::{Cluster, ClusterOptions, Members, Target};

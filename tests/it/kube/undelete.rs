@@ -164,7 +164,7 @@ fn a_claim_gets_its_volume_again_unless_that_is_gone_or_taken() {
 }
 
 #[test]
-fn everything_since_a_moment_comes_back_as_it_was_before_the_mistake() {
+fn everything_since_a_moment_comes_back_as_it_was_before_its_own_deletion() {
     let cluster = start(Target::Kvd);
     let at = &cluster.endpoint(0);
     fill(at);
@@ -206,7 +206,7 @@ fn everything_since_a_moment_comes_back_as_it_was_before_the_mistake() {
     );
     let manifests = all.ok();
     assert!(
-        ["bmV3", "status: deployed", "size: 1"].iter().all(|it| manifests.contains(it)),
+        ["bmV3", "status: deployed", "size: 0"].iter().all(|it| manifests.contains(it)),
         "{manifests}"
     );
     assert_eq!(
@@ -226,8 +226,6 @@ fn everything_since_a_moment_comes_back_as_it_was_before_the_mistake() {
             expected
         );
     }
-    let named = kvctl(at, "kube undelete namespace shop").err;
-    assert!(named.contains("deployment.apps/web") && named.contains("-A --apply"), "{named}");
     let plan = kvctl(at, &format!("kube undelete --since {since} -A --dry-run"));
     assert!(
         plan.err.contains("Would restore 8 objects") && plan.out.contains("secret/db in shop"),

@@ -1,50 +1,102 @@
-//! Collects the deleted objects from a stream of changes, each in its version from before the mistake.
+//! Reads the deletions of a period from the history, and groups them into incidents.
 //!
-//! The mistake begins with the first deletion that no controller has made. From then on, the version that the
-//! first change of an object replaces is remembered, because a mistake also changes objects before it deletes
-//! them. Of routine objects, such as the Pods of a Deployment, only the names and the owners are kept.
+//! Each deletion keeps the last living version of its object. Of routine objects, such as the Pods of a
+//! Deployment, only the names and the owners are kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kube::incidents::{self, Cause, Deletion};
 use kube::{Detail, Object};
 use proto::KeyValue;
-use proto::kvdpb::{ChangesRequest, Gap, Moment};
+use proto::kvdpb::{Change, ChangesRequest, Gap, KeyRange, Moment};
 
 use super::store::{Decoder, Source};
 use crate::failure::Failure;
-use crate::format::changes::{Versions, time_of};
+use crate::format::changes::Versions;
 use crate::keys::Keys;
 use crate::operations::history::{ChangePages, HistoryReader};
 
 /// The history excludes these by default, and none of their objects would come back.
 const ROUTINE_FOLDERS: [&str; 3] = ["events/", "leases/", "masterleases/"];
+/// Time before a period that is read too, to find the beginning of the incidents that reach into it.
+const LOOK_BACK_MS: i64 = 3_600_000;
 
 pub(crate) struct Deletions<'a> {
     decoder: &'a Decoder,
-    /// True for the keys whose deletion can begin the mistake.
-    can_begin: &'a dyn Fn(&[u8]) -> bool,
-    /// The time at which the mistake began; empty if that is not known.
-    pub(super) began: Option<String>,
-    /// The versions that changes have replaced since then. `None` for an object that is newer.
-    replaced: BTreeMap<Vec<u8>, Option<KeyValue>>,
-    pub(crate) found: BTreeMap<Vec<u8>, Deletion>,
-    /// True if the history leaves out keys other than the [`ROUTINE_FOLDERS`].
-    pub(super) has_left_out: bool,
+    pub(crate) entries: Vec<Entry>,
+    /// The entry of each key whose deletion has begun, and not ended yet.
+    terminating: BTreeMap<Vec<u8>, usize>,
+    /// What the history lacks of the period.
+    pub(crate) gaps: Vec<Gap>,
+    pub(crate) left_out: Vec<KeyRange>,
 }
 
-pub(crate) struct Deletion {
+pub(crate) struct Entry {
+    pub(crate) deletion: Deletion,
+    pub(crate) cause: Cause,
     /// `None` for a routine object.
     pub(crate) version: Option<KeyValue>,
-    /// As kubectl prints it.
-    pub(super) name: String,
-    pub(super) uid: String,
-    pub(super) owners: Vec<String>,
     pub(super) create_revision: i64,
-    /// True if it was changed before its deletion, or if a later object of its name was deleted, too.
-    pub(super) has_later_version: bool,
-    /// The revision at which its deletion began; 0 if that is not known.
-    pub(crate) revision: i64,
+    /// False if it was read only to tell whether the period cuts an incident.
+    pub(crate) is_in_period: bool,
+    is_time_unreliable: bool,
+}
+
+pub(crate) struct Incident<'a> {
+    /// The revision of its first deletion.
+    pub(crate) id: i64,
+    pub(crate) entries: Vec<&'a Entry>,
+}
+
+impl Entry {
+    /// Returns a change with only the revision and the time at which the deletion began.
+    pub(crate) fn change(&self) -> Change {
+        let Deletion { revision, time_ms, .. } = self.deletion;
+        Change {
+            revision,
+            time_ms,
+            is_time_unreliable: self.is_time_unreliable,
+            ..Change::default()
+        }
+    }
+}
+
+impl Incident<'_> {
+    pub(crate) fn summary(&self) -> String {
+        let deletions: Vec<_> = self.entries.iter().map(|it| &it.deletion).collect();
+        incidents::summary(&deletions)
+    }
+}
+
+/// Returns a reader that says nothing about the folders that the history excludes by default.
+pub(super) fn reader<'s>(source: &'s mut Source, decoder: &Decoder) -> HistoryReader<'s> {
+    let routine = ROUTINE_FOLDERS.map(|it| decoder.below(it));
+    HistoryReader::new(source.session()).without_notes_about(routine)
+}
+
+/// Returns the first change of these keys after a moment.
+pub(super) async fn first_change(
+    reader: &mut HistoryReader<'_>,
+    Keys { key, range_end }: Keys,
+    after: Moment,
+) -> Result<Option<Change>, Failure> {
+    let request = ChangesRequest {
+        key,
+        range_end,
+        after: Some(after),
+        with_values: true,
+        limit: 1,
+        ..Default::default()
+    };
+    let mut pages = ChangePages::new(request);
+    while let Some(changes) = pages.next(reader).await? {
+        if let Some(first) = changes.into_iter().next() {
+            return Ok(Some(first));
+        }
+        pages.limit_next_page(1);
+    }
+    Ok(None)
 }
 
 /// Copies the bytes, because a part of a page would keep all of it in memory.
@@ -54,129 +106,164 @@ fn detached(kv: &KeyValue) -> KeyValue {
 }
 
 impl<'a> Deletions<'a> {
-    pub(crate) fn new(decoder: &'a Decoder, can_begin: &'a dyn Fn(&[u8]) -> bool) -> Self {
+    pub(super) fn new(decoder: &'a Decoder) -> Self {
         Self {
             decoder,
-            can_begin,
-            began: None,
-            replaced: BTreeMap::new(),
-            found: BTreeMap::new(),
-            has_left_out: false,
+            entries: Vec::new(),
+            terminating: BTreeMap::new(),
+            gaps: Vec::new(),
+            left_out: Vec::new(),
         }
     }
 
-    /// For a mistake that is known to begin with the first change.
-    pub(super) fn begun(decoder: &'a Decoder) -> Self {
-        Self { began: Some(String::new()), ..Self::new(decoder, &|_| true) }
-    }
-
-    fn reader<'s>(&self, source: &'s mut Source) -> HistoryReader<'s> {
-        let routine = ROUTINE_FOLDERS.map(|it| self.decoder.below(it));
-        HistoryReader::new(source.session()).without_notes_about(routine)
-    }
-
-    /// Adds the changes in the history. Returns its gaps.
-    pub(super) async fn read(
-        &mut self,
-        source: &mut Source,
-        after: Moment,
+    /// Without `after`, the period begins with the history.
+    pub(crate) async fn read(
+        decoder: &'a Decoder,
+        reader: &mut HistoryReader<'_>,
+        after: Option<Moment>,
         until: Option<Moment>,
-    ) -> Result<Vec<Gap>, Failure> {
+    ) -> Result<Self, Failure> {
+        let mut all = Self::new(decoder);
+        if let Some(after) = after
+            && let Some(first) = first_change(reader, decoder.below(""), after).await?
+            && first.time_ms > LOOK_BACK_MS
+            && !first.is_time_unreliable
+        {
+            let start_ms = if after.revision == 0 { after.time_ms } else { first.time_ms };
+            let earlier = Moment { revision: 0, time_ms: start_ms - LOOK_BACK_MS };
+            all.read_span(reader, [Some(earlier), Some(after)], false).await?;
+        }
+
+        let pages = all.read_span(reader, [after, until], true).await?;
+        all.gaps = pages.gaps;
+        all.left_out = pages.left_out;
+
+        if until.is_some() {
+            all.read_span(reader, [until, None], false).await?;
+        }
+
+        let causes = incidents::group(all.entries.iter().map(|it| &it.deletion));
+        all.entries.iter_mut().zip(causes).for_each(|(entry, cause)| entry.cause = cause);
+        Ok(all)
+    }
+
+    async fn read_span(
+        &mut self,
+        reader: &mut HistoryReader<'_>,
+        [after, until]: [Option<Moment>; 2],
+        is_in_period: bool,
+    ) -> Result<ChangePages, Failure> {
         let Keys { key, range_end } = self.decoder.below("");
-        let (after, with_values) = (Some(after), true);
-        let mut pages = ChangePages::new(ChangesRequest {
+        let request = ChangesRequest {
             key,
             range_end,
             after,
             until,
-            with_values,
+            with_values: true,
             ..Default::default()
-        });
-        let mut reader = self.reader(source);
-        while let Some(changes) = pages.next(&mut reader).await? {
+        };
+        let mut pages = ChangePages::new(request);
+        while let Some(changes) = pages.next(reader).await? {
             for change in changes {
-                self.add(&Versions::of(&change)?, change.revision, || time_of(&change));
+                if let Some(entry) = self.add(&Versions::of(&change)?, change.revision) {
+                    entry.deletion.time_ms = change.time_ms;
+                    entry.is_time_unreliable = change.is_time_unreliable;
+                    entry.is_in_period = is_in_period;
+                }
             }
         }
-        let routine = ROUTINE_FOLDERS.map(|it| self.decoder.below(it).key);
-        self.has_left_out = pages.left_out.iter().any(|it| !routine.contains(&it.key));
-        Ok(pages.gaps)
+        Ok(pages)
     }
 
-    /// Adds the differences between two moments, which the store may have although the history has a gap.
-    pub(super) async fn compare(
+    /// Adds the deletions in the gaps of the history, which the store may still show as the differences between
+    /// two moments. They have no time, and so belong to no incident.
+    pub(super) async fn fill_gaps(
         &mut self,
-        source: &mut Source,
+        reader: &mut HistoryReader<'_>,
         from: Moment,
         to: Option<Moment>,
     ) -> Result<(), Failure> {
-        let diff = self.reader(source).diff(self.decoder.below(""), from, to).await?;
+        let diff = reader.diff(self.decoder.below(""), from, to).await?;
+        let mut compared = Self::new(self.decoder);
         for key_diff in &diff.keys {
-            self.add(&Versions::of_diff(key_diff)?, diff.from + 1, String::new);
+            compared.add(&Versions::of_diff(key_diff)?, diff.from + 1);
         }
+
+        // The history has the more exact versions.
+        let identity = |it: &Entry| (it.deletion.path.clone(), it.create_revision);
+        let known: BTreeSet<_> = self.entries.iter().map(identity).collect();
+        self.entries
+            .extend(compared.entries.into_iter().filter(|it| !known.contains(&identity(it))));
         Ok(())
     }
 
-    pub(crate) fn add(
-        &mut self,
-        versions: &Versions,
-        revision: i64,
-        time: impl FnOnce() -> String,
-    ) {
+    /// Returns the new entry if a deletion begins with this change.
+    pub(super) fn add(&mut self, versions: &Versions, revision: i64) -> Option<&mut Entry> {
         let Versions { key, before, after } = versions;
-        if let Some(known) = self.found.get_mut(key) {
-            let is_later =
-                before.as_ref().is_some_and(|it| it.create_revision != known.create_revision);
-            known.has_later_version |= is_later && after.is_none();
-            return;
-        }
-        if self.decoder.place(key).is_none() {
-            return;
-        }
-        let Some(before) = before else {
-            if self.began.is_some() {
-                self.replaced.entry(key.clone()).or_insert(None);
-            }
-            return;
-        };
+        let place = self.decoder.place(key)?;
+        let before = before.as_ref()?;
         // An encrypted object shows only that its key is gone.
-        let old = self.decoder.try_decode(before, Detail::Metadata).ok();
-        let is_routine = old.as_ref().is_some_and(Object::is_routine);
-        if old.as_ref().is_some_and(|old| !old.is_alive()) {
-            return;
+        let decode = |kv: &KeyValue| self.decoder.try_decode(kv, Detail::Metadata).ok();
+        let remaining = after.as_ref().filter(|it| it.create_revision == before.create_revision);
+        let new = remaining.and_then(decode);
+        let is_alive = remaining.is_some() && new.as_ref().is_none_or(Object::is_alive);
+        // With --keep-history, Helm leaves the record of an uninstalled release.
+        let is_under_way =
+            new.is_some_and(|it| !it.is_alive() && it.release_status() != Some("uninstalled"));
+
+        if !is_under_way && let Some(index) = self.terminating.remove(key) {
+            self.entries[index].deletion.ended = Some(revision);
         }
-        if !self.has_ended(before, after.as_ref()) {
-            if self.began.is_some() && !is_routine {
-                self.replaced.entry(key.clone()).or_insert_with(|| Some(detached(before)));
-            }
-            return;
+        if is_alive {
+            return None;
         }
-        if self.began.is_none()
-            && (self.can_begin)(key)
-            && old.as_ref().is_some_and(Object::may_begin_mistake)
-        {
-            self.began = Some(time());
+        let old = decode(before);
+        if old.as_ref().is_some_and(|it| !it.is_alive()) {
+            return None;
         }
-        let earlier = self.replaced.remove(key).flatten();
-        let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
-        let owners = old.iter().flat_map(|old| old.list("/metadata/ownerReferences"));
-        let deletion = Deletion {
-            has_later_version: earlier.is_some(),
-            version: (!is_routine).then(|| earlier.unwrap_or_else(|| detached(before))),
-            name: old.as_ref().map_or_else(|| self.decoder.name(key), Object::full_name),
-            uid: old.as_ref().map(|old| text(&old.json["metadata"]["uid"])).unwrap_or_default(),
-            owners: owners.map(|owner| text(&owner["uid"])).collect(),
+
+        if is_under_way {
+            self.terminating.insert(key.clone(), self.entries.len());
+        }
+        let deletion = Deletion::new(place, old.as_ref(), revision, is_under_way);
+        self.entries.push(Entry {
+            version: (!deletion.is_routine).then(|| detached(before)),
+            deletion,
+            cause: Cause { incident: None, requested: revision },
             create_revision: before.create_revision,
-            revision,
-        };
-        self.found.insert(key.clone(), deletion);
+            is_in_period: true,
+            is_time_unreliable: false,
+        });
+        self.entries.last_mut()
     }
 
-    /// True if `after` is not the living object that `before` was.
-    fn has_ended(&self, before: &KeyValue, after: Option<&KeyValue>) -> bool {
-        after.is_none_or(|after| {
-            after.create_revision != before.create_revision
-                || self.decoder.try_decode(after, Detail::Metadata).is_ok_and(|it| !it.is_alive())
-        })
+    /// Returns the incidents that reach into the period, the newest first.
+    pub(crate) fn incidents(&self) -> Vec<Incident<'_>> {
+        let mut by_id: BTreeMap<i64, Vec<&Entry>> = BTreeMap::new();
+        for entry in &self.entries {
+            if let Some(id) = entry.cause.incident {
+                by_id.entry(id).or_default().push(entry);
+            }
+        }
+        let incidents = by_id.into_iter().rev().map(|(id, entries)| Incident { id, entries });
+        incidents.filter(|it| it.entries.iter().any(|entry| entry.is_in_period)).collect()
     }
+
+    /// True if the history leaves out keys other than the [`ROUTINE_FOLDERS`].
+    pub(super) fn has_left_out(&self) -> bool {
+        let routine = ROUTINE_FOLDERS.map(|it| self.decoder.below(it).key);
+        self.left_out.iter().any(|it| !routine.contains(&it.key))
+    }
+}
+
+/// Returns the latest deletion of each object, in the order of their keys.
+pub(crate) fn latest<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> Vec<&'e Entry> {
+    let mut by_path: BTreeMap<&str, &Entry> = BTreeMap::new();
+    for entry in entries {
+        let known = by_path.entry(&entry.deletion.path).or_insert(entry);
+        if known.deletion.revision < entry.deletion.revision {
+            *known = entry;
+        }
+    }
+    by_path.into_values().collect()
 }

@@ -1,10 +1,8 @@
-//! Runs the user's kubectl. Objects are sent with `--raw`, because kubectl's own commands rewrite the annotation
-//! with the last applied configuration.
+//! Runs the user's kubectl, and checks that it reaches the right cluster.
 
 use std::process::Stdio;
 
 use base::text::without_errno;
-use kube::requests::FIELD_MANAGER;
 use kube::{Detail, Object};
 use proto::etcdserverpb::RangeRequest;
 use serde_json::Value;
@@ -20,43 +18,10 @@ use crate::session::CallKind;
 #[derive(Clone, Debug)]
 pub(super) struct Kubectl(Vec<String>);
 
-/// Where the API server has an object.
-#[derive(Clone)]
-pub(super) struct Address {
-    api_version: String,
-    plural: String,
-    namespace: String,
-    name: String,
-}
-
-impl Address {
-    pub(super) fn of(object: &Object, plural: String) -> Self {
-        let [api_version, namespace, name] =
-            [object.text("/apiVersion"), object.namespace(), object.name()].map(str::to_owned);
-        Self { api_version, plural, namespace, name }
-    }
-
-    fn collection(&self) -> String {
-        let root = if self.api_version.contains('/') { "apis" } else { "api" };
-        let within = if self.namespace.is_empty() { "" } else { "namespaces/" };
-        let slash = if self.namespace.is_empty() { "" } else { "/" };
-        format!("/{root}/{}/{within}{}{slash}{}", self.api_version, self.namespace, self.plural)
-    }
-
-    /// Names of roles may have any character but a slash and a percent sign.
-    fn path(&self) -> String {
-        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-.".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
-        format!("{}/{}", self.collection(), self.name.bytes().map(escape).collect::<String>())
-    }
-}
-
-/// Returns `RESOURCE.VERSION.GROUP`, with which kubectl finds exactly one resource.
-fn in_full(resource: &str, api_version: &str) -> String {
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    format!("{resource}.{version}.{group}")
+pub(super) fn parse_object(text: &str) -> Result<Object, String> {
+    let json = serde_json::from_str(text)
+        .map_err(|_| "kubectl has printed something other than JSON".to_owned())?;
+    Ok(Object { json, warnings: Vec::new() })
 }
 
 impl Kubectl {
@@ -69,8 +34,20 @@ impl Kubectl {
         }
     }
 
+    pub(super) fn words(&self) -> &[String] {
+        &self.0
+    }
+
+    pub(super) fn changes_user(&self) -> bool {
+        self.0[0].rsplit('/').next().is_some_and(|program| ["sudo", "doas"].contains(&program))
+    }
+
     /// Returns what kubectl prints, or its error.
-    async fn run(&self, words: &[&str], input: Option<&Value>) -> Result<String, String> {
+    pub(super) async fn run(
+        &self,
+        words: &[&str],
+        input: Option<&Value>,
+    ) -> Result<String, String> {
         let mut command = Command::new(&self.0[0]);
         command.args(&self.0[1..]).args(words).kill_on_drop(true);
         let mut child = command
@@ -102,74 +79,6 @@ impl Kubectl {
         }
     }
 
-    async fn json(&self, words: &[&str], input: Option<&Value>) -> Result<Object, String> {
-        let json = serde_json::from_str(&self.run(words, input).await?);
-        let json = json.map_err(|_| "kubectl has printed something other than JSON".to_owned())?;
-        Ok(Object { json, warnings: Vec::new() })
-    }
-
-    pub(super) async fn get(&self, at: &Address) -> Result<Object, String> {
-        self.json(&["get", "--raw", &at.path()], None).await
-    }
-
-    pub(super) async fn create(&self, at: &Address, body: &Value) -> Result<Object, String> {
-        let path = format!("{}?fieldManager={FIELD_MANAGER}", at.collection());
-        self.json(&["create", "--raw", &path, "-f", "-"], Some(body)).await
-    }
-
-    pub(super) async fn replace(&self, at: &Address, body: &Value) -> Result<(), String> {
-        let path = format!("{}?fieldManager={FIELD_MANAGER}", at.path());
-        self.run(&["replace", "--raw", &path, "-f", "-"], Some(body)).await.map(drop)
-    }
-
-    pub(super) async fn patch(&self, at: &Address, patch: &Value) -> Result<(), String> {
-        let (resource, namespace) =
-            (in_full(&at.plural, &at.api_version), format!("--namespace={}", at.namespace));
-        let manager = format!("--field-manager={FIELD_MANAGER}");
-        let words = [
-            "patch",
-            "--type=merge",
-            "--patch-file=/dev/stdin",
-            &manager,
-            &namespace,
-            "--",
-            &resource,
-            &at.name,
-        ];
-        self.run(&words, Some(patch)).await.map(drop)
-    }
-
-    /// Returns the UID of the object that an owner reference names. `None` if it is gone, or is being deleted.
-    pub(super) async fn uid_of(
-        &self,
-        owner: &Value,
-        namespace: &str,
-    ) -> Result<Option<String>, String> {
-        let [api_version, kind, name] =
-            ["apiVersion", "kind", "name"].map(|it| owner[it].as_str().unwrap_or_default());
-        let (resource, namespace) =
-            (in_full(kind, api_version), format!("--namespace={namespace}"));
-        let output = "--output=jsonpath={.metadata.uid} {.metadata.deletionTimestamp}";
-        match self
-            .run(&["get", "--ignore-not-found", output, &namespace, "--", &resource, name], None)
-            .await
-        {
-            Err(error) if error.contains("doesn't have a resource type") => Ok(None),
-            found => Ok(Some(found?).filter(|uid| !uid.is_empty() && !uid.contains(' '))),
-        }
-    }
-
-    pub(super) async fn wait_established(&self, definition: &str) -> Result<(), String> {
-        let words = [
-            "wait",
-            "--for=condition=established",
-            "--timeout=2m",
-            "customresourcedefinition",
-            definition,
-        ];
-        self.run(&words, None).await.map(drop)
-    }
-
     /// Fails unless kubectl reaches an API server that has its objects in this store. A copy that was restored
     /// from a backup has the same UIDs, so the revisions are compared, too.
     pub(super) async fn check_cluster(
@@ -181,7 +90,7 @@ impl Kubectl {
         let stored = stored.map(|kv| decoder.require(&kv, Detail::Metadata)).transpose()?;
         let before = revision(source, decoder).await?;
         let path = "/api/v1/namespaces?fieldSelector=metadata.name=kube-system";
-        let list = self.json(&["get", "--raw", path], None).await;
+        let list = self.run(&["get", "--raw", path], None).await.and_then(|it| parse_object(&it));
         let list = list.map_err(|why| failed(format!("{why}. Nothing was changed")))?;
         let revisions = before..=revision(source, decoder).await?;
         let is_same = stored
@@ -200,7 +109,7 @@ impl Kubectl {
     }
 }
 
-async fn revision(source: &mut Source, decoder: &Decoder) -> Result<i64, Failure> {
+pub(super) async fn revision(source: &mut Source, decoder: &Decoder) -> Result<i64, Failure> {
     let call = source.session().call(CallKind::Read, |to| {
         let request = RangeRequest { key: decoder.key("").key, ..RangeRequest::default() };
         async move { to.kv().range(request).await }

@@ -1,20 +1,29 @@
 //! `kube`: reads, restores and repairs the objects of Kubernetes without its API server. The crate `kube`
 //! understands the values; these modules find the keys.
 
+mod api;
 mod apply;
 mod changes;
 mod deletions;
+mod find;
+mod findings;
 mod get;
+mod incidents;
 mod kubectl;
+mod proxy;
 mod repair;
+mod restore;
 mod rollback;
 mod selection;
+mod show;
 mod store;
 mod undelete;
+mod waiting;
 
 use clap::{Args, Subcommand};
 
-pub(super) use self::deletions::Deletions;
+pub(super) use self::deletions::{Deletions, latest};
+pub(super) use self::selection::words;
 pub(super) use self::store::{Decoder, StorageArgs};
 use crate::failure::{Exit, Failure};
 use crate::options::GlobalArgs;
@@ -26,8 +35,8 @@ use crate::options::GlobalArgs;
 Examples:
   kvctl kube get deployment web -n shop -o yaml
   kvctl kube history deployment web -n shop
-  kvctl kube deleted --since 1h
-  kvctl kube undelete --since 5m -A --apply"
+  kvctl kube incidents
+  kvctl kube undelete --last --apply"
 )]
 pub(crate) struct Kube {
     #[command(flatten)]
@@ -46,7 +55,9 @@ enum Command {
     Diff(changes::Diff),
     /// Lists deleted objects
     Deleted(changes::Deleted),
-    /// Brings back deleted objects: all since a moment, or one with what it contained
+    /// Lists deletions in groups, each of which undelete can restore
+    Incidents(incidents::Incidents),
+    /// Brings back deleted objects: an incident, all since a moment, or one with its contents
     Undelete(undelete::Undelete),
     /// Rolls an object back to an earlier state
     Rollback(rollback::Rollback),
@@ -64,6 +75,7 @@ impl Kube {
             Command::History(command) => command.run(storage, globals).await,
             Command::Diff(command) => command.run(storage, globals).await,
             Command::Deleted(command) => command.run(storage, globals).await,
+            Command::Incidents(command) => command.run(storage, globals).await,
             Command::Undelete(command) => command.run(storage, globals).await,
             Command::Rollback(command) => command.run(storage, globals).await,
             Command::Edit(command) => command.run(storage, globals).await,

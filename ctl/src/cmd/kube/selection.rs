@@ -1,5 +1,6 @@
 //! Finds the keys for the words of kubectl: `pods`, `deploy,sts web`, `svc/web cm/settings`.
 
+use base::text::shell_word;
 use clap::Args;
 use kube::Detail;
 use kube::resources::{ALL, DEFINITIONS, Place, Resource};
@@ -36,6 +37,16 @@ pub(super) struct Target {
     folder: String,
     namespace: Option<String>,
     pub(super) name: Option<String>,
+}
+
+/// Returns the arguments of `kvctl kube` that name an object.
+pub(crate) fn words(place: Place<'_>) -> String {
+    let namespace = if place.namespace.is_empty() {
+        String::new()
+    } else {
+        format!(" -n {}", shell_word(place.namespace))
+    };
+    format!("{} {}{namespace}", shell_word(place.resource()), shell_word(place.name))
 }
 
 impl Selection {

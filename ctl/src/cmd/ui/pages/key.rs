@@ -7,6 +7,7 @@ use proto::kvdpb::ChangesRequest;
 
 use super::revision::{change_card, list_changes};
 use crate::arguments::moment::When;
+use crate::cmd::kube::words;
 use crate::cmd::ui::layout::{self, Page, key_words};
 use crate::cmd::ui::query::Link;
 use crate::cmd::ui::value;
@@ -22,7 +23,7 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
     let command = match visit.console.decoder.place(&key) {
         _ if visit.is_backup() => String::new(),
         Some(place) => {
-            format!("{} get {} -o yaml{at}", visit.console.kube, super::objects::words(place))
+            format!("{} get {} -o yaml{at}", visit.console.kube, words(place))
         }
         None => format!("get{at}{}", key_words(&key, false)),
     };

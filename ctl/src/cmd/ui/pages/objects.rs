@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use base::text::{printable, shell_word};
-use kube::resources::Place;
 use maud::{Markup, html};
 use proto::KeyValue;
 
@@ -26,16 +25,6 @@ struct Inventory {
     kinds: BTreeMap<String, usize>,
     rows: Vec<Markup>,
     next: Option<Vec<u8>>,
-}
-
-/// Returns the arguments of `kvctl kube` that name an object.
-pub(super) fn words(place: Place<'_>) -> String {
-    let namespace = if place.namespace.is_empty() {
-        String::new()
-    } else {
-        format!(" -n {}", shell_word(place.namespace))
-    };
-    format!("{} {}{namespace}", shell_word(place.resource()), shell_word(place.name))
 }
 
 pub(super) fn tabs(visit: &Visit<'_>) -> Markup {

@@ -1,0 +1,104 @@
+//! Shows the plan of `undelete`: as a table for `--apply`, or as manifests.
+
+use std::io::IsTerminal as _;
+
+use kube::resources::counted;
+use kube::undelete::{Action, Plan};
+use kube::volumes::{self, Endangered};
+use kube::{Object, plan_table, view};
+use serde_json::Value;
+
+use crate::failure::Failure;
+use crate::print;
+
+/// The user's own flags, which the commands that a plan proposes need too. Each begins with a blank.
+pub(super) struct Flags {
+    pub(super) storage: String,
+    pub(super) kubectl: String,
+}
+
+pub(super) fn name_of(object: &Object) -> String {
+    let within = if object.namespace().is_empty() { "" } else { " in " };
+    format!("{}{within}{}", object.full_name(), object.namespace())
+}
+
+pub(super) fn endangered(volumes: &[Endangered]) {
+    print::note("The data on these volumes is deleted when their claims are gone:");
+    for Endangered { volume, claim } in volumes {
+        print::note(&format!("  {volume} (claim {claim})"));
+    }
+    print::note("Would set their reclaim policy to Retain, which keeps the data.");
+}
+
+pub(super) fn table(plan: &Plan, flags: &Flags, is_dry_run: bool) -> Result<(), Failure> {
+    plan.notes.iter().for_each(|note| print::kvctl_note(note));
+    commands(plan, flags);
+    if plan.items.is_empty() {
+        nothing_to_restore(plan);
+        return Ok(());
+    }
+
+    print::note(&format!("Would restore {}:", counted(plan.items.len(), "object")));
+    plan_table::lines(&plan.items, !is_dry_run).iter().for_each(|line| print::note(line));
+
+    // Scripts read this list. On a terminal, it would only repeat the table.
+    if is_dry_run && !std::io::stdout().is_terminal() {
+        plan.items.iter().try_for_each(|item| print::line(&name_of(&item.original)))?;
+    }
+    Ok(())
+}
+
+fn nothing_to_restore(plan: &Plan) {
+    let is_early = plan.is_partial || !plan.terminating.is_empty() || !plan.endangered.is_empty();
+    print::kvctl_note(if is_early {
+        "nothing can come back yet"
+    } else {
+        "there is nothing to bring back"
+    });
+}
+
+fn commands(plan: &Plan, flags: &Flags) {
+    let lists = [
+        ("These run only once, and are left out. To start one again:", &plan.run_once),
+        ("These were recreated with different content. To get the old content:", &plan.differing),
+    ];
+    for (heading, commands) in lists.into_iter().filter(|(_, commands)| !commands.is_empty()) {
+        print::note(heading);
+        for command in commands {
+            // Only the commands that apply something take --kubectl.
+            let kubectl = if command.ends_with("--apply") { flags.kubectl.as_str() } else { "" };
+            print::note(&format!("  kvctl kube {command}{}{kubectl}", flags.storage));
+        }
+    }
+}
+
+pub(super) fn manifests(plan: &Plan, flags: &Flags) -> Result<(), Failure> {
+    for Endangered { volume, .. } in &plan.endangered {
+        print::kvctl_note(&format!(
+            "do this FIRST, or the data of the volume {volume} is deleted: kubectl patch pv {volume} -p '{}'",
+            volumes::RETAIN
+        ));
+    }
+    if plan.blocked.is_some() {
+        return Ok(());
+    }
+
+    let written = plan.items.iter().filter(|it| it.action != Action::Finish);
+    let manifests: Vec<_> = written.map(|it| &it.manifest).collect();
+    if manifests.is_empty() {
+        nothing_to_restore(plan);
+    }
+    print_manifests(&manifests, &[&plan.notes[..], &plan.notes_for_manifests].concat())?;
+    commands(plan, flags);
+    Ok(())
+}
+
+pub(super) fn print_manifests(manifests: &[&Value], notes: &[String]) -> Result<(), Failure> {
+    let documents: Vec<String> = manifests.iter().copied().map(view::yaml).collect();
+    print::data(documents.join("---\n").as_bytes())?;
+    notes.iter().for_each(|note| print::kvctl_note(note));
+    if !manifests.is_empty() && std::io::stdout().is_terminal() {
+        print::kvctl_note("nothing is changed yet; add --apply to this command");
+    }
+    Ok(())
+}

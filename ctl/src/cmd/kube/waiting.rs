@@ -1,0 +1,93 @@
+//! What `undelete --apply` does while deletions are under way: it keeps the data of their volumes, and waits.
+
+use std::time::{Duration, Instant};
+
+use kube::Detail;
+use kube::resources::counted;
+use kube::undelete::{Terminating, name_some};
+use kube::volumes::{self, Endangered};
+use proto::KeyValue;
+
+use super::api::{Address, Api};
+use super::findings::read_present;
+use super::show::name_of;
+use super::store::{Decoder, Source};
+use crate::failure::Failure;
+use crate::print;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Gives each volume the policy `Retain`. Returns false if that has failed for one.
+pub(super) async fn keep_volumes(api: &mut Api<'_>, endangered: &[Endangered]) -> bool {
+    let retain = serde_json::from_str(volumes::RETAIN).expect("it is JSON");
+    let mut has_kept_all = true;
+    for Endangered { volume, .. } in endangered {
+        match api.patch(&Address::new("v1", "persistentvolumes", "", volume), &retain).await {
+            Ok(_) => print::note(&format!(
+                "The volume {volume} now has the policy Retain, so its data stays."
+            )),
+            Err(why) => {
+                print::kvctl_note(&format!("cannot set the volume {volume} to Retain: {why}"));
+                has_kept_all = false;
+            }
+        }
+    }
+    has_kept_all
+}
+
+/// Returns when the objects are gone, or at the deadline.
+pub(super) async fn until_gone(
+    terminating: &[Terminating],
+    deadline: Instant,
+    source: &mut Source,
+    decoder: &Decoder,
+) -> Result<(), Failure> {
+    for Terminating { object, .. } in terminating {
+        let reasons = object.waits_for();
+        if !reasons.is_empty() {
+            print::kvctl_note(&format!("{} waits: {reasons}", name_of(object)));
+        }
+    }
+
+    let mut left: Vec<_> = terminating.iter().collect();
+    let mut next_progress = Instant::now();
+    while !left.is_empty() && Instant::now() < deadline {
+        if Instant::now() >= next_progress {
+            next_progress = Instant::now() + PROGRESS_INTERVAL;
+            let names: Vec<_> = left.iter().map(|it| it.object.full_name()).collect();
+            print::kvctl_note(&format!(
+                "waiting up to {:.0} s for {} to terminate: {}",
+                deadline.saturating_duration_since(Instant::now()).as_secs_f64(),
+                counted(left.len(), "object"),
+                name_some(&names)
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        left = remaining(left, source, decoder).await?;
+    }
+    Ok(())
+}
+
+async fn remaining<'t>(
+    objects: Vec<&'t Terminating>,
+    source: &mut Source,
+    decoder: &Decoder,
+) -> Result<Vec<&'t Terminating>, Failure> {
+    let key_of = |it: &&Terminating| KeyValue {
+        key: decoder.key(&it.path).key.into(),
+        ..KeyValue::default()
+    };
+    let present = read_present(source, objects.iter().map(key_of)).await?;
+
+    let mut remaining = Vec::new();
+    for (awaited, kv) in objects.into_iter().zip(present) {
+        let Some(kv) = kv else { continue };
+        // A controller may have created another object of this name since the last look.
+        let uid = "/metadata/uid";
+        if decoder.require(&kv, Detail::Metadata)?.text(uid) == awaited.object.text(uid) {
+            remaining.push(awaited);
+        }
+    }
+    Ok(remaining)
+}
