@@ -52,6 +52,8 @@ pub(crate) enum Command {
     History(History),
     /// Measures the CPU time and the memory of kvctl when it reads and undoes 3,000 and 30,000 objects
     Undo(WithKvctl),
+    /// Times kvctl kube undelete --apply and kubectl create for 1,000 objects
+    Undelete(Undelete),
     /// Measures the pages and the memory of kvctl ui with 100,000 and 1,000,000 keys
     Console(WithKvctl),
     /// Runs one row of compare against kvd and prints its CPU time by step; needs perf
@@ -389,6 +391,15 @@ pub(crate) struct WithKvctl {
     /// Parent of the data directories
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     pub(crate) dir: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct Undelete {
+    #[command(flatten)]
+    pub(crate) programs: WithKvctl,
+    /// Folder with the programs of Kubernetes
+    #[arg(long, value_name = "DIR")]
+    pub(crate) kubernetes: PathBuf,
 }
 
 #[derive(Args)]

@@ -33,6 +33,7 @@ mod profile;
 mod cli;
 mod print;
 mod table;
+mod undelete;
 mod undo;
 
 use std::fs;
@@ -63,6 +64,7 @@ fn run(cli: &Cli) -> Result<()> {
         Command::Kubernetes(options) => kubernetes::run(options),
         Command::History(options) => history::run(options),
         Command::Undo(options) => undo::run(options),
+        Command::Undelete(options) => undelete::run(options),
         Command::Console(options) => console::run(options),
         Command::Profile(options) => profile::run(options),
         Command::Growth(options) => growth::run(options),

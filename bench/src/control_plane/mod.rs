@@ -148,6 +148,15 @@ impl ControlPlane {
         Ok(())
     }
 
+    /// Returns the command line with which another program runs kubectl against this control plane.
+    pub(crate) fn kubectl_command(&self) -> String {
+        let dir = self.dir.path().display();
+        format!(
+            "{} --kubeconfig={dir}/kubeconfig --cache-dir={dir}/cache",
+            self.programs.join(KUBECTL).display()
+        )
+    }
+
     pub(crate) fn write_file(&self, name: &str, text: &str) -> Result<()> {
         Ok(fs::write(self.dir.path().join(name), text)?)
     }
