@@ -494,7 +494,7 @@ async fn kubernetes_deletions_are_announced_as_they_begin_unless_they_are_routin
         "{messages:?}"
     );
     assert!(
-        messages[1].contains("kvctl kube undelete --since") && !messages[1].contains("shop"),
+        messages[1].contains("kvctl kube undelete --incident") && !messages[1].contains("shop"),
         "{messages:?}"
     );
 }

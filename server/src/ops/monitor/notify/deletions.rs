@@ -86,7 +86,8 @@ fn describe(found: &[MassDeletion]) -> (String, String) {
                 format!(
                     "{author} has deleted at least {count} objects of Kubernetes since revision {revision}"
                 ),
-                format!("kvctl kube undelete --since {revision} -A --apply"),
+                "find it with kvctl kube incidents, and run kvctl kube undelete --incident NUMBER --apply"
+                    .to_owned(),
             ),
             Deleted::Keys(keys) => (
                 format!("{author} has deleted {keys} keys in revision {revision}"),
