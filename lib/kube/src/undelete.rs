@@ -104,7 +104,10 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     let parents = skips::parents(&deleted, now);
     let mut left_out = BTreeMap::from([(MADE_AGAIN, routine)]);
     for one in &deleted {
-        plan.notes.extend(volumes::advice(one, &now.volumes));
+        if let Some(advice) = volumes::advice(one, &now.volumes) {
+            plan.notes.push(advice);
+            plan.is_partial = true;
+        }
         if one.chosen == Chosen::WithOthers && skips::runs_once(&one.object, &deleted) {
             if one.present.as_ref().is_none_or(Object::is_terminating) {
                 plan.run_once.push(format!("undelete {} {} --apply", one.words, one.origin));
@@ -199,12 +202,19 @@ impl Plan {
         now: &Surroundings,
     ) -> Result<Action, &'static str> {
         if let Some(reason) = skips::missing_parent(&one.object, parents) {
+            self.is_partial = true;
             return Err(reason);
         }
         if one.chosen != Chosen::AsSubject
             && let Some(reason) = skips::reason_to_skip(one, deleted, now)
         {
             return Err(reason);
+        }
+        if let Some(volume) = volumes::retained_and_terminating(&one.object, &now.volumes) {
+            let path = format!("persistentvolumes/{}", volume.name());
+            self.terminating.push(Terminating { path, object: volume.clone() });
+            self.is_partial = true;
+            return Err("their volumes are still being deleted; run this again later");
         }
         if let Some(claim) = self.missing_claim(&one.object, deleted, now) {
             self.notes.push(format!(

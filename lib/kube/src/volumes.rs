@@ -68,6 +68,19 @@ pub(crate) fn endangered(deleted: &[Deleted], now: &Surroundings) -> Vec<Endange
     unretained.filter(is_endangered).map(describe).collect()
 }
 
+/// Returns the volume of a claim if only its object is being deleted. Once that is gone, the volume can come back
+/// with its data.
+pub(crate) fn retained_and_terminating<'a>(
+    claim: &Object,
+    volumes: &'a [Object],
+) -> Option<&'a Object> {
+    if !claim.is("PersistentVolumeClaim") {
+        return None;
+    }
+    let volume = volumes.iter().find(|it| it.name() == claim.text("/spec/volumeName"))?;
+    (volume.is_terminating() && volume.text(POLICY) == "Retain").then_some(volume)
+}
+
 /// True if `claim` is a claim without which `object` must not start. There is no telling what the operator of a
 /// custom resource mounts, so such a resource needs all claims of its namespace.
 #[must_use]

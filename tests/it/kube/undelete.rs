@@ -147,6 +147,16 @@ fn a_claim_gets_its_volume_again_unless_that_is_gone_or_taken() {
 
     volume("Retain", "another");
     assert!(undelete().err.contains("belongs to another claim"));
+
+    let terminating = json!({
+        "metadata": { "deletionTimestamp": "2027-01-01T00:00:00Z" },
+        "spec": { "persistentVolumeReclaimPolicy": "Retain" },
+    });
+    store(at, "persistentvolumes/disk", "v1/PersistentVolume", terminating);
+    let ran = undelete();
+    assert!(ran.err.contains("their volumes are still being deleted"), "{}", ran.err);
+    assert!(!ran.out.contains("PersistentVolumeClaim"), "{}", ran.out);
+
     for (last_policy, is_lost) in [("Delete", true), ("Retain", false)] {
         volume(last_policy, "data");
         delete(at, "persistentvolumes/");

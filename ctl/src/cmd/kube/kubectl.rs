@@ -39,7 +39,8 @@ impl Kubectl {
     }
 
     pub(super) fn changes_user(&self) -> bool {
-        self.0[0].rsplit('/').next().is_some_and(|program| ["sudo", "doas"].contains(&program))
+        let mut programs = self.0.iter().filter_map(|word| word.rsplit('/').next());
+        programs.any(|program| ["sudo", "doas"].contains(&program))
     }
 
     /// Returns what kubectl prints, or its error.

@@ -47,7 +47,7 @@ pub(super) async fn restore(
     let restored = counted(items.len() - failures, "object");
     if failures > 0 {
         return Err(failed(format!(
-            "restored {restored}, and {failures} have failed; run this again to do the rest"
+            "restored {restored}, and {failures} failed; run this again to do the rest"
         )));
     }
     print::note(&format!("Restored {restored}."));

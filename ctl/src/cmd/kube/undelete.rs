@@ -21,6 +21,7 @@ use super::{failed, kubectl, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
 use crate::options::GlobalArgs;
+use crate::print;
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("deletions").conflicts_with_all(["to", "from_backup"])))]
@@ -90,6 +91,8 @@ enum Scope {
 /// A plan, with what else is needed to apply it and to choose the exit code.
 struct Planned {
     plan: Plan,
+    /// The plan has seen all changes up to this revision.
+    revision: i64,
     definitions: Vec<Object>,
     is_incomplete: bool,
     has_left_out: bool,
@@ -138,7 +141,10 @@ impl Undelete {
         if let Some(id) = self.incident {
             Ok(Scope::Incident(id))
         } else if self.last {
-            self.finder(source, decoder).last_incident().await.map(Scope::Incident)
+            let id = self.finder(source, decoder).last_incident().await?;
+            // By the time of a second attempt, --last may mean another incident.
+            print::kvctl_note(&format!("to repeat this, replace --last with --incident {id}"));
+            Ok(Scope::Incident(id))
         } else if let Some(since) = self.since {
             Ok(Scope::Period { since, horizon: kubectl::revision(source, decoder).await? })
         } else if self.selection.is_empty() {
@@ -174,6 +180,7 @@ impl Undelete {
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Planned, Failure> {
+        let revision = kubectl::revision(source, decoder).await?;
         let mut findings = self.find(scope, source, decoder).await?;
         let mut deleted = findings.decode(source, decoder).await?;
         if findings.is_outdated {
@@ -186,6 +193,7 @@ impl Undelete {
         plan.notes = [findings.notes, plan.notes].concat();
         Ok(Planned {
             plan,
+            revision,
             definitions: now.definitions,
             is_incomplete: findings.is_incomplete,
             has_left_out: findings.has_left_out,
@@ -226,7 +234,8 @@ impl Undelete {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.wait);
             let must_wait = !planned.plan.terminating.is_empty() && Instant::now() < deadline;
             if must_wait {
-                waiting::until_gone(&planned.plan.terminating, deadline, source, decoder).await?;
+                let awaited = &planned.plan.terminating;
+                waiting::until_gone(awaited, planned.revision, deadline, source, decoder).await?;
             } else if volumes.is_empty() {
                 break;
             }

@@ -36,9 +36,11 @@ pub(super) async fn keep_volumes(api: &mut Api<'_>, endangered: &[Endangered]) -
     has_kept_all
 }
 
-/// Returns when the objects are gone, or at the deadline.
+/// Returns when the objects are gone, or at the deadline. It returns early if a claim is deleted after the revision
+/// `planned_at`, because the volume of that claim cannot wait.
 pub(super) async fn until_gone(
     terminating: &[Terminating],
+    planned_at: i64,
     deadline: Instant,
     source: &mut Source,
     decoder: &Decoder,
@@ -64,9 +66,26 @@ pub(super) async fn until_gone(
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+        if has_new_terminating_claim(planned_at, source, decoder).await? {
+            break;
+        }
         left = remaining(left, source, decoder).await?;
     }
     Ok(())
+}
+
+async fn has_new_terminating_claim(
+    after: i64,
+    source: &mut Source,
+    decoder: &Decoder,
+) -> Result<bool, Failure> {
+    let claims = source.read(decoder.below("persistentvolumeclaims/"), None).await?;
+    for claim in claims.iter().filter(|it| it.mod_revision > after) {
+        if decoder.require(claim, Detail::Metadata)?.is_terminating() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn remaining<'t>(
