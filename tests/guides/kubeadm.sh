@@ -165,12 +165,49 @@ back_on_etcd() { # HOW-MANY
   done
 }
 
+# Kills the etcd pod, and damages a recent record of its WAL before the kubelet can start it again.
+damage_pod() { # MACHINE
+  local marker=marker-$RANDOM-$RANDOM
+  until_true "$1" "kvctl put /damaged $marker && kvctl put /later value"
+  on "$1" "pkill -STOP -x kubelet; pkill -KILL -x etcd; while pgrep -x etcd; do sleep 0.1; done
+    IFS=: read -r file offset _ < <(grep -abHo $marker /var/lib/etcd/member/wal/*.wal)
+    printf rot | dd of=\$file bs=1 seek=\$offset conv=notrunc,fsync status=none
+    pkill -CONT -x kubelet"
+}
+
+until_repaired() { # MACHINE
+  until_true "$1" '{ kvctl doctor || true; } | grep "$HOSTNAME has repaired itself"'
+}
+
+# With nothing but its unchanged manifest, the pod returns as a voter with a new ID.
+pod_replaces_itself() { # MACHINE
+  local old_id
+  old_id=$(header_field "$1" MemberID)
+  damage_pod "$1"
+  until_repaired "$1"
+  until_voters 3
+  until_true "$1" 'kvctl get /damaged | grep marker'
+  [[ $(header_field "$1" MemberID) != "$old_id" ]]
+  on "$1" 'test -d /var/lib/etcd/before-repair'
+  on_kvd 3
+}
+
+# A single pod drops the damaged end of its WAL, and the API server carries on.
+pod_repairs_itself() {
+  damage_pod pi1
+  until_repaired pi1
+  (($(header_field pi1 Revision) > 1000000000))
+  until_true pi1 'kubectl create configmap "after-repair-$RANDOM"'
+  until_true pi1 'kubectl get configmaps | grep after-repair && kubectl get pod web'
+}
+
 kubeadm_new_before() { node pi1; }
 
 # The package on such a node must not start a service on the pod's port, nor advise that.
 kubeadm_new_after() {
   start_pod
   is_kvd pi1
+  pod_repairs_itself
   on pi1 'kvctl snapshot save backup.db; kvd restore backup.db --check
     { kvd restore backup.db 2>&1 || true; } | grep "etcd pod must not run"
     mv /etc/kubernetes/manifests/etcd.yaml .; while pgrep -x etcd; do sleep 1; done
@@ -191,6 +228,9 @@ kubeadm_three_nodes_before() { cluster 3; }
 kubeadm_three_nodes_after() {
   on_kvd 3
   report_pause
+  # The manifest of pi1 founds a cluster of one, and that of pi3 joins an existing one.
+  pod_replaces_itself pi1
+  pod_replaces_itself pi3
 }
 
 kubeadm_three_nodes_back() { back_on_etcd 3; }
