@@ -179,6 +179,34 @@ fn modules_use_only_those_below_them() {
 }
 
 #[test]
+fn commands_of_kvctl_do_not_use_each_other() {
+    let sources = sources();
+    let files = || {
+        sources.iter().filter_map(|(path, text)| Some((path.strip_prefix("ctl/src/cmd/")?, text)))
+    };
+    let command_of = |file: &str| file.split(['/', '.']).next().unwrap().to_owned();
+    let commands: BTreeSet<String> = files().map(|(file, _)| command_of(file)).collect();
+    assert!(commands.contains("ui"));
+
+    let mut found = Vec::new();
+    for (file, text) in files().filter(|(file, _)| *file != "mod.rs") {
+        let own = command_of(file);
+        // Paths into `cmd` are made to look like the only ones into the crate.
+        let mut text = text.replace("crate::", "root::").replace("root::cmd::", "crate::");
+        if !file.trim_end_matches("/mod.rs").contains('/') {
+            text = text.replace("super::", "crate::");
+        }
+        for used in used_modules(&text).intersection(&commands) {
+            let is_line_of_txn = own == "txn" && ["get", "put", "del"].contains(&used.as_str());
+            if *used != own && used != "help" && !is_line_of_txn {
+                found.push(format!("{file}: uses cmd::{used}"));
+            }
+        }
+    }
+    expect_none("what commands share is in ctl/src/operations", &found);
+}
+
+#[test]
 fn paths_in_groups_are_found() {
     let text = "use crate::{a::{b, c}, d};\n// crate::e\nuse crate::f::g;\n#[cfg(test)]\nmod tests { crate::h }";
     assert_eq!(used_modules(text).into_iter().collect::<Vec<_>>(), ["a", "d", "f"]);

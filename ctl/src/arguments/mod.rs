@@ -5,6 +5,8 @@ pub(crate) mod command_groups;
 pub(crate) mod etcdctl;
 pub(crate) mod extensions;
 pub(crate) mod moment;
+pub(crate) mod revisions;
+pub(crate) mod stdin;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

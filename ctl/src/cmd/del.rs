@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use proto::etcdserverpb::DeleteRangeRequest;
 
-use crate::cmd::get::one_of;
+use crate::cmd::one_of;
 use crate::failure::Failure;
 use crate::format::{Answer, AnswerKind};
 use crate::keys::{self, Keys, key_words};

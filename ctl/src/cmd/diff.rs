@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::format::changes::Versions;
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
-use crate::operations::undo::are_same;
+use crate::operations::plan::are_same;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;

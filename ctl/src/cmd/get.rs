@@ -11,7 +11,7 @@ use proto::{EncodedKeyValue, KeyValue};
 
 use crate::arguments::extensions::EXTENSION_HEADING;
 use crate::arguments::moment::When;
-use crate::cmd::int;
+use crate::cmd::{int, one_of};
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Format, Style, parse};
 use crate::keys::Keys;
@@ -241,16 +241,6 @@ async fn stream(session: &Session, request: RangeRequest, style: Style) -> Resul
         Format::Simple => Ok(()),
         _ => print::answer(style, &Answer::Get(&whole)),
     }
-}
-
-/// Fails if both flags are set.
-pub(super) fn one_of(a: &str, a_set: bool, b: &str, b_set: bool) -> Result<(), Failure> {
-    if a_set && b_set {
-        return Err(Failure::bad_arguments(format!(
-            "`{a}` and `{b}` cannot be set at the same time, choose one"
-        )));
-    }
-    Ok(())
 }
 
 fn bounds(name: &str, min: i64, max: i64) -> Result<(), Failure> {

@@ -7,11 +7,11 @@ use clap::Args;
 use proto::etcdserverpb::RangeRequest;
 use proto::kvdpb::PrefixesRequest;
 
-use super::du::request_sums;
 use crate::failure::{Exit, Failure};
 use crate::format::{Cell, Format, Listing, RowStyle, key_in_json, parse, printable};
 use crate::keys::bytes;
 use crate::operations::key_tree::{Entry, Tree as KeyTree, bytes_of, directory};
+use crate::operations::usage::request_sums;
 use crate::options::GlobalArgs;
 use crate::print::{self, Progress, Unit};
 use crate::session::{CallKind, Session};

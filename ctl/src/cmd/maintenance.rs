@@ -16,12 +16,12 @@ use proto::etcdserverpb::{
     MoveLeaderRequest, StatusRequest,
 };
 
-use super::endpoint::cluster_endpoints;
-use super::member_name::MemberName;
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Downgraded, LeaderMoved};
 use crate::operations::delete_confirmation::DryRun;
 use crate::operations::dry_run;
+use crate::operations::endpoints::cluster_endpoints;
+use crate::operations::member_name::MemberName;
 use crate::options::{GlobalArgs, Options};
 use crate::session::{CallKind, Session};
 use crate::{go, print};

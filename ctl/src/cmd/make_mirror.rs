@@ -18,8 +18,8 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::event::EventType;
 
-use super::get::one_of;
 use super::int;
+use super::one_of;
 use crate::failure::{Exit, Failure};
 use crate::keys::Keys;
 use crate::operations::lease::call_with_reconnect;

@@ -3,6 +3,9 @@
 //!
 //! Arguments are checked in etcdctl's order: first the command's own (exit code 128), then the
 //! global ones. The connection is opened afterwards.
+//!
+//! Commands do not call each other; what they share is in `operations`. The exceptions are `help`, and `txn`,
+//! whose input consists of the command lines of `get`, `put` and `del`.
 
 pub(crate) mod auth;
 pub(crate) mod backups;
@@ -25,17 +28,13 @@ pub(crate) mod ls;
 pub(crate) mod maintenance;
 pub(crate) mod make_mirror;
 pub(crate) mod member;
-mod member_name;
-mod member_token;
 pub(crate) mod put;
-pub(crate) mod role;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod txn;
 pub(crate) mod ui;
 pub(crate) mod undo;
-pub(crate) mod user;
 pub(crate) mod v2;
 pub(crate) mod watch;
 
@@ -130,9 +129,9 @@ pub(crate) enum Command {
     /// Authentication related commands: enable, disable, status
     Auth(auth::Auth),
     /// User related commands: add, delete, get, list, passwd, grant-role, revoke-role
-    User(user::User),
+    User(auth::user::User),
     /// Role related commands: add, delete, get, list, grant-permission, revoke-permission
-    Role(role::Role),
+    Role(auth::role::Role),
     /// Manages the certificates of single devices: issue, list, revoke
     Cert(cert::Cert),
     /// Holds a lock while a program runs, or until a signal arrives
@@ -250,4 +249,14 @@ fn note_ignored(args: &[String], advice: &str) {
 /// Parses an integer flag. As in etcdctl, `010` is 8.
 fn int(text: &str) -> Result<i64, String> {
     crate::go::parse_int(text, 0).or_else(|_| base::text::parse_integer(text))
+}
+
+/// Fails if both flags are set.
+fn one_of(a: &str, a_set: bool, b: &str, b_set: bool) -> Result<(), Failure> {
+    if a_set && b_set {
+        return Err(Failure::bad_arguments(format!(
+            "`{a}` and `{b}` cannot be set at the same time, choose one"
+        )));
+    }
+    Ok(())
 }

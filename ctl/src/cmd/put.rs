@@ -1,12 +1,12 @@
 //! `put`: writes a key, with a value from the command line or from standard input.
 
 use std::ffi::OsString;
-use std::io::Read;
 
 use clap::Args;
 use proto::etcdserverpb::PutRequest;
 
-use crate::failure::{Exit, Failure};
+use crate::arguments::stdin::{USAGE_ERROR, read_stdin};
+use crate::failure::Failure;
 use crate::format::{Answer, AnswerKind};
 use crate::operations::lease::{Ttl, with_lease};
 use crate::options::GlobalArgs;
@@ -111,15 +111,4 @@ impl Put {
             ignore_lease: self.ignore_lease,
         })
     }
-}
-
-const USAGE_ERROR: &str = "put command needs 1 argument and input from stdin or 2 arguments";
-
-pub(super) fn read_stdin() -> Result<Vec<u8>, Failure> {
-    let mut value = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut value).map_err(|error| {
-        Failure::new(Exit::BadArguments, format!("cannot read the value from stdin: {error}"))
-            .etcdctl(USAGE_ERROR)
-    })?;
-    Ok(value)
 }

@@ -11,10 +11,9 @@ use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
 use crate::format::fit;
-use crate::operations::history_checks;
-use crate::options::{GlobalArgs, Options};
+use crate::options::GlobalArgs;
 use crate::print;
-use crate::survey::{check_auth_enabled, survey_cluster};
+use crate::survey::{examine, survey_cluster};
 
 #[derive(Args, Debug)]
 #[command(
@@ -230,16 +229,6 @@ impl Doctor {
         }
         exit_result(state)
     }
-}
-
-/// Collects everything that the findings of `doctor` need.
-pub(super) async fn examine(options: &Options) -> Result<Survey, Failure> {
-    let mut survey = survey_cluster(options).await?;
-    check_auth_enabled(options, &mut survey).await;
-    if let Some((_, true)) = survey.longest_history() {
-        survey.busiest_prefix = history_checks::busiest_prefix(options).await;
-    }
-    Ok(survey)
 }
 
 fn findings_text(survey: &Survey, findings: &[Finding]) -> String {

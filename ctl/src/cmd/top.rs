@@ -12,10 +12,10 @@ use rustix::termios::{
 };
 use tokio::sync::mpsc;
 
-use super::du::{PrefixArgs, request_sums};
 use crate::failure::{Exit, Failure};
 use crate::format::usage::{Usage, UsageDetail};
 use crate::operations::lease::Signals;
+use crate::operations::usage::{PrefixArgs, request_sums};
 use crate::options::GlobalArgs;
 use crate::session::Session;
 use crate::{go, print};

@@ -1,22 +1,21 @@
 //! `undo`: puts keys back as they were before some revisions, at a moment, or in a backup.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::arguments::moment::{ABOUT_MOMENTS, When, after_revision};
+use crate::arguments::moment::{ABOUT_MOMENTS, When};
+use crate::arguments::revisions::{parse_revisions, revision_words};
 use crate::failure::{Exit, Failure};
-use crate::format::{Cell, Listing, RowStyle, Style, key_in_json, parse};
+use crate::format::{Cell, Listing, RowStyle, Style, key_in_json};
 use crate::keys::{Keys, key_words};
 use crate::operations::backup_file;
 use crate::operations::delete_confirmation::confirm;
 use crate::operations::history::HistoryReader;
-use crate::operations::pages::Pages;
-use crate::operations::undo::{self, Action, Plan, Target, are_same};
+use crate::operations::plan::{Action, Plan, count};
+use crate::operations::undo::{self, read_all, summary, targets_at, targets_before};
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
@@ -142,67 +141,6 @@ impl Undo {
     }
 }
 
-/// Returns ascending ranges that do not overlap. Revision 1 is no change.
-pub(super) fn parse_revisions(text: &str) -> Option<Vec<RangeInclusive<i64>>> {
-    let range = |part: &str| {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
-        (*range.start() > 1 && !range.is_empty()).then_some(range)
-    };
-    Some(merged(text.split(',').map(range).collect::<Option<_>>()?))
-}
-
-fn merged(mut ranges: Vec<RangeInclusive<i64>>) -> Vec<RangeInclusive<i64>> {
-    ranges.sort_by_key(|range| *range.start());
-    ranges.dedup_by(|next, range| {
-        let touches = *next.start() - 1 <= *range.end();
-        if touches {
-            *range = *range.start()..=*range.end().max(next.end());
-        }
-        touches
-    });
-    ranges
-}
-
-async fn targets_at(session: &mut Session, keys: Keys, to: When) -> Result<Vec<Target>, Failure> {
-    let diff = HistoryReader::new(session).diff(keys, to.at(), None).await?;
-    if matches!(to, When::Time(_)) {
-        // For a second run, at which a time such as '10m ago' is another moment.
-        print::kvctl_note(&format!("that time is the same as --to {}", diff.from));
-    }
-    diff.keys.iter().map(Target::of).collect()
-}
-
-pub(super) async fn targets_before(
-    reader: &mut HistoryReader<'_>,
-    keys: &Keys,
-    revisions: &[RangeInclusive<i64>],
-) -> Result<Vec<Target>, Failure> {
-    let mut targets = BTreeMap::<Vec<u8>, Target>::new();
-    for range in revisions {
-        let (from, to) = (after_revision(range.start() - 1), after_revision(*range.end()));
-        for diff in reader.diff(keys.clone(), from, Some(to)).await?.keys {
-            let later = Target::of(&diff)?;
-            match targets.entry(later.key.clone()) {
-                Entry::Vacant(entry) => drop(entry.insert(later)),
-                // After a change between the ranges, the key counts as changed since the first one.
-                Entry::Occupied(entry) if !are_same(&entry.get().left, &later.wanted) => {}
-                Entry::Occupied(mut entry) => entry.get_mut().left = later.left,
-            }
-        }
-    }
-    let mut targets: Vec<Target> = targets.into_values().collect();
-    undo::read_present(reader.session, &mut targets).await.map(|()| targets)
-}
-
-async fn read_all(session: &mut Session, keys: Keys) -> Result<Vec<proto::KeyValue>, Failure> {
-    let (mut pages, mut all) = (Pages::with_values(keys), Vec::new());
-    while let Some(page) = pages.next(session).await? {
-        all.extend(page.kvs.iter().map(parse).collect::<Result<Vec<_>, _>>()?);
-    }
-    Ok(all)
-}
-
 /// Returns the number of writes, and that of the keys that were changed since.
 fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<(usize, usize), Failure> {
     let steps = plan.steps();
@@ -229,32 +167,6 @@ fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<(usize, usize
     Ok((puts + deletions, number(Action::ChangedSince)))
 }
 
-/// Says in a sentence what a plan writes.
-pub(super) fn summary(steps: &[(Action, &Target)]) -> String {
-    let number = |wanted: Action| steps.iter().filter(|(action, _)| *action == wanted).count();
-    match (number(Action::Put), number(Action::Delete)) {
-        (0, 0) if steps.is_empty() => {
-            "There is nothing to undo in the keys that were compared.".to_owned()
-        }
-        (0, 0) => "None of these keys is written.".to_owned(),
-        (puts, 0) => format!("This puts back {}.", count(puts)),
-        (0, deletions) => format!("This deletes {}.", count(deletions)),
-        (puts, deletions) => {
-            format!("This puts back {} and deletes {}.", count(puts), count(deletions))
-        }
-    }
-}
-
-/// Names each revision, because other clients may have written between them.
-pub(super) fn revision_words(revisions: &[i64]) -> String {
-    let ranges = merged(revisions.iter().map(|revision| *revision..=*revision).collect());
-    let words = ranges.into_iter().map(|range| match range.into_inner() {
-        (first, last) if first == last => first.to_string(),
-        (first, last) => format!("{first}-{last}"),
-    });
-    words.collect::<Vec<_>>().join(",")
-}
-
 fn print_result(plan: &Plan, key_words: Option<String>) {
     let revisions = revision_words(&plan.revisions);
     if !revisions.is_empty() {
@@ -263,22 +175,5 @@ fn print_result(plan: &Plan, key_words: Option<String>) {
             "Wrote {}. To take this back: kvctl undo {revisions}{keys}",
             count(plan.written_keys)
         ));
-    }
-}
-
-fn count(keys: usize) -> String {
-    format!("{keys} key{}", if keys == 1 { "" } else { "s" })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn revisions_are_sorted_and_merged() {
-        assert_eq!(parse_revisions("9-12,5, 10,13,7"), Some(vec![5..=5, 7..=7, 9..=13]));
-        for text in ["", "1", "-5", "5-", "7-6", "/app", "5,,6"] {
-            assert_eq!(parse_revisions(text), None, "{text}");
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::EncodedKeyValue;
 use proto::etcdserverpb::RangeResponse;
 use proto::kvdpb::{
     Change, ChangesRequest, ChangesResponse, DiffRequest, DiffResponse, Gap, HistoryRangeRequest,
@@ -9,10 +10,11 @@ use proto::kvdpb::{
 };
 use tonic::{Code, Response, Status};
 
-use super::history_join::{differences, is_among};
 use super::pages::Pages;
+use super::store_diff::{Differences, in_store};
 use crate::arguments::moment::after_revision;
 use crate::failure::{Exit, Failure};
+use crate::format::changes::Versions;
 use crate::format::{parse, printable};
 use crate::keys::{Keys, after, prefix_end};
 use crate::print;
@@ -328,6 +330,50 @@ impl<'a> HistoryReader<'a> {
         }
         self.noted.extend(left_out);
     }
+}
+
+/// Returns the keys that differ between two revisions, except those that the history leaves out, which are
+/// added to `left_out`. `None` if neither the history nor the store has that.
+///
+/// A member scans its history once for each page of a difference, and refuses if it has a gap. The list of
+/// changes needs one scan in all, and each of its pages may come from another member.
+async fn differences(
+    reader: &mut HistoryReader<'_>,
+    keys: &Keys,
+    [from, to]: [i64; 2],
+    left_out: &mut Vec<KeyRange>,
+) -> Result<Option<Differences>, Failure> {
+    let mut pages = ChangePages::new(ChangesRequest {
+        key: keys.key.clone(),
+        range_end: keys.range_end.clone(),
+        after: Some(after_revision(from)),
+        until: Some(after_revision(to)),
+        with_values: true,
+        ..ChangesRequest::default()
+    });
+    let mut found = Differences::new();
+    while let Some(changes) = pages.next(reader).await?.filter(|_| pages.gaps.is_empty()) {
+        for change in changes {
+            let Versions { key, before, after } = Versions::of(&change)?;
+            // Encoded again, because a part of a page would keep all of it in memory.
+            let first =
+                || KeyDiff { before: before.as_ref().map(EncodedKeyValue::new), after: None };
+            found.entry(key).or_insert_with(first).after = after.as_ref().map(EncodedKeyValue::new);
+        }
+    }
+    if !pages.gaps.is_empty() {
+        found = match in_store(reader.session, keys, from, to).await {
+            Err(failure) if failure.text().contains("has been compacted") => return Ok(None),
+            result => result?,
+        };
+    }
+    left_out.extend(pages.left_out);
+    found.retain(|key, diff| *diff != KeyDiff::default() && !is_among(left_out, key));
+    Ok(Some(found))
+}
+
+fn is_among(ranges: &[KeyRange], key: &[u8]) -> bool {
+    ranges.iter().any(|it| *it.key <= *key && (it.range_end == [0] || *key < *it.range_end))
 }
 
 /// Moves the errors after which another member may answer into the response, where the session leaves them

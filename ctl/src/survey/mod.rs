@@ -26,6 +26,7 @@ use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::failure::Failure;
+use crate::operations::history_checks;
 use crate::options::{Options, node};
 use crate::session::diagnosis::unix_seconds;
 use crate::session::{CallKind, EndpointError, NoEndpoint, Session, join_ordered};
@@ -55,6 +56,16 @@ pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure>
         of_others.unmatched_endpoints = survey.unmatched_endpoints;
     }
     Ok(of_others)
+}
+
+/// Collects everything that the findings of `doctor` need.
+pub(crate) async fn examine(options: &Options) -> Result<Survey, Failure> {
+    let mut survey = survey_cluster(options).await?;
+    check_auth_enabled(options, &mut survey).await;
+    if let Some((_, true)) = survey.longest_history() {
+        survey.busiest_prefix = history_checks::busiest_prefix(options).await;
+    }
+    Ok(survey)
 }
 
 /// Finds out whether the members that do not answer are down, or only out of this machine's reach.
@@ -180,7 +191,7 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
 }
 
 /// Requests whether authentication is enabled, which an etcd answers through its log.
-pub(crate) async fn check_auth_enabled(options: &Options, survey: &mut Survey) {
+async fn check_auth_enabled(options: &Options, survey: &mut Survey) {
     let Some(leader) = survey.answers().find(|it| it.read == Some(Ok(()))) else {
         return;
     };

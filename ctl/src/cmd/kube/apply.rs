@@ -9,9 +9,9 @@ use super::api::{Address, Api};
 use super::failed;
 use super::kubectl::Kubectl;
 use super::show::name_of;
-use super::store::{Decoder, Source};
 use crate::failure::Failure;
 use crate::operations::delete_confirmation::confirm;
+use crate::operations::kube::store::{Decoder, Source};
 use crate::print;
 
 #[derive(Args, Debug)]

@@ -7,13 +7,13 @@ use kube::{Detail, Object};
 use proto::kvdpb::{Change, ChangesRequest};
 
 use super::selection::{Namespaces, Selection, Target};
-use super::store::{Decoder, Source, StorageArgs};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::Failure;
 use crate::format::changes::{Versions, line_diff, time_of};
 use crate::format::{Cell, Listing, RowStyle};
 use crate::keys::Keys;
 use crate::operations::history::{ChangePages, HistoryReader, note_gaps};
+use crate::operations::kube::store::{Decoder, Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
 

@@ -12,15 +12,15 @@ use kube::{Detail, Object};
 use proto::KeyValue;
 use proto::kvdpb::{Change, ChangesRequest, Moment};
 
-use super::deletions::{self, Deletions, Entry, latest};
 use super::failed;
 use super::findings::{Findings, Wanted, read_present};
 use super::selection::{Namespaces, Selection, Target};
-use super::store::{Decoder, Source};
 use crate::arguments::moment::{When, after_revision};
 use crate::failure::Failure;
 use crate::format::changes::{Versions, time_of};
 use crate::operations::history::{ChangePages, HistoryReader, note_gaps};
+use crate::operations::kube::deletions::{self, Deletions, Entry, latest};
+use crate::operations::kube::store::{Decoder, Source};
 
 /// The last incident is looked for in this time first, because reading the whole history takes long.
 const RECENT_MS: i64 = 3_600_000;

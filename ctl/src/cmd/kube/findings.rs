@@ -7,15 +7,15 @@ use kube::{Detail, Object};
 use proto::KeyValue;
 use proto::kvdpb::ChangesRequest;
 
-use super::deletions::{self, Entry, first_change};
-use super::selection::words;
-use super::store::{Decoder, Source};
 use crate::arguments::moment::after_revision;
 use crate::failure::Failure;
 use crate::format::changes::Versions;
 use crate::format::printable;
 use crate::keys::Keys;
 use crate::operations::history::{ChangePages, HistoryReader};
+use crate::operations::kube::deletions::{self, Entry, first_change};
+use crate::operations::kube::store::{Decoder, Source};
+use crate::operations::kube::words;
 use crate::operations::undo;
 
 /// The version of an object that is to come back.

@@ -11,10 +11,10 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 use serde_json::{Value, json};
 
 use super::selection::{Namespaces, Selection};
-use super::store::{Decoder, Source, StorageArgs};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::Failure;
 use crate::format::{Cell, Listing, RowStyle};
+use crate::operations::kube::store::{Decoder, Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
 

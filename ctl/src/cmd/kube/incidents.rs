@@ -4,13 +4,13 @@ use base::text::{humanize_duration, now_ms};
 use clap::Args;
 use proto::kvdpb::Change;
 
-use super::deletions::{self, Deletions};
-use super::store::{Source, StorageArgs};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::Failure;
 use crate::format::changes::time_of;
 use crate::format::{Cell, Listing, RowStyle};
 use crate::operations::history::note_gaps;
+use crate::operations::kube::deletions::{self, Deletions};
+use crate::operations::kube::store::{Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
 

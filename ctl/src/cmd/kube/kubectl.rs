@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::failed;
-use super::store::{Decoder, Source};
 use crate::failure::Failure;
+use crate::operations::kube::store::{Decoder, Source};
 use crate::session::CallKind;
 
 /// The program, and its first arguments.

@@ -4,7 +4,6 @@
 mod api;
 mod apply;
 mod changes;
-mod deletions;
 mod find;
 mod findings;
 mod get;
@@ -16,16 +15,13 @@ mod restore;
 mod rollback;
 mod selection;
 mod show;
-mod store;
 mod undelete;
 mod waiting;
 
 use clap::{Args, Subcommand};
 
-pub(super) use self::deletions::{Deletions, latest};
-pub(super) use self::selection::words;
-pub(super) use self::store::{Decoder, StorageArgs};
 use crate::failure::{Exit, Failure};
+use crate::operations::kube::store::StorageArgs;
 use crate::options::GlobalArgs;
 
 #[derive(Args, Debug)]

@@ -16,10 +16,10 @@ use tempfile::NamedTempFile;
 
 use super::failed;
 use super::selection::{Selection, Target};
-use super::store::{Decoder, Source, StorageArgs};
 use crate::failure::Failure;
 use crate::format::changes::line_diff;
 use crate::operations::delete_confirmation::confirm;
+use crate::operations::kube::store::{Decoder, Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::CallKind;

@@ -8,10 +8,10 @@ use super::apply::ApplyArgs;
 use super::failed;
 use super::selection::Selection;
 use super::show::print_manifests;
-use super::store::{Source, StorageArgs};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::Failure;
 use crate::format::changes::line_diff;
+use crate::operations::kube::store::{Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
 

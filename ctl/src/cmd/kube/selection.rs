@@ -1,6 +1,5 @@
 //! Finds the keys for the words of kubectl: `pods`, `deploy,sts web`, `svc/web cm/settings`.
 
-use base::text::shell_word;
 use clap::Args;
 use kube::Detail;
 use kube::resources::{ALL, DEFINITIONS, Place, Resource};
@@ -8,9 +7,9 @@ use proto::KeyValue;
 use proto::kvdpb::Moment;
 
 use super::failed;
-use super::store::{Decoder, Source};
 use crate::failure::Failure;
 use crate::keys::Keys;
+use crate::operations::kube::store::{Decoder, Source};
 
 #[derive(Args, Debug)]
 pub(super) struct Selection {
@@ -37,16 +36,6 @@ pub(super) struct Target {
     folder: String,
     namespace: Option<String>,
     pub(super) name: Option<String>,
-}
-
-/// Returns the arguments of `kvctl kube` that name an object.
-pub(crate) fn words(place: Place<'_>) -> String {
-    let namespace = if place.namespace.is_empty() {
-        String::new()
-    } else {
-        format!(" -n {}", shell_word(place.namespace))
-    };
-    format!("{} {}{namespace}", shell_word(place.resource()), shell_word(place.name))
 }
 
 impl Selection {

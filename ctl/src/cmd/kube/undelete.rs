@@ -16,10 +16,10 @@ use super::findings::{Findings, surroundings};
 use super::restore::restore;
 use super::selection::{Namespaces, Selection};
 use super::show::Flags;
-use super::store::{Decoder, Source, StorageArgs};
 use super::{failed, kubectl, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
+use crate::operations::kube::store::{Decoder, Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
 

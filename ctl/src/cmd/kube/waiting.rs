@@ -11,8 +11,8 @@ use proto::KeyValue;
 use super::api::{Address, Api};
 use super::findings::read_present;
 use super::show::name_of;
-use super::store::{Decoder, Source};
 use crate::failure::Failure;
+use crate::operations::kube::store::{Decoder, Source};
 use crate::print;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -29,10 +29,10 @@ use tokio::task::LocalSet;
 
 use self::guard::Guard;
 use self::visit::{Console, Source};
-use super::kube::StorageArgs;
 use crate::failure::{Exit, Failure};
 use crate::keys::Keys;
 use crate::operations::backup_file;
+use crate::operations::kube::store::StorageArgs;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;

@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use super::layout::{count, word};
 use super::visit::Visit;
 use crate::format::changes::{Versions, as_text, line_diff};
-use crate::operations::undo::looks_like_object;
+use crate::operations::plan::looks_like_object;
 
 /// Limits for what a page shows of one value, and of one diff.
 pub(super) const TEXT_BYTES_MAX: usize = 256 << 10;

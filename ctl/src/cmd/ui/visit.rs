@@ -11,11 +11,11 @@ use proto::kvdpb::KeyRange;
 
 use super::query::{Link, Query};
 use crate::arguments::moment::When;
-use crate::cmd::kube::Decoder;
 use crate::failure::Failure;
 use crate::format::parse;
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
+use crate::operations::kube::store::Decoder;
 use crate::operations::pages::Pages;
 use crate::options::Options;
 use crate::session::{CallKind, Session};

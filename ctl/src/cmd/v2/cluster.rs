@@ -8,12 +8,11 @@ use base::text;
 use clap::Args;
 use proto::etcdserverpb::{Member, StatusRequest};
 
-use crate::cmd::backups::Backups;
-use crate::cmd::endpoint::member_health_of;
-use crate::cmd::snapshot;
 use crate::failure::{Exit, Failure};
 use crate::format::Format;
 use crate::operations::delete_confirmation::ask;
+use crate::operations::endpoints::member_health_of;
+use crate::operations::{backups, snapshot};
 use crate::options::{GlobalArgs, Options};
 use crate::print;
 use crate::session::{CallKind, Session};
@@ -108,14 +107,16 @@ pub(crate) struct Backup {
 
 impl Backup {
     pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+        let options = globals.resolve()?;
+        let mut session = Session::open(options.clone()).await?;
         let question =
             "This saves a snapshot in a file named 'now'. Did you mean 'kvctl backups now'?";
         if self.file.as_ref().is_some_and(|file| file.as_os_str() == "now") && ask(question).await?
         {
-            return Backups::NOW.run(globals).await;
+            let is_json = options.style.is_json()?;
+            let target = backups::create_at_any(&mut session, &options).await?;
+            return print::listing(options.style, &backups::listing(&[target], is_json));
         }
-        let options = globals.resolve()?;
-        let mut session = Session::open(options.clone()).await?;
         let file = match self.file {
             Some(file) => file,
             None => {

@@ -9,8 +9,8 @@ use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{Compare, PutResponse, TxnResponse};
 
 use super::{are_absent, are_present, compare, lease_above, put, single_key, transact};
+use crate::arguments::stdin::read_stdin;
 use crate::cmd::int;
-use crate::cmd::put::read_stdin;
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Format, printable};
 use crate::keys::bytes;

@@ -5,13 +5,13 @@ use client::health::{COLUMNS, Finding, Severity, Survey};
 use maud::{Markup, html};
 use proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 
-use crate::cmd::status::examine;
 use crate::cmd::ui::layout::{self, Page, count};
 use crate::cmd::ui::query::Link;
 use crate::cmd::ui::visit::Visit;
 use crate::failure::Failure;
 use crate::format::lease_id;
 use crate::session::CallKind;
+use crate::survey::examine;
 
 const LEASES_MAX: usize = 25;
 /// Number of keys that are named for one lease.

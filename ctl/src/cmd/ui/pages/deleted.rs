@@ -9,11 +9,12 @@ use super::ROWS_MAX;
 use super::objects::tabs;
 use super::revision::gap_text;
 use crate::arguments::moment::When;
-use crate::cmd::kube::{Deletions, latest, words};
 use crate::cmd::ui::layout::{self, Page, count, word};
 use crate::cmd::ui::query::Link;
 use crate::cmd::ui::visit::{Console, Visit};
 use crate::failure::Failure;
+use crate::operations::kube::deletions::{Deletions, latest};
+use crate::operations::kube::words;
 
 const DEFAULT_SINCE: &str = "1h ago";
 

@@ -13,7 +13,7 @@ use crate::cmd::ui::value::{self, TEXT_BYTES_MAX};
 use crate::cmd::ui::visit::Visit;
 use crate::failure::Failure;
 use crate::format::changes::as_text;
-use crate::operations::undo::unchanged_since;
+use crate::operations::plan::unchanged_since;
 use crate::session::CallKind;
 
 /// `rejected` is a form that could not be saved, with the reason. The editor keeps its text.

@@ -7,13 +7,13 @@ use proto::kvdpb::ChangesRequest;
 
 use super::revision::{change_card, list_changes};
 use crate::arguments::moment::When;
-use crate::cmd::kube::words;
 use crate::cmd::ui::layout::{self, Page, key_words};
 use crate::cmd::ui::query::Link;
 use crate::cmd::ui::value;
 use crate::cmd::ui::visit::Visit;
 use crate::failure::Failure;
 use crate::format::lease_id;
+use crate::operations::kube::words;
 
 const CHANGES_MAX: usize = 10;
 

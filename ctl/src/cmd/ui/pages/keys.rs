@@ -8,13 +8,13 @@ use proto::KeyValue;
 use proto::kvdpb::{PrefixUsage, PrefixesRequest};
 
 use super::ROWS_MAX;
-use crate::cmd::du::request_sums;
 use crate::cmd::ui::layout::{self, Page, count, grouped, key_words};
 use crate::cmd::ui::query::Link;
 use crate::cmd::ui::visit::{Need, Visit};
 use crate::failure::Failure;
 use crate::keys::{Keys, after};
 use crate::operations::key_tree::{Entry, Tree, bytes_of};
+use crate::operations::usage::request_sums;
 
 /// Number of names that one page of a search reads.
 const SEARCHED_KEYS_MAX: usize = 200_000;

@@ -6,14 +6,15 @@ use base::text::{humanize_bytes, printable};
 use maud::{Markup, html};
 
 use super::ROWS_MAX;
+use crate::arguments::revisions::{parse_revisions, revision_words};
 use crate::cmd::ui::layout::{self, Page, count, key_words, word};
 use crate::cmd::ui::query::{Link, Query};
 use crate::cmd::ui::value;
 use crate::cmd::ui::visit::Visit;
-use crate::cmd::undo::{parse_revisions, revision_words, summary, targets_before};
 use crate::failure::Failure;
 use crate::keys::Keys;
-use crate::operations::undo::{Action, Plan};
+use crate::operations::plan::{Action, Plan};
+use crate::operations::undo::{summary, targets_before};
 
 /// `form` is that of the preview, when the user has confirmed it.
 pub(super) async fn page(visit: &mut Visit<'_>, form: Option<Query>) -> Page {

@@ -8,10 +8,10 @@ use proto::kvdpb::{
     CreateTokenRequest, CreateTokenResponse, JoinToken, ListTokensRequest, RevokeTokenRequest,
 };
 
-use super::member_name::MemberName;
 use crate::failure::Failure;
 use crate::format::{Cell, Listing, RowStyle};
 use crate::operations::history_checks;
+use crate::operations::member_name::MemberName;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::{CallKind, Session};

@@ -8,7 +8,7 @@ use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
 
-use super::auth::{expect_args, open, print_change};
+use super::{expect_args, open, print_change};
 use crate::failure::Failure;
 use crate::format::{Answer, AnswerKind, AuthAnswer};
 use crate::keys::{bytes, prefix_end};
@@ -122,9 +122,9 @@ fn unexpected(flag: &str) -> Failure {
 }
 
 impl Role {
-    pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+    pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         match self.command {
-            None => super::help::group("role"),
+            None => crate::cmd::help::group("role"),
             Some(RoleCommand::Add { args }) => add(globals, args).await,
             Some(RoleCommand::Delete { args, dry_run_args }) => {
                 delete(globals, args, dry_run_args).await

@@ -1,6 +1,9 @@
 //! `auth enable|disable|status`: enables, disables and shows authentication. The functions at the
 //! end are shared with the commands for users and roles.
 
+pub(crate) mod role;
+pub(crate) mod user;
+
 use clap::{Args, Subcommand};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::ResponseHeader;
@@ -131,17 +134,14 @@ async fn status(globals: &GlobalArgs) -> Result<(), Failure> {
 }
 
 /// Returns the arguments if there are exactly `N`, else an error with the text `needs`.
-pub(super) fn expect_args<const N: usize>(
+fn expect_args<const N: usize>(
     args: Vec<String>,
     needs: &'static str,
 ) -> Result<[String; N], Failure> {
     args.try_into().map_err(|_| Failure::bad_arguments(needs))
 }
 
-pub(super) async fn open(
-    globals: &GlobalArgs,
-    subject: AnswerKind,
-) -> Result<(Style, Session), Failure> {
+async fn open(globals: &GlobalArgs, subject: AnswerKind) -> Result<(Style, Session), Failure> {
     let options = globals.resolve()?;
     let style = options.style;
     style.check(subject)?;
@@ -149,10 +149,6 @@ pub(super) async fn open(
 }
 
 /// Prints the response to a change. It consists of a header only.
-pub(super) fn print_change(
-    style: Style,
-    what: String,
-    header: Option<ResponseHeader>,
-) -> Result<(), Failure> {
+fn print_change(style: Style, what: String, header: Option<ResponseHeader>) -> Result<(), Failure> {
     print::answer(style, &Answer::Auth(&AuthAnswer::Done { what, header }))
 }

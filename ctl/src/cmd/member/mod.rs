@@ -1,15 +1,17 @@
 //! `member list|add|remove|update|promote`: manages the members of the cluster.
 
+mod token;
+
 use clap::{Args, Subcommand};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::MemberListResponse;
 
-use super::member_name::MemberName;
-use super::member_token::{MemberReplace, MemberToken};
+use self::token::{MemberReplace, MemberToken};
 use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, MemberAdded, MemberChanged, Style};
 use crate::operations::delete_confirmation::DryRun;
 use crate::operations::dry_run;
+use crate::operations::member_name::MemberName;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::{CallKind, Session};

@@ -10,7 +10,6 @@ use kube::{Detail, Keyring, Object};
 use proto::KeyValue;
 use proto::kvdpb::Moment;
 
-use super::failed;
 use crate::failure::{Exit, Failure};
 use crate::format::{parse, printable};
 use crate::keys::Keys;
@@ -34,7 +33,7 @@ pub(crate) struct StorageArgs {
     etcd_prefix: String,
 }
 
-pub(super) enum Source {
+pub(crate) enum Source {
     Cluster(Box<Session>),
     Backup(BTreeMap<Vec<u8>, KeyValue>),
 }
@@ -43,7 +42,7 @@ pub(super) enum Source {
 pub(crate) struct Decoder {
     /// Ends with a slash.
     prefix: String,
-    pub(super) keyring: Keyring,
+    pub(crate) keyring: Keyring,
     /// For each problem: the first object that has it, and the number of its versions that have it.
     problems: BTreeMap<String, (String, usize)>,
     has_failed: bool,
@@ -62,7 +61,9 @@ impl StorageArgs {
 
     pub(crate) fn decoder(&self) -> Result<Decoder, Failure> {
         let read = |path: &PathBuf| {
-            let unusable = |why: String| failed(format!("cannot use {}: {why}", path.display()));
+            let unusable = |why: String| {
+                Failure::new(Exit::Error, format!("cannot use {}: {why}", path.display()))
+            };
             let config = text::read(path).map_err(|error| unusable(text::without_errno(&error)))?;
             Keyring::parse(&config).map_err(|error| unusable(error.to_string()))
         };
@@ -73,15 +74,15 @@ impl StorageArgs {
 }
 
 impl Source {
-    pub(super) async fn cluster(globals: &GlobalArgs) -> Result<Self, Failure> {
+    pub(crate) async fn cluster(globals: &GlobalArgs) -> Result<Self, Failure> {
         Ok(Self::Cluster(Box::new(Session::open(globals.resolve()?).await?)))
     }
 
-    pub(super) fn backup(path: &Path, decoder: &Decoder) -> Result<Self, Failure> {
+    pub(crate) fn backup(path: &Path, decoder: &Decoder) -> Result<Self, Failure> {
         backup_file::read_keys(path, &decoder.below("")).map(Self::Backup)
     }
 
-    pub(super) fn session(&mut self) -> &mut Session {
+    pub(crate) fn session(&mut self) -> &mut Session {
         match self {
             Self::Cluster(session) => session,
             Self::Backup(_) => {
@@ -91,7 +92,7 @@ impl Source {
     }
 
     /// Like [`Self::read`], but the present keys of a cluster are not all in memory at once.
-    pub(super) async fn each(
+    pub(crate) async fn each(
         &mut self,
         keys: Keys,
         at: Option<Moment>,
@@ -108,7 +109,7 @@ impl Source {
     }
 
     /// Without a moment, it reads the present, and needs no history.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &mut self,
         keys: Keys,
         at: Option<Moment>,
@@ -122,7 +123,10 @@ impl Source {
                 let mut reader = HistoryReader::new(session);
                 let kvs = reader.range(keys, at, false).await?.kvs;
                 if reader.has_left_out() {
-                    return Err(failed("the history lacks some of these objects; name the others"));
+                    return Err(Failure::new(
+                        Exit::Error,
+                        "the history lacks some of these objects; name the others",
+                    ));
                 }
                 kvs.iter().map(parse).collect()
             }
@@ -139,7 +143,7 @@ impl Source {
 
 impl Decoder {
     /// `path` is a key without the prefix, such as `pods/shop/web`.
-    pub(super) fn key(&self, path: &str) -> Keys {
+    pub(crate) fn key(&self, path: &str) -> Keys {
         Keys { key: format!("{}{path}", self.prefix).into_bytes(), range_end: Vec::new() }
     }
 
@@ -155,7 +159,7 @@ impl Decoder {
     }
 
     /// Returns a name for messages, such as `pods/web in shop`.
-    pub(super) fn name(&self, key: &[u8]) -> String {
+    pub(crate) fn name(&self, key: &[u8]) -> String {
         self.place(key).map_or_else(|| printable(key), |place| place.to_string())
     }
 
@@ -164,13 +168,14 @@ impl Decoder {
     }
 
     /// For an object without which the command cannot go on.
-    pub(super) fn require(&self, kv: &KeyValue, detail: Detail) -> Result<Object, Failure> {
-        self.try_decode(kv, detail)
-            .map_err(|error| failed(format!("cannot read {}: {error}", self.name(&kv.key))))
+    pub(crate) fn require(&self, kv: &KeyValue, detail: Detail) -> Result<Object, Failure> {
+        self.try_decode(kv, detail).map_err(|error| {
+            Failure::new(Exit::Error, format!("cannot read {}: {error}", self.name(&kv.key)))
+        })
     }
 
     /// For one of many objects. [`Self::finish`] reports the errors and warnings.
-    pub(super) fn decode(&mut self, kv: &KeyValue, detail: Detail) -> Option<Object> {
+    pub(crate) fn decode(&mut self, kv: &KeyValue, detail: Detail) -> Option<Object> {
         let decoded = self.try_decode(kv, detail);
         let problems =
             decoded.as_ref().map_or_else(|error| vec![error.to_string()], |it| it.warnings.clone());
@@ -183,7 +188,7 @@ impl Decoder {
     }
 
     /// Fails if an object could not be read, or if the answer lacks something else that was reported.
-    pub(super) fn finish(self, is_incomplete: bool) -> Result<(), Failure> {
+    pub(crate) fn finish(self, is_incomplete: bool) -> Result<(), Failure> {
         for (problem, (name, count)) in self.problems {
             let more = if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
             print::kvctl_note(&format!("{name}{more}: {problem}"));

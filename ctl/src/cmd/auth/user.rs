@@ -5,7 +5,7 @@ use clap::{ArgAction, Args, Subcommand};
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb as pb;
 
-use super::auth::{expect_args, open, print_change};
+use super::{expect_args, open, print_change};
 use crate::failure::Failure;
 use crate::format::{Answer, AnswerKind, AuthAnswer};
 use crate::operations::delete_confirmation::DryRun;
@@ -114,9 +114,9 @@ impl PasswordArgs {
 }
 
 impl User {
-    pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+    pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         match self.command {
-            None => super::help::group("user"),
+            None => crate::cmd::help::group("user"),
             Some(UserCommand::Add { args, interactive, new_user_password, no_password }) => {
                 let [argument] =
                     expect_args(args, "user add command requires user name as its argument")?;

@@ -37,7 +37,7 @@ pub(crate) struct Entry {
     pub(crate) cause: Cause,
     /// `None` for a routine object.
     pub(crate) version: Option<KeyValue>,
-    pub(super) create_revision: i64,
+    pub(crate) create_revision: i64,
     /// False if it was read only to tell whether the period cuts an incident.
     pub(crate) is_in_period: bool,
     is_time_unreliable: bool,
@@ -70,13 +70,13 @@ impl Incident<'_> {
 }
 
 /// Returns a reader that says nothing about the folders that the history excludes by default.
-pub(super) fn reader<'s>(source: &'s mut Source, decoder: &Decoder) -> HistoryReader<'s> {
+pub(crate) fn reader<'s>(source: &'s mut Source, decoder: &Decoder) -> HistoryReader<'s> {
     let routine = ROUTINE_FOLDERS.map(|it| decoder.below(it));
     HistoryReader::new(source.session()).without_notes_about(routine)
 }
 
 /// Returns the first change of these keys after a moment.
-pub(super) async fn first_change(
+pub(crate) async fn first_change(
     reader: &mut HistoryReader<'_>,
     Keys { key, range_end }: Keys,
     after: Moment,
@@ -106,7 +106,7 @@ fn detached(kv: &KeyValue) -> KeyValue {
 }
 
 impl<'a> Deletions<'a> {
-    pub(super) fn new(decoder: &'a Decoder) -> Self {
+    pub(crate) fn new(decoder: &'a Decoder) -> Self {
         Self {
             decoder,
             entries: Vec::new(),
@@ -177,7 +177,7 @@ impl<'a> Deletions<'a> {
 
     /// Adds the deletions in the gaps of the history, which the store may still show as the differences between
     /// two moments. They have no time, and so belong to no incident.
-    pub(super) async fn fill_gaps(
+    pub(crate) async fn fill_gaps(
         &mut self,
         reader: &mut HistoryReader<'_>,
         from: Moment,
@@ -198,7 +198,7 @@ impl<'a> Deletions<'a> {
     }
 
     /// Returns the new entry if a deletion begins with this change.
-    pub(super) fn add(&mut self, versions: &Versions, revision: i64) -> Option<&mut Entry> {
+    pub(crate) fn add(&mut self, versions: &Versions, revision: i64) -> Option<&mut Entry> {
         let Versions { key, before, after } = versions;
         let place = self.decoder.place(key)?;
         let before = before.as_ref()?;
@@ -250,7 +250,7 @@ impl<'a> Deletions<'a> {
     }
 
     /// True if the history leaves out keys other than the [`ROUTINE_FOLDERS`].
-    pub(super) fn has_left_out(&self) -> bool {
+    pub(crate) fn has_left_out(&self) -> bool {
         let routine = ROUTINE_FOLDERS.map(|it| self.decoder.below(it).key);
         self.left_out.iter().any(|it| !routine.contains(&it.key))
     }

@@ -17,7 +17,7 @@ use crate::failure::{Exit, Failure, root_cause};
 
 /// True if a path leads to a file that is open already (`/dev/stdout`), or keeps no data: a pipe, a
 /// terminal.
-pub(super) fn is_stream(path: &Path) -> bool {
+pub(crate) fn is_stream(path: &Path) -> bool {
     let is_pipe_or_device = fs::metadata(path).is_ok_and(|found| {
         let kind = found.file_type();
         kind.is_fifo() || kind.is_char_device() || kind.is_socket()

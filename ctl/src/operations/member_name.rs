@@ -9,15 +9,15 @@ use crate::{go, program};
 /// Number of digits from which a word is taken for an ID without a look at the names.
 const ID_DIGITS_MIN: usize = 13;
 
-pub(super) struct MemberName<'a>(&'a str);
+pub(crate) struct MemberName<'a>(&'a str);
 
 impl<'a> MemberName<'a> {
-    pub(super) fn new(word: &'a str) -> Self {
+    pub(crate) fn new(word: &'a str) -> Self {
         Self(word)
     }
 
     /// Fails with `invalid_id` if the word can be neither an ID nor a name.
-    pub(super) fn parse(
+    pub(crate) fn parse(
         word: &'a str,
         invalid_id: impl FnOnce(String) -> Failure,
     ) -> Result<Self, Failure> {
@@ -29,7 +29,7 @@ impl<'a> MemberName<'a> {
     }
 
     /// Returns the ID. An ID need not be that of a member: the server refuses it then.
-    pub(super) async fn find(&self, session: &mut Session) -> Result<u64, Failure> {
+    pub(crate) async fn find(&self, session: &mut Session) -> Result<u64, Failure> {
         match go::parse_uint(self.0) {
             Ok(id) if program::is_etcdctl() || self.0.len() >= ID_DIGITS_MIN => Ok(id),
             _ => self.find_in(&session.members(false).await?.members),
