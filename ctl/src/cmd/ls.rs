@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::IsTerminal;
 
+use base::suggest::kvctl;
 use clap::Args;
 use proto::etcdserverpb::RangeRequest;
 use proto::kvdpb::PrefixesRequest;
@@ -136,7 +137,7 @@ impl Tree {
 
 fn not_found(name: &[u8]) -> Failure {
     let name = printable(name);
-    let message = format!("there is no key {name}, and none below it; see 'kvctl ls'");
+    let message = format!("there is no key {name}, and none below it; see '{}'", kvctl("ls"));
     Failure::new(Exit::Error, message)
 }
 

@@ -8,6 +8,7 @@
 
 use std::time::Instant;
 
+use base::suggest::kvctl;
 use clap::{Args, Subcommand};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -308,8 +309,9 @@ async fn leader(options: &Options) -> Result<(u64, Session), Failure> {
     }
     match failed.pop() {
         None => Err(Failure::bad_arguments(format!(
-            "no leader endpoint given at {all}; 'kvctl endpoint status --cluster' shows the \
-             leader: pass its endpoint with --endpoints"
+            "no leader endpoint given at {all}; '{}' shows the leader: pass its endpoint with \
+             --endpoints",
+            kvctl("endpoint status --cluster")
         ))
         .etcdctl(format!("no leader endpoint given at [{}]", options.endpoints.join(" ")))),
         Some(failure) if options.endpoints.len() == 1 => Err(failure),

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use base::suggest::kvctl;
 use clap::Args;
 
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
@@ -172,8 +173,9 @@ fn print_result(plan: &Plan, key_words: Option<String>) {
     if !revisions.is_empty() {
         let keys = key_words.map(|words| format!(" {words}")).unwrap_or_default();
         print::note(&format!(
-            "Wrote {}. To take this back: kvctl undo {revisions}{keys}",
-            count(plan.written_keys)
+            "Wrote {}. To take this back: {}",
+            count(plan.written_keys),
+            kvctl(format!("undo {revisions}{keys}"))
         ));
     }
 }

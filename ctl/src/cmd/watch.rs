@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::arguments::{self, etcdctl, split_line};
 use crate::cmd::int;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Kind};
 use crate::format::{Answer, AnswerKind, Style, WatchBatch};
 use crate::keys::Keys;
 use crate::operations::watch_stream::{WatchUpdate, WatcherId, Watches};
@@ -151,7 +151,7 @@ impl WatchArgs {
             return Err(bad("bad number of arguments"));
         }
         if args.len() == 2 && self.prefix {
-            return Err(bad(PREFIX_AND_RANGE));
+            return Err(bad(PREFIX_AND_RANGE).of_kind(Kind::PrefixWithRange));
         }
         // etcdctl takes a range end only if no argument follows it.
         let args = if args.len() == 2 { &args[..] } else { &args[..1] };
@@ -236,7 +236,7 @@ impl WatchPrinter {
                 match line.watch_args.request(variables, separator_is_last) {
                     Ok((request, command)) => self.add(request, command),
                     // etcdctl finds this error only when it creates the watch, and continues.
-                    Err(failure) if failure.text().starts_with(PREFIX_AND_RANGE) => {
+                    Err(failure) if failure.kind == Kind::PrefixWithRange => {
                         print::note(&format!("Invalid command {shown} ({PREFIX_AND_RANGE})"));
                     }
                     Err(failure) => return Err(failure),

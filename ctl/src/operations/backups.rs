@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use base::suggest::kvctl;
 use base::text::{self, printable};
 use proto::kvdpb::{BackupTarget, CreateBackupRequest, ForgetBackupsRequest, ListBackupsRequest};
 use tonic::{Code, Response, Status};
@@ -21,10 +22,11 @@ fn with_own_errors<T>(
         Err(status) => status,
     };
     match status.code() {
-        Code::Unimplemented => Ok(Response::new(Err(Status::unimplemented(
-            "the server is an etcd, or a kvd that is too old for this command; 'kvctl snapshot save \
-             FILE' makes a backup with any server",
-        )))),
+        Code::Unimplemented => Ok(Response::new(Err(Status::unimplemented(format!(
+            "the server is an etcd, or a kvd that is too old for this command; '{}' makes a backup \
+             with any server",
+            kvctl("snapshot save <FILE>")
+        ))))),
         Code::FailedPrecondition | Code::Aborted => Ok(Response::new(Err(status))),
         _ => Err(status),
     }
@@ -92,9 +94,10 @@ pub(crate) async fn create_at_any(
         reasons.push(format!("{}: {reason}", member.name));
     }
     let message = match reasons.is_empty() {
-        true => "no member makes backups; give one the option --backup-to, or run 'kvctl snapshot \
-                 save FILE'"
-            .to_owned(),
+        true => format!(
+            "no member makes backups; give one the option --backup-to, or run '{}'",
+            kvctl("snapshot save <FILE>")
+        ),
         false => {
             format!("no member with --backup-to can make a backup now; {}", reasons.join("; "))
         }

@@ -8,7 +8,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, RangeRequest};
 use tonic::Code;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Kind};
 use crate::format::Health;
 use crate::options::Options;
 use crate::program;
@@ -36,8 +36,8 @@ fn member_list_failure(failure: Failure) -> Failure {
 /// Like [`health_of`], for a check of the whole cluster. A standby is not meant to serve clients, so it is
 /// healthy if it keeps up with the leader.
 pub(crate) async fn member_health_of(options: Options, endpoint: String) -> Health {
-    let health = health_of(options.clone(), endpoint.clone()).await;
-    if program::is_etcdctl() || health.error != "etcdserver: rpc not supported for learner" {
+    let (health, kind) = check(options.clone(), endpoint.clone()).await;
+    if program::is_etcdctl() || kind != Some(Kind::Learner) {
         return health;
     }
 
@@ -64,10 +64,17 @@ async fn is_current_standby(options: Options, endpoint: &str) -> Result<bool, Fa
 /// An endpoint is healthy if it serves a linearizable read and no alarm is active. A read that is
 /// rejected for lack of permission proves the same.
 pub(crate) async fn health_of(options: Options, endpoint: String) -> Health {
+    check(options, endpoint).await.0
+}
+
+/// Returns the health, and the kind of error if the login or the read has failed.
+async fn check(options: Options, endpoint: String) -> (Health, Option<Kind>) {
     let start = Instant::now();
     let mut session = match Session::open(options).await {
         Ok(session) => session,
-        Err(failure) => return unhealthy(endpoint, start.elapsed(), failure.text()),
+        Err(failure) => {
+            return (unhealthy(endpoint, start.elapsed(), failure.text()), Some(failure.kind));
+        }
     };
     let start = Instant::now();
     let request = RangeRequest { key: b"health".to_vec(), ..RangeRequest::default() };
@@ -77,19 +84,18 @@ pub(crate) async fn health_of(options: Options, endpoint: String) -> Health {
     });
     let read = read.await;
     let took = start.elapsed();
-    match read {
-        Err(failure) if failure.text() != "etcdserver: permission denied" => {
-            unhealthy(endpoint, took, failure.text())
-        }
-        _ => {
-            let alarms = active_alarms(&mut session).await;
-            match alarms.as_deref() {
-                None => unhealthy(endpoint, took, "Unable to fetch the alarm list"),
-                Some([]) => Health { endpoint, healthy: true, took, error: String::new() },
-                Some(alarms) => unhealthy(endpoint, took, &alarm_text(alarms)),
-            }
-        }
+    if let Err(failure) = read
+        && failure.kind != Kind::PermissionDenied
+    {
+        return (unhealthy(endpoint, took, failure.text()), Some(failure.kind));
     }
+
+    let health = match active_alarms(&mut session).await.as_deref() {
+        None => unhealthy(endpoint, took, "Unable to fetch the alarm list"),
+        Some([]) => Health { endpoint, healthy: true, took, error: String::new() },
+        Some(alarms) => unhealthy(endpoint, took, &alarm_text(alarms)),
+    };
+    (health, None)
 }
 
 fn unhealthy(endpoint: String, took: Duration, error: &str) -> Health {

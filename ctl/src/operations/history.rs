@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::suggest::kvctl;
 use proto::EncodedKeyValue;
 use proto::etcdserverpb::RangeResponse;
 use proto::kvdpb::{
@@ -13,7 +14,7 @@ use tonic::{Code, Response, Status};
 use super::pages::Pages;
 use super::store_diff::{Differences, in_store};
 use crate::arguments::moment::after_revision;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Kind};
 use crate::format::changes::Versions;
 use crate::format::{parse, printable};
 use crate::keys::{Keys, after, prefix_end};
@@ -363,7 +364,7 @@ async fn differences(
     }
     if !pages.gaps.is_empty() {
         found = match in_store(reader.session, keys, from, to).await {
-            Err(failure) if failure.text().contains("has been compacted") => return Ok(None),
+            Err(failure) if failure.kind == Kind::Compacted => return Ok(None),
             result => result?,
         };
     }
@@ -415,9 +416,10 @@ fn failure(status: &Status) -> Failure {
                 .to_owned()
         }
         Code::OutOfRange => format!(
-            "{}; no member that responds has them. 'kvctl history' shows what is there, and 'kvd restore \
-             BACKUPS --time TIME --output old.db' writes an older moment to a file for --from-backup",
-            status.message()
+            "{}; no member that responds has them. '{}' shows what is there, and 'kvd restore \
+             --output old.db --time <TIME> <BACKUPS>' writes an older moment to a file for --from-backup",
+            status.message(),
+            kvctl("history")
         ),
         _ => status.message().to_owned(),
     };

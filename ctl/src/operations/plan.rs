@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
 };
 use proto::kvdpb::KeyDiff;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::format::changes::Versions;
 use crate::format::parse;
 use crate::print::{Progress, Unit};
@@ -260,13 +260,8 @@ async fn transact(
         let txn = txn.clone();
         async move { to.kv().txn(txn).await }
     });
-    let is_too_large = |failure: &Failure| {
-        ["too many operations", "too large", "larger than max"]
-            .iter()
-            .any(|it| failure.text().contains(it))
-    };
     match call.await {
-        Err(failure) if is_too_large(&failure) && txn.success.len() > 1 => {
+        Err(failure) if failure.kind == Kind::TooLarge && txn.success.len() > 1 => {
             *keys_max = txn.success.len() / 2;
             Ok(None)
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::RangeInclusive;
 
+use base::suggest::kvctl;
 use proto::KeyValue;
 use proto::kvdpb::ChangesRequest;
 
@@ -120,7 +121,8 @@ pub(crate) async fn print_hint(
         if let (Ok(Ok(page)), Some(words)) = (page, words)
             && !page.get_ref().changes.is_empty()
         {
-            return print::note(&format!("To take this back: kvctl undo {revision}{words}"));
+            let command = kvctl(format!("undo {revision}{words}"));
+            return print::note(&format!("To take this back: {command}"));
         }
     }
 }

@@ -143,7 +143,7 @@ impl Contexts {
             let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
             let advice = match names.as_slice() {
                 [] => format!(
-                    "create it with 'kvctl config set {} --endpoints ...'",
+                    "create it with 'kvctl config set {} --endpoints <HOST:PORT>'",
                     text::shell_word(name)
                 ),
                 names => format!("there are: {}", names.join(", ")),
@@ -155,7 +155,7 @@ impl Contexts {
     /// Returns the flag values of the context with this name.
     pub(crate) fn defaults(&self, name: &str) -> Result<Defaults, Failure> {
         let values = self.get(name)?.clone();
-        Ok(Defaults { origin: format!("context {name}"), values })
+        Ok(Defaults { origin: format!("context {name}"), context: Some(name.to_owned()), values })
     }
 }
 

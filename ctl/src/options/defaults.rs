@@ -16,7 +16,7 @@ use crate::options::node;
 use crate::print;
 
 impl GlobalArgs {
-    /// Returns the value of a flag on the command line, for flags that a context can contain.
+    /// Returns the value of a flag on the command line, for flags that concern the connection.
     pub(crate) fn flag_value(&self, flag: &str) -> Option<String> {
         match flag {
             "endpoints" => self.endpoints.as_ref().map(|list| list.join(",")),
@@ -26,6 +26,9 @@ impl GlobalArgs {
             "insecure-transport" => self.insecure_transport.map(|is| is.to_string()),
             "insecure-skip-tls-verify" => self.insecure_skip_tls_verify.map(|is| is.to_string()),
             "discovery-srv" => self.discovery_srv.clone(),
+            "discovery-srv-name" => self.discovery_srv_name.clone(),
+            "insecure-discovery" => self.insecure_discovery.map(|is| is.to_string()),
+            "context" => self.context.clone(),
             "user" => self.user.clone(),
             "password" => self.password.clone(),
             "auth-jwt-token" => self.auth_jwt_token.clone(),

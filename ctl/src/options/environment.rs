@@ -16,6 +16,8 @@ const NON_FLAG_VARIABLES: [&str; 4] = ["API", "CONTEXT", "WATCH_KEY", "WATCH_RAN
 pub(crate) struct Defaults {
     /// Origin as shown to users: `context home`.
     pub(crate) origin: String,
+    /// Name of the context, if that is the origin.
+    pub(crate) context: Option<String>,
     /// Values by the names of their flags.
     pub(crate) values: BTreeMap<String, String>,
 }
@@ -49,6 +51,16 @@ impl Environment {
     /// Sets the values of flags that are neither on the command line nor in a variable.
     pub(crate) fn set_defaults(&mut self, defaults: Defaults) {
         self.defaults = defaults;
+    }
+
+    /// Returns the name of the context in use.
+    pub(super) fn context(&self) -> Option<&str> {
+        self.defaults.context.as_deref()
+    }
+
+    /// Returns the value that a variable gives a flag.
+    pub(super) fn variable(&self, flag: &str) -> Option<&str> {
+        self.get(&variable_name(flag)).map(|(_, value)| value)
     }
 
     /// Returns the origin and the value of a flag that is not on the command line.
@@ -194,7 +206,11 @@ mod tests {
     fn variables_override_defaults() {
         let mut environment = environment(&[("ETCDCTL_USER", "a")]);
         let values = [("user", "b"), ("key", "k")].map(|(flag, value)| (flag.into(), value.into()));
-        environment.set_defaults(Defaults { origin: "context x".into(), values: values.into() });
+        environment.set_defaults(Defaults {
+            origin: "context x".into(),
+            context: Some("x".into()),
+            values: values.into(),
+        });
         assert_eq!(environment.option("user", None, text).unwrap().as_deref(), Some("a"));
         assert_eq!(environment.option("key", None, text).unwrap().as_deref(), Some("k"));
         assert_eq!(environment.text("key"), Some(("context x".to_owned(), "k")));

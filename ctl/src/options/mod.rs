@@ -6,6 +6,7 @@ mod discovery;
 pub(crate) mod environment;
 pub(crate) mod node;
 pub(crate) mod password;
+mod repeated;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use clap::Args;
 use client::transport::{Keepalive, TlsOptions, split_login};
 
 use self::discovery::Discovery;
+pub(crate) use self::repeated::Shell;
 use crate::arguments::extensions;
 use crate::failure::{Failure, root_cause};
 use crate::format::{Format, Style};
@@ -157,11 +159,17 @@ const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 impl GlobalArgs {
     /// Combines flags, environment and defaults. Prompts for a password that is needed and missing.
     pub(crate) fn resolve(&self) -> Result<Options, Failure> {
+        self.resolve_for(Shell::Same)
+    }
+
+    /// Like [`Self::resolve`], and says where the commands that this one suggests will be pasted.
+    pub(crate) fn resolve_for(&self, shell: Shell) -> Result<Options, Failure> {
         let mut env = Environment::of_process();
         if !program::is_etcdctl() {
             let defaults = self.defaults(&mut env)?;
             env.set_defaults(defaults);
         }
+        base::suggest::set_connection(self.repeated_settings(&env, shell));
         self.resolve_in(&mut env)
     }
 

@@ -6,8 +6,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use base::suggest::kvctl;
 use base::text;
-use client::health::{TAKEOVER_WAIT_PATH, TakeoverWait};
+use client::health::{Contact, TAKEOVER_WAIT_PATH, TakeoverWait};
 use client::transport::{self, Address, Certificate, PossibleCause, possible_cause, scheme};
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
@@ -30,15 +31,9 @@ const CLOCK_TOLERANCE_S: u64 = 60;
 /// Advice for an endpoint that does not answer.
 pub(crate) const START_SERVER_ADVICE: &str = "start kvd there, or pass other --endpoints";
 
-/// Advice for an endpoint that is slow.
-const SLOW_SERVER_ADVICE: &str = "see 'kvctl doctor', or raise --command-timeout";
-
 /// Advice for an endpoint that accepts connections and does not respond.
 const SUSPENDED_ADVICE: &str =
     "its process is starting, suspended or overloaded: see its log on its machine";
-
-/// Advice for an endpoint without a leader.
-const QUORUM_ADVICE: &str = "a quorum of members must run: see 'kvctl doctor'";
 
 /// Advice for two clocks that differ.
 const CLOCK_ADVICE: &str =
@@ -49,25 +44,33 @@ const RETRY_ADVICE: &str = "it answers now: try again";
 
 /// True if the server was found to respond, only too late.
 pub(crate) fn is_alive(cause: &Diagnosis) -> bool {
-    [RETRY_ADVICE, SLOW_SERVER_ADVICE, QUORUM_ADVICE].contains(&cause.advice.as_str())
+    cause.contact == Contact::Late
 }
 
 /// Returns the diagnosis for a change that was sent and not answered. It adds that the change may
 /// have been made, unless client and server could not communicate at all.
 pub(crate) fn of_unanswered_change(cause: Diagnosis) -> Diagnosis {
-    match cause.advice.as_str() {
-        START_SERVER_ADVICE | RETRY_ADVICE | SLOW_SERVER_ADVICE | SUSPENDED_ADVICE
-        | QUORUM_ADVICE => {
-            let advice = format!("the change may have been made; {}", cause.advice);
-            Diagnosis { advice, ..cause }
-        }
-        _ => cause,
+    if cause.contact == Contact::None {
+        return cause;
     }
+    let advice = format!("the change may have been made; {}", cause.advice);
+    Diagnosis { advice, ..cause }
+}
+
+fn lost(reason: &str, advice: &str) -> Diagnosis {
+    Diagnosis { contact: Contact::Lost, ..Diagnosis::new(reason, advice) }
+}
+
+fn late(reason: &str, advice: &str) -> Diagnosis {
+    Diagnosis { contact: Contact::Late, ..Diagnosis::new(reason, advice) }
 }
 
 /// Returns the diagnosis for an error without further checks.
 pub(crate) fn of_reason(reason: &str) -> Diagnosis {
-    Diagnosis::new(reason, connection_advice(reason).unwrap_or(START_SERVER_ADVICE))
+    match connection_advice(reason) {
+        Some(advice) => Diagnosis::new(reason, advice),
+        None => lost(reason, START_SERVER_ADVICE),
+    }
 }
 
 /// Finds out why a connection to an endpoint failed with the error `reason`.
@@ -87,7 +90,7 @@ pub(crate) async fn of_connection(options: &Options, endpoint: &str, reason: &st
         Some(PossibleCause::ServerClock) => diagnose_server_clock(options, reason),
         None if is_self_explanatory(reason) => None,
         None => match repeat_call(options, endpoint, deadline).await {
-            Ok(_) => Some(Diagnosis::new(reason, RETRY_ADVICE)),
+            Ok(_) => Some(late(reason, RETRY_ADVICE)),
             Err(cause) => Some(cause),
         },
     };
@@ -96,17 +99,19 @@ pub(crate) async fn of_connection(options: &Options, endpoint: &str, reason: &st
 
 /// Finds out why a call over a working connection is not answered in time.
 pub(crate) async fn of_timeout(options: &Options, endpoint: &str) -> Diagnosis {
+    let see_doctor = format!("see '{}'", kvctl("doctor"));
+    let slow_advice = format!("{see_doctor}, or raise --command-timeout");
     if program::is_etcdctl() {
-        return Diagnosis::new("it may be overloaded or have no leader", SLOW_SERVER_ADVICE);
+        return late("it may be overloaded or have no leader", &slow_advice);
     }
     match repeat_call(options, endpoint, Instant::now() + DIAGNOSIS_TIMEOUT).await {
         Err(cause) => cause,
         Ok(Some(StatusResponse { leader: 0, .. })) => {
-            Diagnosis::new("it has no leader", QUORUM_ADVICE)
+            late("it has no leader", &format!("a quorum of members must run: {see_doctor}"))
         }
-        Ok(_) => Diagnosis::new(
+        Ok(_) => late(
             "it responds to status requests, but is slow or waits for other members",
-            SLOW_SERVER_ADVICE,
+            &slow_advice,
         ),
     }
 }
@@ -139,9 +144,7 @@ async fn repeat_call(
     };
     match status {
         Ok(Ok(status)) => Ok(status),
-        Err(_) => {
-            Err(Diagnosis::new("it accepts connections but does not respond", SUSPENDED_ADVICE))
-        }
+        Err(_) => Err(lost("it accepts connections but does not respond", SUSPENDED_ADVICE)),
         Ok(Err(reason)) => {
             let requires_tls = match address {
                 Some((_, false)) => speaks_tls(&unchecked, endpoint, deadline).await,

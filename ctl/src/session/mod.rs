@@ -6,13 +6,16 @@ mod dial;
 
 use std::time::{Duration, Instant};
 
+use base::suggest::kvctl;
 use base::text;
 use client::transport;
 use proto::etcdserverpb::{AuthUserGetRequest, MemberListRequest, MemberListResponse};
 use tokio::task::JoinSet;
 use tonic::{Code, Response, Status};
 
-use crate::failure::{Exit, Failure, NO_ANSWER, connection_error, is_unavailable, never_sent};
+use crate::failure::{
+    Exit, Failure, Kind, NO_ANSWER, connection_error, is_unavailable, never_sent,
+};
 use crate::options::Options;
 use crate::session::connection::needs_no_login;
 use crate::session::diagnosis::Diagnosis;
@@ -332,8 +335,7 @@ impl Session {
     /// Adds the user's name to a rejection that does not contain it: the common name of the
     /// client's certificate.
     async fn with_user(&self, failure: Failure) -> Failure {
-        const NO_USER: &str = "etcdserver: user name not found";
-        let is_refusal = ["etcdserver: permission denied", NO_USER].contains(&failure.text());
+        let is_refusal = matches!(failure.kind, Kind::PermissionDenied | Kind::UnknownUser);
         if !is_refusal || !self.has_no_token() || program::is_etcdctl() {
             return failure;
         }
@@ -354,17 +356,19 @@ impl Session {
                 text::shell_word(name)
             ));
         }
-        let is_unknown = matches!(&known, Ok(Err(status)) if status.message() == NO_USER);
+        let is_unknown =
+            matches!(&known, Ok(Err(status)) if Kind::of_status(status) == Kind::UnknownUser);
         let name = text::shell_word(name);
         match is_unknown {
             true => failure.remedy(format!(
                 "the user is {name}, the CN of --cert, and does not exist: create it as root with \
-                 'kvctl user add {name} --no-password', or pass --user"
+                 '{}', or pass --user",
+                kvctl(format!("user add {name} --no-password"))
             )),
-            false if failure.text() == NO_USER => failure,
+            false if failure.kind == Kind::UnknownUser => failure,
             false => failure.remedy(format!(
-                "the user is {name}, the CN of --cert: 'kvctl user get {name} --detail' shows its \
-                 permissions"
+                "the user is {name}, the CN of --cert: '{}' shows its permissions",
+                kvctl(format!("user get {name} --detail"))
             )),
         }
     }

@@ -25,7 +25,7 @@ use futures_util::future::join_all;
 use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::operations::history_checks;
 use crate::options::{Options, node};
 use crate::session::diagnosis::unix_seconds;
@@ -203,8 +203,9 @@ async fn check_auth_enabled(options: &Options, survey: &mut Survey) {
         session.call(CallKind::Read, |to| async move { to.auth().auth_status(request).await });
     survey.auth_enabled = match answer.await {
         Ok(status) => Some(status.enabled),
-        Err(failure) if failure.text().contains("user name is empty") => Some(true),
-        Err(failure) if failure.text().contains("permission denied") => Some(true),
+        Err(failure) if matches!(failure.kind, Kind::NoLogin | Kind::PermissionDenied) => {
+            Some(true)
+        }
         Err(_) => None,
     };
 }

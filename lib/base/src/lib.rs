@@ -3,4 +3,5 @@
 pub mod addresses;
 pub mod panics;
 pub mod programs;
+pub mod suggest;
 pub mod text;

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::suggest;
 use serde_json::{Value, json};
 
 use crate::Object;
@@ -218,9 +219,12 @@ impl Plan {
         }
         if let Some(claim) = self.missing_claim(&one.object, deleted, now) {
             self.notes.push(format!(
-                "{} needs its claim first; when that is gone, run 'kvctl kube undelete pvc {claim} -n {} --apply'",
+                "{} needs its claim first; when that is gone, run '{}'",
                 one.object.full_name(),
-                one.object.namespace()
+                suggest::kube(format!(
+                    "undelete pvc {claim} -n {} --apply",
+                    one.object.namespace()
+                ))
             ));
             self.is_partial = true;
             return Err("they would start without their data");

@@ -1,6 +1,8 @@
 //! Finds the volumes whose data a deletion endangers or has cut off from its claim, and the workloads that need
 //! a claim.
 
+use base::suggest;
+
 use crate::Object;
 use crate::findings::{Deleted, Surroundings};
 use crate::manifest::POLICY;
@@ -126,7 +128,8 @@ pub(crate) fn advice(claim: &Deleted, volumes: &[Object]) -> Option<String> {
     let (name, namespace, origin) = (claim.object.name(), claim.object.namespace(), &claim.origin);
     Some(format!(
         "the claim {name} was created again without its data, which is on the released volume {volume}. To bind \
-         that: scale its workload to 0, run 'kubectl delete pvc {name} -n {namespace}' and then 'kvctl kube \
-         undelete pvc {name} -n {namespace} {origin} --apply', and scale up again"
+         that: scale its workload to 0, run 'kubectl delete pvc {name} -n {namespace}' and then '{}', and \
+         scale up again",
+        suggest::kube(format!("undelete pvc {name} -n {namespace} {origin} --apply"))
     ))
 }

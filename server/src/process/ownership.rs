@@ -1,12 +1,14 @@
 //! Explains a start that fails because another user, usually root, has made files of the member.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use base::text::shell_word;
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
+use store::Fatal;
+use store::datadir::DataDirError;
 
 use crate::config::Config;
 
@@ -32,6 +34,16 @@ pub fn foreign_file(config: &Config) -> Option<(String, String)> {
         format!("{} belongs to {owner}, and kvd runs as user {user}", file.display()),
         format!("{advice}: sudo chown -R {user}:{group} {}", shell_word(top)),
     ))
+}
+
+/// The errors of the storage crates do not expose their I/O errors as sources, so each type is unwrapped.
+pub fn is_permission_denied(error: &anyhow::Error) -> bool {
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    error.chain().any(|cause| {
+        matches!(cause.downcast_ref(), Some(Fatal::Io { source, .. }) if is_denied(source))
+            || matches!(cause.downcast_ref(), Some(DataDirError::NotAccessible { .. }))
+            || cause.downcast_ref().is_some_and(is_denied)
+    })
 }
 
 fn find(path: &Path) -> Option<PathBuf> {

@@ -78,7 +78,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let open = |()| repair::open_member(&config, &listeners, &tls, &repairs);
     let taken_over = takeover::take_over(&config, &listeners, &tls);
     let member = taken_over.and_then(open).map_err(|error| {
-        let is_denied = format!("{error:#}").contains("ermission denied");
+        let is_denied = super::ownership::is_permission_denied(&error);
         let foreign = super::ownership::foreign_file(&config).filter(|_| is_denied);
         foreign.map_or(error, |(problem, remedy)| anyhow::anyhow!("{problem}; {remedy}"))
     })?;

@@ -113,7 +113,7 @@ async fn a_compaction_detects_the_member_with_different_data() {
     let leader = cluster.leader().await.unwrap();
     let log = cluster.node(leader).log();
     let line = log.lines().find(|line| line.contains("differs from that of the majority"));
-    let (remove, disarm) = (format!("kvctl member remove {member_id:x}"), "kvctl alarm disarm");
+    let (remove, disarm) = (format!(" member remove {member_id:x}"), " alarm disarm");
     assert!(line.is_some_and(|line| line.contains(&remove) && line.contains(disarm)), "{log}");
 
     // Recovery: replace the member, and disarm the alarm.

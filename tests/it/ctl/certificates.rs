@@ -66,15 +66,15 @@ fn a_certificate_names_the_user() {
     let prepared = server.run("as root user add root:pw && as root auth enable");
     assert!(prepared.status.success(), "{prepared:?}\n{}", server.node.log_tail());
     let stderr_of = |line: &str| String::from_utf8(server.run(line).stderr).unwrap();
-    let unknown = "the user is alice, the CN of --cert, and does not exist: create it as root with \
-                   'kvctl user add alice --no-password', or pass --user\n";
+    let unknown = "the user is alice, the CN of --cert, and does not exist: root can create it with \
+                   'user add alice --no-password'; or pass --user\n";
     let denied = stderr_of("as alice get a");
     assert_eq!(denied, format!("Error: etcdserver: permission denied; {unknown}"));
     assert!(stderr_of("as alice user list").ends_with(unknown));
     assert_eq!(stderr_of("as root user add alice --no-password"), "");
     let denied = stderr_of("as alice get a");
     assert!(
-        denied.ends_with("'kvctl user get alice --detail' shows its permissions\n"),
+        denied.ends_with("alice-key.pem user get alice --detail' shows its permissions\n"),
         "{denied}"
     );
     let missing = stderr_of("as root user get bob");

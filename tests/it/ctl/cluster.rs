@@ -182,7 +182,7 @@ async fn move_leader_transfers_the_leadership() {
     let refused = members.kvctl(&endpoints, "ctl move-leader 1");
     assert_eq!(refused.status.code(), Some(1));
     assert!(
-        refused.stderr.starts_with(b"Error: etcdserver: bad leader transferee; 'kvctl member ")
+        refused.stderr.starts_with(b"Error: etcdserver: bad leader transferee; 'KVCTL_ENDPOINTS=")
     );
 }
 

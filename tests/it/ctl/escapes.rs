@@ -122,8 +122,7 @@ async fn a_remedy_has_a_name_as_one_word_and_the_log_as_text() {
     }
     let doctor = piped(&cluster.endpoint(0), "doctor");
     expect_only_text("doctor", &doctor);
-    let add =
-        doctor.lines().find_map(|line| line.split_once(", then kvctl member add ")).unwrap().1;
+    let add = doctor.lines().find_map(|line| line.split_once(" member add ")).unwrap().1;
     let words = Command::new("bash").args(["-c", &format!("printf '%s|' {add}")]).output().unwrap();
     let words = String::from_utf8(words.stdout).unwrap();
     assert!(words.starts_with(&format!("{name}|--peer-urls|http")), "{words:?}");

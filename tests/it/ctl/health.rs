@@ -104,14 +104,17 @@ async fn an_alarm_is_reported_with_its_fix() {
         let (code, screen) = run_line(&address(&node), "ctl status");
         assert_eq!(code, 1, "{screen}");
         assert!(screen.contains(&format!("\nalarms: memberID:{member_id} alarm:NOSPACE\n")));
+        let kvctl = format!("KVCTL_ENDPOINTS={} kvctl", address(&node));
         let fix = match target {
-            Target::Kvd => "fix: kvctl compaction 1; if that is not enough, delete keys",
+            Target::Kvd => format!("fix: {kvctl} compaction 1; if that is not enough, delete keys"),
             Target::Etcd => {
-                "fix: kvctl compaction 1 && kvctl defrag --cluster && kvctl alarm disarm"
+                format!(
+                    "fix: {kvctl} compaction 1 && {kvctl} defrag --cluster && {kvctl} alarm disarm"
+                )
             }
         };
         assert!(screen.contains("\nurgent: NOSPACE: n1 has reached its quota\n"), "{screen}");
-        assert!(screen.contains(fix), "{screen}");
+        assert!(screen.contains(&fix), "{screen}");
         run_line(&address(&node), "ctl alarm disarm");
         assert_eq!(report(&address(&node), "status").0, 0);
     }
@@ -128,7 +131,7 @@ async fn a_full_disk_is_reported() {
     let put = run(&kvctl(), &endpoint, "ctl put a 1").unwrap();
     let refusal = String::from_utf8(put.stderr).unwrap();
     assert!(refusal.starts_with("Error: etcdserver: mvcc: database space exceeded; "), "{refusal}");
-    assert!(refusal.contains("'kvctl doctor'"), "{refusal}");
+    assert!(refusal.contains(" kvctl doctor'"), "{refusal}");
 
     let (code, doctor) = report(&endpoint, "doctor");
     let finding = &doctor["findings"][0];
@@ -192,12 +195,9 @@ async fn stopped_members_are_reported() {
     assert_eq!((code, findings(&two)), (1, vec![what.as_str()]));
     let finding = &two["findings"][0];
     assert_eq!(finding["why"], "if one more member fails, the quorum is lost, and all writes fail");
-    assert!(
-        finding["fix"]
-            .as_str()
-            .unwrap()
-            .contains("; if it is lost permanently: kvctl member remove ")
-    );
+    assert!(finding["fix"].as_str().unwrap().contains(&format!(
+        "; if it is lost permanently: KVCTL_ENDPOINTS={one} kvctl member remove "
+    )));
 
     cluster.kill(leader).unwrap();
     let alone = async || (cluster.status(last).await?.leader == 0).then_some(());
@@ -215,7 +215,7 @@ async fn stopped_members_are_reported() {
         String::from_utf8(refused.stderr).unwrap(),
         format!(
             "kvctl: {one} did not answer within 300ms; it has no leader; the change may have been \
-             made; a quorum of members must run: see 'kvctl doctor'\n"
+             made; a quorum of members must run: see 'KVCTL_ENDPOINTS={one} kvctl doctor'\n"
         )
     );
 
@@ -245,7 +245,7 @@ async fn abandoned_members_are_reported() {
     );
     assert_eq!((code, &new["findings"][0]["severity"]), (0, &"advice".into()));
     let fix = new["findings"][0]["fix"].as_str().unwrap();
-    let (_, remove) = fix.split_once("or: kv").unwrap();
+    let (_, remove) = fix.split_once("or: ").unwrap();
     assert_eq!(run_line(&one, remove).0, 0, "{remove}");
 
     cluster.add_and_start(0, true).await.unwrap();
@@ -256,7 +256,7 @@ async fn abandoned_members_are_reported() {
         is_reported.then_some(report)
     };
     let ready = cluster.wait("the learner has all data", ready).await.unwrap();
-    let promote = ready["findings"][0]["fix"].as_str().unwrap().trim_start_matches("kv");
+    let promote = ready["findings"][0]["fix"].as_str().unwrap();
     assert_eq!(run_line(&one, promote).0, 0, "{promote}");
     let (code, found) = report(&format!("{one},127.0.0.1:1"), "doctor");
     let finding_text = "no member answers at the endpoint 127.0.0.1:1: connection refused";

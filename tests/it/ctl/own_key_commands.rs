@@ -275,7 +275,7 @@ fn cluster_health_and_backup_are_supported() {
     let refused = session.run("ctl cluster-health -w json").unwrap();
     let stderr = String::from_utf8(refused.stderr).unwrap();
     assert_eq!((refused.status.code(), refused.stdout.len()), (Some(4), 0), "{stderr}");
-    assert!(stderr.contains("'kvctl endpoint health --cluster -w json'"), "{stderr}");
+    assert!(stderr.contains(" kvctl endpoint health --cluster -w json'"), "{stderr}");
 
     let saved = text(&session, "ctl put a 1 >/dev/null; ctl backup && ls -l *.db");
     assert!(saved.starts_with("Snapshot saved at kvd-2.db\n-rw-------"), "{saved}");

@@ -22,7 +22,7 @@ async fn a_deletion_that_is_larger_than_the_history_is_undone_until_a_compaction
     assert!(kvctl(at, "status").out.contains("history: the last "));
     wait_for_page(&cluster, 0, &["history: the last "]).await;
     compact(&mut client, write(at, "put other key")).await;
-    kvctl(at, &format!("undo {deletion} --yes")).fails_with("kvd restore BACKUPS --time");
+    kvctl(at, &format!("undo {deletion} --yes")).fails_with("--time <TIME> <BACKUPS>");
 }
 
 #[tokio::test]

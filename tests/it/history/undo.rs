@@ -5,7 +5,8 @@ use crate::ctl::terminal::Terminal;
 
 /// Returns the arguments of the command that a text proposes.
 fn proposed(text: &str) -> &str {
-    text.split_once("To take this back: kvctl ").expect(text).1.lines().next().unwrap()
+    let (_, rest) = text.split_once("To take this back: kvctl --endpoints=").expect(text);
+    rest.lines().next().unwrap().split_once(' ').unwrap().1
 }
 
 fn all_keys(at: &str) -> String {

@@ -178,7 +178,10 @@ async fn voters_that_the_database_takes_for_learners_are_awaited() {
             parts.iter().all(|part| report.contains(part)).then_some(report)
         };
         let report = cluster.wait("the status", names_the_others).await.unwrap();
-        assert!(!report.contains("kvctl member remove"), "{report}");
+        assert!(
+            !report.replace("etcdctl member remove", "").contains(" member remove"),
+            "{report}"
+        );
     }
 
     for member in [1, 2] {

@@ -8,16 +8,13 @@ use clap::{Args, Subcommand};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::ResponseHeader;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::format::{Answer, AnswerKind, AuthAnswer, Style};
 use crate::operations::delete_confirmation::DryRun;
 use crate::operations::dry_run;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::{CallKind, Session};
-
-/// Error of a server whose user root lacks the role root.
-const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
 #[derive(Args, Debug)]
 #[command(
@@ -89,7 +86,7 @@ async fn enable(globals: &GlobalArgs, dry_run_args: DryRun) -> Result<(), Failur
         return dry_run::auth_enable(&mut session).await;
     }
     if let Err(failure) = send_enable(&mut session).await {
-        if failure.text() != NO_ROOT_ROLE {
+        if failure.kind != Kind::NoRootRole {
             return Err(failure);
         }
         let add = || pb::AuthRoleAddRequest { name: "root".into() };

@@ -4,6 +4,7 @@ mod files;
 
 use std::path::PathBuf;
 
+use base::suggest::kvctl;
 use base::text;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -153,7 +154,7 @@ impl Issue {
         });
         let issued = call.await?;
         let password = files.write(&key, &issued).map_err(|error| {
-            let revoke = format!("kvctl cert revoke {}", text::shell_word(&self.name));
+            let revoke = kvctl(format!("cert revoke {}", text::shell_word(&self.name)));
             let why = format!("cannot write the files: {error}; run {revoke}, and try again");
             Failure::new(Exit::Error, why)
         })?;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use base::suggest::kvctl;
 use base::text;
 use clap::{Args, Subcommand};
 use proto::etcdserverpb::{
@@ -151,7 +152,8 @@ async fn check_prefix_is_unused(
     let shown = go::quote(prefix.as_bytes());
     let has = format!("prefix {shown} has keys");
     let prefix = text::shell_word(prefix);
-    let message = format!("{has}; pass another --prefix, or 'kvctl del --prefix {prefix}' first");
+    let delete = kvctl(format!("del --prefix {prefix}"));
+    let message = format!("{has}; pass another --prefix, or '{delete}' first");
     let words = format!("{has}. Delete with {quote}etcdctl del --prefix {prefix}{quote} first");
     Err(Failure::new(Exit::InvalidInput, message).etcdctl(words))
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use base::suggest;
 use base::text::{now_ms, shell_word};
 use kube::findings::Chosen;
 use kube::resources::Resource;
@@ -48,9 +49,10 @@ impl<'a> Finder<'a> {
                 return Ok(incident.id);
             }
         }
-        Err(failed(
-            "the history has no incident; 'kvctl kube deleted --all' also lists routine deletions",
-        ))
+        Err(failed(format!(
+            "the history has no incident; '{}' also lists routine deletions",
+            suggest::kube("deleted --all")
+        )))
     }
 
     pub(super) async fn by_incident(&mut self, id: i64) -> Result<Findings, Failure> {
@@ -59,7 +61,8 @@ impl<'a> Finder<'a> {
         let Some(incident) = all.incidents().into_iter().find(|it| it.id == id) else {
             note_gaps(&all.gaps, false);
             return Err(failed(format!(
-                "the history has no incident {id}; 'kvctl kube incidents' lists those that it has"
+                "the history has no incident {id}; '{}' lists those that it has",
+                suggest::kube("incidents")
             )));
         };
 
@@ -103,7 +106,8 @@ impl<'a> Finder<'a> {
         let outside = all.entries.iter().filter(|it| !it.is_in_period);
         for (id, names) in self.rest_of_incidents(&chosen, outside.collect()).await? {
             findings.notes.push(format!(
-                "this period cuts incident {id}, and leaves out {names}. To bring back all of it: kvctl kube undelete --incident {id} --apply"
+                "this period cuts incident {id}, and leaves out {names}. To bring back all of it: {}",
+                suggest::kube(format!("undelete --incident {id} --apply"))
             ));
         }
 
@@ -246,7 +250,8 @@ impl<'a> Finder<'a> {
         chosen.extend(own);
         for (id, names) in self.rest_of_incidents(&chosen, all.entries.iter().collect()).await? {
             findings.notes.push(format!(
-                "left out, but deleted in the same incident: {names}. To bring back all of it: kvctl kube undelete --incident {id} --apply"
+                "left out, but deleted in the same incident: {names}. To bring back all of it: {}",
+                suggest::kube(format!("undelete --incident {id} --apply"))
             ));
         }
         Ok(findings)
@@ -340,13 +345,15 @@ async fn last_deletion(
     note_gaps(&pages.gaps, false);
     let contents = match (target.plural().as_str(), &target.name) {
         ("namespaces", Some(name)) => format!(
-            "for the objects that were deleted in it, run 'kvctl kube undelete --since 1h -n {name}'. "
+            "for the objects that were deleted in it, run '{}'. ",
+            suggest::kube(format!("undelete --since 1h -n {}", shell_word(name)))
         ),
         _ => String::new(),
     };
     Err(failed(format!(
-        "the history has no deletion of {target}; {contents}'kvctl kube deleted' lists those that it has, and \
-         --from-backup FILE takes older ones from a backup"
+        "the history has no deletion of {target}; {contents}'{}' lists those that it has, and \
+         --from-backup FILE takes older ones from a backup",
+        suggest::kube("deleted")
     )))
 }
 

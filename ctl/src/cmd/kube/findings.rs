@@ -1,5 +1,6 @@
 //! Reads what a plan needs to know: the chosen objects as they were and as they are, and their surroundings.
 
+use base::suggest::kvctl;
 use base::text::shell_word;
 use kube::findings::{Chosen, Deleted, Surroundings};
 use kube::resources::DEFINITIONS;
@@ -16,7 +17,7 @@ use crate::operations::history::{ChangePages, HistoryReader};
 use crate::operations::kube::deletions::{self, Entry, first_change};
 use crate::operations::kube::store::{Decoder, Source};
 use crate::operations::kube::words;
-use crate::operations::undo;
+use crate::operations::plan;
 
 /// The version of an object that is to come back.
 pub(super) struct Wanted {
@@ -112,7 +113,8 @@ impl Findings {
                 self.has_left_out = true;
                 let key = shell_word(printable(&version.key));
                 self.notes.push(format!(
-                    "{place} is encrypted with KMS, and is left out; if it belongs to this, run afterwards: kvctl undo {key} {origin}"
+                    "{place} is encrypted with KMS, and is left out; if it belongs to this, run afterwards: {}",
+                    kvctl(format!("undo {key} {origin}"))
                 ));
             }
         }
@@ -125,14 +127,14 @@ pub(super) async fn read_present(
     source: &mut Source,
     versions: impl Iterator<Item = KeyValue>,
 ) -> Result<Vec<Option<KeyValue>>, Failure> {
-    let target = |kv: KeyValue| undo::Target {
+    let target = |kv: KeyValue| plan::Target {
         key: kv.key.to_vec(),
         wanted: Some(kv),
         left: None,
         present: None,
     };
     let mut targets: Vec<_> = versions.map(target).collect();
-    undo::read_present(source.session(), &mut targets).await?;
+    plan::read_present(source.session(), &mut targets).await?;
     Ok(targets.into_iter().map(|it| it.present).collect())
 }
 

@@ -18,6 +18,7 @@ mod show;
 mod undelete;
 mod waiting;
 
+use base::suggest;
 use clap::{Args, Subcommand};
 
 use crate::failure::{Exit, Failure};
@@ -66,6 +67,7 @@ enum Command {
 impl Kube {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let storage = &self.storage;
+        suggest::set_storage_flags(storage.words());
         match self.command {
             Command::Get(command) => command.run(storage, globals).await,
             Command::History(command) => command.run(storage, globals).await,

@@ -1,5 +1,6 @@
 //! Finds the keys for the words of kubectl: `pods`, `deploy,sts web`, `svc/web cm/settings`.
 
+use base::suggest;
 use clap::Args;
 use kube::Detail;
 use kube::resources::{ALL, DEFINITIONS, Place, Resource};
@@ -173,7 +174,8 @@ impl Target {
     pub(super) fn not_found(&self, is_past: bool) -> String {
         let does_not = if is_past { "did not exist then" } else { "does not exist" };
         format!(
-            "{self} {does_not}; -n names a namespace, and 'kvctl kube deleted' lists deleted objects"
+            "{self} {does_not}; -n names a namespace, and '{}' lists deleted objects",
+            suggest::kube("deleted")
         )
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 
+use base::suggest;
 use kube::resources::counted;
 use kube::undelete::{Action, Plan};
 use kube::volumes::{self, Endangered};
@@ -10,12 +11,6 @@ use serde_json::Value;
 
 use crate::failure::Failure;
 use crate::print;
-
-/// The user's own flags, which the commands that a plan proposes need too. Each begins with a blank.
-pub(super) struct Flags {
-    pub(super) storage: String,
-    pub(super) kubectl: String,
-}
 
 pub(super) fn name_of(object: &Object) -> String {
     let within = if object.namespace().is_empty() { "" } else { " in " };
@@ -30,9 +25,9 @@ pub(super) fn endangered(volumes: &[Endangered]) {
     print::note("Would set their reclaim policy to Retain, which keeps the data.");
 }
 
-pub(super) fn table(plan: &Plan, flags: &Flags, is_dry_run: bool) -> Result<(), Failure> {
+pub(super) fn table(plan: &Plan, is_dry_run: bool) -> Result<(), Failure> {
     plan.notes.iter().for_each(|note| print::kvctl_note(note));
-    commands(plan, flags);
+    commands(plan);
     if plan.items.is_empty() {
         nothing_to_restore(plan);
         return Ok(());
@@ -57,7 +52,7 @@ fn nothing_to_restore(plan: &Plan) {
     });
 }
 
-fn commands(plan: &Plan, flags: &Flags) {
+fn commands(plan: &Plan) {
     let lists = [
         ("These run only once, and are left out. To start one again:", &plan.run_once),
         ("These were recreated with different content. To get the old content:", &plan.differing),
@@ -65,14 +60,12 @@ fn commands(plan: &Plan, flags: &Flags) {
     for (heading, commands) in lists.into_iter().filter(|(_, commands)| !commands.is_empty()) {
         print::note(heading);
         for command in commands {
-            // Only the commands that apply something take --kubectl.
-            let kubectl = if command.ends_with("--apply") { flags.kubectl.as_str() } else { "" };
-            print::note(&format!("  kvctl kube {command}{}{kubectl}", flags.storage));
+            print::note(&format!("  {}", suggest::kube(command)));
         }
     }
 }
 
-pub(super) fn manifests(plan: &Plan, flags: &Flags) -> Result<(), Failure> {
+pub(super) fn manifests(plan: &Plan) -> Result<(), Failure> {
     for Endangered { volume, .. } in &plan.endangered {
         print::kvctl_note(&format!(
             "do this FIRST, or the data of the volume {volume} is deleted: kubectl patch pv {volume} -p '{}'",
@@ -89,7 +82,7 @@ pub(super) fn manifests(plan: &Plan, flags: &Flags) -> Result<(), Failure> {
         nothing_to_restore(plan);
     }
     print_manifests(&manifests, &[&plan.notes[..], &plan.notes_for_manifests].concat())?;
-    commands(plan, flags);
+    commands(plan);
     Ok(())
 }
 

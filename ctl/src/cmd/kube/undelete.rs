@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use base::suggest;
 use base::text::parse_duration;
 use clap::{ArgGroup, Args};
 use kube::Object;
@@ -15,7 +16,6 @@ use super::find::Finder;
 use super::findings::{Findings, surroundings};
 use super::restore::restore;
 use super::selection::{Namespaces, Selection};
-use super::show::Flags;
 use super::{failed, kubectl, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
@@ -104,21 +104,21 @@ impl Undelete {
         storage: &StorageArgs,
         globals: &GlobalArgs,
     ) -> Result<(), Failure> {
+        suggest::set_apply_flags(self.apply.words());
         let decoder = storage.decoder()?;
         let mut source = Source::cluster(globals).await?;
         let scope = self.scope(&mut source, &decoder).await?;
         let mut planned = self.plan(scope, &mut source, &decoder).await?;
 
-        let flags = Flags { storage: storage.words(), kubectl: self.apply.words() };
         if self.apply.prints_manifests() {
-            show::manifests(&planned.plan, &flags)?;
+            show::manifests(&planned.plan)?;
         } else if self.apply.dry_run {
             if !planned.plan.endangered.is_empty() {
                 show::endangered(&planned.plan.endangered);
             }
-            show::table(&planned.plan, &flags, true)?;
+            show::table(&planned.plan, true)?;
         } else {
-            planned = self.repair(planned, scope, &flags, &mut source, &decoder).await?;
+            planned = self.repair(planned, scope, &mut source, &decoder).await?;
         }
 
         // Scripts that print manifests have always got 0 for a part.
@@ -205,13 +205,12 @@ impl Undelete {
         &self,
         mut planned: Planned,
         scope: Scope,
-        flags: &Flags,
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Planned, Failure> {
         let Plan { endangered, terminating, items, .. } = &planned.plan;
         if endangered.is_empty() && terminating.is_empty() && items.is_empty() {
-            show::table(&planned.plan, flags, false)?;
+            show::table(&planned.plan, false)?;
             return Ok(planned);
         }
         let mut api = self.apply.connect(source, decoder).await?;
@@ -243,7 +242,7 @@ impl Undelete {
         }
         planned.is_incomplete |= !has_kept_all;
 
-        show::table(&planned.plan, flags, false)?;
+        show::table(&planned.plan, false)?;
         if !planned.plan.items.is_empty() {
             self.apply.ask("Continue", "nothing was restored", source).await?;
             restore(api, &planned.plan.items, &planned.definitions).await?;

@@ -127,7 +127,7 @@ async fn add(
         [name] => name.clone(),
         [] => {
             return Err(Failure::bad_arguments(
-                "member name not provided; write it as kvctl member add NAME --peer-urls URLS",
+                "member name not provided; write it as kvctl member add <NAME> --peer-urls <URLS>",
             ));
         }
         _ => {

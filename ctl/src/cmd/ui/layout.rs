@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
+use base::suggest::kvctl;
 use base::text::{self, printable};
 use maud::{DOCTYPE, Markup, html};
 use proto::kvdpb::Change;
@@ -30,7 +31,7 @@ pub(super) struct Page {
     /// The heading and the filters. They are shown after a failure, too, so that the user can correct them.
     pub(super) top: Markup,
     pub(super) content: Result<Markup, Failure>,
-    /// The arguments of kvctl that do the same.
+    /// The command that does the same. Empty if there is none.
     pub(super) command: String,
 }
 
@@ -53,7 +54,7 @@ pub(super) fn frame(visit: &Visit<'_>, page: Page) -> Markup {
             div #live { (content.unwrap_or_else(problem)) (left_out_note(visit)) }
         }
         footer {
-            @if !command.is_empty() { (copyable(&format!("kvctl {command}"))) }
+            @if !command.is_empty() { (copyable(&command)) }
             p { (origin(visit)) }
         }
     };
@@ -143,7 +144,7 @@ pub(super) fn copyable(command: &str) -> Markup {
 }
 
 pub(super) fn read_only_note() -> Markup {
-    html! { p.note { "The console is read-only. Start it with " code { "kvctl ui --allow-writes" } ", or run the command below." } }
+    html! { p.note { "The console is read-only. Start it with " code { (kvctl("ui --allow-writes")) } ", or run the command below." } }
 }
 
 pub(super) fn next_page(link: Option<Link>, label: &str) -> Markup {

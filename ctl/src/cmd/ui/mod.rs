@@ -22,6 +22,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use base::suggest;
 use base::text;
 use clap::Args;
 use tokio::net::TcpListener;
@@ -33,7 +34,7 @@ use crate::failure::{Exit, Failure};
 use crate::keys::Keys;
 use crate::operations::backup_file;
 use crate::operations::kube::store::StorageArgs;
-use crate::options::GlobalArgs;
+use crate::options::{GlobalArgs, Shell};
 use crate::print;
 use crate::session::Session;
 
@@ -65,6 +66,7 @@ pub(crate) struct Ui {
 impl Ui {
     pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let decoder = self.storage.decoder()?;
+        suggest::set_storage_flags(self.storage.words());
         let unusable = |error: std::io::Error| {
             let (port, why) = (self.port, text::without_errno(&error));
             Failure::new(
@@ -80,7 +82,7 @@ impl Ui {
                 Source::Backup { keys: backup_file::read_keys(&path, &Keys::below(b""))?, path }
             }
             None => {
-                let options = globals.resolve()?;
+                let options = globals.resolve_for(Shell::Other)?;
                 // A wrong endpoint or password is reported in the terminal. Later failures are in the page.
                 let session = Session::open(options.clone()).await?;
                 let options = Box::new(options);
@@ -97,7 +99,6 @@ impl Ui {
         let console = Console {
             source,
             decoder,
-            kube: format!("kube{}", self.storage.words()),
             allows_writes: self.allow_writes,
             has_objects: Cell::new(false),
         };

@@ -1,6 +1,7 @@
 //! Shows values, and the differences between two versions. All of them pass through here, so this is the one
 //! place that hides Secrets.
 
+use base::suggest::kvctl;
 use base::text::{humanize_bytes, printable_lines};
 use kube::view::{self, Shown};
 use kube::{Detail, Object};
@@ -107,8 +108,12 @@ pub(super) fn show(visit: &Visit<'_>, kv: &KeyValue) -> Markup {
             pre.value { "\n" (printable_lines(&text[..end])) }
         }
         @if end < text.len() || !is_whole {
-            p.note { "This is only the beginning. For the whole value, run "
-                code { "kvctl get --print-value-only -- " (word(&kv.key)) } }
+            p.note { "This is only the beginning."
+                @if !visit.is_backup() {
+                    " For the whole value, run "
+                    code { (kvctl(format!("get --print-value-only{} -- {}", visit.moment_flag(), word(&kv.key)))) }
+                }
+            }
         }
     }
 }

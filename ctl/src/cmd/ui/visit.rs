@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use base::text::shell_word;
 use proto::KeyValue;
 use proto::etcdserverpb::RangeRequest;
 use proto::kvdpb::KeyRange;
 
 use super::query::{Link, Query};
 use crate::arguments::moment::When;
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::format::parse;
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
@@ -23,8 +24,6 @@ use crate::session::{CallKind, Session};
 pub(super) struct Console {
     pub(super) source: Source,
     pub(super) decoder: Decoder,
-    /// The beginning of a command line for `kvctl kube`, with the flags that the decoder has.
-    pub(super) kube: String,
     pub(super) allows_writes: bool,
     /// True once a key of Kubernetes was seen. It stays so, because deleted objects are of interest, too.
     pub(super) has_objects: Cell<bool>,
@@ -49,6 +48,8 @@ pub(super) struct Visit<'a> {
     /// Keys that the page lacks, because the history excludes them or they were purged.
     pub(super) left_out: Vec<KeyRange>,
     session: Option<Session>,
+    /// An earlier revision that a scan has read from the store, without the history.
+    stored_revision: Option<i64>,
 }
 
 /// What a scan needs of each key.
@@ -60,7 +61,7 @@ pub(super) enum Need {
 
 impl<'a> Visit<'a> {
     pub(super) fn new(console: &'a Console, path: &'static str, query: Query) -> Self {
-        Self { console, path, query, left_out: Vec::new(), session: None }
+        Self { console, path, query, left_out: Vec::new(), session: None, stored_revision: None }
     }
 
     /// Leaves the connection to the next visit.
@@ -92,6 +93,17 @@ impl<'a> Visit<'a> {
         let text = self.query.text(name);
         let invalid = |why| Failure::bad_arguments(format!("cannot use {text:?}: {why}"));
         self.query.has(name).then(|| When::parse_past(&text).map_err(invalid)).transpose()
+    }
+
+    /// Returns the flag with which `get` reads what the page has read. `--at` needs a history, which etcd lacks.
+    pub(super) fn moment_flag(&self) -> String {
+        match self.stored_revision {
+            Some(revision) => format!(" --rev {revision}"),
+            None if self.query.has("at") => {
+                format!(" --at {}", shell_word(&*self.query.text("at")))
+            }
+            None => String::new(),
+        }
     }
 
     pub(super) fn options(&self) -> Result<&'a Options, Failure> {
@@ -139,11 +151,12 @@ impl<'a> Visit<'a> {
         let (mut pages, mut rest) = (pages(keys.clone()).at(revision), keys);
         loop {
             let page = match pages.next(self.session().await?).await {
-                Err(failure) if revision > 0 && failure.text().ends_with("has been compacted") => {
+                Err(failure) if revision > 0 && failure.kind == Kind::Compacted => {
                     break;
                 }
                 page => page?,
             };
+            self.stored_revision = (revision > 0).then_some(revision);
             let Some(page) = page else { return Ok(()) };
             for kv in &page.kvs {
                 let kv = parse(kv)?;

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::suggest::kvctl;
 use base::text;
 use clap::Args;
 use proto::etcdserverpb::{Member, StatusRequest};
@@ -33,8 +34,10 @@ impl ClusterHealth {
     pub(crate) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
         let options = globals.resolve()?;
         if options.style.format != Format::Simple {
-            let message = "cluster-health supports only the output format simple; for others, use \
-                           'kvctl endpoint health --cluster -w json'";
+            let message = format!(
+                "cluster-health supports only the output format simple; for others, use '{}'",
+                kvctl("endpoint health --cluster -w json")
+            );
             return Err(Failure::new(Exit::BadFeature, message));
         }
         let mut members = members(&options).await?;

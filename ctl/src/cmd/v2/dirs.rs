@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 
+use base::suggest::kvctl;
 use clap::Args;
 use proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
@@ -45,8 +46,9 @@ impl Dir {
                 true => Ok(()),
                 false => {
                     let message = format!(
-                        "cannot create the directory {}: it exists already; see 'kvctl ls'",
-                        printable(&dir)
+                        "cannot create the directory {}: it exists already; see '{}'",
+                        printable(&dir),
+                        kvctl("ls")
                     );
                     Err(Failure::new(Exit::Error, message))
                 }

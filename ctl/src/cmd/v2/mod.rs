@@ -18,7 +18,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::format::parse;
 use crate::keys::Keys;
 use crate::session::{CallKind, Session};
@@ -96,7 +96,7 @@ async fn lease_above(session: &mut Session, key: &[u8]) -> Result<i64, Failure> 
     let found = match transact(session, Vec::new(), ancestors).await {
         Ok(found) => found,
         // Permission to write a key does not include permission to read the directories above it.
-        Err(failure) if failure.text() == "etcdserver: permission denied" => return Ok(0),
+        Err(failure) if failure.kind == Kind::PermissionDenied => return Ok(0),
         Err(failure) => return Err(failure),
     };
     for kv in range_rows(&found) {

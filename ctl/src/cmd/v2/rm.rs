@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use base::suggest::kvctl;
 use clap::Args;
 use proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
@@ -148,7 +149,7 @@ async fn remove(
         Extent::Key if count(&mut session, Keys::below(&dir)).await? > 0 => {
             "it is a directory; pass -r to remove it and its contents"
         }
-        _ => "there is no such key; see 'kvctl ls'",
+        _ => &format!("there is no such key; see '{}'", kvctl("ls")),
     };
     Err(Failure::new(Exit::Error, format!("cannot remove {}: {why}", printable(key))))
 }

@@ -54,6 +54,7 @@ impl StorageArgs {
         let config = self
             .encryption_config
             .iter()
+            .flat_map(std::path::absolute)
             .map(|it| format!(" --encryption-config {}", text::shell_word(it)));
         let prefix = Some(&self.etcd_prefix).filter(|it| *it != DEFAULT_PREFIX);
         config.chain(prefix.map(|it| format!(" --etcd-prefix {}", text::shell_word(it)))).collect()

@@ -26,7 +26,7 @@ pub(super) fn defaults(root: &Path) -> Option<Defaults> {
     if values["endpoints"].starts_with("https://") {
         values.extend(member.certificates());
     }
-    Some(Defaults { origin: format!("kvd: {}", member.file), values })
+    Some(Defaults { context: None, origin: format!("kvd: {}", member.file), values })
 }
 
 pub(super) fn data_dir(root: &Path) -> Option<String> {

@@ -159,6 +159,7 @@ impl ApiServerStore {
         let given =
             FLAGS.iter().zip(values).filter_map(|(flag, value)| Some(((*flag).into(), value?)));
         Some(Defaults {
+            context: None,
             origin: format!("{}: {}", self.distribution, self.file),
             values: given.collect(),
         })
@@ -174,7 +175,11 @@ impl BuiltIn {
         let values = [BUILT_IN_ENDPOINT, self.cacert, self.cert, self.key];
         let values = FLAGS.iter().zip(values).map(|(flag, value)| ((*flag).into(), value.into()));
         let dir = Path::new(self.cacert).parent().unwrap_or(Path::new("/")).display();
-        Some(Defaults { origin: format!("{}: {dir}", self.distribution), values: values.collect() })
+        Some(Defaults {
+            context: None,
+            origin: format!("{}: {dir}", self.distribution),
+            values: values.collect(),
+        })
     }
 }
 

@@ -20,8 +20,8 @@ pub use repairs::{LastRepair, REPAIR_MEMORY_DAYS, Repairs};
 pub use sighting::{Age, Sighting};
 pub use summary::COLUMNS;
 pub use survey::{
-    ClockOffset, Diagnosis, Member, MemberAnswer, Survey, TakeoverWait, UnreachableEndpoint,
-    without_scheme,
+    ClockOffset, Contact, Diagnosis, Member, MemberAnswer, Survey, TakeoverWait,
+    UnreachableEndpoint, without_scheme,
 };
 
 /// File in a member's data directory with the client URLs of all members, one in each line.

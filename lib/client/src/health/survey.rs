@@ -98,6 +98,7 @@ pub struct UnreachableEndpoint {
 pub struct Diagnosis {
     pub reason: String,
     pub advice: String,
+    pub contact: Contact,
     /// Time of the server's clock, in seconds since 1970, if that is the cause.
     pub server_time: Option<i64>,
     /// True if a server has responded, and TLS with it has failed.
@@ -108,11 +109,23 @@ pub struct Diagnosis {
     pub is_other_cluster: bool,
 }
 
+/// How far a failed call has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    /// Client and server cannot communicate, so the call has not arrived.
+    None,
+    /// The server is silent or gone, and may have received the call before.
+    Lost,
+    /// The server responds, only too late.
+    Late,
+}
+
 impl Diagnosis {
     pub fn new(reason: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
             advice: advice.into(),
+            contact: Contact::None,
             server_time: None,
             is_tls_failure: false,
             is_takeover: false,

@@ -1,5 +1,6 @@
 //! The members, the findings of `doctor`, what can be restored, and the leases.
 
+use base::suggest::kvctl;
 use base::text::{humanize_duration, printable};
 use client::health::{COLUMNS, Finding, Severity, Survey};
 use maud::{Markup, html};
@@ -26,7 +27,7 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
             leases(visit).await,
         ),
     };
-    Page { top: html! { h1 { (title) } }, title, content, command }
+    Page { top: html! { h1 { (title) } }, title, content, command: kvctl(command) }
 }
 
 async fn overview(visit: &mut Visit<'_>) -> Result<Markup, Failure> {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use base::suggest;
 use base::text::{Zone, format_time, printable};
 use maud::{Markup, html};
 
@@ -11,7 +12,7 @@ use super::revision::gap_text;
 use crate::arguments::moment::When;
 use crate::cmd::ui::layout::{self, Page, count, word};
 use crate::cmd::ui::query::Link;
-use crate::cmd::ui::visit::{Console, Visit};
+use crate::cmd::ui::visit::Visit;
 use crate::failure::Failure;
 use crate::operations::kube::deletions::{Deletions, latest};
 use crate::operations::kube::words;
@@ -31,7 +32,7 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
             button { "Filter" }
         }
     };
-    let command = format!("{} deleted --since {}", visit.console.kube, word(since.as_bytes()));
+    let command = suggest::kube(format!("deleted --since {}", word(since.as_bytes())));
     Page {
         title: "Recently deleted".to_owned(),
         top,
@@ -43,7 +44,7 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
 async fn content(visit: &mut Visit<'_>, since: &str) -> Result<Markup, Failure> {
     let since = When::parse_past(since)
         .map_err(|why| Failure::bad_arguments(format!("cannot use {since:?}: {why}")))?;
-    let Console { decoder, kube, .. } = visit.console;
+    let decoder = &visit.console.decoder;
     let all =
         Deletions::read(decoder, &mut visit.history().await?, Some(since.before()), None).await?;
     visit.left_out.clone_from(&all.left_out);
@@ -74,20 +75,20 @@ async fn content(visit: &mut Visit<'_>, since: &str) -> Result<Markup, Failure> 
                 tbody { @for incident in incidents.iter().take(ROWS_MAX) { tr {
                     td.wide { (layout::time(&incident.entries[0].change())) }
                     td.name { (printable(incident.summary())) }
-                    td { (layout::copyable(&format!("kvctl {kube} undelete --incident {} --apply", incident.id))) }
+                    td { (layout::copyable(&suggest::kube(format!("undelete --incident {} --apply", incident.id)))) }
                 } } }
             }
         }
         @if listed.is_empty() { p.empty.card { "No object was deleted in this time." } } @else {
             p.summary { "To bring back everything deleted since then (" (count(listed.len(), "object")) "), run:" }
-            (layout::copyable(&format!("kvctl {kube} undelete --since {since} -A --apply")))
+            (layout::copyable(&suggest::kube(format!("undelete --since {since} -A --apply"))))
             table.card.deleted {
                 thead { tr { th.wide { "Time" } th { "Object" } th { "To bring it back" } } }
                 tbody { @for (entry, key) in rows { tr {
                     @let place = entry.deletion.place();
                     td.wide { (layout::time(&entry.change())) }
                     td.name { a href=(Link::to("/key").with("key", key)) { (printable(place.to_string())) } }
-                    td { (layout::copyable(&format!("kvctl {kube} undelete {} --apply", words(place)))) }
+                    td { (layout::copyable(&suggest::kube(format!("undelete {} --apply", words(place))))) }
                 } } }
             }
         }

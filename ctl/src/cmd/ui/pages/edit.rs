@@ -1,5 +1,6 @@
 //! Creates, edits and deletes plain keys. Each write is guarded by the revision that its page has shown.
 
+use base::suggest::kvctl;
 use base::text::printable;
 use maud::{Markup, html};
 use proto::KeyValue;
@@ -60,8 +61,10 @@ pub(super) async fn editor(visit: &mut Visit<'_>, rejected: Option<(&Query, Fail
         if key.is_empty() { "New key".to_owned() } else { format!("Edit {}", printable(&key)) };
     let top =
         html! { h1 { (title) } @if let Some(failure) = failure { (layout::problem(failure)) } };
-    let command =
-        format!("put -- {} VALUE", if key.is_empty() { "KEY".to_owned() } else { word(&key) });
+    let command = kvctl(format!(
+        "put -- {} <VALUE>",
+        if key.is_empty() { "<KEY>".to_owned() } else { word(&key) }
+    ));
     Page { title, top, content, command }
 }
 
@@ -80,7 +83,7 @@ pub(super) async fn confirmation(visit: &mut Visit<'_>, failure: Option<Failure>
     let title = format!("Delete {}", printable(&key));
     let top =
         html! { h1 { (title) } @if let Some(failure) = failure { (layout::problem(failure)) } };
-    Page { title, top, content, command: format!("del{}", key_words(&key, false)) }
+    Page { title, top, content, command: kvctl(format!("del{}", key_words(&key, false))) }
 }
 
 fn buttons(visit: &Visit<'_>, submit: Markup, back: &Link) -> Markup {

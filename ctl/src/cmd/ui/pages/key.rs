@@ -1,5 +1,6 @@
 //! One key: its value, its revisions, its lease and its history.
 
+use base::suggest::{self, kvctl};
 use base::text::printable;
 use maud::{Markup, html};
 use proto::KeyValue;
@@ -19,20 +20,14 @@ const CHANGES_MAX: usize = 10;
 
 pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
     let key = visit.query.bytes("key").to_vec();
+    let content = content(visit, &key).await;
     let at = layout::flag(visit, "--at", "at");
     let command = match visit.console.decoder.place(&key) {
         _ if visit.is_backup() => String::new(),
-        Some(place) => {
-            format!("{} get {} -o yaml{at}", visit.console.kube, words(place))
-        }
-        None => format!("get{at}{}", key_words(&key, false)),
+        Some(place) => suggest::kube(format!("get {} -o yaml{at}", words(place))),
+        None => kvctl(format!("get{}{}", visit.moment_flag(), key_words(&key, false))),
     };
-    Page {
-        title: printable(&key),
-        top: layout::breadcrumbs(visit, &key),
-        content: content(visit, &key).await,
-        command,
-    }
+    Page { title: printable(&key), top: layout::breadcrumbs(visit, &key), content, command }
 }
 
 async fn content(visit: &mut Visit<'_>, key: &[u8]) -> Result<Markup, Failure> {

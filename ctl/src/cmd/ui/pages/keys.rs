@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use base::suggest::kvctl;
 use base::text::{humanize_bytes, printable};
 use maud::{Markup, html};
 use proto::KeyValue;
@@ -38,14 +39,14 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
         (true, false) => scanned_level(visit, &prefix, rest).await,
     };
     let (at, keys) = (
-        layout::flag(visit, "--at", "at"),
+        visit.moment_flag(),
         if prefix.is_empty() { " --prefix ''".to_owned() } else { key_words(&prefix, true) },
     );
     let command = match (&search[..], visit.is_present()) {
         _ if visit.is_backup() => String::new(),
-        ([], true) => format!("ls{}", key_words(&prefix, false)),
-        ([], false) => format!("get --keys-only{at}{keys}"),
-        _ => format!("get --keys-only{at}{keys} | grep -iF -e {}", layout::word(&search)),
+        ([], true) => kvctl(format!("ls{}", key_words(&prefix, false))),
+        ([], false) => kvctl(format!("get --keys-only{at}{keys}")),
+        _ => kvctl(format!("get --keys-only{at}{keys} | grep -iF -e {}", layout::word(&search))),
     };
     let top = html! {
         (layout::breadcrumbs(visit, &prefix))

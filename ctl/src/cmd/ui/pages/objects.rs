@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use base::suggest::{self, kvctl};
 use base::text::{printable, shell_word};
 use maud::{Markup, html};
 use proto::KeyValue;
@@ -49,13 +50,12 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
     };
     let command = match &*visit.query.text("kind") {
         _ if visit.is_backup() => String::new(),
-        "" => format!("du {}", layout::word(&visit.console.decoder.below("").key)),
-        kind => format!(
-            "{} get {}{namespace}{}",
-            visit.console.kube,
+        "" => kvctl(format!("du {}", layout::word(&visit.console.decoder.below("").key))),
+        kind => suggest::kube(format!(
+            "get {}{namespace}{}",
             shell_word(kind),
             flag(visit, "--at", "at")
-        ),
+        )),
     };
     let content = read(visit).await.map(|inventory| render(visit, &inventory));
     Page { title: "Kubernetes".to_owned(), top: tabs(visit), content, command }

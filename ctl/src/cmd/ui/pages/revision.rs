@@ -1,5 +1,8 @@
 //! One revision, with a diff for each of its keys. The history of a key shows changes in the same way.
 
+use std::cell::Cell;
+
+use base::suggest::{self, kvctl};
 use base::text::printable;
 use client::changes::author_of;
 use maud::{Markup, html};
@@ -30,29 +33,39 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
             }
         }
     };
-    let command = format!("diff --from {} --to {number}{}", number - 1, key_words(&prefix, true));
-    Page {
-        title: format!("Revision {number}"),
-        top,
-        content: content(visit, number, &prefix).await,
-        command,
-    }
+
+    let are_all_objects = Cell::new(None);
+    let render = |visit: &Visit<'_>, change: &Change| {
+        let is_object = visit.console.decoder.place(&Versions::of(change)?.key).is_some();
+        are_all_objects.set(Some(is_object && are_all_objects.get().unwrap_or(true)));
+        change_card(visit, change, true)
+    };
+    let content = match request(number, &prefix) {
+        Ok(request) => list_changes(visit, request, CHANGES_MAX, "More keys", render).await,
+        Err(failure) => Err(failure),
+    };
+
+    let diff = format!("diff --from {} --to {number}", number - 1);
+    let command = if are_all_objects.get() == Some(true) {
+        suggest::kube(diff)
+    } else {
+        kvctl(diff + &key_words(&prefix, true))
+    };
+    Page { title: format!("Revision {number}"), top, content, command }
 }
 
-async fn content(visit: &mut Visit<'_>, number: i64, prefix: &[u8]) -> Result<Markup, Failure> {
+fn request(number: i64, prefix: &[u8]) -> Result<ChangesRequest, Failure> {
     if number < 2 {
         return Err(Failure::bad_arguments("the first change has revision 2"));
     }
     let Keys { key, range_end } = Keys::below(prefix);
-    let request = ChangesRequest {
+    Ok(ChangesRequest {
         key,
         range_end,
         after: Some(after_revision(number - 1)),
         until: Some(after_revision(number)),
         ..Default::default()
-    };
-    let render = |visit: &Visit<'_>, change: &_| change_card(visit, change, true);
-    list_changes(visit, request, CHANGES_MAX, "More keys", render).await
+    })
 }
 
 /// Renders up to `limit` changes, the gaps between them, and a link to the next ones. Their values are not kept.

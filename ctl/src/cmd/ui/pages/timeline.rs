@@ -1,5 +1,6 @@
 //! The changes below a prefix, newest first, with a chart over a longer time than the table.
 
+use base::suggest::kvctl;
 use client::changes::{Summary, author_of};
 use maud::{Markup, html};
 use proto::kvdpb::{Change, ChangesRequest};
@@ -62,7 +63,12 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
     let (by, since) = (flag(visit, "--by", "by"), flag(visit, "--since", "since"));
     let command =
         format!("history{by}{since}{until}{follow}{}", key_words(query.bytes("prefix"), true));
-    Page { title: "Changes".to_owned(), top, content: content(visit).await, command }
+    Page {
+        title: "Changes".to_owned(),
+        top,
+        content: content(visit).await,
+        command: kvctl(command),
+    }
 }
 
 fn request(visit: &Visit<'_>) -> Result<ChangesRequest, Failure> {

@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use base::suggest::kvctl;
 use base::text::{humanize_bytes, printable};
 use maud::{Markup, html};
 
@@ -33,7 +34,12 @@ pub(super) async fn page(visit: &mut Visit<'_>, form: Option<Query>) -> Page {
         }
     };
     let command = format!("undo {}{words}", word(query.bytes("revisions")));
-    Page { title: "Undo".to_owned(), top, content: content(visit, &keys, form).await, command }
+    Page {
+        title: "Undo".to_owned(),
+        top,
+        content: content(visit, &keys, form).await,
+        command: kvctl(command),
+    }
 }
 
 async fn content(

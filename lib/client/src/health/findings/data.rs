@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use base::suggest::kvctl_at;
 use base::text::{self, humanize_bytes};
 
 use super::{Finding, Severity, Topic};
@@ -264,8 +265,8 @@ pub(super) fn fragmented(survey: &Survey) -> Vec<Finding> {
         );
         let why = "the whole file counts towards the quota, and is part of each snapshot";
         let fix = format!(
-            "\0kvctl --endpoints {} defrag\0 (the member does not respond meanwhile)",
-            text::shell_word(&answer.endpoint)
+            "\0={}\0 (the member does not respond meanwhile)",
+            kvctl_at(&answer.endpoint, "defrag")
         );
         Finding::new(Severity::Advice, what, why, fix)
     };

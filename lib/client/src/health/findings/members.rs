@@ -20,7 +20,7 @@ const WITHOUT_A_LEADER: &str =
 const QUORUM_LOST: &str =
     "the quorum is lost: all writes fail, unless it is this machine that is cut off";
 const MAY_RUN: &str = "the cluster has a quorum and serves requests, so this member may only be unreachable from here";
-const LOOK_ELSEWHERE: &str = "run \0kvctl status\0 on another machine, because this one may be cut off \
+const LOOK_ELSEWHERE: &str = "run \0=kvctl status\0 on another machine, because this one may be cut off \
     from a majority that works";
 
 pub(super) fn no_answer(survey: &Survey) -> Vec<Finding> {
@@ -112,7 +112,7 @@ pub(super) fn separated_by_tls(survey: &Survey) -> Vec<Finding> {
         let why = "writes through a member fail while it cannot connect to the leader; the other \
                    members run, and may have a leader";
         let fix = format!(
-            "check the clock of {title} (timedatectl), then the certificates; \0kvctl status\0 on another \
+            "check the clock of {title} (timedatectl), then the certificates; \0=kvctl status\0 on another \
              machine shows the other members"
         );
         Finding::new(Severity::Urgent, what, why, fix).notify(Topic::AWAY, Some(member))
@@ -174,7 +174,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             // That machine may have the newer data, so it must not simply be replaced.
             _ if unreachable.cause.is_other_cluster => first,
             None if survey.is_serving => {
-                "run \0kvctl status\0 on the machine of a member".to_owned()
+                "run \0=kvctl status\0 on the machine of a member".to_owned()
             }
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
@@ -271,7 +271,7 @@ pub(super) fn card_change(survey: &Survey, member: &Member) -> String {
         return replacement(survey, member);
     }
     format!(
-        "\0kvctl snapshot save FILE\0 as a backup, \0{}\0, copy its settings, data directory \
+        "\0kvctl snapshot save <FILE>\0 as a backup, \0{}\0, copy its settings, data directory \
          and --wal-dir to the new card (cp -a) without member/wear.json, and start it there; writes \
          fail meanwhile, and the old card must not start again",
         service_command(survey, "stop")
@@ -510,7 +510,7 @@ pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
             count - 1
         ),
     };
-    let fix = "add one: \0kvctl member add NAME --peer-urls URL\0, or after kvd init: \0kvctl member token create\0; or remove one: \0kvctl member remove ID\0";
+    let fix = "add one: \0kvctl member add <NAME> --peer-urls <URL>\0, or after kvd init: \0kvctl member token create\0; or remove one: \0kvctl member remove <ID>\0";
     vec![Finding::new(Severity::Advice, what, why, fix)]
 }
 

@@ -17,6 +17,7 @@ mod tests;
 mod two_clusters;
 
 pub use self::data::FSYNC_S_MAX;
+use base::suggest::kvctl;
 use base::text::printable;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +80,8 @@ pub enum State {
 }
 
 impl Finding {
-    /// Each command in `fix` stands between two `\0`, which no printable name has.
+    /// Each command in `fix` stands between two `\0`, which no printable name has. Those of kvctl get the
+    /// connection options in use, unless they begin with `=`, as those for another machine do.
     fn new(
         severity: Severity,
         what: impl Into<String>,
@@ -87,7 +89,10 @@ impl Finding {
         fix: impl Into<String>,
     ) -> Self {
         let [what, why] = [what.into(), why.into()].map(printable);
-        let fix_parts: Vec<String> = fix.into().split('\0').map(printable).collect();
+        let mut fix_parts: Vec<String> = fix.into().split('\0').map(printable).collect();
+        for command in fix_parts.iter_mut().skip(1).step_by(2) {
+            *command = with_connection(command);
+        }
         Self { severity, what, why, fix: fix_parts.concat(), fix_parts, topic: None }
     }
 
@@ -95,6 +100,16 @@ impl Finding {
     fn notify(self, name: &str, member: Option<&Member>) -> Self {
         let topic = Topic { name: name.to_owned(), member: member.map(|member| member.id) };
         Self { topic: Some(topic), ..self }
+    }
+}
+
+fn with_connection(commands: &str) -> String {
+    if let Some(verbatim) = commands.strip_prefix('=') {
+        return verbatim.to_owned();
+    }
+    match commands.strip_prefix("kvctl ") {
+        Some(chain) => chain.split(" && kvctl ").map(kvctl).collect::<Vec<_>>().join(" && "),
+        None => commands.to_owned(),
     }
 }
 

@@ -69,12 +69,12 @@ fn finding(survey: &Survey, members: &[&Sighting]) -> Finding {
 }
 
 fn remedy(survey: &Survey, age: Age, ours: &str, theirs: &str) -> String {
-    let save = "either may have writes that the other lacks, so first run \0kvctl snapshot save FILE\0 \
+    let save = "either may have writes that the other lacks, so first run \0=kvctl snapshot save <FILE>\0 \
                 on a machine of each";
     let stop = service_command(survey, "stop");
     let rejoin = if is_from_init(survey) {
-        "To rejoin a stopped machine, run \0kvctl member token create\0 in the cluster that you keep, or \
-         \0kvctl member replace NAME\0 if that still lists it; the command that it prints sets the old data \
+        "To rejoin a stopped machine, run \0=kvctl member token create\0 in the cluster that you keep, or \
+         \0=kvctl member replace <NAME>\0 if that still lists it; the command that it prints sets the old data \
          aside"
     } else {
         "To rejoin a stopped machine, move its data directory aside, and add it as a new member of the \

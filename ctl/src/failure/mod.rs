@@ -1,5 +1,7 @@
 //! Errors of commands: an exit code of etcdctl's, and one line for stderr.
 
+mod kind;
+
 use std::error::Error;
 
 use client::transport;
@@ -9,6 +11,7 @@ use tonic::{Code, Status};
 use crate::program;
 
 pub(crate) use client::transport::root_cause;
+pub(crate) use kind::Kind;
 
 /// Exit codes with etcdctl's meaning. Success is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,32 +45,6 @@ impl Exit {
     }
 }
 
-/// Remedies for errors of the server, whose messages only state the problem.
-const REMEDIES: &[(&str, &str)] = &[
-    ("user name is empty", "pass --user NAME[:PASSWORD]"),
-    ("authentication failed, invalid user ID or password", "check --user"),
-    ("invalid auth token", "log in with --user, or pass a new --auth-jwt-token"),
-    ("permission denied", "'kvctl user get NAME --detail' shows the permissions of a user"),
-    ("no leader", "a quorum of members must run: see 'kvctl doctor'"),
-    ("request timed out", "see 'kvctl doctor'"),
-    ("rpc not supported for learner", "pass a voting member in --endpoints"),
-    (
-        "mvcc: database space exceeded",
-        "'kvctl compaction REVISION' removes old versions, which count too; 'kvctl doctor' shows \
-         what is full",
-    ),
-    ("mvcc: required revision has been compacted", "pass a newer revision"),
-    ("member not found", "'kvctl member list' shows the IDs of all members"),
-    ("requested lease not found", "'kvctl lease list' shows the IDs of all leases"),
-    ("bad leader transferee", "'kvctl member list' shows the IDs of all members"),
-    ("root user does not exist", "'kvctl user add root' creates it"),
-    ("root user does not have root role", "kvctl user grant-role root root"),
-    (
-        "rpc error: code = DeadlineExceeded desc = context deadline exceeded",
-        "a quorum of members must run: see 'kvctl doctor'",
-    ),
-];
-
 /// A failed command. `line` is complete: it begins with `kvctl: ` or, for messages of the server,
 /// `Error: `. It is empty if the command has already printed its message.
 ///
@@ -76,6 +53,7 @@ const REMEDIES: &[(&str, &str)] = &[
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
+    pub(crate) kind: Kind,
     pub(crate) line: String,
     pub(crate) etcdctl: Option<String>,
     /// Advice that follows the message, if `line` does not contain it.
@@ -88,12 +66,13 @@ pub(crate) const NO_ANSWER: &str = "context deadline exceeded";
 impl Failure {
     /// Creates an error with a message of kvctl's own.
     pub(crate) fn new(exit: Exit, message: impl std::fmt::Display) -> Self {
-        Self { exit, line: format!("kvctl: {message}"), etcdctl: None, remedy: None }
+        Self { line: format!("kvctl: {message}"), ..Self::already_reported(exit) }
     }
 
     /// Creates an error with a message of the server, in etcdctl's words.
     pub(crate) fn server_error(exit: Exit, message: impl std::fmt::Display) -> Self {
-        Self { exit, line: format!("Error: {message}"), etcdctl: None, remedy: None }
+        let kind = Kind::of_server_message(&message.to_string());
+        Self { kind, line: format!("Error: {message}"), ..Self::already_reported(exit) }
     }
 
     pub(crate) fn bad_arguments(message: impl std::fmt::Display) -> Self {
@@ -121,13 +100,18 @@ impl Failure {
                 );
                 Self::new(Exit::Error, message)
             }
-            None => Self::server_error(Exit::Error, server_text(status)),
+            None => Self::server_error(Exit::Error, server_text(status))
+                .of_kind(Kind::of_status(status)),
         }
     }
 
     /// Creates the error of a command that has already printed its message.
     pub(crate) fn already_reported(exit: Exit) -> Self {
-        Self { exit, line: String::new(), etcdctl: None, remedy: None }
+        Self { exit, kind: Kind::Other, line: String::new(), etcdctl: None, remedy: None }
+    }
+
+    pub(crate) fn of_kind(self, kind: Kind) -> Self {
+        Self { kind, ..self }
     }
 
     /// Sets etcdctl's message for the same error.
@@ -150,10 +134,7 @@ impl Failure {
 
     /// Appends what to do about the error if it is known, except when called as etcdctl.
     pub(crate) fn with_remedy(mut self) -> Self {
-        let message = self.line.strip_prefix("Error: ");
-        let message = message.map(|message| message.trim_start_matches("etcdserver: "));
-        let known = REMEDIES.iter().find(|(about, _)| message == Some(*about));
-        let remedy = self.remedy.take().or_else(|| Some(known?.1.to_owned()));
+        let remedy = self.remedy.take().or_else(|| self.kind.remedy());
         if let Some(remedy) = remedy.filter(|_| !program::is_etcdctl()) {
             self.line = format!("{}; {remedy}", self.line);
         }
