@@ -187,6 +187,7 @@ mod tests {
         check_name("member rep pi2", "member replace pi2");
         check_name("back", "backup");
         check_name("backups", "backups");
+        check_name("ex", "exec-watch");
         check_name("r", "role");
         check_name("-w json --hex t", "-w json --hex txn");
         check_name("--endpoints u u", "--endpoints u user");

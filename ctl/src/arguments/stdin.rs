@@ -1,6 +1,7 @@
-//! A value that comes from standard input instead of the command line.
+//! Data that comes from standard input instead of the command line.
 
-use std::io::Read;
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read};
 
 use crate::failure::{Exit, Failure};
 
@@ -9,9 +10,19 @@ pub(crate) const USAGE_ERROR: &str =
 
 pub(crate) fn read_stdin() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut value).map_err(|error| {
+    io::stdin().lock().read_to_end(&mut value).map_err(|error| {
         Failure::new(Exit::BadArguments, format!("cannot read the value from stdin: {error}"))
             .etcdctl(USAGE_ERROR)
     })?;
     Ok(value)
+}
+
+/// Returns standard input as a file, and puts the user's terminal in its place, so that a command can ask questions
+/// about piped data.
+pub(crate) fn take() -> io::Result<File> {
+    let input = rustix::io::dup(io::stdin())?;
+    let terminal = io::stderr().is_terminal().then(|| File::open("/dev/tty").ok()).flatten();
+    let answers = terminal.map_or_else(|| File::open("/dev/null"), Ok)?;
+    rustix::stdio::dup2_stdin(answers)?;
+    Ok(input.into())
 }

@@ -18,9 +18,11 @@ pub(crate) mod diff;
 pub(crate) mod du;
 pub(crate) mod elect;
 pub(crate) mod endpoint;
+pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod help;
 pub(crate) mod history;
+pub(crate) mod import;
 pub(crate) mod kube;
 pub(crate) mod lease;
 pub(crate) mod lock;
@@ -80,6 +82,10 @@ pub(crate) enum Command {
     Put(put::Put),
     /// Deletes a key, or several
     Del(del::Del),
+    /// Prints the keys with a prefix as readable JSON
+    Export(export::Export),
+    /// Writes the keys of an exported file, after a preview
+    Import(import::Import),
     /// Processes several requests in one transaction, read from standard input
     Txn(txn::Txn),
     /// Watches events on keys or prefixes
@@ -167,6 +173,8 @@ pub(crate) enum Command {
     /// Removes an empty directory, or a key
     Rmdir(v2::rm::Rmdir),
     /// Runs a program whenever a key changes
+    // `export` begins the same way.
+    #[command(alias = "ex")]
     ExecWatch(v2::exec_watch::ExecWatch),
     /// Shows the health of each member
     ClusterHealth(v2::cluster::ClusterHealth),
@@ -188,6 +196,8 @@ impl Command {
             Self::Get(command) => command.run(globals).await,
             Self::Put(command) => command.run(globals).await,
             Self::Del(command) => command.run(globals).await,
+            Self::Export(command) => command.run(globals).await,
+            Self::Import(command) => command.run(globals).await,
             Self::Txn(command) => command.run(globals).await,
             Self::Watch(command) => command.run(globals).await,
             Self::History(command) => command.run(globals).await,

@@ -4,13 +4,12 @@ use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use base::suggest::kvctl;
 use clap::Args;
 
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
-use crate::arguments::revisions::{parse_revisions, revision_words};
+use crate::arguments::revisions::parse_revisions;
 use crate::failure::{Exit, Failure};
-use crate::format::{Cell, Listing, RowStyle, Style, key_in_json};
+use crate::format::Style;
 use crate::keys::{Keys, key_words};
 use crate::operations::backup_file;
 use crate::operations::delete_confirmation::confirm;
@@ -18,11 +17,7 @@ use crate::operations::history::HistoryReader;
 use crate::operations::plan::{Action, Plan, count};
 use crate::operations::undo::{self, read_all, summary, targets_at, targets_before};
 use crate::options::GlobalArgs;
-use crate::print;
 use crate::session::Session;
-
-/// Writes that a plan shows, unless it is a dry run or JSON.
-const SHOWN_WRITES_MAX: usize = 20;
 
 #[derive(Args, Debug)]
 #[command(
@@ -83,11 +78,11 @@ impl Undo {
             _ => targets_before(&mut HistoryReader::new(session), &keys, &revisions).await?,
         };
         let mut plan = Plan::new(session, targets, self.force).await?;
-        let (writes, mut changed) = print_plan(&plan, style, self.dry_run)?;
+        let mut changed = print_plan(&plan, style, self.dry_run)?;
         if self.dry_run {
             return Ok(());
         }
-        if writes > 0 {
+        if plan.writes().next().is_some() {
             if !self.yes {
                 confirm(
                     session,
@@ -97,15 +92,10 @@ impl Undo {
                 .await?;
             }
             let applied = plan.apply(session).await;
-            print_result(&plan, key.map(|key| key_words(key, self.prefix)));
-            applied.map_err(|failure| {
-                Failure::new(
-                    Exit::Error,
-                    format!("{}; the same command does the rest", failure.text()),
-                )
-            })?;
+            undo::print_result(&plan, key.map(|key| key_words(key, self.prefix)));
+            applied.map_err(|failure| failure.followed_by("the same command does the rest"))?;
             if !plan.targets.is_empty() {
-                changed += print_plan(&plan, style, true)?.1;
+                changed += print_plan(&plan, style, true)?;
             }
         }
         match changed {
@@ -142,40 +132,9 @@ impl Undo {
     }
 }
 
-/// Returns the number of writes, and that of the keys that were changed since.
-fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<(usize, usize), Failure> {
+/// Returns the number of keys that were changed since.
+fn print_plan(plan: &Plan, style: Style, is_whole: bool) -> Result<usize, Failure> {
     let steps = plan.steps();
-    let number = |wanted: Action| steps.iter().filter(|(action, _)| *action == wanted).count();
-    let (puts, deletions, is_json) =
-        (number(Action::Put), number(Action::Delete), style.is_json()?);
-    let shown = if is_whole || is_json { usize::MAX } else { SHOWN_WRITES_MAX };
-    let mut listing = Listing::new(&["action", "key", "size"]);
-    for (_, (action, target)) in
-        steps.iter().enumerate().filter(|(at, it)| *at < shown || !it.0.writes())
-    {
-        let size =
-            target.wanted.as_ref().map_or(Cell::Missing, |kv| Cell::Bytes(kv.value.len() as u64));
-        listing.push(
-            RowStyle::Plain,
-            vec![Cell::text(action.name()), Cell::Text(key_in_json(&target.key)), size],
-        );
-    }
-    if !steps.is_empty() || is_json {
-        print::listing(style, &listing)?;
-    }
-    let more = if puts + deletions > shown { " --dry-run lists all." } else { "" };
-    print::note(&format!("{}{more}", summary(&steps)));
-    Ok((puts + deletions, number(Action::ChangedSince)))
-}
-
-fn print_result(plan: &Plan, key_words: Option<String>) {
-    let revisions = revision_words(&plan.revisions);
-    if !revisions.is_empty() {
-        let keys = key_words.map(|words| format!(" {words}")).unwrap_or_default();
-        print::note(&format!(
-            "Wrote {}. To take this back: {}",
-            count(plan.written_keys),
-            kvctl(format!("undo {revisions}{keys}"))
-        ));
-    }
+    plan.print(style, is_whole, &summary(&steps))?;
+    Ok(steps.iter().filter(|(action, _)| *action == Action::ChangedSince).count())
 }

@@ -141,6 +141,11 @@ impl Failure {
         self
     }
 
+    /// Returns the error with its remedy, and then one more piece of advice.
+    pub(crate) fn followed_by(self, advice: &str) -> Self {
+        Self::new(Exit::Error, format!("{}; {advice}", self.with_remedy().text()))
+    }
+
     /// Returns the message without its prefix; etcdctl's message if kvctl is called as etcdctl.
     pub(crate) fn text(&self) -> &str {
         match self.line.strip_prefix("kvctl: ") {

@@ -13,6 +13,7 @@ pub(crate) mod changes;
 mod fields;
 pub(crate) mod fit;
 mod json;
+pub(crate) mod key_file;
 mod listing;
 mod protobuf;
 mod simple;

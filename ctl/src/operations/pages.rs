@@ -41,6 +41,11 @@ impl Pages {
         self
     }
 
+    /// Returns the revision that is read. For the present, that is 0 until the first page has arrived.
+    pub(crate) fn revision(&self) -> i64 {
+        self.request.revision
+    }
+
     pub(crate) async fn next(
         &mut self,
         session: &mut Session,

@@ -1,5 +1,5 @@
-//! Puts keys back with ordinary transactions. Each write is guarded by the revision at which its key was
-//! read, so that it never overwrites a change that the plan has not seen.
+//! The writes of an undo or an import, as ordinary transactions. Each is guarded by the revision at which its key
+//! was read, so that it never overwrites a change that the plan has not seen.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +15,22 @@ use proto::kvdpb::KeyDiff;
 
 use crate::failure::{Failure, Kind};
 use crate::format::changes::Versions;
-use crate::format::parse;
-use crate::print::{Progress, Unit};
+use crate::format::{Cell, Listing, RowStyle, Style, key_in_json, parse};
+use crate::print::{self, Progress, Unit};
 use crate::session::{CallKind, Session};
 
 /// Operations and bytes of a transaction, within the default limits of a server.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 1 << 20;
+/// Writes that a plan shows, unless it is a dry run or JSON.
+const SHOWN_WRITES_MAX: usize = 20;
 
-/// The versions of a key that an undo compares. `None`: the key does not exist.
+/// The versions of a key that a plan compares. `None`: the key does not exist.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) key: Vec<u8>,
     pub(crate) wanted: Option<KeyValue>,
-    /// What the undone changes have left.
+    /// The version that may be overwritten: what the undone changes have left, or what an import has read.
     pub(crate) left: Option<KeyValue>,
     pub(crate) present: Option<KeyValue>,
 }
@@ -148,14 +150,42 @@ impl Plan {
         steps
     }
 
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &Target> {
+        self.targets.iter().filter(|target| self.action(target).writes())
+    }
+
+    /// Prints the steps as a table, and the summary below it. Unless `is_whole`, only the first writes are listed.
+    pub(crate) fn print(&self, style: Style, is_whole: bool, summary: &str) -> Result<(), Failure> {
+        let steps = self.steps();
+        let is_json = style.is_json()?;
+        let shown = if is_whole || is_json { usize::MAX } else { SHOWN_WRITES_MAX };
+
+        let mut listing = Listing::new(&["action", "key", "size"]);
+        for (position, (action, target)) in steps.iter().enumerate() {
+            if position < shown || !action.writes() {
+                let key = Cell::Text(key_in_json(&target.key));
+                let size = target.wanted.as_ref().map(|kv| Cell::Bytes(kv.value.len() as u64));
+                let cells = vec![Cell::text(action.name()), key, size.unwrap_or(Cell::Missing)];
+                listing.push(RowStyle::Plain, cells);
+            }
+        }
+        if !steps.is_empty() || is_json {
+            print::listing(style, &listing)?;
+        }
+
+        let more = if self.writes().count() > shown { " --dry-run lists all." } else { "" };
+        print::note(&format!("{summary}{more}"));
+        Ok(())
+    }
+
     /// Writes the keys. Afterwards `targets` has only those that were changed meanwhile.
     pub(crate) async fn apply(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let all = std::mem::take(&mut self.targets);
-        // Reversed, because batches are taken from the end.
-        let mut rest: Vec<Target> =
-            all.into_iter().rev().filter(|it| self.action(it).writes()).collect();
+        let mut rest = std::mem::take(&mut self.targets);
+        rest.retain(|it| self.action(it).writes());
+        // Batches are taken from the end.
+        rest.reverse();
         let (count, mut keys_max) = (rest.len() as u64, BATCH_KEYS);
-        let mut progress = Progress::new("undoing", Unit::Keys);
+        let mut progress = Progress::new("writing", Unit::Keys);
         while !rest.is_empty() {
             progress.update(count - rest.len() as u64, count);
             let plain = rest.iter().rev().take_while(|it| !it.is_kubernetes_object());
@@ -216,7 +246,10 @@ pub(crate) async fn read_present(
     mut targets: &mut [Target],
 ) -> Result<(), Failure> {
     let mut keys_max = BATCH_KEYS;
+    let all = targets.len() as u64;
+    let mut progress = Progress::new("comparing", Unit::Keys);
     while !targets.is_empty() {
+        progress.update(all - targets.len() as u64, all);
         let length = batch_length(targets.iter(), keys_max);
         let range = |target: &Target| RequestOp {
             request: Some(Request::RequestRange(RangeRequest {

@@ -10,8 +10,9 @@ use proto::kvdpb::ChangesRequest;
 
 use super::history::HistoryReader;
 use super::pages::Pages;
-use super::plan::{Action, Target, are_same, count, read_present};
+use super::plan::{Action, Plan, Target, are_same, count, read_present};
 use crate::arguments::moment::{When, after_revision};
+use crate::arguments::revisions::revision_words;
 use crate::failure::Failure;
 use crate::format::parse;
 use crate::keys::Keys;
@@ -112,17 +113,36 @@ pub(crate) async fn print_hint(
     }
     let choices =
         [(Keys::below(b""), Some(String::new())), (keys, words.map(|it| format!(" {it}")))];
-    for (Keys { key, range_end }, words) in choices {
-        let (after, until) = (Some(after_revision(revision - 1)), Some(after_revision(revision)));
-        let request =
-            ChangesRequest { key, range_end, after, until, limit: 1, ..Default::default() };
-        let mut client = session.connection().history();
-        let page = tokio::time::timeout(session.command_timeout(), client.changes(request)).await;
-        if let (Ok(Ok(page)), Some(words)) = (page, words)
-            && !page.get_ref().changes.is_empty()
+    for (keys, words) in choices {
+        if let Some(words) = words
+            && is_in_history(session, keys, revision).await
         {
             let command = kvctl(format!("undo {revision}{words}"));
             return print::note(&format!("To take this back: {command}"));
         }
     }
+}
+
+/// Prints what a plan has written, and the command that undoes it.
+pub(crate) fn print_result(plan: &Plan, key_words: Option<String>) {
+    let revisions = revision_words(&plan.revisions);
+    if !revisions.is_empty() {
+        let keys = key_words.map(|words| format!(" {words}")).unwrap_or_default();
+        print::note(&format!(
+            "Wrote {}. To take this back: {}",
+            count(plan.written_keys),
+            kvctl(format!("undo {revisions}{keys}"))
+        ));
+    }
+}
+
+/// True if the history has a change of these keys in this revision, and the user may read it.
+pub(crate) async fn is_in_history(session: &Session, keys: Keys, revision: i64) -> bool {
+    let Keys { key, range_end } = keys;
+    let after = Some(after_revision(revision - 1));
+    let until = Some(after_revision(revision));
+    let request = ChangesRequest { key, range_end, after, until, limit: 1, ..Default::default() };
+    let mut client = session.connection().history();
+    let page = tokio::time::timeout(session.command_timeout(), client.changes(request)).await;
+    matches!(page, Ok(Ok(page)) if !page.get_ref().changes.is_empty())
 }

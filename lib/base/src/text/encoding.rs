@@ -58,16 +58,10 @@ pub fn into_string(bytes: Vec<u8>) -> io::Result<String> {
 /// # Errors
 /// If the bytes are not in the encoding that their mark names.
 pub fn decode(bytes: Vec<u8>) -> Result<Vec<u8>, InvalidUtf16> {
-    let number = if bytes.starts_with(UTF_16_LITTLE_ENDIAN) {
-        u16::from_le_bytes
-    } else if bytes.starts_with(UTF_16_BIG_ENDIAN) {
-        u16::from_be_bytes
-    } else {
-        return Ok(bytes.strip_prefix(UTF_8).map(<[u8]>::to_vec).unwrap_or(bytes));
-    };
-    let (pairs, []) = bytes[2..].as_chunks::<2>() else { return Err(InvalidUtf16) };
-    let text = char::decode_utf16(pairs.iter().copied().map(number)).collect::<Result<String, _>>();
-    text.map(String::into_bytes).map_err(|_| InvalidUtf16)
+    if bytes.starts_with(UTF_16_LITTLE_ENDIAN) || bytes.starts_with(UTF_16_BIG_ENDIAN) {
+        return read_utf_16(&bytes[..]).map(String::into_bytes).map_err(|_| InvalidUtf16);
+    }
+    Ok(bytes.strip_prefix(UTF_8).map(<[u8]>::to_vec).unwrap_or(bytes))
 }
 
 /// Like [`decode`], for an input. UTF-16 is read completely at once, other input only as the caller
@@ -80,11 +74,32 @@ pub fn reader<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 
     if begin.starts_with(UTF_8) {
         input.consume(UTF_8.len());
     } else if begin.starts_with(UTF_16_LITTLE_ENDIAN) || begin.starts_with(UTF_16_BIG_ENDIAN) {
-        let mut bytes = Vec::new();
-        input.read_to_end(&mut bytes)?;
-        return Ok(Box::new(Cursor::new(decode(bytes)?)));
+        return Ok(Box::new(Cursor::new(read_utf_16(input)?)));
     }
     Ok(Box::new(input))
+}
+
+/// Converts while it reads, so that a large input is not in memory in both encodings.
+fn read_utf_16(mut input: impl BufRead) -> io::Result<String> {
+    let mut pair = [0; 2];
+    input.read_exact(&mut pair)?;
+    let number = if pair == UTF_16_BIG_ENDIAN { u16::from_be_bytes } else { u16::from_le_bytes };
+    let mut next_unit = || -> io::Result<Option<u16>> {
+        if input.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        input.read_exact(&mut pair).map(|()| Some(number(pair)))
+    };
+
+    let mut read_error = None;
+    let units =
+        std::iter::from_fn(|| next_unit().map_err(|error| read_error = Some(error)).ok()?);
+    let text: Result<String, _> = char::decode_utf16(units).collect();
+    match (text, read_error) {
+        (Ok(text), None) => Ok(text),
+        (_, Some(error)) if error.kind() != ErrorKind::UnexpectedEof => Err(error),
+        _ => Err(InvalidUtf16.into()),
+    }
 }
 
 #[cfg(test)]

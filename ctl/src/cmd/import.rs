@@ -1,0 +1,217 @@
+//! `import`: writes the keys of a file that differ from those in the cluster.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufReader, IsTerminal as _, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+
+use base::suggest::kvctl;
+use base::text;
+use clap::Args;
+use proto::KeyValue;
+
+use crate::arguments::stdin;
+use crate::failure::{Exit, Failure};
+use crate::format::key_file::{self, Contents, Limits};
+use crate::keys::{Keys, key_words};
+use crate::operations::delete_confirmation::confirm;
+use crate::operations::plan::{Plan, Target, count, read_present};
+use crate::operations::undo;
+use crate::options::{GlobalArgs, Options};
+use crate::print::{self, Progress, Unit};
+use crate::session::Session;
+
+/// Limits for a file, because all of its keys are in memory.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+const KEYS_MAX: usize = 1_000_000;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Reads the output of 'kvctl export' or 'etcdctl get -w json', up to 1 GiB and a
+million keys. It checks the whole file, shows what differs, and asks. No key is
+deleted. A key that changes after the preview is left alone, and the exit code
+is 1. After an interruption, the same command does the rest.
+
+Examples:
+  kvctl import app.json --dry-run
+  kvctl import app.json
+  kvctl --context test export /app/ | kvctl --context prod import -"
+)]
+pub(crate) struct Import {
+    /// The file, or - for standard input
+    #[arg(value_name = "FILE", default_value = "-")]
+    file: PathBuf,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Show the whole plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Import {
+    pub(super) async fn run(self, globals: &GlobalArgs) -> Result<(), Failure> {
+        // Opened first, so that a prompt for a password does not read from a piped file.
+        let input = self.open().map_err(|error| self.unusable(&text::without_errno(&error)))?;
+        let options = globals.resolve()?;
+        let style = options.style;
+        style.is_json()?;
+        let contents = self.read(input, &options)?;
+
+        let session = &mut Session::open(options).await?;
+        let mut plan = compare(session, contents).await?;
+        let prefix = common_prefix(&plan);
+        plan.print(style, self.dry_run, &summary(&plan))?;
+        if self.dry_run || plan.writes().next().is_none() {
+            return Ok(());
+        }
+        if !self.yes {
+            let refusal = "nothing was changed; answer y, or pass --yes, to import";
+            confirm(session, "Import this", refusal).await?;
+        }
+
+        let applied = plan.apply(session).await;
+        print_way_back(session, &plan, &prefix).await;
+        applied.map_err(|failure| failure.followed_by("the same command does the rest"))?;
+        if plan.targets.is_empty() {
+            return Ok(());
+        }
+
+        let keys = count(plan.targets.len());
+        let summary = format!(
+            "Left alone: {keys} that changed after the preview. Import again to overwrite."
+        );
+        plan.print(style, true, &summary)?;
+        Err(Failure::already_reported(Exit::Error))
+    }
+
+    fn is_stdin(&self) -> bool {
+        self.file.as_os_str() == "-"
+    }
+
+    fn open(&self) -> io::Result<Input> {
+        let file = if self.is_stdin() { stdin::take()? } else { File::open(&self.file)? };
+        Ok(Input {
+            size: file.metadata()?.len(),
+            file,
+            position: 0,
+            progress: Progress::new("reading", Unit::Bytes),
+        })
+    }
+
+    fn read(&self, input: Input, options: &Options) -> Result<Contents, Failure> {
+        if input.file.is_terminal() {
+            print::kvctl_note("reading the keys from standard input; end them with Ctrl-D");
+        }
+        // By default, a client sends up to 2 MiB, and a server accepts 1.5 MiB.
+        let limits = Limits { keys: KEYS_MAX, entry_bytes: options.request_bytes_max / 4 * 3 };
+        let decoded = text::reader(BufReader::new(input))
+            .map_err(|error| self.unusable(&text::without_errno(&error)))?;
+        let contents =
+            key_file::read(decoded, limits).map_err(|error| self.unusable(&error.to_string()))?;
+
+        if contents.leased_keys > 0 {
+            let keys = count(contents.leased_keys);
+            print::note(&format!("Left out {keys} with a lease, which would become permanent."));
+        }
+        if contents.is_partial {
+            print::kvctl_note("warning: the file was written with --limit, and lacks some keys");
+        }
+        Ok(contents)
+    }
+
+    fn unusable(&self, why: &str) -> Failure {
+        let name =
+            if self.is_stdin() { "standard input".into() } else { self.file.to_string_lossy() };
+        Failure::new(
+            Exit::InvalidInput,
+            format!("cannot import {name}: {why}; nothing was written"),
+        )
+    }
+}
+
+/// A file or a pipe that shows its progress, and fails beyond [`FILE_BYTES_MAX`].
+struct Input {
+    file: File,
+    /// 0 for a pipe.
+    size: u64,
+    position: u64,
+    progress: Progress,
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.file.read(buffer)?;
+        self.position += length as u64;
+        if self.size.max(self.position) > FILE_BYTES_MAX {
+            return Err(io::Error::other("it is larger than 1 GiB (split the file)"));
+        }
+        if self.size > 0 {
+            self.progress.update(self.position, self.size);
+        }
+        Ok(length)
+    }
+}
+
+/// Returns the plan that gives the keys the values of the file. A key that has a lease keeps it.
+async fn compare(session: &mut Session, contents: Contents) -> Result<Plan, Failure> {
+    let target = |(key, value)| {
+        let wanted = Some(KeyValue { value, ..KeyValue::default() });
+        Target { key, wanted, left: None, present: None }
+    };
+    let mut targets: Vec<Target> = contents.values.into_iter().map(target).collect();
+    read_present(session, &mut targets).await?;
+
+    for target in &mut targets {
+        target.left.clone_from(&target.present);
+        if let (Some(wanted), Some(present)) = (&mut target.wanted, &target.present) {
+            wanted.lease = present.lease;
+        }
+    }
+    Plan::new(session, targets, false).await
+}
+
+fn summary(plan: &Plan) -> String {
+    let writes = plan.writes().count();
+    let created = plan.writes().filter(|target| target.present.is_none()).count();
+    let unchanged = plan.targets.len() - writes;
+    match (writes, unchanged) {
+        (0, 0) => "The file has no keys to import.".to_owned(),
+        (0, _) => format!("Nothing differs in the file's {}.", count(unchanged)),
+        _ => format!(
+            "This creates {}, changes {}, and leaves {unchanged} unchanged.",
+            count(created),
+            writes - created
+        ),
+    }
+}
+
+/// Returns the prefix that all keys to write share.
+fn common_prefix(plan: &Plan) -> Vec<u8> {
+    let keys = plan.writes().map(|target| target.key.as_slice());
+    let shared = keys.reduce(|prefix, key| {
+        let length = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
+        &prefix[..length]
+    });
+    // An argument cannot hold a zero byte.
+    shared.unwrap_or_default().iter().copied().take_while(|byte| *byte != 0).collect()
+}
+
+/// The commands name the prefix, because the user may lack the permission to read all keys.
+async fn print_way_back(session: &Session, plan: &Plan, prefix: &[u8]) {
+    let Some(&first) = plan.revisions.first() else { return };
+    let name = OsStr::from_bytes(prefix);
+    if undo::is_in_history(session, Keys::below(prefix), first).await {
+        return undo::print_result(plan, Some(key_words(name, true)));
+    }
+
+    let file = format!("before-{first}.json");
+    let export = kvctl(format!("export --at {} {}", first - 1, key_words(name, false)));
+    let import = kvctl(format!("import {file}"));
+    print::note(&format!(
+        "Wrote {}. There is no history for an undo. Until the next compaction, this brings back the old \
+         values, but does not delete new keys: {export} > {file} && {import}",
+        count(plan.written_keys)
+    ));
+}

@@ -1,0 +1,201 @@
+//! Reads the output of `kvctl export`, or of `etcdctl get -w json`.
+//!
+//! The input is parsed as a stream, so only the keys and values are in memory. Each entry is checked while the parser
+//! is still inside it, which gives every error the right line.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{BufReader, Read};
+
+use base::text::{humanize_bytes, printable};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+const EXPECTED: &str = "the output of 'kvctl export' or 'etcdctl get -w json'";
+
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    pub(crate) keys: usize,
+    /// Of one key together with its value.
+    pub(crate) entry_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    pub(crate) values: BTreeMap<Vec<u8>, Bytes>,
+    /// Number of keys that are left out, because they had a lease.
+    pub(crate) leased_keys: usize,
+    /// True if `get --limit` has cut the list short.
+    pub(crate) is_partial: bool,
+}
+
+/// `input` is UTF-8.
+pub(crate) fn read(input: impl Read, limits: Limits) -> serde_json::Result<Contents> {
+    let mut parser = serde_json::Deserializer::from_reader(BufReader::new(input));
+    let mut collector = Collector { contents: Contents::default(), limits, is_etcdctl: false };
+    parser.deserialize_any(Document(&mut collector))?;
+    parser.end()?;
+    Ok(collector.contents)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExportedEntry {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+}
+
+/// Empty fields are omitted.
+#[derive(Deserialize)]
+struct EtcdctlEntry {
+    key: String,
+    #[serde(default)]
+    value: String,
+    /// A number, or a string if it comes from the JSON gateway.
+    lease: Option<Value>,
+}
+
+struct Collector {
+    contents: Contents,
+    limits: Limits,
+    is_etcdctl: bool,
+}
+
+impl Collector {
+    fn add_exported(&mut self, entry: ExportedEntry) -> Result<(), String> {
+        let key = text_or_base64("key", entry.key, entry.key_base64)?;
+        let value = text_or_base64("value", entry.value, entry.value_base64)?;
+        self.add(key, value)
+    }
+
+    fn add_etcdctl(&mut self, entry: EtcdctlEntry) -> Result<(), String> {
+        if entry.lease.is_some_and(|lease| lease != 0 && lease != "0") {
+            self.contents.leased_keys += 1;
+            return Ok(());
+        }
+        self.add(decode("key", &entry.key)?, decode("value", &entry.value)?)
+    }
+
+    fn add(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
+        let values = &mut self.contents.values;
+        if key.is_empty() {
+            return Err("a key is empty".to_owned());
+        }
+        if values.contains_key(&key) {
+            return Err(format!("the key {} appears a second time", printable(&key)));
+        }
+        if values.len() == self.limits.keys {
+            return Err(format!("there are more than {} keys (split the file)", self.limits.keys));
+        }
+        if key.len() + value.len() > self.limits.entry_bytes {
+            return Err(format!(
+                "{} exceeds {} (raise --max-request-bytes if the server accepts more)",
+                printable(&key),
+                humanize_bytes(self.limits.entry_bytes as u64)
+            ));
+        }
+        values.insert(key, value.into());
+        Ok(())
+    }
+}
+
+fn text_or_base64(
+    name: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Vec<u8>, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(base64)) => decode(name, &base64),
+        _ => Err(format!("an entry needs exactly one of `{name}` and `{name}_base64`")),
+    }
+}
+
+fn decode(name: &str, base64: &str) -> Result<Vec<u8>, String> {
+    BASE64_STANDARD.decode(base64).map_err(|_| format!("a {name} is not valid base64"))
+}
+
+/// The whole file: a list of entries, or etcdctl's object around one.
+struct Document<'a>(&'a mut Collector);
+
+impl<'de> Visitor<'de> for Document<'_> {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(EXPECTED)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        while entries.next_element_seed(Entry(self.0))?.is_some() {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        self.0.is_etcdctl = true;
+        while let Some(name) = fields.next_key::<String>()? {
+            match name.as_str() {
+                "kvs" => fields.next_value_seed(Document(self.0))?,
+                "more" => self.0.contents.is_partial = fields.next_value()?,
+                "header" | "count" => {
+                    fields.next_value::<IgnoredAny>()?;
+                }
+                _ => {
+                    return Err(A::Error::custom(format!(
+                        "expected {EXPECTED}, but found `{name}`"
+                    )));
+                }
+            }
+        }
+
+        // Such a file would empty every key.
+        let values = &self.0.contents.values;
+        if !values.is_empty() && values.values().all(Bytes::is_empty) {
+            return Err(A::Error::custom("no key has a value (was it written with --keys-only?)"));
+        }
+        Ok(())
+    }
+}
+
+/// For the list inside etcdctl's object.
+impl<'de> DeserializeSeed<'de> for Document<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        parser.deserialize_seq(self)
+    }
+}
+
+struct Entry<'a>(&'a mut Collector);
+
+impl<'de> Visitor<'de> for Entry<'_> {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object with a key and a value")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<(), A::Error> {
+        let fields = MapAccessDeserializer::new(fields);
+        let added = if self.0.is_etcdctl {
+            self.0.add_etcdctl(EtcdctlEntry::deserialize(fields)?)
+        } else {
+            self.0.add_exported(ExportedEntry::deserialize(fields)?)
+        };
+        added.map_err(A::Error::custom)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Entry<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        parser.deserialize_map(self)
+    }
+}
