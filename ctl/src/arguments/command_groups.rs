@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 const GROUPS: [(&str, &str); 9] = [
-    ("Keys", "get put del txn watch ls tree export import lease"),
+    ("Keys", "get put edit del txn watch ls tree export import lease"),
     ("History and undo", "ui history diff undo kube"),
     ("Health", "status doctor endpoint alarm check"),
     ("Backups and space", "backups snapshot make-mirror du top compaction defrag"),

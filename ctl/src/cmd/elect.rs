@@ -94,11 +94,7 @@ async fn campaign(options: Options, name: Vec<u8>, value: Vec<u8>) -> Result<(),
 
 async fn read(session: &mut Session, key: &[u8]) -> Result<RangeResponse, Failure> {
     let request = RangeRequest { key: key.to_vec(), ..RangeRequest::default() };
-    let call = session.call(CallKind::Read, |to| {
-        let request = request.clone();
-        async move { to.kv().range(request).await }
-    });
-    call.await
+    session.range(request).await
 }
 
 async fn resign(session: &mut Session, leader: LeaderKey) -> Result<(), Failure> {

@@ -17,7 +17,7 @@ use crate::format::{Answer, AnswerKind, Format, Style, parse};
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
 use crate::options::GlobalArgs;
-use crate::session::{CallKind, Session};
+use crate::session::Session;
 use crate::{go, print};
 
 #[derive(Args, Debug)]
@@ -104,11 +104,7 @@ impl Get {
         if self.stream {
             return stream(&session, request, style).await;
         }
-        let response = session.call(CallKind::Read, |to| {
-            let request = request.clone();
-            async move { to.kv().range(request).await }
-        });
-        let response = response.await?;
+        let response = session.range(request).await?;
         print::answer(style, &Answer::Get(&response))?;
         let is_object = |kv| parse(kv).is_ok_and(|kv| kube::is_object(&kv.value));
         if std::io::stdout().is_terminal() && response.kvs.iter().any(is_object) {

@@ -60,11 +60,7 @@ impl Lock {
             return run_result.and(unlocked);
         }
         let request = RangeRequest { key: lock_response.key.clone(), ..RangeRequest::default() };
-        let get = session.call(CallKind::Read, |to| {
-            let request = request.clone();
-            async move { to.kv().range(request).await }
-        });
-        let range = get.await?;
+        let range = session.range(request).await?;
         if range.kvs.is_empty() {
             return Err(Failure::server_error(Exit::Error, "lock lost on init"));
         }

@@ -15,7 +15,7 @@ use crate::operations::key_tree::{Entry, Tree as KeyTree, bytes_of, directory};
 use crate::operations::usage::request_sums;
 use crate::options::GlobalArgs;
 use crate::print::{self, Progress, Unit};
-use crate::session::{CallKind, Session};
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(
@@ -144,11 +144,7 @@ fn not_found(name: &[u8]) -> Failure {
 /// Returns the entry of the key itself, if it exists.
 async fn key(session: &mut Session, key: &[u8]) -> Result<Option<Entry>, Failure> {
     let request = RangeRequest { key: key.to_vec(), ..RangeRequest::default() };
-    let range = session.call(CallKind::Read, |to| {
-        let request = request.clone();
-        async move { to.kv().range(request).await }
-    });
-    let range = range.await?;
+    let range = session.range(request).await?;
     let Some(kv) = range.kvs.first().map(parse).transpose()? else { return Ok(None) };
     let bytes = Some(bytes_of(&kv));
     Ok(Some(Entry { key: key.to_vec(), keys: 1, bytes, ..Entry::default() }))

@@ -16,6 +16,7 @@ pub(crate) mod config;
 pub(crate) mod del;
 pub(crate) mod diff;
 pub(crate) mod du;
+pub(crate) mod edit;
 pub(crate) mod elect;
 pub(crate) mod endpoint;
 pub(crate) mod export;
@@ -80,6 +81,8 @@ pub(crate) enum Command {
     Get(get::Get),
     /// Writes a key
     Put(put::Put),
+    /// Changes the value of a key in your editor
+    Edit(edit::Edit),
     /// Deletes a key, or several
     Del(del::Del),
     /// Prints the keys with a prefix as readable JSON
@@ -195,6 +198,7 @@ impl Command {
         match self {
             Self::Get(command) => command.run(globals).await,
             Self::Put(command) => command.run(globals).await,
+            Self::Edit(command) => command.run(globals).await,
             Self::Del(command) => command.run(globals).await,
             Self::Export(command) => command.run(globals).await,
             Self::Import(command) => command.run(globals).await,

@@ -116,11 +116,7 @@ impl DeletePreview {
         let mut all = Self::default();
         for keys in ranges {
             let request = Self::preview_request(keys.clone());
-            let response = session.call(CallKind::Read, |to| {
-                let request = request.clone();
-                async move { to.kv().range(request).await }
-            });
-            all.add(&response.await?);
+            all.add(&session.range(request).await?);
         }
         Ok(all)
     }

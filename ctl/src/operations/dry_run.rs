@@ -42,11 +42,7 @@ pub(crate) async fn compaction(session: &mut Session, revision: i64) -> Result<(
         count_only: true,
         ..pb::RangeRequest::default()
     };
-    let call = session.call(CallKind::Read, |to| {
-        let request = request.clone();
-        async move { to.kv().range(request).await }
-    });
-    let newest = call.await?.header.map_or(0, |header| header.revision);
+    let newest = session.range(request).await?.header.map_or(0, |header| header.revision);
     if revision > newest {
         return Err(server_rejection("mvcc: required revision is a future revision"));
     }

@@ -78,11 +78,7 @@ async fn check(options: Options, endpoint: String) -> (Health, Option<Kind>) {
     };
     let start = Instant::now();
     let request = RangeRequest { key: b"health".to_vec(), ..RangeRequest::default() };
-    let read = session.call(CallKind::Read, |to| {
-        let request = request.clone();
-        async move { to.kv().range(request).await }
-    });
-    let read = read.await;
+    let read = session.range(request).await;
     let took = start.elapsed();
     if let Err(failure) = read
         && failure.kind != Kind::PermissionDenied

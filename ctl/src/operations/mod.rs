@@ -4,7 +4,9 @@
 pub(crate) mod backup_file;
 pub(crate) mod backups;
 pub(crate) mod delete_confirmation;
+pub(crate) mod draft;
 pub(crate) mod dry_run;
+pub(crate) mod edit;
 pub(crate) mod endpoints;
 pub(crate) mod history;
 pub(crate) mod history_checks;

@@ -5,7 +5,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::failure::Failure;
 use crate::format::parse;
 use crate::keys::{Keys, after};
-use crate::session::{CallKind, Session};
+use crate::session::Session;
 
 const PAGE_KEYS: i64 = 1000;
 /// Approximate size of a page with values.
@@ -86,11 +86,7 @@ impl Pages {
         request: RangeRequest,
     ) -> Result<RangeResponse, Failure> {
         let request = RangeRequest { revision: self.request.revision, ..request };
-        let page = session.call(CallKind::Read, |to| {
-            let request = request.clone();
-            async move { to.kv().range(request).await }
-        });
-        let page = page.await?;
+        let page = session.range(request).await?;
         let now = page.header.as_ref().map_or(0, |header| header.revision);
         if self.request.revision == 0 {
             self.request.revision = now;

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use base::suggest::kvctl;
 use base::text;
 use client::transport;
-use proto::etcdserverpb::{AuthUserGetRequest, MemberListRequest, MemberListResponse};
+use proto::etcdserverpb::{
+    AuthUserGetRequest, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+};
 use tokio::task::JoinSet;
 use tonic::{Code, Response, Status};
 
@@ -244,6 +246,14 @@ impl Session {
                 Err(others) => return Err(self.failed_call(call, &tried, Some(others)).await),
             }
         }
+    }
+
+    pub(crate) async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        let call = self.call(CallKind::Read, |to| {
+            let request = request.clone();
+            async move { to.kv().range(request).await }
+        });
+        call.await
     }
 
     /// Returns the members by a linearizable read, or from the endpoint's local data.

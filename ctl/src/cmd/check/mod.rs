@@ -142,11 +142,7 @@ async fn check_prefix_is_unused(
     let keys = Keys::of(&[prefix.into()], true, false)?;
     let request =
         RangeRequest { key: keys.key, range_end: keys.range_end, limit: 1, ..Default::default() };
-    let call = session.call(CallKind::Read, |to| {
-        let request = request.clone();
-        async move { to.kv().range(request).await }
-    });
-    if call.await?.kvs.is_empty() {
+    if session.range(request).await?.kvs.is_empty() {
         return Ok(());
     }
     let shown = go::quote(prefix.as_bytes());

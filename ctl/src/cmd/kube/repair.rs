@@ -1,28 +1,22 @@
 //! `kube edit` and `kube delete`: change one stored object, if it is still as the preview has shown it.
 
-use std::io::Write as _;
-use std::process::Command;
-
 use base::text;
 use clap::Args;
 use kube::view::{self, Shown};
 use kube::{Detail, Object};
 use proto::KeyValue;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use serde_json::Value;
-use tempfile::NamedTempFile;
 
 use super::failed;
 use super::selection::{Selection, Target};
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::format::changes::line_diff;
 use crate::operations::delete_confirmation::confirm;
+use crate::operations::draft::Draft;
+use crate::operations::edit::write_if_unchanged;
 use crate::operations::kube::store::{Decoder, Source, StorageArgs};
 use crate::options::GlobalArgs;
 use crate::print;
-use crate::session::CallKind;
 
 #[derive(Args, Debug)]
 #[command(
@@ -91,10 +85,12 @@ impl Edit {
             kube::merge_patch(&mut edited, &patch);
             return self.store(&target, (&kv, &object), edited, &mut source, &decoder).await;
         }
-        let file = run_editor(&decoder.require(&kv, Detail::WithoutManagedFields)?)?;
+        let yaml = view::yaml(&decoder.require(&kv, Detail::WithoutManagedFields)?.json);
+        let draft = Draft::new(yaml.as_bytes(), ".yaml")?;
         let stored = async {
+            let saved = draft.edit(&["KUBE_EDITOR", "EDITOR"]).await?;
             let mut edited =
-                kube::parse_yaml(&text::read(file.path()).map_err(failed)?).map_err(failed)?;
+                kube::parse_yaml(&text::into_string(saved).map_err(failed)?).map_err(failed)?;
             let managed = object.json["metadata"].get("managedFields");
             if let Some((metadata, managed)) =
                 edited.get_mut("metadata").and_then(Value::as_object_mut).zip(managed)
@@ -103,11 +99,7 @@ impl Edit {
             }
             self.store(&target, (&kv, &object), edited, &mut source, &decoder).await
         };
-        stored.await.inspect_err(|_| {
-            if let Ok((_, path)) = file.keep() {
-                print::kvctl_note(&format!("your text is kept in {}", path.display()));
-            }
-        })
+        stored.await.inspect_err(|_| draft.keep())
     }
 
     async fn store(
@@ -186,66 +178,13 @@ impl Repair {
             )
             .await?;
         }
-        let key = old.key.to_vec();
-        let unchanged = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(old.mod_revision)),
-            ..Compare::default()
-        };
-        let request = match new {
-            Some(KeyValue { value, lease, .. }) => Request::RequestPut(PutRequest {
-                key,
-                value: value.to_vec(),
-                lease,
-                ..PutRequest::default()
-            }),
-            None => Request::RequestDeleteRange(DeleteRangeRequest {
-                key,
-                ..DeleteRangeRequest::default()
-            }),
-        };
-        let txn = TxnRequest {
-            compare: vec![unchanged],
-            success: vec![RequestOp { request: Some(request) }],
-            failure: Vec::new(),
-        };
-        let done = session.call(CallKind::Write, |to| {
-            let txn = txn.clone();
-            async move { to.kv().txn(txn).await }
-        });
-        let done = done.await?;
-        if !done.succeeded {
-            return Err(failed(format!(
+        let value = new.map(|kv| kv.value.to_vec());
+        match write_if_unchanged(session, &old.key, old.mod_revision, value).await {
+            Ok(revision) => print::line(&format!("{verb}d {target} in revision {revision}.")),
+            Err(failure) if failure.kind == Kind::Conflict => Err(failed(format!(
                 "{target} was changed meanwhile, and is left alone; run this again"
-            )));
+            ))),
+            Err(failure) => Err(failure),
         }
-        print::line(&format!(
-            "{verb}d {target} in revision {}.",
-            done.header.map_or(0, |header| header.revision)
-        ))
-    }
-}
-
-/// Only its owner may read the file, which may have a Secret.
-fn run_editor(object: &Object) -> Result<NamedTempFile, Failure> {
-    let unwritable = |error| failed(format!("cannot write a file for the editor: {error}"));
-    let mut file =
-        tempfile::Builder::new().prefix("kvctl-").suffix(".yaml").tempfile().map_err(unwritable)?;
-    file.write_all(view::yaml(&object.json).as_bytes()).map_err(unwritable)?;
-    let named = ["KUBE_EDITOR", "EDITOR"]
-        .iter()
-        .find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
-    let editor = named.unwrap_or_else(|| "vi".to_owned());
-    let status = Command::new("sh")
-        .args(["-c", &format!("{editor} \"$1\""), "sh"])
-        .arg(file.path())
-        .status();
-    match status {
-        Ok(status) if status.success() => Ok(file),
-        _ => Err(failed(format!(
-            "the editor {editor} has failed, and nothing was changed; set EDITOR, or use --patch"
-        ))),
     }
 }

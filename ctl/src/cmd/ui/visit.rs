@@ -19,7 +19,7 @@ use crate::operations::history::HistoryReader;
 use crate::operations::kube::store::Decoder;
 use crate::operations::pages::Pages;
 use crate::options::Options;
-use crate::session::{CallKind, Session};
+use crate::session::Session;
 
 pub(super) struct Console {
     pub(super) source: Source,
@@ -210,11 +210,7 @@ impl<'a> Visit<'a> {
                     serializable: true,
                     ..Default::default()
                 };
-                let call = session.call(CallKind::Read, |to| {
-                    let request = request.clone();
-                    async move { to.kv().range(request).await }
-                });
-                call.await.is_ok_and(|response| response.count > 0)
+                session.range(request).await.is_ok_and(|response| response.count > 0)
             }
         };
         self.console.has_objects.set(is_found);

@@ -120,11 +120,7 @@ fn range_rows(response: &TxnResponse) -> impl Iterator<Item = &EncodedKeyValue> 
 async fn count(session: &mut Session, keys: Keys) -> Result<i64, Failure> {
     let Keys { key, range_end } = keys;
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let response = session.call(CallKind::Read, |to| {
-        let request = request.clone();
-        async move { to.kv().range(request).await }
-    });
-    Ok(response.await?.count)
+    Ok(session.range(request).await?.count)
 }
 
 fn put(key: &[u8], value: &[u8], lease: i64) -> Request {
