@@ -10,6 +10,7 @@ use crate::format::changes::Versions;
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
 use crate::operations::plan::are_same;
+use crate::operations::prefix_hint;
 use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
@@ -45,8 +46,12 @@ impl Diff {
         let is_json = options.style.is_json()?;
         let mut session = Session::open(options).await?;
         let diff = HistoryReader::new(&mut session)
-            .diff(keys, self.from.at(), self.to.map(When::at))
+            .diff(keys.clone(), self.from.at(), self.to.map(When::at))
             .await?;
+        if diff.keys.is_empty() {
+            prefix_hint::if_changed(&mut session, &keys, self.from.at(), self.to.map(When::at))
+                .await;
+        }
         for key_diff in &diff.keys {
             let versions = Versions::of_diff(key_diff)?;
             if !are_same(&versions.before, &versions.after) {

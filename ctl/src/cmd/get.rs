@@ -16,9 +16,10 @@ use crate::failure::{Exit, Failure};
 use crate::format::{Answer, AnswerKind, Format, Style, parse};
 use crate::keys::Keys;
 use crate::operations::history::HistoryReader;
+use crate::operations::prefix_hint;
 use crate::options::GlobalArgs;
 use crate::session::Session;
-use crate::{go, print};
+use crate::{go, print, program};
 
 #[derive(Args, Debug)]
 #[command(
@@ -92,9 +93,16 @@ impl Get {
         let options = globals.resolve()?;
         let style = self.style(options.style)?;
         let mut session = Session::open(options).await?;
+        let keys = Keys { key: request.key.clone(), range_end: request.range_end.clone() };
+        let shows_hints = std::io::stdout().is_terminal() && !program::is_etcdctl();
         if let Some(at) = self.at {
             let mut reader = HistoryReader::new(&mut session);
-            print::answer(style, &Answer::Get(&from_history(&mut reader, request, at).await?))?;
+            let response = from_history(&mut reader, request, at).await?;
+            print::answer(style, &Answer::Get(&response))?;
+            if shows_hints && response.count == 0 {
+                let revision = response.header.unwrap_or_default().revision;
+                prefix_hint::if_in_history(reader.session, &keys, revision).await;
+            }
             return if reader.has_left_out() {
                 Err(Failure::already_reported(Exit::Error))
             } else {
@@ -106,8 +114,11 @@ impl Get {
         }
         let response = session.range(request).await?;
         print::answer(style, &Answer::Get(&response))?;
+        if shows_hints && response.count == 0 {
+            prefix_hint::if_stored(&mut session, &keys, self.rev.max(0)).await;
+        }
         let is_object = |kv| parse(kv).is_ok_and(|kv| kube::is_object(&kv.value));
-        if std::io::stdout().is_terminal() && response.kvs.iter().any(is_object) {
+        if shows_hints && response.kvs.iter().any(is_object) {
             print::kvctl_note("'kvctl kube get' shows the objects of Kubernetes as YAML");
         }
         Ok(())

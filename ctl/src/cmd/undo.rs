@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::arguments::moment::{ABOUT_MOMENTS, When};
+use crate::arguments::moment::{ABOUT_MOMENTS, When, after_revision};
 use crate::arguments::revisions::parse_revisions;
 use crate::failure::{Exit, Failure};
 use crate::format::Style;
@@ -15,6 +15,7 @@ use crate::operations::backup_file;
 use crate::operations::delete_confirmation::confirm;
 use crate::operations::history::HistoryReader;
 use crate::operations::plan::{Action, Plan, count};
+use crate::operations::prefix_hint;
 use crate::operations::undo::{self, read_all, summary, targets_at, targets_before};
 use crate::options::GlobalArgs;
 use crate::session::Session;
@@ -70,15 +71,18 @@ impl Undo {
         style.is_json()?;
         let session = &mut Session::open(options).await?;
         let targets = match (self.to, &self.from_backup) {
-            (Some(to), _) => targets_at(session, keys, to).await?,
+            (Some(to), _) => targets_at(session, keys.clone(), to).await?,
             (_, Some(file)) => {
                 let wanted = backup_file::read_keys(file, &keys)?;
-                undo::targets_of_backup(wanted, read_all(session, keys).await?)
+                undo::targets_of_backup(wanted, read_all(session, keys.clone()).await?)
             }
             _ => targets_before(&mut HistoryReader::new(session), &keys, &revisions).await?,
         };
         let mut plan = Plan::new(session, targets, self.force).await?;
         let mut changed = print_plan(&plan, style, self.dry_run)?;
+        if plan.targets.is_empty() {
+            self.suggest_prefix(session, &keys, &revisions).await;
+        }
         if self.dry_run {
             return Ok(());
         }
@@ -104,6 +108,26 @@ impl Undo {
                 Exit::Error,
                 format!("left alone: {} changed since; --force overwrites that", count(changed)),
             )),
+        }
+    }
+
+    async fn suggest_prefix(
+        &self,
+        session: &mut Session,
+        keys: &Keys,
+        revisions: &[RangeInclusive<i64>],
+    ) {
+        if let Some(to) = self.to {
+            prefix_hint::if_changed(session, keys, to.at(), None).await;
+        } else if let Some((first, last)) = revisions.first().zip(revisions.last()) {
+            let from = after_revision(first.start() - 1);
+            prefix_hint::if_changed(session, keys, from, Some(after_revision(*last.end()))).await;
+        } else if let Some((file, longer)) = self.from_backup.as_ref().zip(prefix_hint::longer_keys(keys))
+            // A pipe cannot be read a second time.
+            && file.is_file()
+            && backup_file::read_keys(file, &longer).is_ok_and(|found| !found.is_empty())
+        {
+            prefix_hint::print(keys);
         }
     }
 

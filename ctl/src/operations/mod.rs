@@ -16,6 +16,7 @@ pub(crate) mod lease;
 pub(crate) mod member_name;
 pub(crate) mod pages;
 pub(crate) mod plan;
+pub(crate) mod prefix_hint;
 pub(crate) mod snapshot;
 mod store_diff;
 pub(crate) mod undo;

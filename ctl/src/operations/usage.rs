@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
+use base::text::printable;
 use clap::Args;
-use proto::kvdpb::{PrefixesRequest, PrefixesResponse};
+use proto::kvdpb::{PrefixUsage, PrefixesRequest, PrefixesResponse};
 use tonic::{Code, Response};
 
 use crate::failure::Failure;
@@ -73,4 +74,29 @@ pub(crate) async fn request_sums(
         }
     });
     call.await
+}
+
+/// Returns the prefix that takes the most of the quota, and its bytes with those of old versions.
+///
+/// It looks inside a prefix that holds nearly everything, because `/registry/` would tell nobody what to delete.
+pub(crate) async fn largest_prefix(session: &mut Session) -> Option<(String, u64)> {
+    let bytes = |usage: &PrefixUsage| usage.live_bytes + usage.history_bytes;
+    let mut request = PrefixesRequest { depth: 1, limit: 1, ..Default::default() };
+    let mut largest = None;
+    for _ in 0..LEVELS_MAX {
+        let sums = request_sums(session, &request).await.ok()??;
+        let total = bytes(&sums.total?);
+        let Some(top) = sums.prefixes.first() else { break };
+        // Among many small entries, their parent says more than the largest one.
+        if largest.is_some() && bytes(top) < total / 5 {
+            break;
+        }
+
+        request.prefix.extend_from_slice(&top.name);
+        largest = Some((printable(&request.prefix), bytes(top)));
+        if !top.name.ends_with(b"/") || bytes(top) < total / 10 * 9 {
+            break;
+        }
+    }
+    largest
 }

@@ -26,7 +26,7 @@ use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::failure::{Failure, Kind};
-use crate::operations::history_checks;
+use crate::operations::{history_checks, usage};
 use crate::options::{Options, node};
 use crate::session::diagnosis::unix_seconds;
 use crate::session::{CallKind, EndpointError, NoEndpoint, Session, join_ordered};
@@ -64,6 +64,11 @@ pub(crate) async fn examine(options: &Options) -> Result<Survey, Failure> {
     check_auth_enabled(options, &mut survey).await;
     if let Some((_, true)) = survey.longest_history() {
         survey.busiest_prefix = history_checks::busiest_prefix(options).await;
+    }
+    if survey.is_quota_nearly_full()
+        && let Ok(mut session) = Session::reach(options.clone()).await
+    {
+        survey.largest_prefix = usage::largest_prefix(&mut session).await;
     }
     Ok(survey)
 }

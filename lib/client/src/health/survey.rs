@@ -36,6 +36,8 @@ pub struct Survey {
     pub is_behind_proxy: bool,
     /// The prefix of keys that takes the most room in the newest history, if kvctl has looked for it.
     pub busiest_prefix: Option<String>,
+    /// The prefix that takes the most of the quota, and its bytes, if kvctl has looked for it.
+    pub largest_prefix: Option<(String, u64)>,
     /// True if a member has made the survey, and not kvctl.
     pub is_by_member: bool,
     /// Time of the survey by this machine's clock, in seconds since 1970.

@@ -45,6 +45,17 @@ impl Survey {
             errors.map(|error| error.trim()).filter(|error| error.contains("alarm:")).collect();
         alarms.into_iter().collect()
     }
+
+    pub fn is_quota_nearly_full(&self) -> bool {
+        self.answers().any(|answer| answer.quota_percent() >= Some(QUOTA_PERCENT))
+    }
+
+    /// Appends the largest prefix to a sentence about the quota, if it is known.
+    fn with_largest_prefix(&self, sentence: &str) -> String {
+        let Some((prefix, bytes)) = &self.largest_prefix else { return sentence.to_owned() };
+        let size = humanize_bytes(*bytes);
+        format!("{sentence}; the largest prefix is {prefix}, with {size} including old versions")
+    }
 }
 
 fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
@@ -55,7 +66,7 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
     let (what, why, fix) = match kind {
         "NOSPACE" if survey.service_name() == "etcd" => (
             format!("NOSPACE: {title} has reached its quota"),
-            "the whole cluster rejects puts".to_owned(),
+            survey.with_largest_prefix("the whole cluster rejects puts"),
             format!(
                 "\0kvctl compaction {revision} && kvctl defrag --cluster && kvctl alarm disarm\0; or restart \
                  the members with a larger --quota-backend-bytes first"
@@ -70,7 +81,7 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
         ),
         "NOSPACE" => (
             format!("NOSPACE: {title} has reached its quota"),
-            "the whole cluster rejects puts".to_owned(),
+            survey.with_largest_prefix("the whole cluster rejects puts"),
             format!(
                 "\0kvctl compaction {revision}\0; if that is not enough, delete keys first, or restart \
                  the members with a larger --quota-backend-bytes; the alarm ends by itself below \
@@ -165,7 +176,8 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
         "etcd" => format!("\0kvctl compaction {revision} && kvctl defrag --cluster\0; {larger}"),
         _ => format!("\0kvctl compaction {revision}\0, or delete keys; {larger}"),
     };
-    let why = "when the quota is reached, the whole cluster rejects puts";
+    let why =
+        survey.with_largest_prefix("when the quota is reached, the whole cluster rejects puts");
     vec![Finding::new(Severity::Warning, what, why, fix).notify("quota", None)]
 }
 
