@@ -71,7 +71,7 @@ impl Undo {
         style.is_json()?;
         let session = &mut Session::open(options).await?;
         let targets = match (self.to, &self.from_backup) {
-            (Some(to), _) => targets_at(session, keys.clone(), to).await?,
+            (Some(to), _) => targets_at(&mut HistoryReader::new(session), keys.clone(), to).await?,
             (_, Some(file)) => {
                 let wanted = backup_file::read_keys(file, &keys)?;
                 undo::targets_of_backup(wanted, read_all(session, keys.clone()).await?)

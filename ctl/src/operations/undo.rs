@@ -20,11 +20,11 @@ use crate::session::Session;
 use crate::{print, program};
 
 pub(crate) async fn targets_at(
-    session: &mut Session,
+    reader: &mut HistoryReader<'_>,
     keys: Keys,
     to: When,
 ) -> Result<Vec<Target>, Failure> {
-    let diff = HistoryReader::new(session).diff(keys, to.at(), None).await?;
+    let diff = reader.diff(keys, to.at(), None).await?;
     if matches!(to, When::Time(_)) {
         // For a second run, at which a time such as '10m ago' is another moment.
         print::kvctl_note(&format!("that time is the same as --to {}", diff.from));

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use client::transport::{Keepalive, TlsOptions, split_login};
+use client::transport::{Keepalive, TlsOptions, certificates_in, split_login};
 
 use self::discovery::Discovery;
 pub(crate) use self::repeated::Shell;
@@ -347,6 +347,15 @@ impl Options {
     /// Returns the options with this endpoint only.
     pub(crate) fn for_endpoint(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
+    }
+
+    /// Returns the name of the login, or else the common name of the client's certificate.
+    pub(crate) fn user_name(&self) -> Option<String> {
+        if let Some(login) = &self.login {
+            return Some(login.name.clone());
+        }
+        let certificates = certificates_in(self.tls.cert.as_deref()?).ok()?;
+        certificates.first()?.common_name().map(str::to_owned)
     }
 
     /// Returns the options for a diagnosis, which accepts any certificate of the server.

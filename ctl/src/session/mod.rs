@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use base::suggest::kvctl;
 use base::text;
-use client::transport;
 use proto::etcdserverpb::{
     AuthUserGetRequest, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
 };
@@ -349,11 +348,7 @@ impl Session {
         if !is_refusal || !self.has_no_token() || program::is_etcdctl() {
             return failure;
         }
-        let certificate = self.options.tls.cert.as_deref().map(transport::certificates_in);
-        let certificate = certificate.and_then(|read| read.ok()?.into_iter().next());
-        let Some(name) = certificate.and_then(|of| of.common_name().map(str::to_owned)) else {
-            return failure;
-        };
+        let Some(name) = self.options.user_name() else { return failure };
         let request = AuthUserGetRequest { name: name.clone() };
         let mut auth = self.connection().auth();
         let known = with_limit(Some(self.options.command_timeout), auth.user_get(request)).await;
@@ -371,9 +366,8 @@ impl Session {
         let name = text::shell_word(name);
         match is_unknown {
             true => failure.remedy(format!(
-                "the user is {name}, the CN of --cert, and does not exist: create it as root with \
-                 '{}', or pass --user",
-                kvctl(format!("user add {name} --no-password"))
+                "the user is {name}, the CN of --cert, and does not exist: root can create it with \
+                 'user add {name} --no-password'; or pass --user"
             )),
             false if failure.kind == Kind::UnknownUser => failure,
             false => failure.remedy(format!(

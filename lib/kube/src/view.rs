@@ -46,12 +46,14 @@ pub fn comparable(versions: [Option<&Object>; 2], shown: Shown) -> [String; 2] {
 }
 
 fn hide_values(secret: &mut Value, earlier: Option<&Object>) {
-    for field in ["data", "stringData"] {
+    // Deployment tools keep copies of what they have applied in annotations.
+    for field in ["/data", "/stringData", "/metadata/annotations"] {
         for (name, value) in
-            secret.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten()
+            secret.pointer_mut(field).and_then(Value::as_object_mut).into_iter().flatten()
         {
-            let is_changed =
-                earlier.and_then(|it| it.json[field].get(name)).is_some_and(|old| old != value);
+            let is_changed = earlier
+                .and_then(|it| it.json.pointer(field)?.get(name))
+                .is_some_and(|old| old != value);
             *value = if is_changed { "(hidden, changed)" } else { "(hidden)" }.into();
         }
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use base::text::{Zone, format_time};
 use maud::{Markup, html};
 
-use super::layout::{count, grouped};
+use super::layout::count;
 use super::query::Link;
 
 const BARS: RangeInclusive<i64> = 30..=80;
@@ -60,6 +60,7 @@ impl Chart {
         }
         let scale = |of: fn(&Tally) -> usize| bars.iter().map(of).fold(SCALE_MIN, usize::max);
         let scales = [scale(|it| it.puts), scale(|it| it.deletions)];
+        let total = |of: fn(&Tally) -> usize| bars.iter().map(of).sum();
         let gaps = self.gaps.iter().map(|newer| {
             let older = self.revisions.get(*newer).map_or(0, |it| bar_at(it.time_ms));
             let newer = newer
@@ -69,7 +70,7 @@ impl Chart {
         });
         html! {
             figure.chart.card {
-                div.scale { span.puts { (grouped(scales[0])) " puts" } span.deletions { (grouped(scales[1])) " deletions" } }
+                div.scale { span.puts { (count(total(|it| it.puts), "put")) } span.deletions { (count(total(|it| it.deletions), "deletion")) } }
                 svg viewBox=(format!("0 0 {} {}", 10 * bar_count, 2 * HALF)) preserveAspectRatio="none" aria-label="Puts and deletions over time" {
                     @for (first, length) in gaps {
                         rect.gap x=(10 * first) width=(10 * length) height=(2 * HALF) { title { "The history has a gap here" } }

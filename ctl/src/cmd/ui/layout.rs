@@ -82,6 +82,10 @@ pub(super) fn refusal(why: &str) -> Markup {
     document("No access", &html! { main { p.problem role="alert" { (why) } } })
 }
 
+pub(super) fn forward(to: &Link) -> Markup {
+    html! { (DOCTYPE) meta http-equiv="refresh" content={ "0; url=" (to) }; a href=(to) { "Open the console" } }
+}
+
 fn menu(visit: &Visit<'_>) -> Markup {
     let is_shown = |(name, paths): &(&str, &[&str])| match *name {
         "Kubernetes" => visit.console.has_objects.get() || paths.contains(&visit.path),

@@ -68,7 +68,14 @@ async fn answer(
     };
     let query = Query::parse(head.uri.query().unwrap_or_default().as_bytes());
     if guard.is_token(query.bytes("token")) {
-        let mut response = redirect(&query.link(path).without("token"));
+        let target = query.link(path).without("token");
+        // After a click on another site, a browser would withhold the cookie from a redirect.
+        let mut response = match head.headers.get("sec-fetch-site") {
+            Some(site) if site == "cross-site" => {
+                response(StatusCode::OK, HTML, layout::forward(&target).into_string())
+            }
+            _ => redirect(&target),
+        };
         response.headers_mut().insert(SET_COOKIE, header_value(guard.cookie()));
         return response;
     }

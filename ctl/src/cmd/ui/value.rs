@@ -7,11 +7,12 @@ use kube::view::{self, Shown};
 use kube::{Detail, Object};
 use maud::{Markup, html};
 use proto::KeyValue;
-use serde::de::IgnoredAny;
 
 use super::layout::{count, word};
 use super::visit::Visit;
 use crate::format::changes::{Versions, as_text, line_diff};
+use crate::operations::edit::is_json;
+use crate::operations::kube::is_stored_object;
 use crate::operations::plan::looks_like_object;
 
 /// Limits for what a page shows of one value, and of one diff.
@@ -35,7 +36,7 @@ impl Content {
     fn of(visit: &Visit<'_>, kv: &KeyValue) -> Self {
         let decoder = &visit.console.decoder;
         let is_in_secrets = decoder.below("secrets/").contains(&kv.key);
-        if is_in_secrets || decoder.place(&kv.key).is_some() || looks_like_object(&kv.value) {
+        if !is_plain(visit, &kv.key, Some(kv)) {
             match decoder.try_decode(kv, Detail::WithoutManagedFields) {
                 Ok(object) if object.is("Secret") || !is_in_secrets => return Self::Object(object),
                 Err(error) if kube::is_object(&kv.value) && !visit.query.has("secrets") => {
@@ -48,12 +49,7 @@ impl Content {
             }
         }
         match as_text(&kv.value) {
-            Some(text)
-                if text.trim_start().starts_with(['{', '['])
-                    && serde_json::from_str::<IgnoredAny>(text).is_ok() =>
-            {
-                Self::Text("JSON", indented(text))
-            }
+            Some(text) if is_json(&kv.value) => Self::Text("JSON", indented(text)),
             Some(text) => Self::Text("text", text.to_owned()),
             None => Self::Binary,
         }
@@ -68,11 +64,24 @@ impl Content {
 /// False for an object of Kubernetes, which only its API server or `kvctl kube` should write.
 pub(super) fn is_plain(visit: &Visit<'_>, key: &[u8], stored: Option<&KeyValue>) -> bool {
     let decoder = &visit.console.decoder;
-    let is_object = |kv: &KeyValue| {
-        kube::is_object(&kv.value)
-            || looks_like_object(&kv.value) && decoder.try_decode(kv, Detail::Metadata).is_ok()
+    let is_in_place = decoder.place(key).is_some();
+    let Some(kv) = stored else { return !is_in_place };
+
+    // Other programs also use /registry/, or JSON with a kind. A Secret counts wherever it is.
+    let is_object = |object: Object| {
+        object.is("Secret") || is_in_place && object.json["apiVersion"].is_string()
     };
-    !decoder.below("").contains(key) && !stored.is_some_and(is_object)
+    let may_be_object = is_in_place || looks_like_object(&kv.value);
+    let belongs_to_kubernetes = is_stored_object(&kv.value)
+        || decoder.below("secrets/").contains(key)
+        || may_be_object && decoder.try_decode(kv, Detail::Metadata).is_ok_and(is_object);
+    !belongs_to_kubernetes
+}
+
+/// Returns a value for the list of keys, if it is one line of text.
+pub(super) fn one_line(visit: &Visit<'_>, kv: &KeyValue) -> Option<String> {
+    let text = as_text(&kv.value)?.trim_end_matches(['\r', '\n']);
+    (!text.contains('\n') && is_plain(visit, &kv.key, Some(kv))).then(|| printable_lines(text))
 }
 
 fn shown(visit: &Visit<'_>) -> Shown {
@@ -153,7 +162,7 @@ pub(super) fn diff(visit: &Visit<'_>, versions: &Versions) -> Markup {
             div.diff { @for line in lines.iter().take(DIFF_LINES_MAX) { (diff_line(line)) } }
         }
         @if lines.len() > DIFF_LINES_MAX {
-            p.empty { (count(lines.len() - DIFF_LINES_MAX, "more line")) "; the command below shows all." }
+            p.empty { (count(lines.len() - DIFF_LINES_MAX, "more line")) " not shown." }
         }
         @if is_hidden { p.empty { (reveal_link(visit)) } }
     }

@@ -1,4 +1,4 @@
-// Copy buttons, the shortcut for searching, and the live mode. Everything else works without scripts.
+// Copy buttons, the shortcut for searching, guards for forms, and the live mode. Everything else works without scripts.
 "use strict";
 
 const LIVE_INTERVAL_MS = 2000;
@@ -14,6 +14,21 @@ for (const button of document.querySelectorAll("button.copy")) {
 
 for (const box of document.querySelectorAll(".switch input")) {
   box.addEventListener("change", () => box.form.requestSubmit());
+}
+
+for (const form of document.querySelectorAll("form[method=post]")) {
+  const button = form.querySelector("button");
+  if (!button) continue;
+  const label = button.textContent;
+  const disable = (why) => Object.assign(button, { disabled: true, textContent: why });
+
+  // After a second click, the browser would discard the result of the first.
+  form.addEventListener("submit", () => disable("Writing…"));
+  // The button confirms the plan on the page, and not what has been typed above it since.
+  document.querySelector("form.filters")?.addEventListener("input", () => disable("Preview first"));
+  window.addEventListener("pageshow", (event) => {
+    if (event.persisted) Object.assign(button, { disabled: false, textContent: label });
+  });
 }
 
 document.addEventListener("keydown", (event) => {

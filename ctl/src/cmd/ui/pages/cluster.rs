@@ -2,7 +2,7 @@
 
 use base::suggest::kvctl;
 use base::text::{humanize_duration, printable};
-use client::health::{COLUMNS, Finding, Severity, Survey};
+use client::health::{COLUMNS, Finding, Member, Severity, Survey};
 use maud::{Markup, html};
 use proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 
@@ -31,7 +31,12 @@ pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
 }
 
 async fn overview(visit: &mut Visit<'_>) -> Result<Markup, Failure> {
-    let survey = examine(visit.options()?).await?;
+    // A login needs a quorum, but a token from before its loss still works.
+    let options = match visit.session().await {
+        Ok(session) => session.authenticated_options(),
+        Err(_) => visit.options()?.clone(),
+    };
+    let survey = examine(&options).await?;
     // The members are of most interest when the cluster cannot list its leases.
     let leases = if survey.leader().is_some() {
         leases(visit).await
@@ -39,7 +44,13 @@ async fn overview(visit: &mut Visit<'_>) -> Result<Markup, Failure> {
         Ok(html! { p.note { "Leases need a leader." } })
     };
     let findings = survey.findings();
-    let fact = |name: &str, text: Option<String>, none: &str| html! { div { dt { (name) } dd { (text.as_deref().unwrap_or(none)) } } };
+    // Only the member that makes the backups knows about them.
+    let has_reported = |member: &Member| member.answer.as_ref().is_ok_and(|it| it.metrics.is_ok());
+    let is_complete = !survey.members.is_empty() && survey.members.iter().all(has_reported);
+    let fact = |name: &str, text: Option<String>, none: &str| {
+        let otherwise = if is_complete { none } else { "unknown until all members report" };
+        html! { div { dt { (name) } dd { (text.as_deref().unwrap_or(otherwise)) } } }
+    };
     Ok(html! {
         p.summary { (survey.headline()) }
         @if findings.iter().all(|it| it.severity == Severity::Advice) { p.done { "No problems found." } }

@@ -80,7 +80,7 @@ async fn content(visit: &mut Visit<'_>, since: &str) -> Result<Markup, Failure> 
             }
         }
         @if listed.is_empty() { p.empty.card { "No object was deleted in this time." } } @else {
-            p.summary { "To bring back everything deleted since then (" (count(listed.len(), "object")) "), run:" }
+            p.summary { "This command shows which of these objects are still missing, and offers to bring them back:" }
             (layout::copyable(&suggest::kube(format!("undelete --since {since} -A --apply"))))
             table.card.deleted {
                 thead { tr { th.wide { "Time" } th { "Object" } th { "To bring it back" } } }

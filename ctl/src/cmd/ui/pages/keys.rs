@@ -1,5 +1,6 @@
 //! The keys below a prefix: one level of the tree, or the results of a search.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use base::suggest::kvctl;
@@ -11,14 +12,17 @@ use proto::kvdpb::{PrefixUsage, PrefixesRequest};
 use super::ROWS_MAX;
 use crate::cmd::ui::layout::{self, Page, count, grouped, key_words};
 use crate::cmd::ui::query::Link;
+use crate::cmd::ui::value;
 use crate::cmd::ui::visit::{Need, Visit};
 use crate::failure::Failure;
-use crate::keys::{Keys, after};
+use crate::keys::{Keys, after, level_end};
 use crate::operations::key_tree::{Entry, Tree, bytes_of};
 use crate::operations::usage::request_sums;
 
 /// Number of names that one page of a search reads.
 const SEARCHED_KEYS_MAX: usize = 200_000;
+/// Values up to this size appear in the list.
+const SHORT_VALUE_BYTES: usize = 80;
 
 #[derive(Default)]
 struct Level {
@@ -27,6 +31,18 @@ struct Level {
     next: Option<Vec<u8>>,
     /// Of all keys with the prefix, if the server keeps sums.
     total: Option<PrefixUsage>,
+    values: ShortValues,
+}
+
+#[derive(Default)]
+struct ShortValues(BTreeMap<Vec<u8>, KeyValue>);
+
+impl ShortValues {
+    fn offer(&mut self, kv: KeyValue) {
+        if kv.value.len() <= SHORT_VALUE_BYTES {
+            self.0.insert(kv.key.to_vec(), kv);
+        }
+    }
 }
 
 pub(super) async fn page(visit: &mut Visit<'_>) -> Page {
@@ -70,7 +86,7 @@ impl Level {
     fn new(mut entries: Vec<Entry>, total: Option<PrefixUsage>) -> Self {
         let next = entries.get(ROWS_MAX).map(|entry| entry.key.clone());
         entries.truncate(ROWS_MAX);
-        Self { entries, next, total }
+        Self { entries, next, total, values: ShortValues::default() }
     }
 }
 
@@ -92,33 +108,49 @@ async fn present_level(visit: &mut Visit<'_>, prefix: &[u8], rest: Keys) -> Resu
         let mut entries: Vec<Entry> =
             existing.map(entry).filter(|it| rest.contains(&it.key)).collect();
         entries.sort_by(|one, other| one.key.cmp(&other.key));
-        return with_own_key(visit, prefix, Level::new(entries, total)).await;
+        let level = read_values(visit, Level::new(entries, total)).await?;
+        return with_own_key(visit, prefix, level).await;
     }
     let mut tree = Tree::new(prefix, 1, false).starting_at(&rest.key);
     while tree.entries().len() <= ROWS_MAX + 1 && tree.read_page(session).await? {}
     if let Some(sums) = &sums {
         tree.set_sizes(sums);
     }
-    let mut level = Level::new(tree.entries()[1..].to_vec(), total);
-    for run in level.entries.chunk_by_mut(|one, other| !one.is_directory && !other.is_directory) {
-        if !run[0].is_directory && run.iter().any(|entry| entry.bytes.is_none()) {
-            let keys = Keys { key: run[0].key.clone(), range_end: after(&run[run.len() - 1].key) };
-            let set_size = |kv: KeyValue| {
-                run.iter_mut()
-                    .filter(|it| it.key == kv.key)
-                    .for_each(|it| it.bytes = Some(bytes_of(&kv)));
-                ControlFlow::Continue(())
-            };
-            visit.scan(keys, Need::Value, set_size).await?;
-        }
-    }
+    let level = read_values(visit, Level::new(tree.entries()[1..].to_vec(), total)).await?;
     with_own_key(visit, prefix, level).await
+}
+
+/// Reads the keys whose value is short, or whose size is unknown. Neighbours share a request.
+async fn read_values(visit: &mut Visit<'_>, mut level: Level) -> Result<Level, Failure> {
+    let is_wanted = |entry: &Entry| {
+        let without_value =
+            bytes_of(&KeyValue { key: entry.key.clone().into(), ..KeyValue::default() });
+        !entry.is_directory
+            && entry.bytes.is_none_or(|bytes| bytes <= without_value + SHORT_VALUE_BYTES as u64)
+    };
+    let runs = level.entries.chunk_by_mut(|one, other| is_wanted(one) && is_wanted(other));
+    for run in runs.filter(|run| is_wanted(&run[0])) {
+        let keys = Keys { key: run[0].key.clone(), range_end: after(&run[run.len() - 1].key) };
+        let record = |kv: KeyValue| {
+            if let Some(entry) = run.iter_mut().find(|entry| entry.key == kv.key) {
+                entry.bytes = Some(bytes_of(&kv));
+                level.values.offer(kv);
+            }
+            ControlFlow::Continue(())
+        };
+        visit.scan(keys, Need::Value, record).await?;
+    }
+    Ok(level)
 }
 
 async fn scanned_level(visit: &mut Visit<'_>, prefix: &[u8], rest: Keys) -> Result<Level, Failure> {
     let mut tree = Tree::new(prefix, 1, true);
+    let mut values = ShortValues::default();
     let add = |kv: KeyValue| {
         tree.add(&kv.key, bytes_of(&kv));
+        if level_end(&kv.key, prefix.len()).is_none() {
+            values.offer(kv);
+        }
         if tree.entries().len() > ROWS_MAX + 1 {
             ControlFlow::Break(())
         } else {
@@ -126,7 +158,8 @@ async fn scanned_level(visit: &mut Visit<'_>, prefix: &[u8], rest: Keys) -> Resu
         }
     };
     visit.scan(rest, Need::Value, add).await?;
-    with_own_key(visit, prefix, Level::new(tree.entries()[1..].to_vec(), None)).await
+    let level = Level { values, ..Level::new(tree.entries()[1..].to_vec(), None) };
+    with_own_key(visit, prefix, level).await
 }
 
 /// The prefix itself may be a key. It is no entry of the tree.
@@ -143,6 +176,7 @@ async fn with_own_key(
             0,
             Entry { key: prefix.to_vec(), keys: 1, bytes: Some(bytes_of(&kv)), ..Entry::default() },
         );
+        level.values.offer(kv);
     }
     Ok(level)
 }
@@ -167,6 +201,8 @@ async fn matches(visit: &mut Visit<'_>, rest: Keys, search: &[u8]) -> Result<Lev
 fn table(visit: &Visit<'_>, prefix: &[u8], level: &Level) -> Markup {
     let name = |key: &[u8]| printable(if key == prefix { key } else { &key[prefix.len()..] });
     let largest = level.entries.iter().filter_map(|entry| entry.bytes).max();
+    let value_of = |entry: &Entry| value::one_line(visit, level.values.0.get(&entry.key)?);
+    let has_values = level.entries.iter().any(|entry| value_of(entry).is_some());
     let is_search = visit.query.has("search");
     html! {
         @if let Some(total) = level.total.as_ref().filter(|total| total.keys > 0) {
@@ -179,13 +215,18 @@ fn table(visit: &Visit<'_>, prefix: &[u8], level: &Level) -> Markup {
             }
         } @else {
             table.card.keys {
-                thead { tr { th { "Name" } @if !is_search { th.number { "Keys" } th.number { "Size" } th.wide {} } } }
+                thead { tr {
+                    th { "Name" }
+                    @if has_values { th { "Value" } }
+                    @if !is_search { th.number { "Keys" } th.number title="Key, value and metadata, as the quota counts them" { "Space used" } th.wide {} }
+                } }
                 tbody { @for entry in &level.entries { tr {
                     @if entry.is_directory {
                         td { a.directory href=(visit.link("/").with("prefix", &entry.key)) { (name(&entry.key)) } }
                     } @else {
                         td { a.leaf href=(visit.link("/key").with("key", &entry.key)) { (name(&entry.key)) } }
                     }
+                    @if has_values { td.short { (value_of(entry).unwrap_or_default()) } }
                     @if !is_search {
                         td.number { @if entry.is_directory { (grouped(entry.keys as usize)) } }
                         td.number { (entry.bytes.map_or_else(|| "–".to_owned(), humanize_bytes)) }

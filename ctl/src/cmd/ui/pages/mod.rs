@@ -6,6 +6,7 @@ mod edit;
 mod key;
 mod keys;
 mod objects;
+mod permitted;
 mod revision;
 mod timeline;
 mod undo;
@@ -45,10 +46,18 @@ impl From<Page> for Reply {
 
 /// `form` is the body of a POST. The server passes one only if writes are allowed.
 pub(super) async fn route(visit: &mut Visit<'_>, form: Option<Query>) -> Reply {
+    let is_read = form.is_none();
+    match dispatch(visit, form).await {
+        Reply::Page(page) if is_read => permitted::offer_own_keys(visit, *page).await,
+        reply => reply,
+    }
+}
+
+async fn dispatch(visit: &mut Visit<'_>, form: Option<Query>) -> Reply {
     match (visit.path, form) {
         ("/edit", Some(form)) => edit::save(visit, &form).await,
         ("/delete", Some(form)) => edit::delete(visit, &form).await,
-        ("/edit", None) => edit::editor(visit, None).await.into(),
+        ("/edit", None) => edit::editor(visit).await,
         ("/delete", None) => edit::confirmation(visit, None).await.into(),
         ("/undo", form) => undo::page(visit, form).await.into(),
         ("/key", _) => key::page(visit).await.into(),

@@ -122,6 +122,7 @@ pub(super) fn change_card(
     };
     let number = change.revision.to_string();
     let undo = Link::to("/undo").with("revisions", &number).with("key", &versions.key);
+    let restore = Link::to("/undo").with("to", &number).with("key", &versions.key);
     Ok(html! {
         section.card.change {
             div.card-head {
@@ -130,7 +131,10 @@ pub(super) fn change_card(
                     @if has_key { a.name href=(Link::to("/key").with("key", &versions.key)) { (printable(&versions.key)) } }
                     @else { a href=(Link::to("/revision").with("number", &number)) { "revision " (number) } }
                 }
-                span { (layout::time(change)) " · " (author_of(change)) " · " a href=(undo) { "Undo…" } }
+                span {
+                    (layout::time(change)) " · " (author_of(change)) " · " a href=(undo) { "Undo…" }
+                    @if !has_key && versions.after.is_some() { " · " a href=(restore) { "Restore this version…" } }
+                }
             }
             (value::diff(visit, &versions))
         }

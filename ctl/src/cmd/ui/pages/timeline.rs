@@ -35,7 +35,7 @@ struct Timeline {
     has_deletions_only: bool,
     chart: Chart,
     rows: Vec<Markup>,
-    /// The number of changes that were read, and the oldest revision that the table covers.
+    /// The number of changes that match the filters, and the oldest revision that the table covers.
     changes: usize,
     covered: i64,
     /// True if the table does not cover all.
@@ -142,29 +142,29 @@ async fn content(visit: &mut Visit<'_>) -> Result<Markup, Failure> {
 impl Timeline {
     fn add(&mut self, revision: Option<Revision>) {
         let Some(Revision { first, summary, tally }) = revision else { return };
+        if self.has_deletions_only && tally.deletions == 0 {
+            return;
+        }
         self.changes += tally.puts + tally.deletions;
         if first.time_ms != 0 && !first.is_time_unreliable {
             self.chart.add(tally);
         }
-        let is_listed = tally.deletions > 0 || !self.has_deletions_only;
-        self.has_more |= is_listed && self.rows.len() >= ROWS_MAX;
+        self.has_more |= self.rows.len() >= ROWS_MAX;
         if self.has_more {
             return;
         }
         self.covered = first.revision;
-        if is_listed {
-            let link = Link::to("/revision")
-                .with("number", first.revision.to_string())
-                .with("prefix", &self.prefix);
-            self.rows.push(html! {
-                tr.deletion[tally.deletions > 0].mass[tally.deletions >= MASS_DELETION] {
-                    td.number.wide { (first.revision) }
-                    td { (layout::time(&first)) }
-                    td.name { a href=(link) { (summary.to_string()) } }
-                    td.wide { (author_of(&first)) }
-                }
-            });
-        }
+        let link = Link::to("/revision")
+            .with("number", first.revision.to_string())
+            .with("prefix", &self.prefix);
+        self.rows.push(html! {
+            tr.deletion[tally.deletions > 0].mass[tally.deletions >= MASS_DELETION] {
+                td.number.wide { (first.revision) }
+                td { (layout::time(&first)) }
+                td.name { a href=(link) { (summary.to_string()) } }
+                td.wide { (author_of(&first)) }
+            }
+        });
     }
 
     fn render(&self, visit: &Visit<'_>) -> Markup {

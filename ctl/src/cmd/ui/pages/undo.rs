@@ -1,21 +1,28 @@
-//! The preview of an undo, and the undo itself. Both are those of `kvctl undo`.
+//! The preview of an undo, and the undo itself. Both are those of `kvctl undo`. With the parameter `to`, the page
+//! restores one key to the version that it had at that revision.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use base::suggest::kvctl;
+use base::suggest::{self, kvctl};
 use base::text::{humanize_bytes, printable};
 use maud::{Markup, html};
 
 use super::ROWS_MAX;
+use crate::arguments::moment::When;
 use crate::arguments::revisions::{parse_revisions, revision_words};
 use crate::cmd::ui::layout::{self, Page, count, key_words, word};
 use crate::cmd::ui::query::{Link, Query};
 use crate::cmd::ui::value;
 use crate::cmd::ui::visit::Visit;
 use crate::failure::Failure;
+use crate::format::changes::Versions;
 use crate::keys::Keys;
-use crate::operations::plan::{Action, Plan};
-use crate::operations::undo::{summary, targets_before};
+use crate::operations::kube;
+use crate::operations::plan::{Action, Plan, Target};
+use crate::operations::undo::{summary, targets_at, targets_before};
+
+/// Number of writes for which the preview has a diff.
+const DIFFS_MAX: usize = 10;
 
 /// `form` is that of the preview, when the user has confirmed it.
 pub(super) async fn page(visit: &mut Visit<'_>, form: Option<Query>) -> Page {
@@ -24,22 +31,45 @@ pub(super) async fn page(visit: &mut Visit<'_>, form: Option<Query>) -> Page {
         ([], prefix) => (Keys::below(prefix), key_words(prefix, true)),
         (key, _) => (Keys { key: key.to_vec(), range_end: Vec::new() }, key_words(key, false)),
     };
-    let (label, name) = if query.has("key") { ("Key", "key") } else { ("Prefix", "prefix") };
+    let (label, name) =
+        if query.has("key") || query.has("to") { ("Key", "key") } else { ("Prefix", "prefix") };
+    let (title, field, parameter, example) = if query.has("to") {
+        ("Restore a version", "Revision", "to", "48930")
+    } else {
+        ("Undo", "Revisions", "revisions", "48930-48935,48940")
+    };
     let top = html! {
-        h1 { "Undo" }
+        h1 { (title) }
         form.filters action="/undo" {
-            label { "Revisions" input name="revisions" value=(query.text("revisions")) placeholder="48930-48935,48940"; }
-            label { (label) input name=(name) value=(query.text(name)) placeholder="all keys"; }
+            label { (field) input name=(parameter) value=(query.text(parameter)) placeholder=(example); }
+            label { (label) input name=(name) value=(query.text(name)) placeholder=[(!query.has("to")).then_some("all keys")]; }
             button { "Preview" }
         }
     };
-    let command = format!("undo {}{words}", word(query.bytes("revisions")));
-    Page {
-        title: "Undo".to_owned(),
-        top,
-        content: content(visit, &keys, form).await,
-        command: kvctl(command),
-    }
+    let to = if query.has("to") { " --to" } else { "" };
+    let command = kvctl(format!("undo{to} {}{words}", word(query.bytes(parameter))));
+    Page { title: title.to_owned(), top, content: content(visit, &keys, form).await, command }
+}
+
+async fn targets(visit: &mut Visit<'_>, keys: &Keys) -> Result<Vec<Target>, Failure> {
+    let to = visit.query.number("to").filter(|revision| *revision > 0);
+    let revisions = parse_revisions(&visit.query.text("revisions"));
+    let mut history = visit.history().await?;
+    let targets = match (to, revisions) {
+        // An emptied field must not turn this into a reset of all keys.
+        (Some(_), _) if !keys.range_end.is_empty() => {
+            return Err(Failure::bad_arguments("enter the key to restore"));
+        }
+        (Some(to), _) => targets_at(&mut history, keys.clone(), When::Revision(to)).await?,
+        (None, Some(revisions)) => targets_before(&mut history, keys, &revisions).await?,
+        (None, None) => {
+            return Err(Failure::bad_arguments(
+                "enter revisions such as 48930, or 48930-48935,48940",
+            ));
+        }
+    };
+    visit.left_out = history.into_left_out();
+    Ok(targets)
 }
 
 async fn content(
@@ -47,16 +77,14 @@ async fn content(
     keys: &Keys,
     form: Option<Query>,
 ) -> Result<Markup, Failure> {
-    let revisions = parse_revisions(&visit.query.text("revisions"));
-    let revisions = revisions.ok_or_else(|| {
-        Failure::bad_arguments("enter revisions such as 48930, or 48930-48935,48940")
-    })?;
-    let mut history = visit.history().await?;
-    let targets = targets_before(&mut history, keys, &revisions).await?;
-    visit.left_out = history.into_left_out();
+    let targets = targets(visit, keys).await?;
     let session = visit.session().await?;
     let mut plan = Plan::new(session, targets, false).await?;
     let Some(form) = form else { return Ok(preview(visit, &plan)) };
+    // The form was sent twice, or the result was reloaded.
+    if plan.steps().is_empty() {
+        return Ok(html! { p.done role="status" { "These keys are already restored." } });
+    }
     if form.text("plan") != fingerprint(&plan) {
         return Ok(html! {
             p.problem role="alert" { "Some keys have changed since the preview, so nothing was written. This is the new plan." }
@@ -64,7 +92,7 @@ async fn content(
         });
     }
     let applied = plan.apply(session).await;
-    let back = visit.own_link().with("revisions", revision_words(&plan.revisions));
+    let back = visit.own_link().without("to").with("revisions", revision_words(&plan.revisions));
     Ok(html! {
         @if !plan.revisions.is_empty() {
             p.done role="status" { "Wrote " (count(plan.written_keys, "key")) ". "
@@ -79,7 +107,7 @@ async fn content(
 /// Returns a number that changes if the plan writes other keys, or overwrites other versions.
 fn fingerprint(plan: &Plan) -> String {
     let mut hasher = DefaultHasher::new();
-    for target in plan.targets.iter().filter(|target| plan.action(target).writes()) {
+    for target in plan.writes() {
         (&target.key, target.present.as_ref().map(|kv| kv.mod_revision)).hash(&mut hasher);
     }
     hasher.finish().to_string()
@@ -88,27 +116,49 @@ fn fingerprint(plan: &Plan) -> String {
 fn preview(visit: &Visit<'_>, plan: &Plan) -> Markup {
     let steps = plan.steps();
     let writes = steps.iter().any(|(action, _)| action.writes());
-    let has_objects =
-        steps.iter().any(|(_, it)| !value::is_plain(visit, &it.key, it.wanted.as_ref()));
+    let first_object = steps.iter().find(|(_, it)| {
+        !value::is_plain(visit, &it.key, it.wanted.as_ref().or(it.present.as_ref()))
+    });
     html! {
         div.filters {
             p.plan { (summary(&steps)) }
             @if writes && visit.console.allows_writes {
                 form.actions method="post" action=(visit.own_link()) {
                     input type="hidden" name="plan" value=(fingerprint(plan));
-                    button.primary { "Undo now" }
+                    button.primary { @if visit.query.has("to") { "Restore now" } @else { "Undo now" } }
                 }
             }
         }
         @if writes && !visit.console.allows_writes { (layout::read_only_note()) }
-        @if has_objects {
+        @if let Some((_, object)) = first_object {
             p.note { "This writes Kubernetes objects behind the API server's back. For deleted objects, "
-                a href="/deleted" { "undelete" } " is safer, because it also repairs owners and finalizers." }
-        }
-        @if steps.iter().any(|(action, _)| *action == Action::ChangedSince) {
+                a href="/deleted" { "undelete" } " is safer, because it also repairs owners and finalizers."
+                @if let Some(command) = rollback(visit, object) { " To roll back a changed one, run " code { (command) } }
+            }
+        } @else if steps.iter().any(|(action, _)| *action == Action::ChangedSince) {
             p.note { "Keys that have changed since are left alone. To overwrite them, run the command below with " code { "--force" } "." }
         }
         @if !steps.is_empty() { (table(plan)) }
+        @if writes { (diffs(visit, plan)) }
+    }
+}
+
+/// Returns the command that does the same through the API server, for an object that still exists.
+fn rollback(visit: &Visit<'_>, target: &Target) -> Option<String> {
+    let place = visit.console.decoder.place(&target.present.as_ref()?.key)?;
+    let revision = target.wanted.as_ref()?.mod_revision;
+    Some(suggest::kube(format!("rollback {} --to {revision} --apply", kube::words(place))))
+}
+
+fn diffs(visit: &Visit<'_>, plan: &Plan) -> Markup {
+    html! {
+        h2 { "What will change" @if plan.writes().count() > DIFFS_MAX { " in the first " (count(DIFFS_MAX, "key")) } }
+        @for Target { key, present, wanted, .. } in plan.writes().take(DIFFS_MAX).cloned() {
+            section.card.change {
+                div.card-head { span.name { (printable(&key)) } }
+                (value::diff(visit, &Versions { key, before: present, after: wanted }))
+            }
+        }
     }
 }
 
