@@ -1,13 +1,14 @@
 //! `kvctl ui`, as a browser sees it. `tests/browser/console.py` clicks through it in Chromium.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use harness::http::HttpRequest;
 use harness::{Client, Node, Target, has_etcd};
 use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 
 use crate::browser::{browse, has_browser};
+use crate::ctl::key_files::Shell;
 use crate::history::{command, kvctl, write};
 
 struct Console {
@@ -21,8 +22,11 @@ struct Console {
 impl Console {
     fn start(endpoint: &str, flags: &str) -> Self {
         let line = format!("ui --port=0 {flags}");
-        let mut process =
-            command(endpoint, line.trim_end()).stdout(Stdio::piped()).spawn().unwrap();
+        Self::spawn(command(endpoint, line.trim_end()))
+    }
+
+    fn spawn(mut command: Command) -> Self {
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap);
         let link = lines.next().unwrap().strip_prefix("Open ").unwrap().to_owned();
         assert!(lines.next().unwrap().contains("ssh -L "));
@@ -34,6 +38,7 @@ impl Console {
         Self { process, address: address.to_owned(), cookie: cookie.to_owned(), link: link.clone() }
     }
 
+    /// Returns the status, and the page or the target of a redirect.
     fn send(&self, request: HttpRequest<'_>, origin: Option<&str>) -> (u16, String) {
         let headers: Vec<_> = [("cookie", &*self.cookie)]
             .into_iter()
@@ -43,7 +48,8 @@ impl Console {
         assert!(
             response.header("content-security-policy").unwrap().starts_with("default-src 'none'")
         );
-        (response.status, response.text().unwrap())
+        let location = response.header("location").map(str::to_owned);
+        (response.status, location.unwrap_or_else(|| response.text().unwrap()))
     }
 
     fn post(&self, path: &str, form: &str) -> (u16, String) {
@@ -56,7 +62,10 @@ impl Console {
     /// Returns a page that has all of these texts, except for those that begin with `!`.
     #[track_caller]
     fn expect(&self, path: &str, texts: &[&str]) -> String {
-        let (_, page) = self.send(HttpRequest::get(&self.address, path), None);
+        let (status, page) = self.send(HttpRequest::get(&self.address, path), None);
+        if status == 303 {
+            return self.expect(&page, texts);
+        }
         for text in texts {
             let is_right =
                 text.strip_prefix('!').map_or(page.contains(text), |it| !page.contains(it));
@@ -99,6 +108,12 @@ fn put_all(endpoint: &str, pairs: impl IntoIterator<Item = (String, Vec<u8>)>) {
             client.kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
         }
     });
+}
+
+/// Returns the form that confirms the preview of an undo.
+fn plan_form(page: &str) -> String {
+    let (_, rest) = page.split_once(r#"name="plan" value=""#).expect(page);
+    format!("plan={}", rest.split('"').next().unwrap())
 }
 
 fn start() -> (Node, String) {
@@ -228,7 +243,9 @@ fn values_stay_text_and_have_limits() {
 fn secrets_are_hidden_in_every_view_until_they_are_asked_for() {
     let (_node, at) = &start();
     let secret = |data: &str| {
-        let applied = format!(r#"{{"kubectl.kubernetes.io/last-applied-configuration":"{data}"}}"#);
+        let applied = format!(
+            r#"{{"kubectl.kubernetes.io/last-applied-configuration":"{data}","copy":"{data}"}}"#
+        );
         let metadata = format!(r#"{{"name":"db","namespace":"shop","annotations":{applied}}}"#);
         format!(
             r#"{{"apiVersion":"v1","kind":"Secret","metadata":{metadata},"data":{{"password":"{data}"}}}}"#
@@ -249,6 +266,7 @@ fn secrets_are_hidden_in_every_view_until_they_are_asked_for() {
     }
     let console = Console::start(at, "--allow-writes");
     console.expect("/kubernetes?namespace=shop", &[">db</a>", "secrets<span>2"]);
+    console.expect("/?prefix=/registry/secrets/shop/", &["damaged", "!c2VjcmV0"]);
     for key in keys {
         console.expect(&format!("/key?key={key}"), &["!c2VjcmV0", "Show hidden values"]);
         console.expect(
@@ -274,8 +292,8 @@ fn secrets_are_hidden_in_every_view_until_they_are_asked_for() {
     console.expect(
         "/deleted",
         &[
-            "kvctl kube undelete --incident 4 --apply",
-            "kvctl kube undelete secrets db -n shop --apply",
+            " kube undelete --incident 4 --apply",
+            " kube undelete secrets db -n shop --apply",
             "-A --apply",
         ],
     );
@@ -334,18 +352,14 @@ fn a_mass_deletion_stands_out_and_is_undone_as_previewed() {
     assert_eq!(history, (0..12).rev().map(|it| format!("+{it}")).collect::<Vec<_>>());
 
     let undo = &format!("/undo?revisions={revision}");
-    let form = |page: &str| {
-        format!(
-            "plan={}",
-            page.split(r#"name="plan" value=""#).nth(1).unwrap().split('"').next().unwrap()
-        )
-    };
-    let preview =
-        console.expect(undo, &["This puts back 250 keys.", &format!("kvctl undo {revision}<")]);
+    let preview = console.expect(
+        undo,
+        &["This puts back 250 keys.", &format!("kvctl --endpoints={at} undo {revision}<")],
+    );
     write(at, "put /app/007 newer");
-    let (_, page) = console.post(undo, &form(&preview));
+    let (_, page) = console.post(undo, &plan_form(&preview));
     assert!(page.contains("nothing was written") && page.contains("skip: changed since"), "{page}");
-    assert!(console.post(undo, &form(&page)).1.contains("Wrote 249 keys"));
+    assert!(console.post(undo, &plan_form(&page)).1.contains("Wrote 249 keys"));
     let values = kvctl(at, "get --prefix /app/ --print-value-only").ok();
     assert_eq!((values.matches("value").count(), values.matches("newer").count()), (249, 1));
 }
@@ -357,7 +371,10 @@ fn a_missing_permission_and_a_dead_member_are_explained_in_the_page() {
                  role grant-permission open read /open/ --prefix, user grant-role viewer open, auth enable";
     lines.split(", ").for_each(|line| drop(kvctl(&at, line).ok()));
     let console = Console::start(&at, "--user viewer:pw --allow-writes");
-    console.expect("/", &["Permission denied", "name=\"prefix\""]);
+    for path in ["/", "/changes", "/revision?number=2", "/?prefix=/closed/"] {
+        console.expect(path, &["/open/", "!role=\"alert\"", "!viewer:pw"]);
+    }
+    console.expect("/key?key=/closed", &["Permission denied"]);
     console.expect("/?prefix=/open/", &[">key</a>"]);
     assert!(
         console.post("/edit?key=/open/key", "revision=2&value=2").1.contains("Permission denied")
@@ -372,9 +389,96 @@ fn a_missing_permission_and_a_dead_member_are_explained_in_the_page() {
     for path in ["/?prefix=/open/", "/cluster"] {
         console.expect(path, &["refused"]);
     }
+    console.expect("/cluster", &["unknown", "!none scheduled", "!no history"]);
     node.start_again().unwrap();
     console.expect("/?prefix=/open/", &[">key</a>"]);
     console.expect("/cluster", &["1 of 1 members answer"]);
+}
+
+#[test]
+fn commands_pasted_into_another_shell_act_on_the_cluster_of_the_console() {
+    let (production, production_at) = &start();
+    let (_test, test_at) = &start();
+    for at in [production_at, test_at] {
+        write(at, "put key old");
+        write(at, "put key new");
+    }
+    let shell = Shell::new(production);
+    shell.ok(&format!("kvctl config set test --endpoints {test_at}"));
+    let console = Console::spawn(shell.command("exec kvctl --context test ui --port 0"));
+    let paste = |path: &str, more: &str| {
+        let page = console.expect(path, &[]);
+        let command = page.rsplit("<code>").next().unwrap().split('<').next().unwrap();
+        let command = command.replace("&lt;", "<").replace("&gt;", ">");
+        shell.run(&format!(
+            "export KVCTL_ENDPOINTS={production_at} EDITOR='echo edited >'\n{command}{more}"
+        ))
+    };
+
+    paste("/edit", "").fails_with("syntax error");
+    paste("/undo?revisions=3", " --yes").ok();
+    assert_eq!(paste("/key?key=key", "").ok(), "key\nold\n");
+    paste("/edit?key=key", "").ok();
+    assert!(paste("/revision?number=5", "").ok().contains("+edited"));
+    paste("/delete?key=key", "").ok();
+    assert!(paste("/changes", "").ok().contains("deleted key"));
+    assert_eq!(paste("/key?key=key&at=5", "").ok(), "key\nedited\n");
+    assert_eq!(write(production_at, "get key"), 3);
+}
+
+#[test]
+fn the_editor_warns_of_unseen_changes_invalid_json_and_an_ended_lease() {
+    let (_node, at) = &start();
+    let console = Console::start(at, "--allow-writes");
+    write(at, "put key [1]");
+    let (_, editor) = console.send(HttpRequest::get(&console.address, "/edit?key=key"), None);
+    write(at, "put key [2]");
+    // As after Back.
+    console.expect(&editor, &[r#"name="revision" value="2""#]);
+
+    let (_, page) = console.post(&editor, "revision=3&value=[3");
+    assert!(page.contains("yours is not") && page.contains("\n[3</textarea>"), "{page}");
+    assert_eq!(console.post(&editor, "revision=3&value=[3&invalid-json=on").0, 303);
+
+    write(at, "del key");
+    let (_, page) = console.post(&editor, "revision=4&value=mine");
+    assert!(page.contains("has expired") && page.contains("without a lease"), "{page}");
+
+    write(at, r#"put own {"kind":"sensor","metadata":{"generation":7}}"#);
+    write(at, "put /registry/services/web 10.0.0.1");
+    for key in ["own", "/registry/services/web"] {
+        console.expect(&format!("/edit?key={key}"), &["<textarea"]);
+    }
+}
+
+#[test]
+fn an_old_version_is_restored_after_a_diff() {
+    let (_node, at) = &start();
+    let console = Console::start(at, "--allow-writes");
+    for value in ["first", "second", "third"] {
+        write(at, &format!("put key {value}"));
+    }
+    write(at, &format!("put long {}", "x".repeat(81)));
+    console.expect("/", &[">third</td>", "!xxx"]);
+    console.expect("/?at=3", &[">second</td>"]);
+    console.expect("/key?key=key", &[r#"href="/undo?to=2&amp;key=key">Restore this version"#]);
+    console.expect("/undo?to=2", &["Enter the key", "!name=\"plan\""]);
+
+    let restore = "/undo?to=2&key=key";
+    let form = plan_form(&console.expect(restore, &["-third</del>", "+first</ins>"]));
+    assert!(console.post(restore, &form).1.contains("Wrote 1 key"));
+    assert!(console.post(restore, &form).1.contains("already restored"));
+    assert_eq!(kvctl(at, "get key").ok(), "key\nfirst\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_deletion_is_found_behind_more_puts_than_the_chart_covers() {
+    let (_node, at) = &start();
+    write(at, "put key value");
+    write(at, "del key");
+    put_all(at, (0..20_200).map(|it| (format!("/sensors/{}", it % 100), Vec::new())));
+    Console::start(at, "").expect("/changes?deletions=on", &["deleted key"]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod copies;
 mod escapes;
 mod etcdctl;
 mod health;
+pub(crate) mod key_files;
 mod logins;
 mod lost_calls;
 mod own;
@@ -26,6 +27,7 @@ mod own_input;
 mod own_key_commands;
 mod reads;
 mod shells;
+mod suggestions;
 pub(crate) mod terminal;
 mod watch_process;
 
@@ -234,6 +236,7 @@ impl Session {
 /// TTL.
 const PROLOGUE: &str = r#"
 ctl() { "$CTL" "$@"; }
+kvctl() { ctl "$@"; }
 lease() { id=$(ctl lease grant 600 | cut -d' ' -f2); }
 masked() {
   sed -E "s/$id/HEX-ID/g; s/$((0x$id))/ID/g; s/(remaining\(|\"ttl\":|\"TTL\" : )59[0-9]/\1LEFT/;

@@ -68,7 +68,7 @@ fn a_server_without_backups_says_what_to_do() {
         let node = Node::start_one(target).unwrap();
         let (code, output) = kvctl_with_code(&node.endpoint(), "backups now");
         assert!(code == 1 && output.contains(answer), "{output}");
-        assert!(output.contains("'kvctl snapshot save FILE'"), "{output}");
+        assert!(output.contains(" snapshot save <FILE>'"), "{output}");
     }
 }
 

@@ -1,0 +1,246 @@
+//! `export`, `import` and `edit`, against kvd and etcd.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use harness::{Node, Target, go_binary, has_etcd, workspace_binary};
+
+use super::terminal::Terminal;
+use crate::history::{Ran, run};
+
+/// A user's shell, in a directory of its own, with kvctl on its path.
+pub(crate) struct Shell {
+    home: tempfile::TempDir,
+}
+
+impl Shell {
+    /// Its selected context leads to this member.
+    pub(crate) fn new(node: &Node) -> Self {
+        let shell = Self { home: tempfile::tempdir().unwrap() };
+        let endpoint = node.endpoint();
+        shell.ok(&format!("kvctl config set home --endpoints {endpoint}; kvctl config use home"));
+        shell
+    }
+
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let kvctl = workspace_binary("kvctl").unwrap();
+        let path =
+            format!("{}:{}", kvctl.parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let home = self.home.path();
+        let mut command = Command::new("bash");
+        command.args(["-ec", line]).current_dir(home).env_clear().env("PATH", path);
+        command.env("HOME", home).env("TMPDIR", home).env("KVCTL_COMMAND_TIMEOUT", "60s");
+        command
+    }
+
+    pub(crate) fn run(&self, line: &str) -> Ran {
+        run(self.command(line))
+    }
+
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> String {
+        self.run(line).ok()
+    }
+
+    pub(super) fn terminal(&self, line: &str) -> Terminal {
+        Terminal::start(self.command(line))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn value(&self, key: &str) -> String {
+        let line = self.ok(&format!("kvctl get {key} --print-value-only"));
+        line.strip_suffix('\n').unwrap_or("(missing)").to_owned()
+    }
+
+    fn field(&self, key: &str, pointer: &str) -> i64 {
+        let json: serde_json::Value = self.ok(&format!("kvctl get {key} -w json")).parse().unwrap();
+        json.pointer(pointer).and_then(|it| it.as_i64()).unwrap_or(0)
+    }
+
+    fn revision(&self) -> i64 {
+        self.field("none", "/header/revision")
+    }
+
+    /// Edits a key with a script as the editor, which gets the file as `$1`.
+    fn edit(&self, arguments: &str, script: &str) -> Ran {
+        fs::write(self.path("editor"), script).unwrap();
+        self.run(&format!("EDITOR='sh editor' kvctl edit {arguments}"))
+    }
+}
+
+fn with_each_server(test: impl Fn(&Shell, &Node)) {
+    for target in [Target::Kvd].into_iter().chain(has_etcd().then_some(Target::Etcd)) {
+        let node = Node::start_one(target).unwrap();
+        test(&Shell::new(&node), &node);
+    }
+}
+
+const FILL: &str = r#"kvctl put /app/text $'größe "1"\r\n'; kvctl put /app/empty ''; kvctl put /apq outside
+    printf '\0\377' | kvctl put $'/app/\xff'; kvctl put /app/lock held --ttl 1h"#;
+const EXPORTED: &str = r#"[
+  {"key": "/app/empty", "value": ""},
+  {"key": "/app/text", "value": "größe \"1\"\r\n"},
+  {"key_base64": "L2FwcC//", "value_base64": "AP8="}
+]
+"#;
+
+#[test]
+fn an_export_is_the_same_from_the_present_the_past_and_a_backup() {
+    with_each_server(|shell, node| {
+        shell.ok(FILL);
+        let exported = shell.run("kvctl export /app/");
+        assert!(exported.err.contains("Left out 1 key with a lease"), "{}", exported.err);
+        assert_eq!(exported.ok(), EXPORTED);
+
+        let earlier = format!("kvctl export /app/ --at {}", shell.revision());
+        shell.ok("kvctl snapshot save old.db; kvctl del --prefix /app/");
+        assert_eq!(shell.ok("kvctl export /app/"), "[]\n");
+        assert_eq!(shell.ok("kvctl export /app/ --from-backup old.db"), EXPORTED);
+        assert_eq!(shell.ok(&earlier), EXPORTED);
+
+        shell.ok(&format!("kvctl compaction {} --physical", shell.revision()));
+        match node.options().target {
+            Target::Kvd => assert_eq!(shell.ok(&earlier), EXPORTED),
+            Target::Etcd => shell.run(&earlier).fails_with("is compacted"),
+        }
+    });
+}
+
+#[test]
+fn an_import_writes_only_what_differs_and_can_be_taken_back() {
+    with_each_server(|shell, node| {
+        shell.ok(FILL);
+        shell.ok("kvctl export /app/ >app.json; kvctl put /app/text newer; kvctl put /app/more x");
+        shell.ok(r"kvctl del $'/app/\xff'");
+        let before = shell.ok("kvctl export ''");
+        let revision = shell.revision();
+
+        let preview = shell.ok("kvctl import app.json --dry-run 2>&1");
+        assert!(preview.contains("creates 1 key, changes 1, and leaves 1 unchanged"), "{preview}");
+        shell.run("kvctl import app.json").fails_with("pass --yes");
+        assert_eq!(shell.revision(), revision);
+
+        let report = shell.ok("cat app.json | kvctl import --yes 2>&1");
+        assert!(shell.ok("kvctl import app.json 2>&1").contains("Nothing differs"));
+        assert_eq!(shell.ok("kvctl export /app/ | grep -v /app/more"), EXPORTED);
+        assert_eq!(shell.field("/app/empty", "/kvs/0/version"), 1);
+        assert_eq!(shell.value("/app/more"), "x");
+
+        let (_, way_back) = report.trim_end().rsplit_once(": ").unwrap();
+        shell.ok(&format!("{way_back} --yes"));
+        assert_eq!(shell.value("/app/text"), "newer");
+        if node.options().target == Target::Kvd {
+            assert_eq!(shell.ok("kvctl export ''"), before);
+        }
+    });
+}
+
+#[test]
+fn a_piped_import_asks_and_leaves_a_concurrent_change_alone() {
+    with_each_server(|shell, _| {
+        shell.ok("for key in a b c d; do kvctl put $key file; done; kvctl export '' >all.json");
+        shell.ok("kvctl put a old; kvctl del b; kvctl put c old; kvctl put d old --ttl 1h");
+        let mut terminal =
+            shell.terminal("setsid --ctty --wait sh -c 'cat all.json | kvctl import -'");
+        terminal.wait_for("[y/N]");
+        shell.ok("kvctl put a theirs; kvctl put b theirs; kvctl del c");
+        terminal.type_line("y");
+
+        let (screen, status) = terminal.end();
+        assert!(status.code() == Some(1) && screen.contains("Left alone: 3 keys"), "{screen}");
+        let values = ["a", "b", "c", "d"].map(|key| shell.value(key));
+        assert_eq!(values, ["theirs", "theirs", "(missing)", "file"]);
+        assert_ne!(shell.field("d", "/kvs/0/lease"), 0);
+    });
+}
+
+#[test]
+fn files_are_imported_as_people_save_them_or_not_at_all() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let shell = Shell::new(&node);
+    let import = |bytes: &[u8]| {
+        fs::write(shell.path("file"), bytes).unwrap();
+        shell.run("kvctl del --prefix /app/; kvctl import file --yes")
+    };
+    shell.ok(FILL);
+    let etcdctl = if has_etcd() { go_binary("etcdctl") } else { workspace_binary("kvctl") };
+    let get = format!(
+        "{} --endpoints {} get --prefix /app/ -w json",
+        etcdctl.unwrap().display(),
+        node.endpoint()
+    );
+    let of_etcdctl = shell.ok(&get);
+    let keys_only = shell.ok(&format!("{get} --keys-only"));
+
+    let windows = format!("\u{feff}{}", EXPORTED.replace('\n', "\r\n"));
+    let utf_16 = |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect();
+    for file in [
+        of_etcdctl.into_bytes(),
+        windows.clone().into_bytes(),
+        utf_16(u16::to_le_bytes),
+        utf_16(u16::to_be_bytes),
+    ] {
+        import(&file).ok();
+        assert_eq!(shell.ok("kvctl export /app/"), EXPORTED);
+    }
+
+    for (file, error) in [
+        (windows.replace("/text", "/empty"), "/app/empty appears a second time at line 3"),
+        (EXPORTED.replace("=\"}", "=\"},"), "trailing comma at line 5"),
+        (EXPORTED.replace("\n]\n", ""), "at line 4"),
+        (keys_only, "--keys-only"),
+        (r#"{"/app/a": "1"}"#.to_owned(), "expected the output of"),
+    ] {
+        import(file.as_bytes()).fails_with(error);
+        assert_eq!(shell.ok("kvctl export /app/"), "[]\n");
+    }
+    shell.run("truncate -s 1025M file; kvctl import file").fails_with("larger than 1 GiB");
+}
+
+#[test]
+fn an_edit_keeps_the_lease_and_adds_no_newline() {
+    with_each_server(|shell, _| {
+        shell.ok("kvctl put key old --ttl 1h; echo old | kvctl put lines");
+        let lease = shell.field("key", "/kvs/0/lease");
+        for (key, expected) in [("key", "new"), ("lines", "new\n"), ("missing", "new")] {
+            shell.edit(key, "echo new >other; mv other $1").ok();
+            assert_eq!(shell.value(key), expected);
+        }
+        assert_eq!(shell.field("key", "/kvs/0/lease"), lease);
+
+        let revision = shell.revision();
+        shell.edit("key", "echo >>$1").ok();
+        shell.edit("misspelled", "true").ok();
+        assert_eq!(shell.revision(), revision);
+        assert_eq!(shell.ok("ls"), "editor\n");
+    });
+}
+
+#[test]
+fn a_refused_edit_keeps_the_draft() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let shell = Shell::new(&node);
+    for (old, meanwhile, error, result) in [
+        ("old", "kvctl put key theirs", "has changed since", "theirs"),
+        ("old", "kvctl del key", "was deleted or has expired", "(missing)"),
+        ("old", "exit 1", "has failed", "old"),
+        ("{}", "true", "valid JSON, but yours is not", "{}"),
+    ] {
+        shell.ok(&format!("kvctl put key {old}"));
+        let refused = shell.edit("key", &format!("echo mine >$1; {meanwhile}"));
+        let draft = refused.err.lines().find_map(|it| it.split_once("kept in ")).unwrap().1;
+        assert_eq!(fs::read_to_string(draft).unwrap(), "mine\n");
+        refused.fails_with(error);
+        assert_eq!(shell.value("key"), result);
+    }
+    shell.edit("key --yes", "echo mine >$1").ok();
+    assert_eq!(shell.value("key"), "mine");
+
+    shell.ok(r"printf '\377' | kvctl put binary; printf 'k8s\0' | kvctl put object");
+    shell.edit("binary", "true").fails_with("is not text");
+    shell.edit("object", "true").fails_with("belongs to Kubernetes");
+}
