@@ -127,7 +127,7 @@ fn a_request_that_cannot_be_met_leaves_no_certificate_and_no_file() {
     for (arguments, words) in [
         ("root", "is reserved"),
         ("KVD-member", "is reserved"),
-        ("taken", "run kvctl cert revoke taken first"),
+        ("taken", " cert revoke taken first"),
         ("old", "old.p12 exists"),
         ("../up", "no slash"),
         ("", "choose one like"),

@@ -20,6 +20,9 @@ use crate::options::GlobalArgs;
 use crate::print;
 use crate::session::Session;
 
+/// Some editors add it to every file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 #[derive(Args, Debug)]
 #[command(after_help = "Opens $EDITOR, or else $VISUAL or vi. The key keeps its lease, and a final
 newline that the editor adds is dropped. If the key changes meanwhile, nothing
@@ -32,7 +35,7 @@ pub(crate) struct Edit {
     /// The key
     #[arg(value_name = "KEY")]
     name: OsString,
-    /// Replace valid JSON with invalid without asking
+    /// Save without asking even if the value is not valid JSON any more
     #[arg(short, long)]
     yes: bool,
 }
@@ -83,7 +86,11 @@ impl Edit {
     async fn new_value(&self, old: &[u8], draft: &Draft<'_>) -> Result<Vec<u8>, Failure> {
         loop {
             let saved = draft.edit(&["EDITOR", "VISUAL"]).await?;
-            let value = without_added_newline(old, &saved).to_vec();
+            let saved = saved
+                .strip_prefix(BYTE_ORDER_MARK)
+                .filter(|_| !old.starts_with(BYTE_ORDER_MARK))
+                .unwrap_or(&saved);
+            let value = without_added_newline(old, saved).to_vec();
             let Err(invalid) = check_json(old, &value) else { return Ok(value) };
 
             print::kvctl_note(&format!("warning: {}", invalid.text()));

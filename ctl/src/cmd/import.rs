@@ -1,8 +1,9 @@
 //! `import`: writes the keys of a file that differ from those in the cluster.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, BufReader, IsTerminal as _, Read};
+use std::io::{self, BufReader, IsTerminal as _, Read, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
@@ -11,6 +12,7 @@ use base::text;
 use clap::Args;
 use proto::KeyValue;
 
+use crate::arguments::revisions::revision_words;
 use crate::arguments::stdin;
 use crate::failure::{Exit, Failure};
 use crate::format::key_file::{self, Contents, Limits};
@@ -31,7 +33,7 @@ const KEYS_MAX: usize = 1_000_000;
     after_help = "Reads the output of 'kvctl export' or 'etcdctl get -w json', up to 1 GiB and a
 million keys. It checks the whole file, shows what differs, and asks. No key is
 deleted. A key that changes after the preview is left alone, and the exit code
-is 1. After an interruption, the same command does the rest.
+is 1. After an interruption, run the import again to finish.
 
 Examples:
   kvctl import app.json --dry-run
@@ -60,8 +62,13 @@ impl Import {
         let contents = self.read(input, &options)?;
 
         let session = &mut Session::open(options).await?;
+        let lacks_values = contents.lacks_values;
         let mut plan = compare(session, contents).await?;
-        let prefix = common_prefix(&plan);
+        if lacks_values && plan.writes().any(|target| target.present.is_some()) {
+            return Err(self.unusable(
+                "it has no values, as if written with --keys-only, and would empty existing keys",
+            ));
+        }
         plan.print(style, self.dry_run, &summary(&plan))?;
         if self.dry_run || plan.writes().next().is_none() {
             return Ok(());
@@ -71,17 +78,17 @@ impl Import {
             confirm(session, "Import this", refusal).await?;
         }
 
+        let way_back = WayBack::new(&plan);
         let applied = plan.apply(session).await;
-        print_way_back(session, &plan, &prefix).await;
-        applied.map_err(|failure| failure.followed_by("the same command does the rest"))?;
+        way_back.print(session, &plan).await;
+        applied.map_err(|failure| failure.followed_by("run the import again to finish"))?;
         if plan.targets.is_empty() {
             return Ok(());
         }
 
         let keys = count(plan.targets.len());
-        let summary = format!(
-            "Left alone: {keys} that changed after the preview. Import again to overwrite."
-        );
+        let summary =
+            format!("Skipped {keys} that changed after the preview. Import again to overwrite.");
         plan.print(style, true, &summary)?;
         Err(Failure::already_reported(Exit::Error))
     }
@@ -178,7 +185,7 @@ fn summary(plan: &Plan) -> String {
     let unchanged = plan.targets.len() - writes;
     match (writes, unchanged) {
         (0, 0) => "The file has no keys to import.".to_owned(),
-        (0, _) => format!("Nothing differs in the file's {}.", count(unchanged)),
+        (0, _) => "The cluster already matches the file.".to_owned(),
         _ => format!(
             "This creates {}, changes {}, and leaves {unchanged} unchanged.",
             count(created),
@@ -187,31 +194,70 @@ fn summary(plan: &Plan) -> String {
     }
 }
 
-/// Returns the prefix that all keys to write share.
-fn common_prefix(plan: &Plan) -> Vec<u8> {
-    let keys = plan.writes().map(|target| target.key.as_slice());
-    let shared = keys.reduce(|prefix, key| {
-        let length = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
-        &prefix[..length]
-    });
-    // An argument cannot hold a zero byte.
-    shared.unwrap_or_default().iter().copied().take_while(|byte| *byte != 0).collect()
+/// What it takes to undo an import. It is collected beforehand, because applying a plan uses up its targets.
+struct WayBack {
+    /// Shared by all keys to write. The command names it, because the user may not be allowed to read other keys.
+    prefix: Vec<u8>,
+    /// The versions that the import overwrites.
+    replaced: Vec<KeyValue>,
 }
 
-/// The commands name the prefix, because the user may lack the permission to read all keys.
-async fn print_way_back(session: &Session, plan: &Plan, prefix: &[u8]) {
-    let Some(&first) = plan.revisions.first() else { return };
-    let name = OsStr::from_bytes(prefix);
-    if undo::is_in_history(session, Keys::below(prefix), first).await {
-        return undo::print_result(plan, Some(key_words(name, true)));
+impl WayBack {
+    fn new(plan: &Plan) -> Self {
+        let keys = plan.writes().map(|target| target.key.as_slice());
+        let shared = keys.reduce(|prefix, key| {
+            let length = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
+            &prefix[..length]
+        });
+        // An argument cannot hold a zero byte.
+        let prefix =
+            shared.unwrap_or_default().iter().copied().take_while(|byte| *byte != 0).collect();
+        Self {
+            prefix,
+            replaced: plan.writes().filter_map(|target| target.present.clone()).collect(),
+        }
     }
 
-    let file = format!("before-{first}.json");
-    let export = kvctl(format!("export --at {} {}", first - 1, key_words(name, false)));
-    let import = kvctl(format!("import {file}"));
-    print::note(&format!(
-        "Wrote {}. There is no history for an undo. Until the next compaction, this brings back the old \
-         values, but does not delete new keys: {export} > {file} && {import}",
-        count(plan.written_keys)
-    ));
+    /// Suggests `undo` if that would work, and otherwise the import of a file with the old values.
+    async fn print(mut self, session: &Session, applied: &Plan) {
+        let Some(&first) = applied.revisions.first() else { return };
+        if undo::is_in_history(session, Keys::below(&self.prefix), first).await {
+            let keys = key_words(OsStr::from_bytes(&self.prefix), true);
+            return undo::print_result(applied, Some(keys));
+        }
+
+        let skipped: BTreeSet<&[u8]> = applied.targets.iter().map(|it| &it.key[..]).collect();
+        self.replaced.retain(|kv| !skipped.contains(&kv.key[..]));
+        let advice = if self.replaced.is_empty() {
+            "All of them are new, so deleting them takes this back.".to_owned()
+        } else {
+            match self.save() {
+                Ok(path) => {
+                    let import = kvctl(format!("import {}", text::shell_word(path)));
+                    format!("To bring back the old values, without deleting new keys: {import}")
+                }
+                Err(error) => format!(
+                    "The old values are those of revision {}; cannot save them: {error}.",
+                    first - 1
+                ),
+            }
+        };
+        let revisions = revision_words(&applied.revisions);
+        print::note(&format!(
+            "Wrote {} in revision {revisions}. {advice}",
+            count(applied.written_keys)
+        ));
+    }
+
+    /// Writes the old values to a temporary file that only its owner can read.
+    fn save(&self) -> io::Result<PathBuf> {
+        let mut file =
+            tempfile::Builder::new().prefix("kvctl-replaced-").suffix(".json").tempfile()?;
+        let mut writer = key_file::Writer::default();
+        for kv in &self.replaced {
+            file.write_all(writer.entry(&kv.key, &kv.value).as_bytes())?;
+        }
+        file.write_all(writer.end().as_bytes())?;
+        Ok(file.keep()?.1)
+    }
 }

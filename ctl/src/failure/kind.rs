@@ -17,6 +17,7 @@ pub(crate) enum Kind {
     Learner,
     UnknownMember,
     UnknownLease,
+    AlreadyExists,
     NoSpace,
     Compacted,
     /// A request has too many bytes or operations.
@@ -37,6 +38,7 @@ impl Kind {
         let is_too_large = message.contains("larger than max") || message.contains("too large");
         match status.code() {
             Code::ResourceExhausted | Code::OutOfRange if is_too_large => Self::TooLarge,
+            Code::AlreadyExists => Self::AlreadyExists,
             Code::DeadlineExceeded if message == "context deadline exceeded" => Self::NoLeader,
             _ => Self::of_server_message(message),
         }

@@ -39,7 +39,7 @@ impl<'a> Draft<'a> {
             Command::new("sh").args(["-c", &script, "sh"]).arg(self.file.path()).status().await;
         if !status.is_ok_and(|status| status.success()) {
             let message = format!(
-                "the editor {editor} has failed, and nothing was changed; set EDITOR to use another"
+                "the editor {editor} failed, and nothing was changed; set EDITOR to use another"
             );
             return Err(Failure::new(Exit::Error, message));
         }

@@ -1,5 +1,6 @@
 //! The argument of a command that names a member: its ID, or with kvctl also its name.
 
+use base::suggest::kvctl;
 use proto::etcdserverpb::Member;
 
 use crate::failure::Failure;
@@ -46,9 +47,9 @@ impl<'a> MemberName<'a> {
             (_, []) => {
                 let names = members.iter().map(|it| it.name.as_str()).filter(|it| !it.is_empty());
                 Err(Failure::bad_arguments(format!(
-                    "bad member ID or name {word:?}; pass one of {}, or an ID as 'kvctl member list' \
-                     prints it",
-                    names.collect::<Vec<_>>().join(", ")
+                    "bad member ID or name {word:?}; pass one of {}, or an ID as '{}' prints it",
+                    names.collect::<Vec<_>>().join(", "),
+                    kvctl("member list")
                 )))
             }
             (_, ids) => {

@@ -5,6 +5,7 @@
 //! named explicitly, does not apply if the environment determines where to connect to, because the
 //! environment then describes a cluster by itself.
 
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use super::GlobalArgs;
@@ -55,6 +56,13 @@ impl GlobalArgs {
     /// Returns the values that apply if neither the command line nor the environment sets a flag.
     pub(super) fn defaults(&self, env: &mut Environment) -> Result<Defaults, Failure> {
         let named = env.option("context", self.context.clone(), super::text)?;
+        if self.context.is_some()
+            && self.endpoints.is_none()
+            && std::io::stderr().is_terminal()
+            && let Some((variable, _)) = env.get("ENDPOINTS")
+        {
+            print::kvctl_note(&format!("warning: {variable} overrides the endpoints of --context"));
+        }
         let is_set = |flag: &str| self.flag_value(flag).is_some() || env.text(flag).is_some();
         let by_variable = |flag: &str| env.text(flag).map(|(_, value)| value.to_owned());
         let mut defaults = match named {

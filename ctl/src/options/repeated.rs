@@ -1,11 +1,13 @@
 //! Chooses the connection options that suggested commands repeat.
 
+use std::path::Path;
+
 use base::suggest::Setting;
 use client::transport::split_login;
 
-use super::GlobalArgs;
 use super::contexts::FLAGS;
 use super::environment::Environment;
+use super::{ENDPOINT, GlobalArgs, node};
 
 /// The options that decide which cluster a command reaches, and as whom. Passwords and tokens are left out.
 const REPEATED: [&str; 11] = [
@@ -26,7 +28,7 @@ const REPEATED: [&str; 11] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shell {
     Same,
-    /// It may have variables of its own, which would override the endpoints of a context.
+    /// It may be on another machine, where the defaults lead to another cluster.
     Other,
 }
 
@@ -34,6 +36,11 @@ impl GlobalArgs {
     pub(super) fn repeated_settings(&self, env: &Environment, shell: Shell) -> Vec<Setting> {
         let find = |flag| self.setting(flag, env, shell);
         let mut settings: Vec<Setting> = REPEATED.into_iter().filter_map(find).collect();
+
+        // Beside a password, a colon is part of the name. Without one, such a user cannot be named.
+        if self.password.is_some() || env.text("password").is_some() {
+            settings.retain(|it| it.flag != "user" || !it.value.contains(':'));
+        }
 
         let mut user_in_url = None;
         for Setting { flag, value, .. } in &mut settings {
@@ -69,12 +76,21 @@ impl GlobalArgs {
             return Some(Setting { is_variable: true, ..as_flag(value) });
         }
 
-        // The selected context is named too, because another one may be selected by then.
-        let context = env.context()?;
-        match flag {
-            "context" => Some(as_flag(context)),
-            "endpoints" if shell == Shell::Other => env.text(flag).map(|(_, value)| as_flag(value)),
-            _ => None,
+        // The selected context is named, because another one may be selected by then. So are its endpoints,
+        // because an exported variable would override them.
+        let endpoints = env.text("endpoints").map_or(ENDPOINT, |(_, value)| value);
+        match (flag, env.context()) {
+            ("context", context) => context.map(as_flag),
+            ("endpoints", Some(_)) => Some(as_flag(endpoints)),
+            (_, Some(_)) => None,
+            (_, None) if shell == Shell::Same => None,
+            ("endpoints", None) => Some(as_flag(endpoints)),
+            // With --endpoints, a node supplies its certificates only if it knows them to be members of its own.
+            (_, None) => {
+                let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
+                let (_, value) = env.text(flag)?;
+                node::cluster_of(Path::new("/"), &endpoints).is_empty().then(|| as_flag(value))
+            }
         }
     }
 }

@@ -125,16 +125,17 @@ fn an_import_writes_only_what_differs_and_can_be_taken_back() {
         assert_eq!(shell.revision(), revision);
 
         let report = shell.ok("cat app.json | kvctl import --yes 2>&1");
-        assert!(shell.ok("kvctl import app.json 2>&1").contains("Nothing differs"));
+        assert!(shell.ok("kvctl import app.json 2>&1").contains("already matches"));
         assert_eq!(shell.ok("kvctl export /app/ | grep -v /app/more"), EXPORTED);
         assert_eq!(shell.field("/app/empty", "/kvs/0/version"), 1);
         assert_eq!(shell.value("/app/more"), "x");
 
         let (_, way_back) = report.trim_end().rsplit_once(": ").unwrap();
-        shell.ok(&format!("{way_back} --yes"));
+        shell.ok(&format!("kvctl put /app/more later; {way_back} --yes"));
+        assert_eq!(shell.value("/app/more"), "later");
         assert_eq!(shell.value("/app/text"), "newer");
         if node.options().target == Target::Kvd {
-            assert_eq!(shell.ok("kvctl export ''"), before);
+            assert_eq!(shell.ok("kvctl export ''"), before.replace("\"x\"", "\"later\""));
         }
     });
 }
@@ -151,7 +152,7 @@ fn a_piped_import_asks_and_leaves_a_concurrent_change_alone() {
         terminal.type_line("y");
 
         let (screen, status) = terminal.end();
-        assert!(status.code() == Some(1) && screen.contains("Left alone: 3 keys"), "{screen}");
+        assert!(status.code() == Some(1) && screen.contains("Skipped 3 keys"), "{screen}");
         let values = ["a", "b", "c", "d"].map(|key| shell.value(key));
         assert_eq!(values, ["theirs", "theirs", "(missing)", "file"]);
         assert_ne!(shell.field("d", "/kvs/0/lease"), 0);
@@ -174,7 +175,7 @@ fn files_are_imported_as_people_save_them_or_not_at_all() {
         node.endpoint()
     );
     let of_etcdctl = shell.ok(&get);
-    let keys_only = shell.ok(&format!("{get} --keys-only"));
+    shell.run(&format!("{get} --keys-only | kvctl import --yes")).fails_with("--keys-only");
 
     let windows = format!("\u{feff}{}", EXPORTED.replace('\n', "\r\n"));
     let utf_16 = |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect();
@@ -192,7 +193,6 @@ fn files_are_imported_as_people_save_them_or_not_at_all() {
         (windows.replace("/text", "/empty"), "/app/empty appears a second time at line 3"),
         (EXPORTED.replace("=\"}", "=\"},"), "trailing comma at line 5"),
         (EXPORTED.replace("\n]\n", ""), "at line 4"),
-        (keys_only, "--keys-only"),
         (r#"{"/app/a": "1"}"#.to_owned(), "expected the output of"),
     ] {
         import(file.as_bytes()).fails_with(error);
@@ -207,7 +207,7 @@ fn an_edit_keeps_the_lease_and_adds_no_newline() {
         shell.ok("kvctl put key old --ttl 1h; echo old | kvctl put lines");
         let lease = shell.field("key", "/kvs/0/lease");
         for (key, expected) in [("key", "new"), ("lines", "new\n"), ("missing", "new")] {
-            shell.edit(key, "echo new >other; mv other $1").ok();
+            shell.edit(key, "echo \u{feff}new >other; mv other $1").ok();
             assert_eq!(shell.value(key), expected);
         }
         assert_eq!(shell.field("key", "/kvs/0/lease"), lease);
@@ -227,7 +227,7 @@ fn a_refused_edit_keeps_the_draft() {
     for (old, meanwhile, error, result) in [
         ("old", "kvctl put key theirs", "has changed since", "theirs"),
         ("old", "kvctl del key", "was deleted or has expired", "(missing)"),
-        ("old", "exit 1", "has failed", "old"),
+        ("old", "exit 1", "failed", "old"),
         ("{}", "true", "valid JSON, but yours is not", "{}"),
     ] {
         shell.ok(&format!("kvctl put key {old}"));

@@ -10,6 +10,7 @@ fn suggested_commands_act_on_the_cluster_that_they_came_from() {
     let nodes = [(); 2].map(|()| Node::start_one(Target::Kvd).unwrap());
     let [production, test] = nodes.each_ref().map(Shell::new);
     let endpoint = nodes[1].endpoint();
+    let elsewhere = nodes[0].endpoint();
     let with_login = endpoint.replace("://", "://ada:secret@");
     production.ok(&format!("kvctl config set test --endpoints {endpoint}"));
 
@@ -34,7 +35,9 @@ fn suggested_commands_act_on_the_cluster_that_they_came_from() {
             assert!(!output.contains("secret"), "{output}");
             let (_, suggested) = output.trim_end().split_once("take this back: ").expect(&output);
             assert_eq!(suggested.contains("=ada "), kvctl.contains("ada"), "{suggested}");
-            output = production.ok(&format!("{suggested} --yes 2>&1 <<<secret"));
+            output = production.ok(&format!(
+                "export KVCTL_ENDPOINTS={elsewhere}; {suggested} --yes 2>&1 <<<secret"
+            ));
             assert_eq!(test.ok("kvctl get key"), expected, "{kvctl}");
         }
         assert_eq!(production.ok("kvctl get --prefix '' -w json"), before, "{kvctl}");
@@ -52,6 +55,10 @@ fn doctor_names_the_largest_prefix_and_its_fix_reaches_the_full_cluster() {
 
     let report = shell.run(&format!("{kvctl} doctor")).out;
     assert!(report.contains("the largest prefix is /registry/events/, with 1.2 MB"), "{report}");
+    shell.run(&format!("head -c 600000 /dev/zero | {kvctl} put more")).fails_with("space exceeded");
+    let alarmed = shell.run(&format!("{kvctl} doctor")).out;
+    assert!(alarmed.contains("the largest prefix is /registry/events/"), "{alarmed}");
+
     let fix = report.lines().find(|line| line.contains(" compaction ")).expect(&report);
     shell.ok(fix.trim_start_matches("   fix: ").split(',').next().unwrap());
     shell.run(&format!("{kvctl} get a --rev 2")).fails_with("has been compacted");

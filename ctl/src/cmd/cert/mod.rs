@@ -16,7 +16,7 @@ use rcgen::KeyPair;
 use tonic::{Code, Status};
 
 use self::files::DeviceFiles;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Kind};
 use crate::format::{Cell, Listing, RowStyle};
 use crate::options::GlobalArgs;
 use crate::print;
@@ -152,9 +152,19 @@ impl Issue {
             let request = request.clone();
             async move { to.certificates().issue(request).await.map_err(explained) }
         });
-        let issued = call.await?;
+        let revoke = kvctl(format!("cert revoke {}", text::shell_word(&self.name)));
+        // The server's own advice lacks the connection options.
+        let issued = call.await.map_err(|failure| match failure.kind {
+            Kind::AlreadyExists => Failure::new(
+                Exit::Error,
+                format!(
+                    "{} has a valid certificate; choose another name, or run {revoke} first",
+                    self.name
+                ),
+            ),
+            _ => failure,
+        })?;
         let password = files.write(&key, &issued).map_err(|error| {
-            let revoke = kvctl(format!("cert revoke {}", text::shell_word(&self.name)));
             let why = format!("cannot write the files: {error}; run {revoke}, and try again");
             Failure::new(Exit::Error, why)
         })?;

@@ -32,6 +32,8 @@ pub(crate) struct Contents {
     pub(crate) leased_keys: usize,
     /// True if `get --limit` has cut the list short.
     pub(crate) is_partial: bool,
+    /// True if etcdctl's output has no value at all, as with `--keys-only`.
+    pub(crate) lacks_values: bool,
 }
 
 /// `input` is UTF-8.
@@ -154,11 +156,7 @@ impl<'de> Visitor<'de> for Document<'_> {
             }
         }
 
-        // Such a file would empty every key.
-        let values = &self.0.contents.values;
-        if !values.is_empty() && values.values().all(Bytes::is_empty) {
-            return Err(A::Error::custom("no key has a value (was it written with --keys-only?)"));
-        }
+        self.0.contents.lacks_values = self.0.contents.values.values().all(Bytes::is_empty);
         Ok(())
     }
 }

@@ -48,6 +48,7 @@ impl Survey {
 
     pub fn is_quota_nearly_full(&self) -> bool {
         self.answers().any(|answer| answer.quota_percent() >= Some(QUOTA_PERCENT))
+            || self.alarms().iter().any(|alarm| alarm.contains("NOSPACE"))
     }
 
     /// Appends the largest prefix to a sentence about the quota, if it is known.
