@@ -18,6 +18,7 @@ use crate::failure::{Exit, Failure};
 use crate::format::key_file::{self, Contents, Limits};
 use crate::keys::{Keys, key_words};
 use crate::operations::delete_confirmation::confirm;
+use crate::operations::kube::is_stored_object;
 use crate::operations::plan::{Plan, Target, count, read_present};
 use crate::operations::undo;
 use crate::options::{GlobalArgs, Options};
@@ -70,6 +71,13 @@ impl Import {
             ));
         }
         plan.print(style, self.dry_run, &summary(&plan))?;
+        let has_object =
+            |it: &Target| it.wanted.iter().chain(&it.present).any(|kv| is_stored_object(&kv.value));
+        if plan.writes().any(has_object) {
+            print::kvctl_note(
+                "warning: this writes Kubernetes objects without the API server's checks; kubectl is safer",
+            );
+        }
         if self.dry_run || plan.writes().next().is_none() {
             return Ok(());
         }
@@ -79,9 +87,11 @@ impl Import {
         }
 
         let way_back = WayBack::new(&plan);
-        let applied = plan.apply(session).await;
+        let applied = plan.apply_interruptibly(session).await;
         way_back.print(session, &plan).await;
-        applied.map_err(|failure| failure.followed_by("run the import again to finish"))?;
+        applied.map_err(|failure| {
+            failure.followed_by("the import is incomplete, and can be repeated")
+        })?;
         if plan.targets.is_empty() {
             return Ok(());
         }

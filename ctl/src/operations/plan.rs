@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt as _;
 use proto::KeyValue;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
@@ -13,7 +14,8 @@ use proto::etcdserverpb::{
 };
 use proto::kvdpb::KeyDiff;
 
-use crate::failure::{Failure, Kind};
+use super::lease::Signals;
+use crate::failure::{Exit, Failure, Kind};
 use crate::format::changes::Versions;
 use crate::format::{Cell, Listing, RowStyle, Style, key_in_json, parse};
 use crate::print::{self, Progress, Unit};
@@ -180,6 +182,23 @@ impl Plan {
 
     /// Writes the keys. Afterwards `targets` has only those that were changed meanwhile.
     pub(crate) async fn apply(&mut self, session: &mut Session) -> Result<(), Failure> {
+        self.apply_until(session, || false).await
+    }
+
+    /// Like [`Self::apply`], but Ctrl-C stops it between two transactions, so that `revisions` is complete.
+    pub(crate) async fn apply_interruptibly(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let mut signals = Signals::new()?;
+        self.apply_until(session, || signals.next().now_or_never().is_some()).await
+    }
+
+    async fn apply_until(
+        &mut self,
+        session: &mut Session,
+        mut is_interrupted: impl FnMut() -> bool,
+    ) -> Result<(), Failure> {
         let mut rest = std::mem::take(&mut self.targets);
         rest.retain(|it| self.action(it).writes());
         // Batches are taken from the end.
@@ -187,6 +206,9 @@ impl Plan {
         let (count, mut keys_max) = (rest.len() as u64, BATCH_KEYS);
         let mut progress = Progress::new("writing", Unit::Keys);
         while !rest.is_empty() {
+            if is_interrupted() {
+                return Err(Failure::new(Exit::Error, "interrupted"));
+            }
             progress.update(count - rest.len() as u64, count);
             let plain = rest.iter().rev().take_while(|it| !it.is_kubernetes_object());
             let start = rest.len() - batch_length(plain, keys_max);

@@ -160,6 +160,25 @@ fn a_piped_import_asks_and_leaves_a_concurrent_change_alone() {
 }
 
 #[test]
+fn an_interrupted_import_can_be_taken_back() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let shell = Shell::new(&node);
+    // Each key below /registry/ gets a transaction of its own.
+    let entry = |number| serde_json::json!({"key": format!("/registry/{number}"), "value": "x"});
+    let entries: serde_json::Value = (0..10_000).map(entry).collect();
+    fs::write(shell.path("file"), entries.to_string()).unwrap();
+
+    let terminal = shell.terminal("exec kvctl import file --yes");
+    shell.ok("timeout 120 sh -c 'until kvctl get /registry/0 | grep x; do :; done'");
+    terminal.signal(rustix::process::Signal::INT);
+
+    let (screen, _) = terminal.end();
+    let (_, way_back) = screen.lines().find_map(|it| it.split_once("this back: ")).expect(&screen);
+    shell.ok(&format!("{way_back} --yes"));
+    assert_eq!(shell.ok("kvctl export ''"), "[]\n");
+}
+
+#[test]
 fn files_are_imported_as_people_save_them_or_not_at_all() {
     let node = Node::start_one(Target::Kvd).unwrap();
     let shell = Shell::new(&node);
@@ -193,6 +212,7 @@ fn files_are_imported_as_people_save_them_or_not_at_all() {
         (windows.replace("/text", "/empty"), "/app/empty appears a second time at line 3"),
         (EXPORTED.replace("=\"}", "=\"},"), "trailing comma at line 5"),
         (EXPORTED.replace("\n]\n", ""), "at line 4"),
+        ("/app/a\n1\n".to_owned(), "line 1 is not JSON"),
         (r#"{"/app/a": "1"}"#.to_owned(), "expected the output of"),
     ] {
         import(file.as_bytes()).fails_with(error);

@@ -40,7 +40,14 @@ pub(crate) struct Contents {
 pub(crate) fn read(input: impl Read, limits: Limits) -> serde_json::Result<Contents> {
     let mut parser = serde_json::Deserializer::from_reader(BufReader::new(input));
     let mut collector = Collector { contents: Contents::default(), limits, is_etcdctl: false };
-    parser.deserialize_any(Document(&mut collector))?;
+    parser.deserialize_any(Document(&mut collector)).map_err(|error| {
+        let is_not_json = error.is_syntax() && error.line() == 1 && error.column() <= 2;
+        if is_not_json {
+            serde_json::Error::custom(format!("line 1 is not JSON, so this is not {EXPECTED}"))
+        } else {
+            error
+        }
+    })?;
     parser.end()?;
     Ok(collector.contents)
 }
