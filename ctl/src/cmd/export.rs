@@ -115,7 +115,10 @@ impl Output {
             print::while_waiting("reading the history", range).await.map_err(|failure| {
                 Failure::new(
                     Exit::Error,
-                    format!("revision {revision} is compacted, and {}", failure.text()),
+                    format!(
+                        "the export is incomplete: revision {revision} is compacted, and {}",
+                        failure.text()
+                    ),
                 )
             })?;
         range.kvs.iter().try_for_each(|kv| self.add(&parse(kv)?))?;

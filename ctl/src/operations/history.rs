@@ -373,7 +373,7 @@ async fn differences(
     Ok(Some(found))
 }
 
-fn is_among(ranges: &[KeyRange], key: &[u8]) -> bool {
+pub(crate) fn is_among(ranges: &[KeyRange], key: &[u8]) -> bool {
     ranges.iter().any(|it| *it.key <= *key && (it.range_end == [0] || *key < *it.range_end))
 }
 

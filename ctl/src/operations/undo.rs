@@ -137,7 +137,7 @@ pub(crate) fn print_result(plan: &Plan, key_words: Option<String>) {
 }
 
 /// True if the history has a change of these keys in this revision, and the user may read it.
-pub(crate) async fn is_in_history(session: &Session, keys: Keys, revision: i64) -> bool {
+async fn is_in_history(session: &Session, keys: Keys, revision: i64) -> bool {
     let Keys { key, range_end } = keys;
     let after = Some(after_revision(revision - 1));
     let until = Some(after_revision(revision));

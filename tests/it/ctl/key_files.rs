@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use harness::{Node, Target, go_binary, has_etcd, workspace_binary};
+use harness::{Node, NodeOptions, Target, go_binary, has_etcd, workspace_binary};
 
 use super::terminal::Terminal;
 use crate::history::{Ran, run};
@@ -157,6 +157,30 @@ fn a_piped_import_asks_and_leaves_a_concurrent_change_alone() {
         assert_eq!(values, ["theirs", "theirs", "(missing)", "file"]);
         assert_ne!(shell.field("d", "/kvs/0/lease"), 0);
     });
+}
+
+#[test]
+fn an_import_saves_the_values_that_no_history_has() {
+    for (flag, is_known_beforehand) in
+        [("--history-exclude=/app/b", false), ("--history-retention=0", true)]
+    {
+        let node = Node::start(NodeOptions::new(Target::Kvd).arg(flag)).unwrap();
+        let shell = Shell::new(&node);
+        shell.ok(
+            "kvctl put /app/a old; kvctl put /app/b old; kvctl export /app/ | sed s/old/new/ >file",
+        );
+        if is_known_beforehand {
+            shell
+                .run("TMPDIR=missing kvctl import file --yes")
+                .fails_with("cannot save the old values");
+            assert_eq!(shell.value("/app/b"), "old");
+        }
+
+        shell.ok("kvctl import file --yes");
+        assert_eq!(shell.value("/app/b"), "new");
+        shell.ok("kvctl import kvctl-replaced-* --yes");
+        assert_eq!(shell.value("/app/b"), "old");
+    }
 }
 
 #[test]

@@ -217,7 +217,7 @@ fn table(visit: &Visit<'_>, prefix: &[u8], level: &Level) -> Markup {
             table.card.keys {
                 thead { tr {
                     th { "Name" }
-                    @if has_values { th { "Value" } }
+                    @if has_values { th.short { "Value" } }
                     @if !is_search { th.number { "Keys" } th.number title="Key, value and metadata, as the quota counts them" { "Space used" } th.wide {} }
                 } }
                 tbody { @for entry in &level.entries { tr {

@@ -1,26 +1,22 @@
 //! `import`: writes the keys of a file that differ from those in the cluster.
 
-use std::collections::BTreeSet;
-use std::ffi::OsStr;
+mod way_back;
+
 use std::fs::File;
-use std::io::{self, BufReader, IsTerminal as _, Read, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
+use std::io::{self, BufReader, IsTerminal as _, Read};
 use std::path::PathBuf;
 
-use base::suggest::kvctl;
 use base::text;
 use clap::Args;
 use proto::KeyValue;
 
-use crate::arguments::revisions::revision_words;
+use self::way_back::WayBack;
 use crate::arguments::stdin;
 use crate::failure::{Exit, Failure};
 use crate::format::key_file::{self, Contents, Limits};
-use crate::keys::{Keys, key_words};
 use crate::operations::delete_confirmation::confirm;
 use crate::operations::kube::is_stored_object;
 use crate::operations::plan::{Plan, Target, count, read_present};
-use crate::operations::undo;
 use crate::options::{GlobalArgs, Options};
 use crate::print::{self, Progress, Unit};
 use crate::session::Session;
@@ -86,9 +82,9 @@ impl Import {
             confirm(session, "Import this", refusal).await?;
         }
 
-        let way_back = WayBack::new(&plan);
+        let way_back = WayBack::prepare(session, &plan).await?;
         let applied = plan.apply_interruptibly(session).await;
-        way_back.print(session, &plan).await;
+        way_back.print(session, &plan).await?;
         applied.map_err(|failure| {
             failure.followed_by("the import is incomplete, and can be repeated")
         })?;
@@ -201,73 +197,5 @@ fn summary(plan: &Plan) -> String {
             count(created),
             writes - created
         ),
-    }
-}
-
-/// What it takes to undo an import. It is collected beforehand, because applying a plan uses up its targets.
-struct WayBack {
-    /// Shared by all keys to write. The command names it, because the user may not be allowed to read other keys.
-    prefix: Vec<u8>,
-    /// The versions that the import overwrites.
-    replaced: Vec<KeyValue>,
-}
-
-impl WayBack {
-    fn new(plan: &Plan) -> Self {
-        let keys = plan.writes().map(|target| target.key.as_slice());
-        let shared = keys.reduce(|prefix, key| {
-            let length = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
-            &prefix[..length]
-        });
-        // An argument cannot hold a zero byte.
-        let prefix =
-            shared.unwrap_or_default().iter().copied().take_while(|byte| *byte != 0).collect();
-        Self {
-            prefix,
-            replaced: plan.writes().filter_map(|target| target.present.clone()).collect(),
-        }
-    }
-
-    /// Suggests `undo` if that would work, and otherwise the import of a file with the old values.
-    async fn print(mut self, session: &Session, applied: &Plan) {
-        let Some(&first) = applied.revisions.first() else { return };
-        if undo::is_in_history(session, Keys::below(&self.prefix), first).await {
-            let keys = key_words(OsStr::from_bytes(&self.prefix), true);
-            return undo::print_result(applied, Some(keys));
-        }
-
-        let skipped: BTreeSet<&[u8]> = applied.targets.iter().map(|it| &it.key[..]).collect();
-        self.replaced.retain(|kv| !skipped.contains(&kv.key[..]));
-        let advice = if self.replaced.is_empty() {
-            "All of them are new, so deleting them takes this back.".to_owned()
-        } else {
-            match self.save() {
-                Ok(path) => {
-                    let import = kvctl(format!("import {}", text::shell_word(path)));
-                    format!("To bring back the old values, without deleting new keys: {import}")
-                }
-                Err(error) => format!(
-                    "The old values are those of revision {}; cannot save them: {error}.",
-                    first - 1
-                ),
-            }
-        };
-        let revisions = revision_words(&applied.revisions);
-        print::note(&format!(
-            "Wrote {} in revision {revisions}. {advice}",
-            count(applied.written_keys)
-        ));
-    }
-
-    /// Writes the old values to a temporary file that only its owner can read.
-    fn save(&self) -> io::Result<PathBuf> {
-        let mut file =
-            tempfile::Builder::new().prefix("kvctl-replaced-").suffix(".json").tempfile()?;
-        let mut writer = key_file::Writer::default();
-        for kv in &self.replaced {
-            file.write_all(writer.entry(&kv.key, &kv.value).as_bytes())?;
-        }
-        file.write_all(writer.end().as_bytes())?;
-        Ok(file.keep()?.1)
     }
 }
