@@ -63,7 +63,7 @@ pub fn release_free_memory(last_release: &mut Instant) {
 /// A task for each runtime.
 pub async fn keep_collecting_free_memory() {
     loop {
-        tokio::time::sleep(MEMORY_COLLECTION_INTERVAL).await;
+        crate::ticks::wait(MEMORY_COLLECTION_INTERVAL).await;
         collect(false);
     }
 }

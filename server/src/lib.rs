@@ -50,6 +50,7 @@ mod rpc;
 mod stop;
 
 mod remedy;
+mod ticks;
 mod versions;
 
 pub use crate::cli::config_command::{Report as ConfigReport, run as config_command};

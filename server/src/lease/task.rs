@@ -16,7 +16,7 @@ use proto::internal::command::Op;
 use proto::peer::{LeaseAnswer, LeaseQuestion};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::deadlines::{
     EXPIRED_LEASES_MAX, LEASE_CHECK_INTERVAL, LEASE_CHECKPOINTS_MAX, LEASE_REVOKES_MAX,
@@ -24,6 +24,7 @@ use super::deadlines::{
 use super::{LeaseRequest, LeaseTtl, Lessor, PendingLeaseRequest, Renewal};
 use crate::consensus::{RaftStatus, Unavailable};
 use crate::telemetry::metrics::METRICS;
+use crate::ticks;
 
 /// Renewals that the lease task takes or answers before the other tasks of the raft thread run.
 const LEASE_REQUESTS_PER_TURN: usize = 1024;
@@ -104,8 +105,7 @@ impl<C: LeaseConsensus> LeaseTask<C> {
         mut batch_done_rx: mpsc::UnboundedReceiver<()>,
     ) {
         let mut status = self.context.status.clone();
-        let mut interval = tokio::time::interval(LEASE_CHECK_INTERVAL);
-        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut interval = ticks::interval(LEASE_CHECK_INTERVAL);
         self.update_role();
         loop {
             tokio::select! {

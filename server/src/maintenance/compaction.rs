@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use proto::etcdserverpb::CompactionRequest;
 use proto::internal::command::Op;
 use store::Refusal;
-use tokio::time::MissedTickBehavior;
 
 use crate::config::AutoCompaction;
 use crate::replica::Replica;
 use crate::replica::quota::QUOTA_CHECK_INTERVAL;
+use crate::ticks;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Number of revisions recorded per interval.
@@ -133,8 +133,7 @@ pub async fn watch_growth(replica: Replica, quota_bytes: Option<u64>) {
     while replica.read_barrier().await.is_err() {}
     let quota_bytes = quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES).max(1);
     let mut growth = HistoryGrowth::new(Instant::now(), replica.store().compacted());
-    let mut interval = tokio::time::interval(QUOTA_CHECK_INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = ticks::interval(QUOTA_CHECK_INTERVAL);
     loop {
         interval.tick().await;
         let store = replica.store();

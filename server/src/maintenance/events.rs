@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 use store::mvcc::{Member, Store};
-use tokio::time::MissedTickBehavior;
 
 use super::EVENTS_CHECK_INTERVAL;
 use crate::consensus::RaftStatus;
 use crate::replica::Replica;
 use crate::telemetry::event_lines::{LineLimit, hex, title, title_of};
+use crate::ticks;
 
 /// Logs each leader that is elected or lost. Returns when consensus has stopped.
 pub async fn watch_leader(replica: Replica) {
@@ -37,7 +37,8 @@ pub async fn watch_leader(replica: Replica) {
             event.log(&members);
         }
         // A change without a line is logged at a later check.
-        match tokio::time::timeout(EVENTS_CHECK_INTERVAL, status_rx.changed()).await {
+        match tokio::time::timeout_at(ticks::next(EVENTS_CHECK_INTERVAL), status_rx.changed()).await
+        {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(_)) => return,
         }
@@ -119,8 +120,7 @@ pub async fn watch_tables(replica: Replica) {
     let mut logged_switches = replica.authorizer().switches();
     logged.alarms.iter().for_each(|alarm| log_active(alarm, &logged.members));
     let mut limit = LineLimit::new(Instant::now());
-    let mut interval = tokio::time::interval(EVENTS_CHECK_INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = ticks::interval(EVENTS_CHECK_INTERVAL);
     loop {
         interval.tick().await;
         let now = Tables::of(&replica.store());

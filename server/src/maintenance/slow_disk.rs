@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use store::wal::{FLUSH_BUCKETS_US, Wal};
-use tokio::time::MissedTickBehavior;
 
 use super::EVENTS_CHECK_INTERVAL;
+use crate::ticks;
 
 /// Shortest time between two log lines about a slow disk.
 const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(60);
@@ -16,8 +16,7 @@ const SLOW_SYNC_US: u64 = 512_000;
 /// Logs that the disk is slow, at most once every [`SLOW_DISK_INTERVAL`].
 pub async fn watch_disk(wal: Wal) {
     let mut disk = SlowDisk::default();
-    let mut interval = tokio::time::interval(EVENTS_CHECK_INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = ticks::interval(EVENTS_CHECK_INTERVAL);
     loop {
         interval.tick().await;
         let is_waiting = wal.last().is_some_and(|last| last.index > wal.flushed_index());

@@ -37,7 +37,7 @@ pub fn in_pieces(mut response: Response<Body>, kind: MethodKind) -> Response<Bod
 /// A task that runs once in a member.
 pub async fn keep_evicting_stalled_readers() {
     loop {
-        tokio::time::sleep(EVICTION_INTERVAL).await;
+        crate::ticks::wait(EVICTION_INTERVAL).await;
         let mut alive = Vec::new();
         lock(&SENDING).retain(|rest| rest.upgrade().map(|rest| alive.push(rest)).is_some());
         for rest in alive {

@@ -1,5 +1,6 @@
 //! The loop of the raft thread: serves the requests of the gRPC runtimes, and follows the leader.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Sleep;
 
 use super::context::RaftContext;
 use super::guards::leader::SlowLeaderDetector;
@@ -21,11 +23,11 @@ use super::proposals::command::Proposal;
 use super::proposals::forward;
 use super::proposals::forwarded::ForwardedProposals;
 use super::proposals::requests::{Admin, AdminError, PendingReads, ProposalWaiter, RequestBatch};
-use super::types::{ProposalCallback, ProposalResponder, Types};
+use super::types::{ProposalCallback, ProposalResponder, Types, openraft_log_id};
 use crate::consensus::RaftStatus;
-use crate::observer;
 use crate::telemetry::logging;
 use crate::telemetry::metrics::METRICS;
+use crate::{observer, ticks};
 
 /// Messages of the gRPC runtimes that are served together.
 const BATCHES_MAX: usize = 64;
@@ -66,6 +68,11 @@ fn leadership(metrics: &RaftServerMetrics<Types>) -> impl Copy + PartialEq + use
     (metrics.vote, metrics.state, metrics.current_leader, *metrics.membership_config.log_id())
 }
 
+fn fire_within(timer: Pin<&mut Sleep>, time: Duration) {
+    let deadline = timer.deadline().min(tokio::time::Instant::now() + time);
+    timer.reset(deadline);
+}
+
 async fn shutdown(raft: &RaftNode) -> anyhow::Result<()> {
     logging::expect_consensus_to_stop();
     raft.shutdown().await.context("stopping consensus")
@@ -82,34 +89,46 @@ impl RaftDriver {
             inputs;
         let liveness = self.context.liveness.clone();
         let mut server_metrics = self.raft.server_metrics();
-        let mut tick = tokio::time::interval(inputs.tick_interval);
-        let (mut batches, mut known, mut was_late) = (Vec::new(), None, false);
+        let interval = inputs.tick_interval;
+        let mut tick = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut batches = Vec::new();
+        let mut known = None;
         loop {
             tokio::select! {
-                // Poll rare events first, or client requests would starve them.
-                biased;
-                changed = server_metrics.changed() => {
-                    changed.context("consensus stopped")?;
-                    let seen = leadership(&server_metrics.borrow_and_update());
-                    if known.replace(seen) != Some(seen) {
-                        self.refresh_leader().await?;
-                    }
-                }
-                () = liveness.wait_new_leader() => self.refresh_leader().await?,
-                Some(proposal) = retries.recv() => self.proposals.push(proposal),
-                due = tick.tick() => {
-                    // The ticks that one stall has delayed follow each other at once, and count as one.
-                    let is_late = due.elapsed() > tick.period();
-                    self.tick(!std::mem::replace(&mut was_late, is_late) && is_late).await?;
-                }
-                Ok(()) = purge.changed() => {
-                    let upto = *purge.borrow_and_update();
-                    self.purge(upto).await?;
-                }
-                Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
-                _ = stop.wait_for(|stop| *stop) => break,
-                1.. = requests.recv_many(&mut batches, BATCHES_MAX) => self.serve(&mut batches).await?,
-            }
+                            // Poll rare events first, or client requests would starve them.
+                            biased;
+                            changed = server_metrics.changed() => {
+                                changed.context("consensus stopped")?;
+                                let seen = leadership(&server_metrics.borrow_and_update());
+                                if known.replace(seen) != Some(seen) {
+                                    // openraft would wake up for heartbeats even if there is no member to receive them.
+                                    self.raft.runtime_config().heartbeat(!self.is_alone());
+                                    self.refresh_leader().await?;
+                                    fire_within(tick.as_mut(), interval);
+                                }
+                            }
+                            () = liveness.wait_new_leader() => {
+                                self.refresh_leader().await?;
+                                fire_within(tick.as_mut(), interval);
+                            }
+                            Some(proposal) = retries.recv() => {
+                                self.proposals.push(proposal);
+                                fire_within(tick.as_mut(), interval);
+                            }
+                            () = &mut tick => {
+                                // Read before the tick, which then handles whatever has settled the member.
+            let was_settled = self.is_settled();
+                                self.tick(tick.deadline().elapsed() > interval).await?;
+                                tick.as_mut().reset(self.next_tick(interval, was_settled));
+                            }
+                            Ok(()) = purge.changed() => {
+                                let upto = *purge.borrow_and_update();
+                                self.purge(upto).await?;
+                            }
+                            Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
+                            _ = stop.wait_for(|stop| *stop) => break,
+                            1.. = requests.recv_many(&mut batches, BATCHES_MAX) => self.serve(&mut batches).await?,
+                        }
         }
         shutdown(&self.raft).await
     }
@@ -195,6 +214,34 @@ impl RaftDriver {
             self.raft.trigger().purge_log(upto).await?;
         }
         Ok(())
+    }
+
+    fn is_alone(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.nodes().all(|(id, _)| *id == self.context.member_id)
+    }
+
+    /// True if there is a leader, no proposal waits for it, and its term and the latest membership are applied.
+    fn is_settled(&self) -> bool {
+        let status = self.context.status();
+        let applied = self.context.store_handle.load().applied();
+        let membership = *self.raft.server_metrics().borrow_watched().membership_config.log_id();
+        status.leader != 0
+            && self.proposals.is_empty()
+            && applied.term == status.term
+            && openraft_log_id(applied) >= membership
+    }
+
+    /// Only a member in transition and a leader with followers have work at every `interval`. A follower sleeps
+    /// until its leader would count as lost.
+    fn next_tick(&self, interval: Duration, was_settled: bool) -> tokio::time::Instant {
+        let leads = self.context.status().leader == self.context.member_id;
+        match (was_settled && self.is_settled(), self.context.liveness.deadline()) {
+            (true, Some(deadline)) if !leads => deadline.into(),
+            (true, _) if self.is_alone() => ticks::next(self.context.election_timeout),
+            _ => ticks::next(interval),
+        }
     }
 
     /// Heartbeats have the same interval and thread, so they are late if this is.

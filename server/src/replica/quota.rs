@@ -21,11 +21,11 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnReq
 use proto::internal::command::Op;
 use store::mvcc::Store;
 use tokio::sync::Mutex;
-use tokio::time::MissedTickBehavior;
 
 use crate::consensus::Unavailable;
 use crate::raft::proposals::admission::is_kubernetes_compaction;
 use crate::replica::Replica;
+use crate::ticks;
 
 /// Interval at which a member checks how much of the quota is used.
 pub const QUOTA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -196,8 +196,7 @@ pub async fn watch(replica: Replica, member_id: u64) {
     let mut usage = at_start();
     let mut members: BTreeMap<u64, QuotaUsage> =
         replica.store().members().iter().map(|member| (member.id, at_start())).collect();
-    let mut interval = tokio::time::interval(QUOTA_CHECK_INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = ticks::interval(QUOTA_CHECK_INTERVAL);
     loop {
         interval.tick().await;
         let store = replica.store();

@@ -76,7 +76,7 @@ pub async fn start(
     let own = replica.clone();
     tokio::spawn(async move {
         while tokens::follow_clock(&own).await != Err(Unavailable::Stopped) {
-            tokio::time::sleep(RENEWAL_CHECK_INTERVAL_MAX).await;
+            crate::ticks::wait(RENEWAL_CHECK_INTERVAL_MAX).await;
         }
     });
     tokio::spawn(Admitter::new(replica.clone(), identity, dir.clone(), config).serve(joining));

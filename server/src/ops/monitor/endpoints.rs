@@ -19,7 +19,7 @@ pub async fn keep_writing(monitor: Monitor, data_dir: PathBuf) {
     let mut written = String::new();
     let mut saved_addresses = resolver::saved_addresses(&data_dir);
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        crate::ticks::wait(CHECK_INTERVAL).await;
         let state = monitor.state.clone();
         // This fails only when the member stops.
         let _ = tokio::task::spawn_blocking(move || state.directory.stop_if_replaced()).await;

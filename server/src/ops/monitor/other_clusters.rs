@@ -144,7 +144,7 @@ pub async fn keep_searching(monitor: Monitor) {
             visits.push(tokio::time::timeout(REPORT_TIMEOUT, visit));
         }
         join_all(visits).await;
-        tokio::time::sleep(SEARCH_INTERVAL).await;
+        crate::ticks::wait(SEARCH_INTERVAL).await;
     }
 }
 

@@ -51,6 +51,12 @@ impl LeaderLiveness {
         self.new_leader.notified().await;
     }
 
+    /// Returns the time at which a follower counts its leader as lost, unless another message arrives.
+    pub fn deadline(&self) -> Option<Instant> {
+        let last_message = *self.last_message.lock().expect("nothing panics while it is locked");
+        last_message.map(|(_, at)| at + self.timeout)
+    }
+
     fn has_recent_message(&self, term: u64) -> bool {
         let last_message = *self.last_message.lock().expect("nothing panics while it is locked");
         last_message

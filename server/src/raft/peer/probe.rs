@@ -16,13 +16,13 @@ use base::panics::lock;
 use futures_util::future::join_all;
 use proto::peer::{LeasesRequest, LeasesResponse};
 use store::mvcc::Member;
-use tokio::time::MissedTickBehavior;
 
 use super::pool::{PeerChannelKind, PeerPool, with_timeout};
 use super::reachable::ProbeRound;
 use crate::raft::context::RaftContext;
 use crate::telemetry::event_lines::{LineLimit, hex, title};
 use crate::telemetry::metrics::METRICS;
+use crate::ticks;
 use crate::versions;
 
 /// Interval at which a member probes the others, and the time that a member must be unreachable, or
@@ -64,8 +64,7 @@ async fn run(context: RaftContext, pool: PeerPool) {
     // A member that does not answer keeps the version that it had.
     let mut etcd_versions: BTreeMap<u64, String> = BTreeMap::new();
     let mut blocked_since = None;
-    let mut probes = tokio::time::interval(PROBE_INTERVAL);
-    probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut probes = ticks::interval(PROBE_INTERVAL);
     loop {
         probes.tick().await;
         let mut others = pool.address_book().members();
