@@ -171,21 +171,24 @@ pub(crate) struct Kubernetes {
     /// etcd's binary
     #[arg(long)]
     pub(crate) etcd: PathBuf,
-    /// kine's binary from tests/go/build; adds a column for one server with SQLite
+    /// kine's binary from tests/go/build; adds a column to the tables of one member
     #[arg(long)]
     pub(crate) kine: Option<PathBuf>,
     /// Directory with kube-apiserver, kube-controller-manager, kube-scheduler and kubectl
     #[arg(long, value_name = "DIR")]
     pub(crate) kubernetes: PathBuf,
-    /// Members of kvd and of etcd; the API server gets all of them
-    #[arg(long, default_value_t = 3)]
-    pub(crate) members: usize,
+    /// Print the tables of these cluster sizes; the API server gets all members
+    #[arg(long, value_delimiter = ',', default_value = "1,3")]
+    pub(crate) members: Vec<usize>,
     /// Print the tables of these disks
     #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,slow")]
     pub(crate) disks: Vec<DiskSpeed>,
     /// Measure only kubectl apply and single requests
     #[arg(long)]
     pub(crate) quick: bool,
+    /// Leave out the requests that fail when one of three members does
+    #[arg(long, conflicts_with = "only_outages")]
+    pub(crate) no_outages: bool,
     /// Measure only the requests that fail when one of three members does; needs strace
     #[arg(long, conflicts_with = "quick")]
     pub(crate) only_outages: bool,

@@ -23,8 +23,7 @@ use store::{Kine, Store};
 /// Time in which the controllers finish their start, and remove the taints of new nodes.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 
-const KINE_NOTE: &str =
-    "\nkine is one server with SQLite, and its API server reads single objects without the cache.";
+const KINE_NOTE: &str = " kine uses SQLite, and does not sync each write.";
 
 /// The result of a store in one row.
 struct Figure {
@@ -52,36 +51,56 @@ pub(crate) fn run(options: &cli::Kubernetes) -> Result<()> {
     let etcd = ServerProgram::new(Target::Etcd, &options.etcd, &dir)?;
     let kvd = ServerProgram::new(Target::Kvd, &options.kvd, &dir)?;
     let (machine, other_processes) = (Machine::describe(&dir)?, OtherProcesses::start()?);
-    let (etcd_version, kvd_version, members) = (etcd.version()?, kvd.version()?, options.members);
+    let etcd_version = etcd.version()?;
+    let kvd_version = kvd.version()?;
     let kine = if options.kine.is_some() { KINE_NOTE } else { "" };
     print::result(&format!(
         "{kubernetes} on kvd {kvd_version} and etcd {etcd_version}, {} UTC\n\
-         Members: {members}; the costs are those of all together.{kine}\n",
+         The costs are those of all members together.{kine}\n",
         machine.date
     ))?;
     for disk in options.disks.iter().filter(|_| !options.only_outages) {
-        let slow_disk = *disk == DiskSpeed::Slow;
-        let title = if slow_disk { "syncs of 20 ms" } else { "plain disk" };
-        let mut columns = Vec::new();
-        let mut add = |name, store: &dyn Store| {
-            print::progress(&format!("{title}: {name}"));
-            columns.push((name, measure(store, &kubernetes, options).context(name)?));
-            Ok(())
-        };
-        if let Some(kine) = &options.kine {
-            add("kine", &Kine::start(kine, &dir, slow_disk)?)?;
+        for members in &options.members {
+            let slow_disk = *disk == DiskSpeed::Slow;
+            let servers = ServerOptions { slow_disk, ..ServerOptions::new(*members, false) };
+            let table = compare([&etcd, &kvd], servers, &kubernetes, options)?;
+            print::result(&format!("\n{}", table.markdown()))?;
         }
-        for program in [&etcd, &kvd] {
-            let servers = ServerOptions { slow_disk, ..ServerOptions::new(members, false) };
-            program.run(servers, |servers| add(program.target.name(), servers))?;
-        }
-        print::result(&format!("\n{}", table(title, &columns).markdown()))?;
     }
-    if members >= outages::MEMBERS && !options.quick {
+    let has_cluster = options.members.iter().any(|members| *members >= outages::MEMBERS);
+    if has_cluster && !options.quick && !options.no_outages {
         let table = outages::compare([&etcd, &kvd], &options.kubernetes)?;
         print::result(&format!("\n{}", table.markdown()))?;
     }
     print::result(&format!("\n{}\n", machine.summary(other_processes.cores()?)))
+}
+
+/// Measures clusters of one size on one disk. kine has no replication, so it is compared with single members only.
+fn compare(
+    programs: [&ServerProgram<'_>; 2],
+    servers: ServerOptions<'_>,
+    version: &str,
+    options: &cli::Kubernetes,
+) -> Result<Table> {
+    let disk = if servers.slow_disk { "syncs of 20 ms" } else { "plain disk" };
+    let title = match servers.members {
+        1 => format!("1 member, {disk}"),
+        members => format!("{members} members, {disk}"),
+    };
+    let mut columns = Vec::new();
+    let mut add = |name, store: &dyn Store| {
+        print::progress(&format!("{title}: {name}"));
+        columns.push((name, measure(store, version, options).context(name)?));
+        Ok(())
+    };
+
+    if let Some(kine) = options.kine.as_ref().filter(|_| servers.members == 1) {
+        add("kine", &Kine::start(kine, &options.dir, servers.slow_disk)?)?;
+    }
+    for program in programs {
+        program.run(servers, |servers| add(program.target.name(), servers))?;
+    }
+    Ok(table(&title, &columns))
 }
 
 fn measure(store: &dyn Store, version: &str, options: &cli::Kubernetes) -> Result<Vec<Figure>> {
@@ -89,7 +108,8 @@ fn measure(store: &dyn Store, version: &str, options: &cli::Kubernetes) -> Resul
     let probe = store.probe()?;
     let mut figures = with_nodes(plane.api(), || {
         std::thread::sleep(SETTLE_TIME);
-        let mut figures = steps::apply(&plane)?;
+        let mut figures = if options.quick { Vec::new() } else { steps::idle(&probe)? };
+        figures.extend(steps::apply(&plane)?);
         figures.extend(steps::requests(plane.api())?);
         if !options.quick {
             figures.extend(steps::deployments(plane.api(), &probe)?);
@@ -99,8 +119,7 @@ fn measure(store: &dyn Store, version: &str, options: &cli::Kubernetes) -> Resul
     plane.check_running()?;
     if !options.quick {
         figures.push(steps::start_on_many_objects(&mut plane, store)?);
-        let resident = probe.memory()?.resident as f64 / 1e6;
-        figures.push(Figure::new("- memory of the store", resident, Unit::Megabytes));
+        figures.push(steps::memory(&probe)?);
     }
     Ok(figures)
 }
@@ -130,17 +149,21 @@ fn beside<T>(
     })
 }
 
-/// The last two columns are those of etcd and kvd.
+/// The last column is that of kvd.
 fn table(title: &str, columns: &[Column]) -> Table {
-    let [.., (_, etcd), (_, kvd)] = columns else { unreachable!("both are always measured") };
+    let [rivals @ .., (_, kvd)] = columns else { unreachable!("kvd is always measured") };
+    let ratio_titles: Vec<String> =
+        rivals.iter().map(|(name, _)| format!("kvd / {name}")).collect();
     let mut header = vec![(title, Align::Left)];
     header.extend(columns.iter().map(|(name, _)| (*name, Align::Right)));
-    header.push(("kvd / etcd", Align::Right));
+    header.extend(ratio_titles.iter().map(|title| (title.as_str(), Align::Right)));
+
     let mut table = Table::new(&header);
     for (index, Figure { row, value, unit }) in kvd.iter().enumerate() {
         let cells = columns.iter().map(|(_, figures)| format_figure(figures[index].value, *unit));
-        let ratio = format!("{:.2}x", value / etcd[index].value);
-        table.row([row.clone()].into_iter().chain(cells).chain([ratio]));
+        let ratios =
+            rivals.iter().map(|(_, figures)| format!("{:.2}x", value / figures[index].value));
+        table.row([row.clone()].into_iter().chain(cells).chain(ratios));
     }
     table
 }
@@ -150,11 +173,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ratio_is_that_of_kvd_to_etcd() {
+    fn the_ratios_are_those_of_kvd_to_each_rival() {
         let column = |name, value| (name, vec![Figure::new("apply", value, Unit::Seconds)]);
         let text = table("disk", &[column("kine", 9.0), column("etcd", 8.0), column("kvd", 2.0)]);
         let text = text.markdown();
-        assert!(text.starts_with("| disk  |   kine |   etcd |    kvd | kvd / etcd |"), "{text}");
-        assert!(text.ends_with("| apply | 9.00 s | 8.00 s | 2.00 s |      0.25x |\n"), "{text}");
+        assert!(
+            text.starts_with("| disk  |   kine |   etcd |    kvd | kvd / kine | kvd / etcd |"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("| apply | 9.00 s | 8.00 s | 2.00 s |      0.22x |      0.25x |\n"),
+            "{text}"
+        );
     }
 }

@@ -16,6 +16,9 @@ use crate::table::Unit;
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
+/// Time for which the idle control plane is measured. Its leases are renewed every 2 to 10 seconds.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+
 const APPLIED_KINDS: [&str; 4] = ["ConfigMap", "Secret", "ServiceAccount", "LimitRange"];
 const APPLIED_OBJECTS: usize = 200;
 
@@ -35,6 +38,30 @@ const STORED_BYTES: usize = 1000;
 
 fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
+}
+
+/// Measures the store while the control plane only renews its leases, and extrapolates that to an hour.
+pub(super) fn idle(store: &Probe) -> Result<Vec<Figure>> {
+    let before = store.counters()?;
+    thread::sleep(IDLE_TIME);
+
+    let to_hour = 3600.0 / IDLE_TIME.as_secs_f64();
+    let cpu = store.cpu_since(&before)?.mul_f64(to_hour);
+    let mut figures = vec![Figure::seconds("an idle hour: CPU of the store", cpu)];
+    if let Some(written) = store.written_since(&before)? {
+        figures.push(Figure::new(
+            "- written",
+            written.bytes as f64 * to_hour / 1e6,
+            Unit::Megabytes,
+        ));
+    }
+    figures.push(memory(store)?);
+    Ok(figures)
+}
+
+pub(super) fn memory(store: &Probe) -> Result<Figure> {
+    let resident = store.memory()?.resident as f64 / 1e6;
+    Ok(Figure::new("- memory of the store", resident, Unit::Megabytes))
 }
 
 /// Applies new objects with kubectl, and then the same again.
@@ -127,6 +154,7 @@ pub(super) fn deployments(api: &ApiClient, store: &Probe) -> Result<Vec<Figure>>
     if let Some(written) = store.written_since(&before)? {
         figures.push(Figure::new("- written", written.bytes as f64 / 1e6, Unit::Megabytes));
     }
+    figures.push(memory(store)?);
     Ok(figures)
 }
 

@@ -77,7 +77,8 @@ impl Store for Kine {
     fn flags(&self, version: &str) -> Vec<String> {
         let mut flags = vec![format!("--etcd-servers={}", self.url())];
         // With this gate, which 1.38 has brought, updates have no else branch. kine refuses them.
-        if !version.contains("v1.37.") {
+        let minor = version.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok());
+        if minor >= Some(38) {
             flags.push("--feature-gates=ConsistentGetFromCache=false".to_owned());
         }
         flags
